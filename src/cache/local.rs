@@ -94,7 +94,7 @@ impl Readers {
         &self,
         db: usize,
         key: &[u8],
-        decode: impl Fn(&[u8]) -> Result<T, Error>,
+        decode: &impl Fn(&[u8]) -> Result<T, Error>,
     ) -> Local<T> {
         let first = FIRST.with(|first| *first);
         let mut indexes = (first..first + EMBEDDED_SETS).map(|index| index % EMBEDDED_SETS);
@@ -152,21 +152,25 @@ impl Reader {
         if key.len() > MAX_IDLE_BYTES || state.upstreams.is_proxied(db) {
             return Attempt::Busy;
         }
-        let cluster = &state.cluster;
-        if cluster.is_on() && !self.is_served(state, state.keyspace.partition_of(db, key)) {
+        // From the caller's bytes: reading the copy in `args` would have to wait until it is stored.
+        let (cluster, located) = (&state.cluster, Located::new(key));
+        self.client.begin_batch(state);
+        if cluster.is_on()
+            && !self.is_served(state, self.client.pipeline.sharding.correct(db, key, located.partition))
+        {
             return Attempt::Elsewhere;
         }
+        state.keyspace.prefetch_lock(located.partition);
         let Reader { client, clock, args, out, .. } = self;
         args.clear();
         args.push(b"GET");
         args.push(key);
         let args = args.as_args();
-        let prefetched = Prefetched { row: Some(self.get), key: Some(Located::new(&args[1])) };
+        let prefetched = Prefetched { row: Some(self.get), key: Some(located.of_copy(&args[1])) };
         // The caller's `decode` may have panicked.
         out.clear();
         clock.sync();
         client.db = db;
-        client.begin_batch(state);
         let stats = state.stats.embedded(index);
         let mut context = RequestContext { state, stats, client, out, clock, pause: None };
         let mut flows = (0..ATTEMPTS).map(|_| engine::call(&mut context, args, &prefetched));

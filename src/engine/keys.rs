@@ -84,6 +84,12 @@ impl Located {
         }
     }
 
+    /// The same for a `copy` of its key.
+    #[inline(always)]
+    pub(crate) fn of_copy(self, copy: &[u8]) -> Located {
+        Located { at: NonNull::from(copy).addr(), ..self }
+    }
+
     /// No key, but a reason to lock `partition`.
     pub(crate) fn of_partition(partition: u8) -> Located {
         let (seen, at) = (Place::NOWHERE, NonZeroUsize::MAX);
@@ -349,7 +355,9 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     fn count_memory(&mut self) {
         if self.state.counted_databases() != 0 {
-            self.held.iter_mut().for_each(|(_, partition)| self.state.count_memory(partition));
+            for (_, partition) in &mut self.held {
+                self.state.count_memory(partition);
+            }
         }
     }
 
@@ -399,7 +407,7 @@ impl<'a> Keys<'a> {
         self.entry_at(at, place, touch)
     }
 
-    /// Counts a read of `key`, which was `found` there or does not exist.
+    /// Counts a read of `key`, which was `found` there or does not exist. Only a caller that does not `touch` it may change the entry.
     #[inline(always)]
     fn count(&mut self, key: &[u8], found: Option<(usize, Place)>, touch: bool) -> Option<&mut Entry> {
         let Some((at, place)) = found else {
@@ -411,10 +419,12 @@ impl<'a> Keys<'a> {
             self.note_hit(key, at, place, touch);
         }
         let (recorder, now_ms) = (self.recorder(), self.now_ms);
-        let entry = self.held[at].1.dbs[self.db].at_mut(place)?;
-        if touch {
-            recorder.read(entry, now_ms);
+        let dbs = &mut self.held[at].1.dbs;
+        if !touch {
+            return dbs[self.db].at_mut(place);
         }
+        let entry = dbs.entry_to_stamp(self.db, place)?;
+        recorder.read(entry, now_ms);
         Some(entry)
     }
 

@@ -246,6 +246,12 @@ impl Db {
         self.table.at_mut(place)
     }
 
+    /// The entry at `place`, to change nothing but its access clock.
+    #[inline]
+    pub(crate) fn entry_to_stamp(&mut self, place: Place) -> Option<&mut Entry> {
+        self.table.at_mut(place)
+    }
+
     /// The entry of `key`, mutable, to change its value. Its expiry cannot be changed this way.
     #[inline]
     pub fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {

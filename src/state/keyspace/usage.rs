@@ -24,8 +24,6 @@ pub(crate) struct Usage {
 /// What a partition has added to the sums.
 #[derive(Default)]
 pub(super) struct Added {
-    /// The databases that were counted the last time.
-    counted: u64,
     /// By database.
     bytes: Vec<usize>,
 }
@@ -64,9 +62,8 @@ impl Usage {
     #[inline(never)]
     fn count(&self, partition: &mut Partition, counted: u64) {
         let Some(added) = &mut partition.added else { return };
-        let new = counted & !std::mem::replace(&mut added.counted, counted);
         added.bytes.resize(partition.dbs.count(), 0);
-        partition.dbs.weigh(counted, new, |db, bytes| {
+        partition.dbs.weigh(counted, |db, bytes| {
             let growth = bytes.wrapping_sub(std::mem::replace(&mut added.bytes[db], bytes));
             if growth != 0 {
                 self.by_db[db.min(MAX_CACHES)].fetch_add(growth, Relaxed);
@@ -88,7 +85,9 @@ impl State {
     /// Counts by how much the memory of `partition` has changed.
     #[inline(always)]
     pub(crate) fn count_memory(&self, partition: &mut Partition) {
-        if let counted @ 1.. = self.counted_databases() {
+        if let counted @ 1.. = self.counted_databases()
+            && partition.dbs.has_unweighed(counted)
+        {
             self.usage.count(partition, counted);
         }
     }

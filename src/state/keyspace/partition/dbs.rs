@@ -3,6 +3,8 @@
 use crate::config::cache::MAX_CACHES;
 use crate::state::caches;
 use crate::store::db::Db;
+use crate::store::entry::Entry;
+use crate::store::table::Place;
 use std::ops::{Index, IndexMut};
 use std::sync::LazyLock;
 
@@ -19,7 +21,7 @@ pub struct Dbs {
     /// Bit `n % 64` is set if another database `n` may have changed since [`Dbs::awaiting_expiry`]. Looking into all
     /// databases of all partitions ten times a second would empty the processor's caches.
     changed: u64,
-    /// The set of other databases that may have changed since [`Dbs::weigh`].
+    /// The set of databases that may have changed since [`Dbs::weigh`].
     unweighed: u64,
 }
 
@@ -47,6 +49,10 @@ impl Dbs {
     #[inline]
     pub fn get_mut(&mut self, number: usize) -> Option<&mut Db> {
         if number == 0 {
+            // Mostly nobody weighs it, and a store would take one more cache line from the other workers.
+            if self.unweighed & 1 == 0 {
+                self.unweighed |= 1;
+            }
             return Some(&mut self.first);
         }
         self.changed |= bit(number);
@@ -55,6 +61,18 @@ impl Dbs {
             self.create_up_to(number);
         }
         self.others.get_mut(number - 1)
+    }
+
+    /// The entry at `place` of database `number`, to change nothing but its access clock. So a read leaves nothing to weigh.
+    #[inline(always)]
+    pub(crate) fn entry_to_stamp(&mut self, number: usize, place: Place) -> Option<&mut Entry> {
+        self.unmarked(number)?.entry_to_stamp(place)
+    }
+
+    /// Database `number` if it has ever been changed, without taking it for changed now.
+    #[inline(always)]
+    fn unmarked(&mut self, number: usize) -> Option<&mut Db> {
+        if number == 0 { Some(&mut self.first) } else { self.others.get_mut(number - 1) }
     }
 
     #[cold]
@@ -97,14 +115,19 @@ impl Dbs {
         }
     }
 
-    /// Tells `weighed` the numbers and the bytes of those in the set `counted` that are `new` to it, or may have changed since
-    /// the last call.
-    pub(crate) fn weigh(&mut self, counted: u64, new: u64, mut weighed: impl FnMut(usize, usize)) {
-        let (wanted, count) = (counted & (std::mem::take(&mut self.unweighed) | new | 1), self.count());
+    /// Whether [`Dbs::weigh`] has anything to tell.
+    #[inline(always)]
+    pub(crate) fn has_unweighed(&self, counted: u64) -> bool {
+        self.unweighed & counted != 0
+    }
+
+    /// Tells `weighed` the numbers and the bytes of those in the set `counted` that may have changed since they were last weighed.
+    pub(crate) fn weigh(&mut self, counted: u64, mut weighed: impl FnMut(usize, usize)) {
+        let (wanted, count) = (counted & self.unweighed, self.count());
+        self.unweighed &= !counted;
         for first in caches::members(wanted).take_while(|first| *first < count) {
             for number in first..if first == MAX_CACHES { count } else { first + 1 } {
-                let db = if number == 0 { Some(&mut self.first) } else { self.others.get_mut(number - 1) };
-                weighed(number, db.map_or(0, Db::bytes));
+                weighed(number, self.unmarked(number).map_or(0, Db::bytes));
             }
         }
     }
@@ -151,6 +174,25 @@ mod tests {
     use super::*;
     use crate::store::entry::{Extras, Payload};
     use crate::store::hasher::hash;
+
+    #[test]
+    fn a_change_is_weighed_once_its_database_is_counted_and_a_read_never() {
+        let weighed = |dbs: &mut Dbs, counted| {
+            let mut numbers = Vec::new();
+            dbs.weigh(counted, |number, _| numbers.push(number));
+            numbers
+        };
+        let mut dbs = Dbs::new(3);
+        assert_eq!(weighed(&mut dbs, u64::MAX), [0, 1, 2]);
+        for number in [0, 2] {
+            dbs[number].put(hash(b"key"), b"key", Payload::text(b"value"), Extras::default(), |_| 0, 0);
+            assert!(weighed(&mut dbs, 0b010).is_empty());
+            assert_eq!(weighed(&mut dbs, u64::MAX), [number]);
+            let place = dbs[number].locate_near(hash(b"key"), b"key", Place::NOWHERE).unwrap();
+            dbs.entry_to_stamp(number, place).unwrap().set_clock(7);
+            assert!(!dbs.has_unweighed(u64::MAX));
+        }
+    }
 
     #[test]
     fn keys_that_expire_are_found_in_whichever_database_they_get() {
