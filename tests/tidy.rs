@@ -86,6 +86,8 @@ const REACH: &[(&str, &[&str])] = &[
             "main.rs",
         ],
     ),
+    // The function of that name there builds faster.
+    ("task::spawn_local", &["worker/tasks.rs"]),
     ("TcpStream", &["cluster/link", "OUTER"]),
     ("TcpListener", &["cluster/link", "OUTER"]),
     // Determines the local address of the route to another node.

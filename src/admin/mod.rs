@@ -21,6 +21,7 @@ pub(crate) use serve::MAX_CONNECTIONS;
 use crate::cache::host::Host;
 use crate::command::cluster::safety;
 use crate::server::listeners::Listeners;
+use crate::worker::tasks::erased;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::middleware::{from_fn_with_state, map_response};
@@ -54,13 +55,13 @@ const HEADERS: [(&str, &str); 6] = [
 pub(crate) fn prepare(host: Arc<Host>, listeners: Arc<Listeners>) -> io::Result<impl FnOnce() + Send> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(move || {
-        runtime.block_on(async {
+        runtime.block_on(erased(async {
             let history = Arc::default();
             tokio::select! {
                 () = host.state.stopped() => {}
                 () = serve::run(&listeners, || router(&host, &history), history::record(&host.state, &history)) => {}
             }
-        });
+        }));
     })
 }
 

@@ -13,11 +13,11 @@ use crate::state::State;
 use crate::state::clients::first_id;
 use crate::transport::data::{self, NoLink, kind};
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use redis_protocol::resp2::types::OwnedFrame;
 use shoal_protocol::resp::Output;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// How long a reply is held for clients to leave their queues at other nodes. That takes one round trip, unless such a

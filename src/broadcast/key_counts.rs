@@ -9,10 +9,11 @@ use crate::state::keyspace::partition::PartitionSet;
 use crate::transport::data::open_link;
 use crate::transport::data::{kind, link};
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 
 /// How often the keys are counted.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -10,6 +10,7 @@ use crate::state::cluster::activity::Activity;
 use crate::state::cluster::load::{Load, Storage, free_disk_bytes};
 use crate::transport::data::kind;
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tells the other nodes, as long as this one runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    tokio::task::spawn_local(measure_disk(Arc::clone(&worker.state)));
+    spawn_local(measure_disk(Arc::clone(&worker.state)));
     let (mut announcer, state) = (Announcer::default(), &worker.state);
     let mut seen = 0;
     loop {

@@ -19,9 +19,10 @@ pub(crate) mod survey;
 use crate::cluster::metadata::NodeId;
 use crate::transport::data::link;
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 
 /// Sends the other running members news of which the next replaces one that is lost.
 #[derive(Default)]

@@ -11,6 +11,7 @@ use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{ClientShared, Mail};
 use crate::state::sync::event_count::EventCount;
 use crate::transport::data::{connect, kind};
+use crate::worker::tasks::erased;
 use crate::worker::{Worker, mail};
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -49,7 +50,7 @@ pub(super) async fn watch(worker: Rc<Worker>, waiter: Arc<Waiter>, own: String) 
         let members = others(state);
         followed.retain(|node| members.iter().any(|(member, _)| member == node));
         for (node, address) in members.into_iter().filter(|(node, _)| followed.insert(*node)) {
-            tasks.spawn_local(Rc::clone(&watcher).follow(node, address));
+            tasks.spawn_local(erased(Rc::clone(&watcher).follow(node, address)));
         }
         followed.len() as u64
     };

@@ -13,6 +13,7 @@ use crate::state::clients::client_flag;
 use crate::state::cluster::SettingsProposal;
 use crate::transport::data::{NOT_UNDERSTOOD, kind, link, serves_no_more};
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -147,7 +148,7 @@ pub(crate) fn tell_settled(worker: &Rc<Worker>, sender: &Sender, frame: &Frame) 
         return sender.refuse(frame.id, NOT_UNDERSTOOD);
     };
     let (worker, sender, id) = (Rc::clone(worker), sender.clone(), frame.id);
-    tokio::task::spawn_local(async move {
+    spawn_local(async move {
         worker.state.cluster.settled(version).await;
         sender.reply(id, &[]);
     });

@@ -14,6 +14,7 @@ use crate::state::pubsub::Kind;
 use crate::state::pubsub::remote_subscribers::{INTEREST_TIMEOUT, Interest, Notification, RemoteSubscriber};
 use crate::transport::data::{NOT_UNDERSTOOD, connect, kind};
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -36,7 +37,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         for node in cluster.serving_nodes() {
             if cluster.is_on() && node != cluster.me() && listening.borrow_mut().insert(node) {
                 let (worker, listening) = (Rc::clone(&worker), Rc::clone(&listening));
-                tokio::task::spawn_local(async move {
+                spawn_local(async move {
                     while worker.state.cluster.map().serves(node) {
                         listen_to(&worker, node).await;
                         sleep(RETRY_DELAY).await;
@@ -176,7 +177,7 @@ pub(crate) fn listen(
     let subscriber = subscriber.get_or_insert_with(|| {
         let subscriber = state.remote_subscribers.open(sender.peer().node, &state.tracking);
         subscriber.is_of_last_release.store(sender.peer().is_of_last_release(), Relaxed);
-        tokio::task::spawn_local(speak(Arc::clone(&subscriber), sender.clone()));
+        spawn_local(speak(Arc::clone(&subscriber), sender.clone()));
         subscriber
     });
     state.remote_subscribers.set(subscriber, &interest, &state.tracking);

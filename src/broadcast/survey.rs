@@ -16,13 +16,13 @@ use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::stats::hot_keys::{Answer, Order};
 use crate::transport::data::{NOT_UNDERSTOOD, kind, link};
+use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, mail};
 use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::{Output, OwnedArgs, Proto};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// How long a node may take to answer. This grows with the length of leases.

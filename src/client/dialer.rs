@@ -10,6 +10,7 @@ use super::{Client, ClientError, Endpoint, within};
 use crate::config::to_path;
 use crate::state::unix_ms;
 use crate::state::upstream::ServerStats;
+use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::Reply;
 use std::cell::Cell;
 use std::io::{self, ErrorKind};
@@ -125,7 +126,7 @@ impl Dialer {
             return;
         }
         let dialer = Rc::clone(self);
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let (stats, began) = (&dialer.stats, Instant::now());
             let answered = stats.answered.load(Relaxed);
             // A server that takes no new connection may still serve the open ones.
@@ -146,7 +147,7 @@ impl Dialer {
     pub(super) fn take_down(self: &Rc<Self>, dialect: Dialect, error: &ClientError) {
         *self.stats.why_down.lock() = format!("{}: {error}", self.name);
         if self.stats.set_down(true) {
-            tokio::task::spawn_local(Outage(Arc::clone(&self.stats)).watch(Rc::downgrade(self), dialect));
+            spawn_local(Outage(Arc::clone(&self.stats)).watch(Rc::downgrade(self), dialect));
         }
     }
 

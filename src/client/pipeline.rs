@@ -8,6 +8,7 @@
 
 use super::dialer::{Dialer, NO_LOGIN, is_slow};
 use super::{Client, ClientError, MAX_IDLE_BUFFER_BYTES, READ_BYTES, memcached, mentions};
+use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::FrameScanner;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -245,7 +246,7 @@ impl Pipeline {
         if let Some(waker) = queue.waker.take() {
             waker.wake();
         } else if queue.task.is_none() {
-            queue.task = Some(tokio::task::spawn_local(Rc::clone(&self.0).serve()).abort_handle());
+            queue.task = Some(spawn_local(Rc::clone(&self.0).serve()).abort_handle());
         }
     }
 

@@ -16,6 +16,7 @@ use crate::process::uptime_ns;
 use crate::worker::Worker;
 use crate::worker::codec::Turn;
 use crate::worker::prefetch::{Ahead, Input};
+use crate::worker::tasks::spawn_local;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -93,7 +94,7 @@ impl Batches {
 
     async fn serve(self: Rc<Self>, mut batch: Batch) {
         let this = Rc::clone(&self);
-        tokio::task::spawn_local(async move { this.parking.sweep(&this.worker.state.cluster).await });
+        spawn_local(async move { this.parking.sweep(&this.worker.state.cluster).await });
         loop {
             poll_fn(|task| self.poll_work(task, &mut batch.woken)).await;
             if !batch.woken.is_empty() {

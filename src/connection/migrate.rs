@@ -15,6 +15,7 @@ use crate::state::clients::waiting::Waiter;
 use crate::state::unix_ms;
 use crate::worker::Worker;
 use crate::worker::mail;
+use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::Reply;
 use std::cell::RefCell;
 use std::io;
@@ -247,7 +248,7 @@ impl Destination {
         PARKED.with_borrow_mut(|all| all.push(parked));
         worker.state.migration_sockets.fetch_add(1, Ordering::Relaxed);
         let worker = Rc::clone(worker);
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             tokio::time::sleep(IDLE_TIMEOUT).await;
             let old = |parked: &mut Parked| parked.since.elapsed() >= IDLE_TIMEOUT;
             let gone = PARKED.with_borrow_mut(|all| all.extract_if(.., old).count());

@@ -11,6 +11,7 @@ mod batch;
 mod ending;
 mod export;
 mod follower;
+mod lookup;
 mod migrate;
 mod other_clients;
 mod parking;
@@ -37,6 +38,7 @@ use crate::worker::Worker;
 use crate::worker::codec::{Codec, Protocol, Turn};
 use crate::worker::mail;
 use crate::worker::on_stack;
+use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::{Mark, Output};
 use socket::Stream;
 use std::cell::RefCell;
@@ -305,9 +307,7 @@ impl Connection {
             }
             match errand {
                 BackgroundJob::Count(request) => {
-                    tokio::task::spawn_local(crate::replication::wait::answer(
-                        worker, waiter, request, written,
-                    ));
+                    spawn_local(crate::replication::wait::answer(worker, waiter, request, written));
                 }
                 BackgroundJob::CountLogged(request, needs_local) => {
                     let answer = crate::replication::wait_logged::answer(
@@ -317,19 +317,19 @@ impl Connection {
                         needs_local,
                         written,
                     );
-                    tokio::task::spawn_local(answer);
+                    spawn_local(answer);
                 }
                 BackgroundJob::Migrate(migration) => {
-                    tokio::task::spawn_local(migrate::answer(Rc::clone(batches), waiter, migration));
+                    spawn_local(migrate::answer(Rc::clone(batches), waiter, migration));
                 }
                 BackgroundJob::Snapshot(job) => {
-                    tokio::task::spawn_local(persistence::jobs::answer(worker, waiter, job));
+                    spawn_local(persistence::jobs::answer(worker, waiter, job));
                 }
                 BackgroundJob::Survey(survey, own) => {
-                    tokio::task::spawn_local(crate::broadcast::survey::answer(worker, waiter, survey, own));
+                    spawn_local(crate::broadcast::survey::answer(worker, waiter, survey, own));
                 }
-                BackgroundJob::Lookup(task) => {
-                    tokio::task::spawn_local(task(Arc::clone(&worker.state)));
+                BackgroundJob::Lookup(hosts) => {
+                    spawn_local(lookup::answer(worker, hosts));
                 }
                 BackgroundJob::Follow(has) => {
                     Box::pin(self.feed_follower(has)).await;
@@ -559,7 +559,7 @@ pub(crate) fn open_internal(
     client.shared.set_flag(client_flag::INTERNAL, true);
     let connection =
         Connection::new(Rc::clone(&batches.worker), Stream::Unix(served), Protocol::Resp, client);
-    tokio::task::spawn_local(connection.serve(Rc::clone(batches)));
+    spawn_local(connection.serve(Rc::clone(batches)));
     stream.into_std()
 }
 

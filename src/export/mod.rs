@@ -24,12 +24,12 @@ use crate::state::State;
 use crate::state::export::{Dialect, Feed, Phase};
 use crate::state::snapshots::Export;
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use indexes::Indexes;
 use settings::Settings;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use tokio::task::spawn_local;
 
 /// Fails if this node cannot be followed by a server of this `dialect` now.
 fn check_source(state: &State, dialect: Dialect) -> Result<(), String> {

@@ -14,6 +14,7 @@ use crate::state::export::{Feed, Positions};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::recent::EntryId;
 use crate::worker::Worker;
+use crate::worker::tasks::erased;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -71,7 +72,7 @@ pub(super) async fn run(
             cluster.serving_nodes().into_iter().filter(|node| cluster.is_on() && *node != cluster.me());
         for node in others.map(Some).chain([None]).filter(|node| asked.insert(*node)) {
             let (worker, pump) = (Rc::clone(worker), Rc::clone(&pump));
-            tasks.spawn_local(async move { pull_from(&worker, node, &pump).await.map(|()| node) });
+            tasks.spawn_local(erased(async move { pull_from(&worker, node, &pump).await.map(|()| node) }));
         }
         let outcome = tokio::select! {
             Some(ended) = tasks.join_next() => {

@@ -6,6 +6,7 @@ use super::session::{Break, End, RETRY_DELAY, Session};
 use super::shard::{Fate, Shard};
 use crate::client::deployment::Deployment;
 use crate::client::topology;
+use crate::worker::tasks::erased;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -94,13 +95,13 @@ impl Shards {
             (Rc::clone(&self.session), self.session.add_shard(Some(self.count), told.address.clone()));
         self.count += 1;
         self.known.push((told, Rc::clone(&shard)));
-        self.tasks.spawn_local(async move {
+        self.tasks.spawn_local(erased(async move {
             shard.follow(&session).await?;
             if shard.feed().fate == Fate::Gone {
                 session.shards.borrow_mut().retain(|other| !Rc::ptr_eq(other, &shard));
             }
             Ok(())
-        });
+        }));
     }
 
     /// Points each shard at its present primary, and begins and ends shards.

@@ -12,6 +12,7 @@ use crate::client::{Address, Client, ClientError, Info};
 use crate::state::export::standby::{Offer, Site};
 use crate::state::import::{Data, Identity, Record};
 use crate::state::keyspace::partition::SLOTS;
+use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::Reply;
 use std::rc::Rc;
 
@@ -132,7 +133,7 @@ pub(super) async fn admit(session: &Rc<Session>, shard: &Shard, primary: Primary
     let (number, told) = (shard.number, shard.feed().told.clone());
     let (session, source) = (Rc::clone(session), session.source().to_string());
     // The link may be dropped at any time, and the writer must not be left with a reply to come.
-    let admitted = tokio::task::spawn_local(async move {
+    let admitted = spawn_local(async move {
         if primary.site.is_some() {
             session.recorder.ask(Job::CheckVersions).await.map_err(End::Stop)?;
         }
@@ -154,7 +155,7 @@ pub(super) async fn admit(session: &Rc<Session>, shard: &Shard, primary: Primary
 /// Records a `primary` that goes on with the stream, which proves that it has the data.
 pub(super) async fn admit_heir(session: &Rc<Session>, primary: Primary) -> Result<(), End> {
     let (session, source) = (Rc::clone(session), session.source().to_string());
-    let noted = tokio::task::spawn_local(async move { note(&session, source, vec![primary]).await });
+    let noted = spawn_local(async move { note(&session, source, vec![primary]).await });
     noted.await.unwrap_or_else(|error| Err(End::Stop(error.to_string())))
 }
 

@@ -36,13 +36,13 @@ use crate::engine::client;
 use crate::persistence::following;
 use crate::state::import::{Data, Order, Plan, Progress, Record, new_importer};
 use crate::state::{State, unix_ms};
+use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, mail};
 use session::{Break, End, Method, Setup};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// How often a node looks whether it has to take over.

@@ -13,6 +13,7 @@ use crate::state::State;
 use crate::state::import::{Data, Plan, Record};
 use crate::state::snapshots::has_rules;
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -42,7 +43,7 @@ pub(super) type Request = (Job, oneshot::Sender<Result<(), String>>);
 pub(super) async fn serve(worker: Rc<Worker>, client: u64, mut requests: mpsc::UnboundedReceiver<Request>) {
     while let Some((job, outcome)) = requests.recv().await {
         let worker = Rc::clone(&worker);
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             // A session that has ended has recorded nothing that rests on the job.
             let _ = outcome.send(match job {
                 _ if worker.state.import.refuses(client) => Err("another import has begun".into()),

@@ -10,6 +10,7 @@ use super::session::{Break, End, RETRY_DELAY, Session};
 use crate::client::deployment::{Cursor, Deployment};
 use crate::client::{Address, Client, ClientError, mentions, shown};
 use crate::state::import::{Phase, ShardProgress};
+use crate::worker::tasks::erased;
 use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -89,10 +90,10 @@ async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
         }
         let (heard, place, timeout) = (Rc::clone(&heard), heard.borrow().until.len(), session.timeout());
         heard.borrow_mut().until.push(Instant::now());
-        subscribers.spawn_local(async move {
+        subscribers.spawn_local(erased(async move {
             let Err(error) = listen(client, &heard, place, timeout).await;
             heard.borrow_mut().failure = Some(format!("key events are lost: {error}"));
-        });
+        }));
     }
     let missed = if has_events {
         "This misses FLUSHALL, FLUSHDB, SWAPDB and messages, and splits transactions"

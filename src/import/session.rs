@@ -11,6 +11,7 @@ use crate::server::tls;
 use crate::state::State;
 use crate::state::import::{Phase, Plan, Progress};
 use crate::transport::LOOKUP_TIMEOUT;
+use crate::worker::tasks::erased;
 use std::cell::RefCell;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
@@ -101,7 +102,7 @@ pub(super) fn run(setup: Setup, socket: UnixStream, mut ended: oneshot::Sender<R
             Ok(runtime) => runtime,
             Err(error) => return drop(ended.send(Err(failed(error)))),
         };
-    let outcome = runtime.block_on(async {
+    let outcome = runtime.block_on(erased(async {
         let Setup { state, requests, client, method, has_begun } = setup;
         let own = Client::over(tokio::net::UnixStream::from_std(socket).map_err(failed)?, Duration::MAX);
         let session = Rc::new(Session {
@@ -122,7 +123,7 @@ pub(super) fn run(setup: Setup, socket: UnixStream, mut ended: oneshot::Sender<R
             () = session.report() => Ok(()),
             () = ended.closed() => Ok(()),
         }
-    });
+    }));
     runtime.shutdown_timeout(LOOKUP_TIMEOUT);
     let _ = ended.send(outcome);
 }

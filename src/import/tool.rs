@@ -4,6 +4,7 @@ use crate::client::{Endpoint, Url};
 use crate::config::Config;
 use crate::error::chain;
 use crate::server::tls;
+use crate::worker::tasks::erased;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::ffi::OsString;
 use std::io::Write;
@@ -27,7 +28,7 @@ pub(super) fn run<O>(
             return write!(std::io::stdout(), "{usage}").map(|()| 0).map_err(|error| error.to_string());
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| error.to_string())?.block_on(work(options))
+        runtime.map_err(|error| error.to_string())?.block_on(erased(work(options)))
     });
     ExitCode::from(outcome.unwrap_or_else(|why| {
         // There is no other place to say it.

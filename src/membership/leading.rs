@@ -11,6 +11,7 @@ use crate::cluster::link::Peer;
 use crate::cluster::metadata::{Change, NodeId, Standing};
 use crate::config::id;
 use crate::process::until_due;
+use crate::worker::tasks::erased;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -63,7 +64,7 @@ impl Membership {
                 if let Some(leader) = leader {
                     consensus.note_distance(leader, is_too_far);
                 }
-                asking.spawn_local(Rc::clone(&self).request_lease(consensus.clone(), is_too_far));
+                asking.spawn_local(erased(Rc::clone(&self).request_lease(consensus.clone(), is_too_far)));
                 asked = Instant::now();
                 next = asked + cluster.stretched(OVERLAP_DELAY);
                 continue;
@@ -195,12 +196,12 @@ impl Membership {
             latest_ns = asked_ns;
             if self.leader.borrow().has_proved() {
                 let (this, consensus) = (Rc::clone(&self), consensus.clone());
-                proving.spawn_local(async move {
+                proving.spawn_local(erased(async move {
                     // Such a proof does not show what earlier leaders have committed, so it is never a term's first.
                     if consensus.confirm_term().await == Some(led) {
                         this.leader.borrow_mut().proved(led, asked_ns, &this.map(), this.now_ns());
                     }
-                });
+                }));
             } else if consensus.confirm_quorum().await.is_ok() {
                 // First, this node must know what was agreed on under earlier leaders. It may have lost one
                 // election and won another meanwhile.

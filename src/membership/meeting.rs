@@ -12,12 +12,13 @@ use crate::state::cluster::Meeting;
 use crate::state::keyspace::Held;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, HANDSHAKE_TIMEOUT, Purpose};
+use crate::worker::tasks::spawn_local;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::lookup_host;
-use tokio::task::{spawn_blocking, spawn_local};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// How long a client waits for a node to be admitted, and for the whole command.

@@ -35,6 +35,7 @@ use crate::server::listeners::Listeners;
 use crate::state::State;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::transport::control::{ControlLinks, Incoming};
+use crate::worker::tasks::{erased, spawn_local};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub(crate) use setup::{Setup, set_up};
@@ -47,7 +48,6 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The kinds of frames on control links, besides those of the Raft group and the parts of large requests.
@@ -92,25 +92,28 @@ pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
         Err(error) => return state.fail(format!("cannot start the thread for the cluster: {error}")),
     };
     let local = tokio::task::LocalSet::new();
-    local.block_on(&runtime, async {
-        let own = Rc::new(Membership::new(Arc::clone(state), &setup, clients, jobs));
-        let body = Rc::clone(&own).run(setup);
-        tokio::select! {
-            () = body => {}
-            true = async { state.asked_to_leave().await; state.cluster.is_on() } => {
-                own.leave().await;
-                clients.close();
-                let _ = timeout(CLOSE_CLIENTS_TIMEOUT, dismiss(state)).await;
-                state.stop();
+    local.block_on(
+        &runtime,
+        erased(async {
+            let own = Rc::new(Membership::new(Arc::clone(state), &setup, clients, jobs));
+            let body = Rc::clone(&own).run(setup);
+            tokio::select! {
+                () = body => {}
+                true = async { state.asked_to_leave().await; state.cluster.is_on() } => {
+                    own.leave().await;
+                    clients.close();
+                    let _ = timeout(CLOSE_CLIENTS_TIMEOUT, dismiss(state)).await;
+                    state.stop();
+                }
+                () = state.stopped() => {}
             }
-            () = state.stopped() => {}
-        }
-        own.tell_losses().await;
-        let consensus = own.consensus.borrow_mut().take();
-        if let Some(consensus) = consensus {
-            let _ = timeout(Duration::from_secs(1), consensus.shutdown()).await;
-        }
-    });
+            own.tell_losses().await;
+            let consensus = own.consensus.borrow_mut().take();
+            if let Some(consensus) = consensus {
+                let _ = timeout(Duration::from_secs(1), consensus.shutdown()).await;
+            }
+        }),
+    );
     drop(local);
     runtime.shutdown_timeout(LOOKUP_TIMEOUT);
 }

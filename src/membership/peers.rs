@@ -10,12 +10,12 @@ use crate::engine::admit::release;
 use crate::server::jobs::Job;
 use crate::state::caches;
 use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
+use crate::worker::tasks::spawn_local;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 impl Membership {

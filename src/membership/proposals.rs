@@ -7,9 +7,9 @@ use crate::cluster::metadata::{self, Change, NodeId, Outcome};
 use crate::cluster::{regions, search};
 use crate::state::cluster::AdminProposal;
 use crate::transport::control::ANSWER_TIMEOUT;
+use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// Maximum bytes of settings that are combined into one change.

@@ -12,6 +12,7 @@ use crate::cluster::recovery::{self, EXPELLED, Holding, Losses};
 use crate::state::State;
 use crate::state::replication::Role;
 use crate::transport::control;
+use crate::worker::tasks::erased;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -149,7 +150,7 @@ impl Membership {
         let mut asking = JoinSet::new();
         for member in map.members.into_values().filter(|it| it.id != self.id() && !silent.contains(&it.id)) {
             let this = Rc::clone(self);
-            asking.spawn_local(async move { (this.report_of(&member, number).await, member) });
+            asking.spawn_local(erased(async move { (this.report_of(&member, number).await, member) }));
         }
         let mut outcome = Ok(());
         for (report, member) in asking.join_all().await {

@@ -8,10 +8,10 @@ use crate::replication::follower;
 use crate::replication::reconciler::{self, Action, Awaited, Position, Question, Reason, Reconciler};
 use crate::server::jobs::Job;
 use crate::state::State;
+use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// How often a primary checks its replicas while nothing is in flight.

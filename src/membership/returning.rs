@@ -9,10 +9,10 @@ use crate::persistence::spare;
 use crate::process::until_due;
 use crate::replication::reconciler::Inventory;
 use crate::state::keyspace::partition::PartitionSet;
+use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// How long a node may take to say what it has.

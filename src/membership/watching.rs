@@ -4,6 +4,7 @@ use super::{Membership, encode, kind};
 use crate::cluster::metadata::NodeId;
 use crate::process::until_due;
 use crate::replication::reconciler::Question;
+use crate::worker::tasks::erased;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -22,7 +23,7 @@ impl Membership {
             let (voters, mut asked) = (consensus.voters(), JoinSet::new());
             for (node, member) in map.members.iter().filter(|(node, _)| **node != self.id()) {
                 if !cluster.has_lease() || map.is_up(*node) && unreached.contains_key(node) {
-                    asked.spawn_local(Rc::clone(&self).ping(*node));
+                    asked.spawn_local(erased(Rc::clone(&self).ping(*node)));
                 } else if map.is_up(*node) && voters.nodes.contains(node) {
                     // It may be the next leader, and over a long distance a handshake outlasts a lease.
                     self.links.prepare(member);

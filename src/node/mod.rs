@@ -33,6 +33,7 @@ use crate::state::sync::worker::become_worker;
 use crate::transaction::participant;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::worker::codec::Protocol;
+use crate::worker::tasks::{erased, spawn_local};
 use crate::worker::{Worker, defrag, tick};
 use crossbeam::sync::WaitGroup;
 use std::io;
@@ -83,7 +84,7 @@ impl Node {
         let Signals { runtime, terminate, interrupt } = signals;
         runtime.spawn(health::serve(Arc::clone(&node.state)));
         runtime.spawn(service::report_status(Arc::clone(&node.state)));
-        let is_loaded = runtime.block_on(async {
+        let is_loaded = runtime.block_on(erased(async {
             tokio::select! {
                 biased;
                 () = node.state.snapshots.loaded() => true,
@@ -92,7 +93,7 @@ impl Node {
                 _ = terminate.recv() => false,
                 _ = interrupt.recv() => false,
             }
-        });
+        }));
         if is_loaded { Ok(Some(node)) } else { node.unless_failed().map(|_| None) }
     }
 
@@ -323,13 +324,13 @@ impl Node {
                 }
             }
         };
-        runtime.block_on(async {
+        runtime.block_on(erased(async {
             tokio::select! {
                 biased;
                 () = reports => {}
                 () = serves => {}
             }
-        });
+        }));
         report_stop();
         self.stop();
         self.join();
@@ -480,49 +481,47 @@ fn run_worker(
         Ok(runtime) => runtime,
         Err(error) => return state.fail(format!("cannot start a worker: {error}")),
     };
-    runtime.block_on(async {
+    runtime.block_on(erased(async {
         for (protocol, path, socket) in sockets {
             match UnixListener::from_std(socket) {
                 Ok(listener) => {
                     note_open(&state, protocol, listener.as_raw_fd(), format!("unix:{path}"));
                     let accept = listen::accept_unix(Arc::clone(&jobs), protocol, path, listener);
-                    drop(tokio::task::spawn_local(accept));
+                    drop(spawn_local(accept));
                 }
                 Err(error) => tracing::error!(%error, "cannot listen on the Unix socket"),
             }
         }
         listeners.serve(&state, index, &jobs);
-        let serving = tokio::task::spawn_local(serve_batches);
+        let serving = spawn_local(serve_batches);
         if index == 0 {
-            tokio::task::spawn_local(crate::export::leaving::stop_lone_node(Arc::clone(
-                &batches.worker.state,
-            )));
-            tokio::task::spawn_local(crate::import::run(std::rc::Rc::clone(&batches)));
+            spawn_local(crate::export::leaving::stop_lone_node(Arc::clone(&batches.worker.state)));
+            spawn_local(crate::import::run(std::rc::Rc::clone(&batches)));
         }
-        tokio::task::spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));
+        spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));
         if index == 0 {
-            tokio::task::spawn_local(settings::run(worker.clone()));
-            tokio::task::spawn_local(edits::run(worker.clone(), host));
-            tokio::task::spawn_local(crate::regions::keep(network::of(&worker)));
-            tokio::task::spawn_local(subscriptions::run(worker.clone()));
-            tokio::task::spawn_local(crate::broadcast::key_counts::run(worker.clone()));
-            tokio::task::spawn_local(crate::broadcast::load::run(worker.clone()));
-            tokio::task::spawn_local(crate::broadcast::awaited::run(worker.clone()));
-            tokio::task::spawn_local(crate::upstream::warm::run(network::of(&worker)));
-            tokio::task::spawn_local(eviction::run(worker.clone()));
-            tokio::task::spawn_local(persistence::jobs::run(worker.clone()));
-            tokio::task::spawn_local(sentinel::run(worker.clone()));
-            tokio::task::spawn_local(crate::broadcast::announced::run(worker.clone()));
-            tokio::task::spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));
-            tokio::task::spawn_local(crate::broadcast::passwords::run(Arc::clone(&state)));
+            spawn_local(settings::run(worker.clone()));
+            spawn_local(edits::run(worker.clone(), host));
+            spawn_local(crate::regions::keep(network::of(&worker)));
+            spawn_local(subscriptions::run(worker.clone()));
+            spawn_local(crate::broadcast::key_counts::run(worker.clone()));
+            spawn_local(crate::broadcast::load::run(worker.clone()));
+            spawn_local(crate::broadcast::awaited::run(worker.clone()));
+            spawn_local(crate::upstream::warm::run(network::of(&worker)));
+            spawn_local(eviction::run(worker.clone()));
+            spawn_local(persistence::jobs::run(worker.clone()));
+            spawn_local(sentinel::run(worker.clone()));
+            spawn_local(crate::broadcast::announced::run(worker.clone()));
+            spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));
+            spawn_local(crate::broadcast::passwords::run(Arc::clone(&state)));
         }
         let freed = Arc::clone(&state);
-        tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });
-        tokio::task::spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
-        tokio::task::spawn_local(tick::run(worker.clone(), jobs.workers()));
-        tokio::task::spawn_local(crate::worker::indexing::run(worker.clone(), jobs.workers()));
+        spawn_local(async move { freed.lazyfree.take_back().await });
+        spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
+        spawn_local(tick::run(worker.clone(), jobs.workers()));
+        spawn_local(crate::worker::indexing::run(worker.clone(), jobs.workers()));
         if index == 0 {
-            tokio::task::spawn_local(participant::keep(network::of(&worker)));
+            spawn_local(participant::keep(network::of(&worker)));
         }
         tokio::select! {
             () = state.stopped() => {}
@@ -531,6 +530,6 @@ fn run_worker(
         }
         // A client that is hung up on must not be able to connect to another worker, which is about to stop.
         listeners.close();
-    });
+    }));
     runtime.shutdown_timeout(LOOKUP_TIMEOUT);
 }

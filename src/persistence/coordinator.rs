@@ -16,6 +16,7 @@ use crate::transaction::join_all;
 use crate::transport::data::{NOT_UNDERSTOOD, kind, link};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
+use crate::worker::tasks::spawn_local;
 use bytes::Bytes;
 use shoal_protocol::resp::Proto;
 use std::rc::Rc;
@@ -155,7 +156,7 @@ impl Sessions {
     fn close(&self) {
         for node in self.nodes.iter().copied() {
             let (worker, number) = (Rc::clone(&self.worker), self.number);
-            tokio::task::spawn_local(async move {
+            spawn_local(async move {
                 // A session that has saved its file is waiting for the second question.
                 for ask in [Ask::Close, Ask::Finish] {
                     let _ = ask_node(&worker, node, number, ask).await;

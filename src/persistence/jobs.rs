@@ -10,6 +10,7 @@ use crate::state::clients::waiting::Waiter;
 use crate::state::import::Phase;
 use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
 use crate::state::{State, saved, unix_ms};
+use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, mail};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
         Job::Save => save(&worker, Purpose::Foreground).await.map(|()| "OK"),
         Job::Begin => match begin(&worker, Purpose::Background, false).await {
             Ok(saving) => {
-                tokio::task::spawn_local(saving);
+                spawn_local(saving);
                 Ok("Background saving started")
             }
             Err(why) if why == BUSY => {

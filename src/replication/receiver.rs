@@ -14,6 +14,7 @@ use crate::state::replication::Record;
 use crate::state::replication::effect;
 use crate::store::hasher::hash;
 use crate::worker::prefetch::Expected;
+use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, tasks};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -110,7 +111,7 @@ impl Applier {
         if log.is_on() && ends_sync {
             // Other nodes may give up their copies, and with them all of the partition that is on any disk.
             let (this, goal) = (Rc::clone(this), log.strict_goal(log.end()));
-            tokio::task::spawn_local(async move { this.acknowledge_at(&sender, id, goal).await });
+            spawn_local(async move { this.acknowledge_at(&sender, id, goal).await });
             return;
         }
         let goal = if log.is_on() { log.usual_goal(log.end()) } else { Goal::default() };

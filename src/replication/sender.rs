@@ -14,6 +14,7 @@ use crate::state::replication::ReplicationStream;
 use crate::state::replication::hints::{Hint, HintSender};
 use crate::transport::data::{connect, kind, link, open_link};
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -246,7 +247,7 @@ fn reaches(worker: &Rc<Worker>, hint_holder: NodeId) -> bool {
     let is_open = open_link(worker, hint_holder).is_some();
     if !is_open {
         let worker = Rc::clone(worker);
-        tokio::task::spawn_local(async move { link(&worker, hint_holder).await });
+        spawn_local(async move { link(&worker, hint_holder).await });
     }
     is_open
 }

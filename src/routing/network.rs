@@ -7,6 +7,7 @@ use crate::transaction::{Net, Network, Task, participant};
 use crate::transport::data::{is_down, kind, link};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
+use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -81,7 +82,7 @@ impl Network for Links {
     }
 
     fn spawn(&self, task: Task<'static, ()>) {
-        tokio::task::spawn_local(task);
+        spawn_local(task);
     }
 
     fn unix_ns(&self) -> u64 {

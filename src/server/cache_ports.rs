@@ -9,6 +9,7 @@ use super::listeners::{Unavailable, note_open, open_all};
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::worker::codec::Protocol;
+use crate::worker::tasks::erased;
 use parking_lot::Mutex;
 use socket2::SockRef;
 use std::collections::BTreeMap;
@@ -128,7 +129,7 @@ impl CachePorts {
                             );
                         }
                         fds.push(listener.as_raw_fd());
-                        tasks.spawn_local(listen::accept(Arc::clone(jobs), port.service, listener));
+                        tasks.spawn_local(erased(listen::accept(Arc::clone(jobs), port.service, listener)));
                     }
                     Err(error) => tracing::error!(%error, "cannot listen"),
                 }

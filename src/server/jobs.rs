@@ -8,13 +8,13 @@ use crate::connection::Batches;
 use crate::replication::sender;
 use crate::state::replication::ReplicationStream;
 use crate::transport::{data, relay};
+use crate::worker::tasks::spawn_local;
 use std::net::TcpStream;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::task::spawn_local;
 
 /// The number of clients a worker gets before the next worker gets any.
 ///

@@ -16,6 +16,7 @@ use crate::state::clients::{ClientShared, client_flag};
 use crate::tls::TlsAcceptor;
 use crate::worker::Worker;
 use crate::worker::codec::Protocol;
+use crate::worker::tasks::spawn_local;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use std::io;
 use std::net::SocketAddr;
@@ -171,7 +172,7 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
             } else if service.is_encrypted {
                 let listeners = Arc::clone(listeners);
                 let arrival = agree(Rc::clone(batches), service, seat, listeners, stream, peer, local);
-                drop(tokio::task::spawn_local(arrival));
+                drop(spawn_local(arrival));
             } else if let Some(client) = admit_tcp(batches, service, seat, Stream::Tcp(stream), peer, local) {
                 client.set_flag(client_flag::SENTINEL, service.role == Role::Sentinel);
             }
@@ -309,5 +310,5 @@ fn serve(batches: &Rc<Batches>, protocol: Protocol, seat: Seat, stream: Stream, 
     let worker = &batches.worker;
     worker.stats().connections.add(1);
     let connection = Connection::new(Rc::clone(worker), stream, protocol, client);
-    tokio::task::spawn_local(connection.serve_holding(Rc::clone(batches), seat));
+    spawn_local(connection.serve_holding(Rc::clone(batches), seat));
 }

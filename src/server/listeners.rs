@@ -12,6 +12,7 @@ use crate::state::memcache::Listener;
 use crate::state::{State, unix_ms};
 use crate::tls::ServerConfig;
 use crate::worker::codec::Protocol;
+use crate::worker::tasks::spawn_local;
 use atomic_waker::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
 use socket2::SockRef;
@@ -140,11 +141,11 @@ impl Listeners {
     pub(crate) fn serve(self: &Arc<Self>, state: &Arc<State>, worker: usize, jobs: &Arc<Jobs>) {
         for at in 0..PORTS.len() {
             let serve = Arc::clone(self).serve_port(Arc::clone(state), at, worker, Arc::clone(jobs));
-            drop(tokio::task::spawn_local(serve));
+            drop(spawn_local(serve));
         }
         if worker == 0 {
             let (this, state, jobs) = (Arc::clone(self), Arc::clone(state), Arc::clone(jobs));
-            drop(tokio::task::spawn_local(async move { this.caches.serve(&state, &jobs).await }));
+            drop(spawn_local(async move { this.caches.serve(&state, &jobs).await }));
         }
     }
 
@@ -165,7 +166,7 @@ impl Listeners {
                             note_open(&state, service.protocol, fd, format!("tcp:{address}"));
                         }
                         let accept = listen::accept(Arc::clone(&jobs), service, listener);
-                        tasks.push((fd, tokio::task::spawn_local(accept)));
+                        tasks.push((fd, spawn_local(accept)));
                     }
                     Err(error) => tracing::error!(%error, "cannot listen"),
                 }

@@ -43,6 +43,7 @@ use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
 use crate::worker::prefetch::Next;
 use crate::worker::run_memcache;
+use crate::worker::tasks::spawn_local;
 use held::Held;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
@@ -86,7 +87,7 @@ pub(crate) fn serve(worker: Rc<Worker>, link: Link) {
     let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
     let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
     let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier };
-    tokio::task::spawn_local(async move {
+    spawn_local(async move {
         let end = link.run_with(receiver).await;
         tracing::debug!("a link with node {node:016x} has ended: {end}");
         peer.borrow_mut().leave();
@@ -114,30 +115,26 @@ impl Handler for Receiver {
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
             kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
             kind::SURVEY => {
-                tokio::task::spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
+                spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
             }
             kind::MONITOR => {
-                tokio::task::spawn_local(monitor::asked(
-                    Arc::clone(&self.worker.state),
-                    sender.clone(),
-                    frame,
-                ));
+                spawn_local(monitor::asked(Arc::clone(&self.worker.state), sender.clone(), frame));
             }
             kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
-                tokio::task::spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
+                spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
             }
             kind::PULL => {
                 let state = Arc::clone(&self.worker.state);
-                tokio::task::spawn_local(crate::export::pull::answer(state, sender.clone(), frame));
+                spawn_local(crate::export::pull::answer(state, sender.clone(), frame));
             }
             kind::SNAPSHOT => {
                 let state = Arc::clone(&self.worker.state);
-                tokio::task::spawn_local(crate::persistence::session::answer(state, sender.clone(), frame));
+                spawn_local(crate::persistence::session::answer(state, sender.clone(), frame));
             }
             kind::FORWARD if RequestHeader::is_alone(&frame.payload) => {
-                tokio::task::spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
+                spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
             }
             _ => Peer::take(&self.peer, sender, frame),
         }
@@ -296,7 +293,7 @@ impl Peer {
         self.backlog.push_back((client, sender.clone(), frame));
         *self.waiting.entry(client).or_default() += 1;
         if self.backlog.len() == 1 {
-            tokio::task::spawn_local(Peer::work_off(Rc::clone(this)));
+            spawn_local(Peer::work_off(Rc::clone(this)));
         }
     }
 
@@ -400,7 +397,7 @@ impl Peer {
             }
             kind::SYNC_LOG => {
                 let (sender, frame, state) = (sender.clone(), frame.clone(), Arc::clone(&peer.worker.state));
-                tokio::task::spawn_local(async move {
+                spawn_local(async move {
                     sender.reply(
                         frame.id,
                         &crate::replication::wait_logged::asked(&state, &frame.payload).await,
@@ -410,7 +407,7 @@ impl Peer {
             }
             kind::COUNT => {
                 let (sender, frame, state) = (sender.clone(), frame.clone(), Arc::clone(&peer.worker.state));
-                tokio::task::spawn_local(async move {
+                spawn_local(async move {
                     let count = crate::replication::wait::asked(&state, &frame.payload).await;
                     sender.reply(frame.id, &count);
                 });
@@ -418,7 +415,7 @@ impl Peer {
             }
             kind::EVICT => {
                 let request = frame.payload.to_vec();
-                tokio::task::spawn_local(eviction::relieve(Rc::clone(&peer.worker), peer.node, request));
+                spawn_local(eviction::relieve(Rc::clone(&peer.worker), peer.node, request));
                 true
             }
             _ => {
@@ -576,7 +573,7 @@ impl Peer {
         let (worker, sender, lease_epoch) = (Rc::clone(&self.worker), sender.clone(), self.lease.epoch);
         self.running.insert(asker);
         let this = Rc::downgrade(this);
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let (mut client, mut out, flow) = running.await;
             if let Some(peer) = this.upgrade() {
                 let mut peer = peer.borrow_mut();
@@ -717,7 +714,7 @@ fn conclude(
         return true;
     }
     let (sender, worker) = (sender.clone(), Rc::clone(worker));
-    tokio::task::spawn_local(async move {
+    spawn_local(async move {
         let agreed = asked.is_empty() || Box::pin(settings::agreed(&worker, asked)).await;
         let arrived = agreed && held::are_confirmed(&mut waits).await;
         if arrived { sender.reply_from(id, reply) } else { sender.lose(id) }

@@ -18,6 +18,7 @@ use crate::state::clients::{ClientShared, client_flag};
 use crate::state::stats::requests::Service;
 use crate::state::{State, unix_ms};
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::{self, FrameScanner, Output, Proto};
 use shoal_protocol::state_server::{Action, Head, HeadParser, Reply, Request};
 use std::fmt::Display;
@@ -80,7 +81,7 @@ pub(super) fn admit(
         has_given_up: false,
     };
     // However it ends, both connections close.
-    drop(tokio::task::spawn_local(gateway.run()));
+    drop(spawn_local(gateway.run()));
     Some((theirs, client))
 }
 

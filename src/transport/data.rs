@@ -15,12 +15,12 @@ use crate::cluster::metadata::{Metadata, NodeId};
 use crate::state::State;
 use crate::transport;
 use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 /// What a link names that belongs to no worker.

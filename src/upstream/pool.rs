@@ -12,6 +12,7 @@ use crate::config::upstream::{Kind, Settings};
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
 use crate::state::upstream::Upstream;
+use crate::worker::tasks::spawn_local;
 use smallvec::{SmallVec, smallvec};
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
@@ -41,9 +42,9 @@ pub(crate) fn pool(state: &Arc<State>, db: usize) -> Option<Rc<Pool>> {
         let (before, upstream) = (pools.remove(&db), state.upstreams.of(db)?);
         let same = before.map(|(_, pool)| pool).filter(|pool| Arc::ptr_eq(&pool.upstream, &upstream));
         let pool = same.unwrap_or_else(|| {
-            tokio::task::spawn_local(close_when_replaced(Arc::clone(state), db, Arc::clone(&upstream)));
+            spawn_local(close_when_replaced(Arc::clone(state), db, Arc::clone(&upstream)));
             let pool = Rc::new(Pool::new(state, upstream, db));
-            tokio::task::spawn_local(upkeep::run(Rc::downgrade(&pool)));
+            spawn_local(upkeep::run(Rc::downgrade(&pool)));
             pool
         });
         pool.eject();

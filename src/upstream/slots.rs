@@ -11,6 +11,7 @@ use crate::client::Address;
 use crate::client::pipeline::{Dialect, Failure};
 use crate::client::redirection::Owners;
 use crate::client::topology::Shard;
+use crate::worker::tasks::{erased, spawn_local};
 use shoal_protocol::resp::Reply;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -99,7 +100,7 @@ impl Slots {
     /// Has the map asked for, unless that has just been done.
     pub(super) fn refresh(&self, pool: &Rc<Pool>) {
         if self.asked.get().1.is_none_or(|last| last.elapsed() >= REFRESH_INTERVAL) {
-            tokio::task::spawn_local(self.ask_next(pool));
+            spawn_local(self.ask_next(pool));
         }
     }
 
@@ -132,7 +133,7 @@ impl Slots {
             }
             // A node that hangs goes on being asked while the next one is.
             let next = Instant::now() + REFRESH_INTERVAL;
-            let asking = tokio::task::spawn_local(self.ask_next(pool));
+            let asking = spawn_local(self.ask_next(pool));
             if let Ok(Ok(Err(why))) = tokio::time::timeout_at(next, asking).await {
                 failure = Failure::new(false, why.to_string());
                 tokio::time::sleep_until(next).await;
@@ -159,7 +160,7 @@ impl Slots {
     /// Takes over the latest of the Sentinels' views. Without an epoch to compare with, any one of them may be stale.
     async fn ask_all_sentinels(&self, pool: &Rc<Pool>, time: usize) -> Result<(), Failure> {
         let mut asking = JoinSet::new();
-        (0..self.seeds).for_each(|node| _ = asking.spawn_local(ask(Rc::clone(pool), node)));
+        (0..self.seeds).for_each(|node| _ = asking.spawn_local(erased(ask(Rc::clone(pool), node))));
         let mut latest = next_view(&mut asking).await.ok_or_else(|| self.failure.borrow().clone())?;
         let until = Instant::now() + MAX_GRACE.min(pool.settings().timeout / 4);
         while let Ok(Some(view)) = tokio::time::timeout_at(until, next_view(&mut asking)).await {

@@ -4,12 +4,12 @@
 use super::pool::{Pool, Server};
 use super::replicas;
 use crate::state::unix_ms;
+use crate::worker::tasks::spawn_local;
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::task::spawn_local;
 
 /// How often a Sentinel is asked. All else is done once in a round of so many ticks.
 const TICK: Duration = Duration::from_millis(200);

@@ -25,6 +25,7 @@ use crate::state::warm::{ALL_SERVERS, Fetch, Job, Outcome, Refusal, ServerId};
 use crate::state::{State, unix_ms};
 use crate::store::entry::{Entry, Extras};
 use crate::transaction::Net;
+use crate::worker::tasks::{erased, spawn_local};
 use notices::{Notices, tell_all};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -34,7 +35,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::{Builder, LocalOptions};
-use tokio::task::{JoinSet, spawn_local};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 /// The time between two rounds of maintenance.
@@ -89,7 +90,7 @@ pub(crate) async fn run(net: Net) {
     let (own, (notices, mut noticed)) = (Arc::clone(state), tokio::sync::mpsc::unbounded_channel());
     let work = move || match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
         Ok(runtime) => {
-            runtime.block_on(serve(&own, notices));
+            runtime.block_on(erased(serve(&own, notices)));
             runtime.shutdown_background();
         }
         Err(error) => own.fail(format!("cannot start the runtime of warm mode: {error}")),
@@ -242,12 +243,12 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
     };
     for target in pool.holders(&fetch.key).into_iter().filter(is_read) {
         let (state, pool, fetch) = (Arc::clone(state), Rc::clone(&pool), Arc::clone(fetch));
-        asked.spawn_local(async move {
+        asked.spawn_local(erased(async move {
             match pool.settings().kind {
                 Kind::Memcached => memcached::fetch(pool, &target, &fetch.key).await,
                 _ => redis::fetch(&state, pool, &target, &fetch.key).await,
             }
-        });
+        }));
     }
     let first = async {
         let mut outcome = Outcome::Missing;

@@ -1,9 +1,9 @@
-//! Background work that begins with every batch. Each new task takes its id from a counter that all threads write, so
-//! tasks that have finished wait for further work.
+//! Starts the tasks of a thread.
 
 use std::cell::RefCell;
 use std::pin::Pin;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 /// How many tasks of a thread wait for work at most.
 const MAX_IDLE: usize = 64;
@@ -14,7 +14,19 @@ thread_local! {
     static IDLE: RefCell<Vec<oneshot::Sender<Work>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs `work` as [`tokio::task::spawn_local`] would.
+/// Hides the type of a future from tokio. Otherwise the compiler makes tokio's machinery anew for each type, and a copy of the future's
+/// own code for each codegen unit that has a part of that machinery.
+pub(crate) fn erased<'a, T>(work: impl Future<Output = T> + 'a) -> Pin<Box<dyn Future<Output = T> + 'a>> {
+    Box::pin(work)
+}
+
+/// [`tokio::task::spawn_local`] for [`erased`] `work`.
+pub(crate) fn spawn_local<T: 'static>(work: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+    tokio::task::spawn_local(erased(work))
+}
+
+/// [`spawn_local`] for work that begins with every batch. Each new task takes its id from a counter that all threads write, so tasks
+/// that have finished wait for further work.
 pub(crate) fn spawn(work: impl Future<Output = ()> + 'static) {
     let work: Work = Box::pin(work);
     // An idle task may have ended with its runtime.
@@ -23,7 +35,7 @@ pub(crate) fn spawn(work: impl Future<Output = ()> + 'static) {
         None => Some(work),
     };
     if let Some(work) = left {
-        tokio::task::spawn_local(work_on(work));
+        spawn_local(work_on(work));
     }
 }
 

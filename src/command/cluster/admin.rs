@@ -12,7 +12,7 @@ use super::naming::Address;
 use super::view::{find_one, name_of, slots_text};
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Refusal, Standing};
 use crate::cluster::plan::{Movement, forecast};
-use crate::engine::client::job::BackgroundJob;
+use crate::engine::client::job::{BackgroundJob, Lookup, Resolved};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
@@ -135,8 +135,7 @@ fn order_forget(cluster: &Cluster, map: &Metadata, node: NodeId, args: Args) -> 
     Ok(Order::Propose(if changes.len() == 1 { Change::Leave(node) } else { Change::Several(changes) }))
 }
 
-/// Carries out the `order` for the member with this `name`, which probably `is_gone`. A host name is looked up by a task, so
-/// that a slow name server holds up no other client.
+/// Carries out the `order` for the member with this `name`, which probably `is_gone`. The connection waits if a host name has to be looked up.
 fn about_node(
     cx: &mut Cx,
     args: Args,
@@ -158,19 +157,17 @@ fn about_node(
         Some(text) => out.verbatim(*b"txt", text.as_bytes()),
         None => out.simple("OK"),
     })?;
-    let args = OwnedArgs::from_iter(args.iter());
-    let task = async move |state: Arc<State>| {
-        let (node, cluster) = (address.member(&state, &map, is_gone).await, &state.cluster);
-        // The map may have changed during the lookup.
-        let map = cluster.map();
-        let node = node.and_then(|node| find_one(&map, name_of(node).as_bytes(), is_gone));
+    let (args, hosts) = (OwnedArgs::from_iter(args.iter()), address.hosts_to_look_up(cx.state, &map));
+    let resume = move |state: &State, resolved: &Resolved| {
+        let (cluster, map) = (&state.cluster, state.cluster.map());
+        let node = address.member(state, &map, resolved, is_gone);
         match node.and_then(|node| order(cluster, &map, node, args.as_args())) {
             Ok(Order::Propose(change)) => submit(cluster, change, |done| answer(done.map(|()| None))),
             Ok(Order::DryRun(change)) => answer(describe_forecast(&map, change).map(Some)),
             Err(error) => answer(Err(error)),
         }
     };
-    cx.client.request.errand = Some(BackgroundJob::Lookup(Box::new(|state| Box::pin(task(state)))));
+    cx.client.request.errand = Some(BackgroundJob::Lookup(Lookup { hosts, resume: Box::new(resume) }));
     Ok(())
 }
 

@@ -2,8 +2,8 @@
 
 use crate::state::State;
 use shoal_protocol::resp::OwnedArgs;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// A WAIT request, on which the connection is blocked.
@@ -32,12 +32,21 @@ pub enum BackgroundJob {
     AwaitFeeds,
     /// CLUSTER EACH and the like: asks all nodes. The text is the address by which the client knows this one.
     Survey(Survey, String),
-    /// CLUSTER FORGET and the like: looks up a host name, and then answers the client.
+    /// CLUSTER FORGET and the like: looks up host names.
     Lookup(Lookup),
 }
 
-/// Makes the task of a [`BackgroundJob::Lookup`].
-pub(crate) type Lookup = Box<dyn FnOnce(Arc<State>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+/// The host names that a command needs the addresses of.
+pub struct Lookup {
+    pub(crate) hosts: Vec<String>,
+    pub(crate) resume: Resume,
+}
+
+/// The rest of a command, which answers its client.
+type Resume = Box<dyn FnOnce(&State, &Resolved) + Send>;
+
+/// The addresses of each host name; none if its lookup has failed.
+pub(crate) type Resolved = HashMap<String, Vec<IpAddr>>;
 
 /// What all nodes are asked for.
 pub enum Survey {

@@ -9,6 +9,7 @@ use crate::state::transaction::{Answer, Ask, TransactionId};
 use crate::transaction::{Net, participant};
 use crate::worker::Worker;
 use crate::worker::proxy::wait;
+use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::{Args, Output};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ impl Wait {
             let keys = all.iter().filter(is_there).map(|key| key.to_vec()).collect();
             let ask = Ask::Await { id, partitions, db, keys, token: token.1 };
             let (net, changed) = (Rc::clone(net), Rc::clone(&changed));
-            tokio::task::spawn_local(async move {
+            spawn_local(async move {
                 if node == id.node {
                     wait_here(net.worker(), ask).await
                 } else {

@@ -13,6 +13,7 @@ use crate::routing::header::RequestHeader;
 use crate::state::clients::client_flag;
 use crate::transport::data::FORGOTTEN;
 use crate::worker::proxy::{Waited, wait};
+use crate::worker::tasks::spawn_local;
 use bytes::Buf;
 use shoal_protocol::resp::Output;
 use std::cell::RefCell;
@@ -79,7 +80,7 @@ impl Peer {
         self.proxies.insert(token, Arc::clone(&client.shared));
         let (worker, sender, id) = (Rc::clone(&self.worker), sender.clone(), frame.id);
         let this = Rc::downgrade(this);
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let waited = wait(&worker, &mut client, &mut out).await;
             if let Some(peer) = this.upgrade() {
                 peer.borrow_mut().proxies.remove(&token);

@@ -24,6 +24,7 @@ use crate::state::State;
 use crate::state::clients::{ClientShared, Mail};
 use crate::state::pubsub::{Kind, encode, hears_events};
 use crate::upstream::{Dialect, Effect, Exchange, Pool, Target, pool};
+use crate::worker::tasks::spawn_local;
 use link::Link;
 use shoal_protocol::resp::{Args, Output, Proto};
 use std::cell::{Cell, RefCell};
@@ -99,7 +100,7 @@ struct Task(AbortHandle);
 
 impl Task {
     fn spawn(work: impl Future<Output = ()> + 'static) -> Task {
-        Task(tokio::task::spawn_local(work).abort_handle())
+        Task(spawn_local(work).abort_handle())
     }
 }
 

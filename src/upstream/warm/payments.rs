@@ -7,13 +7,13 @@ use crate::state::replication::Waits;
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::payment::{Order, Payment};
 use crate::transaction::join_all;
+use crate::worker::tasks::spawn_local;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 /// How many bytes may be in flight, so that a burst does not time out in the queue of a healthy server.

@@ -273,8 +273,11 @@ async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_roun
     let start = |caches| member(&dirs[1]).set("cache", caches).join(first.addresses()).start();
     let second = start("carts db=1").await.unwrap();
     second.open::<u8, u8>("carts").await.unwrap().set(&1, &7).await.unwrap();
-    eventually("the cluster settles", async || [&first, &second].into_iter().all(super::cluster::is_settled))
-        .await;
+    eventually("the cluster settles", async || {
+        ask(&second, "CLUSTER INFO").contains("cluster_size:2")
+            && ask(&second, "CLUSTER STATUS").contains("left to do: nothing")
+    })
+    .await;
     second.shutdown().await.unwrap();
 
     let second = start("pages db=3").await.unwrap();

@@ -1,0 +1,20 @@
+//! Looks up host names for a command while its connection is blocked, so that a slow name server holds up no other client.
+
+use crate::engine::client::job::{Lookup, Resolved};
+use crate::transaction::join_all;
+use crate::worker::Worker;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn answer(worker: Rc<Worker>, Lookup { hosts, resume }: Lookup) {
+    let resolve = async |host: String| {
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host((&*host, 0))).await;
+        let ips = found.into_iter().flatten().flatten().map(|address| address.ip().to_canonical()).collect();
+        (host, ips)
+    };
+    resume(&worker.state, &Resolved::from_iter(join_all(hosts.into_iter().map(resolve)).await));
+}
