@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test host test-host lowest-versions test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
+.PHONY: run cluster deb check test host test-host features lowest-versions test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -59,6 +59,12 @@ test-host: host
 	target/host/debug/shoal-host
 	cargo test $(ALL) --no-run --test it
 	CARGO_INCREMENTAL=0 SHOAL_BINARY=$(CURDIR)/target/debug/shoal cargo test $(HOST)
+
+# Whether the library compiles with each of its features alone.
+features:
+	for feature in mimalloc lua admin tls tower-sessions; do \
+		cargo clippy --no-default-features --features $$feature --lib -- -D warnings || exit; \
+	done
 
 # Whether Shoal compiles with the lowest versions that Cargo.toml allows; needs a nightly compiler. It works on a copy without
 # the tests' dependencies, which would raise some versions.

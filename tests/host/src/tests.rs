@@ -116,6 +116,20 @@ fn scripts_are_refused_and_libraries_are_kept() {
 }
 
 #[test]
+fn an_import_takes_what_scripts_write_and_stops_at_a_library() {
+    let (full, dir) = (full_node(&[]), TempDir::new().unwrap());
+    let node = start(&dir, &[]).unwrap();
+    let (mut there, mut here) = (full.connect(), connect(&node));
+    ok(&mut here, &["REPLICAOF", "127.0.0.1", &full.resp_addr().port().to_string()]);
+    for count in ["1", "2"] {
+        ok(&mut there, &["EVAL", INCR, "1", "n"]);
+        until(&mut here, "GET n", &format!("{count:?}"));
+    }
+    ok(&mut there, &["FUNCTION", "LOAD", LIBRARY]);
+    until(&mut here, "CLUSTER STATUS", "cargo feature 'lua'");
+}
+
+#[test]
 fn a_proxy_passes_scripts_on() {
     let (full, dir) = (full_node(&[]), TempDir::new().unwrap());
     let upstream = &*format!("redis {}", full.resp_addr());
