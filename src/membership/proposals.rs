@@ -51,6 +51,10 @@ impl Membership {
                         _ => sleep(HEARTBEAT_INTERVAL).await,
                     }
                 };
+                // Otherwise this node alone would have the change, and would tell nobody of a second attempt.
+                if outcome.is_none() {
+                    crate::broadcast::settings::revert(&self.state).await;
+                }
                 together.iter().for_each(|proposal| proposal.answer(outcome));
             }
         }

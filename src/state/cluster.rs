@@ -92,6 +92,8 @@ pub struct Cluster {
     pub(crate) meetings: Mailbox<Meeting>,
     /// The requests of CLUSTER RECOVER, on their way to the same thread.
     pub(crate) recoveries: Mailbox<Recovery>,
+    /// The settings that were proposed last. Proposals are answered in order.
+    pub(crate) latest_proposal: Mutex<Weak<SettingsProposal>>,
     /// Requests to apply the map's settings again. Each is called once that is done.
     pub(crate) reversions: Mailbox<Box<dyn FnOnce() + Send>>,
     /// How full and how busy the other nodes are.
@@ -137,6 +139,10 @@ pub struct SettingsProposal {
 }
 
 impl SettingsProposal {
+    pub(crate) fn is_answered(&self) -> bool {
+        self.answer.lock().is_some()
+    }
+
     /// Sets the outcome; `None` if it is unknown.
     pub fn answer(&self, outcome: Option<Outcome>) {
         *self.answer.lock() = Some(outcome);
@@ -378,6 +384,7 @@ impl Cluster {
             answer: Mutex::default(),
             waker: AtomicWaker::new(),
         });
+        *self.latest_proposal.lock() = Arc::downgrade(&proposal);
         self.settings_proposals.send(Arc::clone(&proposal));
         proposal
     }

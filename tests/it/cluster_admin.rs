@@ -588,9 +588,9 @@ fn requests_stay_behind_a_blocked_one_whose_key_comes_to_their_node() {
     assert_eq!(client.recv().expect("a reply"), Value::Int(1));
 }
 
-/// The node used to keep the cache that only it knew, and to answer a second attempt with OK although it had told nobody.
+/// The node used to keep a setting that only it knew, and to answer a second attempt with OK although it had told nobody.
 #[test]
-fn a_cache_that_the_cluster_has_not_agreed_on_is_undone() {
+fn a_setting_that_the_cluster_has_not_agreed_on_is_undone() {
     let mut cluster = Cluster { nodes: vec![member_with(None, &["--cluster-lease-time", "5000"])] };
     for _ in 0..2 {
         cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &["--witness", "yes"]));
@@ -600,9 +600,20 @@ fn a_cache_that_the_cluster_has_not_agreed_on_is_undone() {
     });
     let (node, witnesses) = cluster.nodes.split_first().expect("three nodes");
     witnesses.iter().for_each(|witness| signal(witness, "STOP"));
-    let (reply, caches) = (ask(node, "CACHE SET pages db=1"), ask(node, "CONFIG GET cache"));
+    let mut first = node.connect();
+    first.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
+    harness::eventually("it holds here", || ask(node, "CONFIG GET cache").contains("pages"));
+    let mut other = node.connect();
+    other.send(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"]).expect("sent");
+    let mut second = node.connect();
+    second.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
+    let [replies @ .., second] = [first, other, second]
+        .map(|mut client| client.recv_within(PATIENCE).expect("it stays").expect("a reply").to_string());
+    let left = ask(node, "CONFIG GET cache maxmemory-policy");
     witnesses.iter().for_each(|witness| signal(witness, "CONT"));
-    assert!(reply.starts_with("-UNKNOWN") && !caches.contains("pages"), "{reply} {caches}");
-    cluster.await_that("it is agreed", || ask(node, "CACHE SET pages db=1") == "+OK");
-    cluster.await_that("the others have it", || ask(&witnesses[0], "CONFIG GET cache").contains("pages"));
+    assert!(
+        replies.iter().all(|reply| reply.starts_with("-UNKNOWN")) && second.starts_with('-'),
+        "{replies:?} {second}"
+    );
+    assert!(!left.contains("pages") && left.contains("noeviction"), "{left}");
 }

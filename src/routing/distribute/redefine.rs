@@ -39,6 +39,8 @@ impl PendingRequest<'_> {
                 return reply;
             }
         }
+        // An earlier attempt may hold here and yet be undone. This one would find nothing to change, and answer OK.
+        settings::await_proposals(&worker.state).await;
         let mut gathered = Vec::new();
         let frozen = self.freeze(|| (how.concerned)(&worker.state, args), &mut gathered).await;
         worker.with_site(self.client, &mut out, |context| match &frozen {
@@ -47,8 +49,6 @@ impl PendingRequest<'_> {
         });
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if !settings::agreed(worker, asked).await {
-            // Otherwise this node alone would follow the new rules, and would answer a second attempt with OK at once.
-            settings::revert(&worker.state).await;
             return self.counted(UNKNOWN.to_vec());
         }
         let is_done = frozen.map(drop).is_ok();
