@@ -57,7 +57,7 @@ pub enum Error {
     NoConfigFile,
     /// This configuration file cannot be rewritten, as a file that it includes defines users.
     UsersIncluded(PathBuf),
-    /// A node that ran cannot go on. The text says why.
+    /// A node cannot go on, or a check of it has failed. The text says why.
     Failed(String),
 }
 

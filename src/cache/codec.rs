@@ -22,7 +22,7 @@ pub struct Auto;
 
 impl<V: Serialize + DeserializeOwned> Codec<V> for Auto {
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError> {
-        Ok(value::to_bytes(value)?)
+        readable_json::<V>(self, value::to_bytes(value)?)
     }
 
     #[inline]
@@ -37,7 +37,7 @@ pub struct Json;
 
 impl<V: Serialize + DeserializeOwned> Codec<V> for Json {
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError> {
-        Ok(serde_json::to_vec(value)?)
+        readable_json::<V>(self, serde_json::to_vec(value)?)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, CodecError> {
@@ -47,13 +47,14 @@ impl<V: Serialize + DeserializeOwned> Codec<V> for Json {
 
 /// The binary format of the crate `postcard`. It is compact, and keeps NaN and maps with any keys.
 ///
-/// It stores no names, so it cannot read untagged enums or flattened fields, and may not notice that a type has changed.
+/// It stores no names, so it refuses untagged enums, flattened or skipped fields and `serde_json::Value`. It may not notice that a value
+/// was written with another type or codec.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Postcard;
 
 impl<V: Serialize + DeserializeOwned> Codec<V> for Postcard {
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError> {
-        Ok(postcard::to_stdvec(value)?)
+        readable::<V>(self, postcard::to_stdvec(value)?)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, CodecError> {
@@ -62,4 +63,15 @@ impl<V: Serialize + DeserializeOwned> Codec<V> for Postcard {
             (_, rest) => Err(format!("{} bytes follow the value", rest.len()).into()),
         }
     }
+}
+
+/// Refuses `bytes` that `codec` has written and cannot read, so that the writer gets the error and not every reader.
+fn readable<V>(codec: &impl Codec<V>, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
+    codec.decode(&bytes).map_err(|why| format!("it could not be read back: {why}"))?;
+    Ok(bytes)
+}
+
+/// [`readable`] where JSON needs it: it writes NaN and infinity as `null`.
+fn readable_json<V>(codec: &impl Codec<V>, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
+    if memchr::memmem::find(&bytes, b"null").is_some() { readable(codec, bytes) } else { Ok(bytes) }
 }

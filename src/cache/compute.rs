@@ -23,7 +23,9 @@ impl Cache {
     /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, panics or is
     /// cancelled, the next one computes; if its node dies, after at most three seconds. A value that somebody sets
     /// meanwhile is not overwritten. If `key` is removed meanwhile, the result is returned and not stored, as it may be out of
-    /// date. `compute` must not itself ask for `key`, or lock it.
+    /// date. A removal by tags does not count, as the key has no tags yet. `compute` must not itself ask for `key`, or lock it.
+    ///
+    /// A result that is larger than the whole cache is returned and not stored. A full cache that may not evict gives [`Error::OutOfMemory`].
     pub async fn get_or_compute<T, E>(
         &self,
         key: &str,
@@ -62,6 +64,9 @@ impl Cache {
         let _renewing = self.keep_renewing(&lock);
         let value = compute.await?;
         let bytes = codec.encode(&value).map_err(Error::Encode)?;
+        if let Err(Error::OutOfMemory(_)) = self.named.check_size(&bytes).await {
+            return Ok(value);
+        }
         let stored = match lock.value.take() {
             Some(unreadable) => self.put(key, bytes, &[b"IFEQ", &unreadable], options).await.map(drop),
             None => match lock.end(lock.filling(&bytes, options)).await {

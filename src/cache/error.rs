@@ -54,6 +54,10 @@ impl Error {
             "MISCONF" if text.contains("may have run") => Error::UnknownOutcome(text),
             "CLUSTERDOWN" | "BUSY" | "NOREPLICAS" | "MISCONF" | "TRYAGAIN" => Error::Unavailable(text),
             "UNKNOWN" => Error::UnknownOutcome(text),
+            // The rest names a command that the caller has never heard of.
+            _ if text.starts_with("ERR invalid expire time") => {
+                Error::Refused("ERR invalid expire time: it must not be zero".into())
+            }
             _ => Error::Refused(text),
         }
     }

@@ -81,8 +81,9 @@ impl Lock {
         value: &T,
         options: &Options,
     ) -> Result<(), Error> {
-        let request =
-            self.holder().request("ITEM.UNLOCK").arg("VALUE").arg(value::encode(value)?).options(options);
+        let value = value::encode(value)?;
+        self.holder().named.check_size(&value).await?;
+        let request = self.holder().request("ITEM.UNLOCK").arg("VALUE").arg(value).options(options);
         self.end(request).await
     }
 

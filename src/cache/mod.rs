@@ -44,7 +44,8 @@
 //! languages see `hello`, `42` and `{"items":["tea"]}`, and any value can be read as `Vec<u8>`. A string is quoted only if its type could
 //! otherwise return as something else, such as an untagged enum that holds `"1"`.
 //!
-//! The limits of JSON apply: keys of maps are strings or numbers, and NaN and infinity become `null`. Another [`Codec`] avoids them.
+//! The limits of JSON apply: keys of maps are strings or numbers, and NaN and infinity become `null`, so a typed handle refuses them
+//! outside an `Option`. Another [`Codec`] avoids these limits.
 //!
 //! # Cancellation
 //!
@@ -111,6 +112,11 @@ impl Cache {
     /// The name of the cache.
     pub fn name(&self) -> &str {
         &self.named.name
+    }
+
+    /// The database that a Redis client selects to reach the cache.
+    pub async fn database(&self) -> Result<usize, Error> {
+        self.named.db().await
     }
 
     /// A handle whose [`get`](Cache::get) keeps values of other nodes in a near cache of `max_bytes`.
@@ -214,6 +220,7 @@ impl Cache {
         condition: &[&[u8]],
         options: &Options,
     ) -> Result<bool, Error> {
+        self.named.check_size(&value).await?;
         let request = Request::new("SET").arg(key).arg(value).args(condition).options(options);
         Ok(self.named.write(request, Changes::Key(key)).await? != Reply::Null)
     }

@@ -10,6 +10,7 @@ use super::near::Near;
 use super::request::Request;
 use super::turns::Turns;
 use super::{Cache, Error};
+use crate::config::id;
 use crate::server::jobs::Jobs;
 use crate::state::State;
 use crate::state::pubsub::tracking::Tracker;
@@ -128,6 +129,24 @@ impl Named {
         let db = cache.ok_or_else(|| Error::UnknownCache(self.name.clone()))?.db;
         self.resolved.store((version + 1) << DB_BITS | db as u64, Ordering::Relaxed);
         Ok(db)
+    }
+
+    /// Refuses a `value` that exceeds all the memory of the cache. It would evict every other key, and then itself.
+    pub(super) async fn check_size(&self, value: &[u8]) -> Result<(), Error> {
+        let (state, db) = (&self.host.state, self.db().await?);
+        let limit = match state.caches.quota(db) {
+            _ if state.upstreams.is_proxied(db) => 0,
+            // Other nodes may have more memory.
+            0 if !state.cluster.is_on() => state.config.size(id::MAXMEMORY),
+            quota => quota,
+        };
+        if limit > 0 && value.len() > limit {
+            let (bytes, name) = (value.len(), &self.name);
+            return Err(Error::OutOfMemory(format!(
+                "the value has {bytes} bytes, and the cache {name:?} may hold only {limit}"
+            )));
+        }
+        Ok(())
     }
 
     /// Runs a request that changes nothing.

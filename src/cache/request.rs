@@ -21,7 +21,8 @@ impl Options {
         Options::default()
     }
 
-    /// Sets the lifetime, which is rounded up to milliseconds and must not be zero.
+    /// Sets the lifetime, which is rounded up to milliseconds and must not be zero. In a cache with a
+    /// [time to idle](super::Settings::time_to_idle), a use of the key extends it to that time.
     pub fn ttl(self, ttl: Duration) -> Options {
         Options { ttl: Some(ttl), ..self }
     }

@@ -43,7 +43,11 @@ impl Eviction {
 /// The rules of a cache, for [`Node::open_with`](crate::Node::open_with). A cache keeps those that are not given.
 #[derive(Clone, Debug, Default)]
 #[must_use]
-pub struct Settings(BTreeMap<String, String>);
+pub struct Settings {
+    words: BTreeMap<String, String>,
+    /// Whether it was given a time to live and a time to idle.
+    has_two_lifetimes: bool,
+}
 
 impl Settings {
     /// No settings.
@@ -56,19 +60,19 @@ impl Settings {
         self.set("db", number)
     }
 
-    /// The memory that it may take on each node, including copies, and what happens beyond that.
+    /// The memory that it may take on each node, including copies, and what happens beyond that. 0 removes the limit.
     pub fn max_memory(self, bytes: u64, eviction: Eviction) -> Settings {
         self.set("maxmemory", bytes).set("policy", eviction.policy())
     }
 
-    /// Lets keys that are written without a lifetime expire so long after that write. This replaces a time to idle.
+    /// Lets keys that are written without a lifetime expire so long after that write. `set("ttl", 0)` turns that off.
     pub fn time_to_live(self, time: Duration) -> Settings {
-        self.duration("ttl", time).set("sliding", "no")
+        self.lifetime(time, "no")
     }
 
-    /// Lets keys expire so long after their last use. This replaces a time to live.
+    /// Lets keys expire so long after their last use, also those written with a shorter lifetime. A cache cannot have a time to live as well.
     pub fn time_to_idle(self, time: Duration) -> Settings {
-        self.duration("ttl", time).set("sliding", "yes")
+        self.lifetime(time, "yes")
     }
 
     /// Has `set` store nothing for so long after a key was removed, so that a slow request cannot undo a logout.
@@ -83,8 +87,13 @@ impl Settings {
 
     /// Any setting of a `cache` line, such as `set("replicated", "no")`.
     pub fn set(mut self, name: &str, value: impl ToString) -> Settings {
-        self.0.insert(name.to_ascii_lowercase(), value.to_string());
+        self.words.insert(name.to_ascii_lowercase(), value.to_string());
         self
+    }
+
+    fn lifetime(mut self, time: Duration, sliding: &str) -> Settings {
+        self.has_two_lifetimes |= self.words.get("sliding").is_some_and(|earlier| earlier != sliding);
+        self.duration("ttl", time).set("sliding", sliding)
     }
 
     /// In a `cache` line, 0 turns a setting off, which nobody means by a lifetime of zero.
@@ -96,8 +105,11 @@ impl Settings {
 impl Cache {
     /// Creates the cache unless it exists, and gives it these `settings`.
     pub(crate) async fn define(&self, settings: &Settings) -> Result<(), Error> {
+        if settings.has_two_lifetimes {
+            return Err(Error::Refused("ERR a cache has either a time to live or a time to idle".into()));
+        }
         let (named, caches) = (&*self.named, &self.named.host.state.caches);
-        let words = Vec::from_iter(settings.0.iter().map(|(name, value)| format!("{name}={value}")));
+        let words = Vec::from_iter(settings.words.iter().map(|(name, value)| format!("{name}={value}")));
         // A definition holds here before the cluster has agreed on it, so a second caller must not take it for done.
         let _alone = named.defining.lock().await;
         await_edits(named).await?;
@@ -106,7 +118,7 @@ impl Cache {
             let db = match named.db().await {
                 // CACHE SET holds up all nodes, and programs open their caches at every start.
                 Ok(_) if has_settings(named, &words) => return Ok(()),
-                Err(Error::UnknownCache(_)) if !settings.0.contains_key("db") => {
+                Err(Error::UnknownCache(_)) if !settings.words.contains_key("db") => {
                     Some(format!("db={}", free_database(named).await?))
                 }
                 Ok(_) | Err(Error::UnknownCache(_)) => None,
@@ -150,8 +162,7 @@ async fn free_database(named: &Named) -> Result<usize, Error> {
         )))
     };
     // Such a node starts with the caches of its directives alone, and would not find the saved keys of this one again.
-    let follows_directives = state.config.is_named(id::CACHE) && state.config.declared_caches.is_none();
-    if follows_directives && state.keeps_data() && !state.cluster.is_on() {
+    if !state.config.restores_cache(&named.name) && state.keeps_data() && !state.cluster.is_on() {
         return refuse(
             "this node saves data and has `cache` directives. If it was saved, the log of the start shows its database",
         );

@@ -68,6 +68,11 @@ impl<K: Key, V, C> Cache<K, V, C> {
         Cache { untyped: self.untyped.with_near_cache(max_bytes), ..self }
     }
 
+    /// The figures of the near cache; all 0 if there is none.
+    pub fn near_cache_stats(&self) -> super::NearCacheStats {
+        self.untyped.near_cache_stats()
+    }
+
     /// The handle that has tags, versions, locks and events. Its keys are strings, and its codec is [`Auto`].
     pub fn untyped(&self) -> &super::Cache {
         &self.untyped

@@ -117,6 +117,7 @@ impl Cache {
         value: Vec<u8>,
         options: &Options,
     ) -> Result<Version, Error> {
+        self.named.check_size(&value).await?;
         let request = Request::new("ITEM.SET").arg(key).number(expected.0).arg(value).options(options);
         Ok(Version(integer(self.named.write(request, Changes::Key(key)).await?)? as u64))
     }

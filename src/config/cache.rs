@@ -280,12 +280,16 @@ impl Caches {
         Caches(moved.collect())
     }
 
-    /// These caches, and those of the `others` that have neither the name nor the database nor a port of one of them.
+    /// Whether `other` has neither the name nor the database nor a port of one of these.
+    pub(crate) fn has_room_for(&self, other: &Cache) -> bool {
+        self.iter().all(|own| own.name != other.name) && other.check(self.iter()).is_ok()
+    }
+
+    /// These caches, and those of the `others` that they have room for.
     pub(crate) fn beside(&self, others: &Caches) -> Caches {
-        let fits = |other: &&Cache| {
-            self.iter().all(|own| own.name != other.name) && other.check(self.iter()).is_ok()
-        };
-        let mut all = Vec::from_iter(self.iter().chain(others.iter().filter(fits)).cloned());
+        let mut all = Vec::from_iter(
+            self.iter().chain(others.iter().filter(|other| self.has_room_for(other))).cloned(),
+        );
         all.sort_by_key(|cache| cache.db);
         Caches(all)
     }
@@ -315,6 +319,14 @@ impl Config {
     /// The named caches.
     pub(crate) fn named_caches(&self) -> Caches {
         Caches::parse(&self.text(id::CACHE)).expect("stored values are valid")
+    }
+
+    /// Whether a lone node takes the cache with this `name` from its snapshot or log, rather than from its directives.
+    pub(crate) fn restores_cache(&self, name: &str) -> bool {
+        match &self.declared_caches {
+            Some(declared) => declared.iter().all(|cache| cache.name != name),
+            None => !self.is_named(id::CACHE),
+        }
     }
 
     /// The port on which this node listens for a cache that is configured with `port`; `None` if there is no such port.

@@ -9,6 +9,7 @@
 //! This file refers to directives by name only if they have no row in the table, because they have no value
 //! to get or set.
 
+use super::optional::{NO_ADMIN, NO_TLS};
 use std::path::{Path, PathBuf};
 
 use super::complaint::{self, bad};
@@ -77,7 +78,8 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
             let (reason, expected) = (String::from(reason), id.row().kind.expected());
             // The reason for an invalid word may already list all valid ones.
             let is_named = expected.split_once(" of ").is_some_and(|(_, all)| reason.ends_with(all));
-            bad(place, words, reason, if is_named { "" } else { &expected })
+            let is_complete = is_named || [NO_TLS, NO_ADMIN].contains(&&*reason);
+            bad(place, words, reason, if is_complete { "" } else { &expected })
         });
     }
     let refuse = |reason: &str, expected: &str| Err(bad(place, words, reason, expected));

@@ -7,7 +7,7 @@ use super::{id, parse_given};
 /// The reasons for a refusal.
 pub(crate) const NO_LUA: &str = "this node was built without the cargo feature 'lua'";
 pub(crate) const NO_TLS: &str = "this node was built without the cargo feature 'tls'";
-const NO_ADMIN: &str = "this node was built without the cargo feature 'admin'";
+pub(super) const NO_ADMIN: &str = "this node was built without the cargo feature 'admin'";
 
 pub(crate) const HAS_LUA: bool = cfg!(feature = "lua");
 pub(crate) const HAS_TLS: bool = cfg!(feature = "tls");

@@ -44,6 +44,12 @@ impl Node {
         .await
     }
 
+    /// Whether a node of its cluster could die now without a loss or an outage, as `/health/safe` tells it; the error says what is missing.
+    /// In a rolling restart, wait for this before the next program stops. A node that is alone is never safe.
+    pub fn check_safe(&self) -> Result<(), Error> {
+        crate::command::cluster::safety::check(&self.state).map_err(Error::Failed)
+    }
+
     /// Ready once the node stops serving: by a client's `SHUTDOWN`, or with the error that it has failed by.
     /// [`shutdown`](Node::shutdown) must follow, to save its data.
     pub async fn stopped(&self) -> Result<(), Error> {
@@ -53,7 +59,7 @@ impl Node {
 }
 
 impl Builder {
-    /// The memory that all keys and values of this node may take, including copies, and what happens beyond that.
+    /// The memory that all keys and values of this node may take, including copies, and what happens beyond that. 0 is no limit.
     pub fn max_memory(self, bytes: u64, eviction: Eviction) -> Builder {
         self.set("maxmemory", bytes).set("maxmemory-policy", eviction.policy())
     }
@@ -99,10 +105,13 @@ impl Builder {
         self.set("maxclients", count)
     }
 
-    /// Forms a cluster with the nodes that listen at these addresses (`host:port`), which may have its own among others. This needs
+    /// Forms a cluster with the nodes that listen at these addresses (`host:port`, or several with commas), which may have its own among others. This needs
     /// [`listen`](Builder::listen) and a [`dir`](Builder::dir).
     pub fn join(self, members: impl IntoIterator<Item = impl ToString>) -> Builder {
-        self.set("join", Vec::from_iter(members.into_iter().map(|member| member.to_string())).join(" "))
+        self.set(
+            "join",
+            Vec::from_iter(members.into_iter().map(|member| member.to_string())).join(" ").replace(',', " "),
+        )
     }
 
     /// How long [`start`](Builder::start) waits for the cluster; 30 seconds by default. With `None` it does not wait, and requests do.

@@ -166,7 +166,7 @@ fn warn_of_passwords(state: &State) {
     for cache in config.named_caches().iter() {
         if let Some(advice) = passwords::advice_on(cache) {
             tracing::warn!("{advice}");
-        } else if !is_member && !config.is_named(id::CACHE) && passwords::of_cache(cache).is_some() {
+        } else if !is_member && config.restores_cache(&cache.name) && passwords::of_cache(cache).is_some() {
             tracing::warn!(
                 "the upstream-auth of cache '{}' is not saved with the data: for the next start, put the cache into the \
                  configuration file, as CONFIG REWRITE does",

@@ -210,25 +210,6 @@ pub fn notify(config: &Config, news: &str) {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pid_file_lives_as_long_as_its_owner() {
-        let path = std::env::temp_dir().join(format!("shoal-pid-{}", std::process::id()));
-        let mut config = Config::default();
-        assert!(PidFile::write(&config).is_none());
-        config.set("pidfile", &path.to_string_lossy()).expect("a path");
-        let file = PidFile::write(&config).expect("can be written");
-        assert_eq!(fs::read_to_string(&path).expect("is there"), format!("{}\n", std::process::id()));
-        drop(file);
-        assert!(!path.exists());
-        config.set("pidfile", "/no/such/directory/pid").expect("a path");
-        assert!(PidFile::write(&config).is_none());
-    }
-}
-
 /// Logs the node's addresses, and how to test that it works.
 pub fn announce(node: &super::Node) {
     let mut places = Vec::new();
@@ -267,4 +248,23 @@ pub fn announce(node: &super::Node) {
     }
     hints.truncate(2);
     tracing::info!("Ready to accept connections: {}; try: {}", places.join("; "), hints.join(" or: "));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pid_file_lives_as_long_as_its_owner() {
+        let path = std::env::temp_dir().join(format!("shoal-pid-{}", std::process::id()));
+        let mut config = Config::default();
+        assert!(PidFile::write(&config).is_none());
+        config.set("pidfile", &path.to_string_lossy()).expect("a path");
+        let file = PidFile::write(&config).expect("can be written");
+        assert_eq!(fs::read_to_string(&path).expect("is there"), format!("{}\n", std::process::id()));
+        drop(file);
+        assert!(!path.exists());
+        config.set("pidfile", "/no/such/directory/pid").expect("a path");
+        assert!(PidFile::write(&config).is_none());
+    }
 }

@@ -94,6 +94,9 @@ fn set(state: &State, id: Id, value: &str, is_decided: bool) -> Result<(), Strin
         return Err(refused(why));
     }
     tracing::info!("{name} is {saved:?}, as it was when the snapshot was saved");
+    if let Some(why) = state.config.check_caches().err().filter(|_| id == id::CACHE) {
+        tracing::warn!("the saved caches do not fit this node: {why}");
+    }
     Ok(())
 }
 

@@ -16,8 +16,8 @@ impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
         let mut values = Vec::with_capacity(keys.len());
         for batch in keys.chunks(BATCH_KEYS) {
             let batch = Vec::from_iter(batch.iter().map(|key| K::to_bytes(key.borrow())));
-            for bytes in self.fetch(&batch).await? {
-                values.push(bytes.map(|bytes| self.decode(&bytes)).transpose()?);
+            for (key, bytes) in batch.iter().zip(self.fetch(&batch).await?) {
+                values.push(bytes.map(|bytes| self.decode_at(key, &bytes)).transpose()?);
             }
         }
         Ok(values)
@@ -36,6 +36,7 @@ impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
                 bytes = 0;
             }
             let value = self.encode(value)?;
+            self.untyped.named.check_size(&value).await?;
             bytes += value.len();
             batch.push(Request::new("SET").arg(K::to_bytes(key.borrow())).arg(value).options(options));
         }
@@ -67,6 +68,13 @@ impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
         Entries { keys: self.keys(), values: Vec::new() }
     }
 
+    /// Decodes one of many values, so its error names the `key`.
+    fn decode_at(&self, key: &[u8], bytes: &[u8]) -> Result<V, Error> {
+        self.codec
+            .decode(bytes)
+            .map_err(|why| Error::Decode(format!("key \"{}\": {why}", key.escape_ascii()).into()))
+    }
+
     async fn fetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
         let request = Request::new("MGET").args(keys);
         array(self.untyped.named.read(request).await?)?.into_iter().map(string).collect()
@@ -87,11 +95,7 @@ impl<K: Key, V, C> Keys<'_, K, V, C> {
     /// The next key; `None` at the end. No key is skipped if this fails or is cancelled.
     pub async fn next(&mut self) -> Result<Option<K>, Error> {
         self.fill().await?;
-        Ok(self.pop())
-    }
-
-    fn pop(&mut self) -> Option<K> {
-        K::from_bytes(&self.batch.pop()?)
+        Ok(self.batch.pop().and_then(|key| K::from_bytes(&key)))
     }
 
     /// Scans until the batch has a key, or there are no more.
@@ -134,8 +138,8 @@ impl<K: Key, V, C: Codec<V>> Entries<'_, K, V, C> {
                 self.values = self.keys.cache.fetch(&self.keys.batch).await?;
             }
             // The key may have gone since the scan.
-            if let Some((key, bytes)) = self.keys.pop().zip(self.values.pop().flatten()) {
-                return Ok(Some((key, self.keys.cache.decode(&bytes)?)));
+            if let Some((key, bytes)) = self.keys.batch.pop().zip(self.values.pop().flatten()) {
+                return Ok(K::from_bytes(&key).zip(Some(self.keys.cache.decode_at(&key, &bytes)?)));
             }
         }
     }

@@ -7,7 +7,7 @@ use serde::forward_to_deserialize_any;
 use serde_json::{Error, Result};
 
 /// The bytes, and the kind of the type that reads them. It refuses what that kind is never written as, so that the JSON of another type is
-/// not taken for a string.
+/// seldom taken for a string or for bytes.
 pub(super) struct Raw<'de>(pub(super) &'de [u8], pub(super) Kind);
 
 impl<'de> Raw<'de> {
@@ -20,7 +20,7 @@ impl<'de> Raw<'de> {
     }
 
     fn bytes(self) -> Result<&'de [u8]> {
-        if self.1 == Kind::Unknown { Err(Error::custom("the type is stored as JSON")) } else { Ok(self.0) }
+        if self.1.is_mistaken(self.0, false) { Err(Error::custom("it is JSON")) } else { Ok(self.0) }
     }
 }
 
@@ -43,7 +43,11 @@ impl<'de> Deserializer<'de> for Raw<'de> {
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         // JSON gives a string to whoever asks for bytes, too.
-        visitor.visit_borrowed_bytes(if self.1 == Kind::Unknown { self.text()?.as_bytes() } else { self.0 })
+        visitor.visit_borrowed_bytes(if self.1 == Kind::Unknown {
+            self.text()?.as_bytes()
+        } else {
+            self.bytes()?
+        })
     }
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -55,7 +59,7 @@ impl<'de> Deserializer<'de> for Raw<'de> {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {
-        self.deserialize_seq(visitor)
+        Raw(self.0, if self.1 == Kind::Unknown { self.1 } else { Kind::Array }).deserialize_seq(visitor)
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {

@@ -72,9 +72,12 @@ pub(crate) fn edits(state: &State) -> BTreeSet<Item> {
             && record.fingerprints.get(item) != Some(&fingerprint(&own_users(state)[item]))
     };
     edits.retain(|item| now.contains_key(item) || !(is_witness || was_void(item)));
-    // A program that no longer declares a cache may open it instead.
+    // A program that no longer declares a cache may open it instead, unless another one takes its place.
     if let Some(declared) = &state.config.declared_caches {
-        edits.retain(|item| !matches!(item, Item::Cache { name, .. } if declared.iter().all(|cache| cache.name != *name)));
+        let present = state.config.named_caches();
+        let stays =
+            |name: &str| present.iter().any(|cache| cache.name == name && declared.has_room_for(cache));
+        edits.retain(|item| !matches!(item, Item::Cache { name, .. } if stays(name)));
     }
     edits
 }

@@ -40,7 +40,7 @@ fn ok(client: &mut Client, request: &[&str]) -> Value {
 #[track_caller]
 fn assert_names(feature: &str, error: impl ToString) {
     let text = error.to_string();
-    assert!(text.contains(&format!("cargo feature '{feature}'")), "{text}");
+    assert!(text.contains(&format!("cargo feature '{feature}'")) && !text.contains("; expected"), "{text}");
 }
 
 /// Repeats a request until its reply contains `wanted`.

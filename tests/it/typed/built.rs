@@ -51,6 +51,19 @@ async fn a_node_leaves_its_process_as_it_is() {
     // The kit reserves its ports with one more. The kernel's table may skip a line while other tests change it.
     eventually("it has no cluster port", async || tcp_sockets() == 2).await;
     assert_ne!(limits(), before);
+    a_cluster_logs_only_its_own_lines().await;
+}
+
+/// The program's log used to get nine lines a second from openraft.
+async fn a_cluster_logs_only_its_own_lines() {
+    let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+    let file = dirs[0].join("log");
+    tracing_subscriber::fmt().with_writer(std::fs::File::create(&file).unwrap()).init();
+    let first = member(&dirs[0]).start().await.unwrap();
+    let seeds = format!("{0},{0}", first.addresses()[0]);
+    let _second = member(&dirs[1]).join([seeds]).start().await.unwrap();
+    let log = std::fs::read_to_string(file).unwrap();
+    assert!(log.contains("founded cluster") && !log.contains("openraft"), "{log}");
 }
 
 /// A start that failed halfway used to leave its workers running.
@@ -159,6 +172,11 @@ async fn visiting_the_keys_keeps_stale_values() {
 async fn counters_lifetimes_and_quotas() {
     let node = builder().start().await.unwrap();
     assert!(matches!(node.open::<u8, u8>("two words").await, Err(Error::Refused(_))));
+    assert!(
+        node.open_with::<u8, u8>("c", &Settings::new().time_to_live(MINUTE).time_to_idle(MINUTE))
+            .await
+            .is_err()
+    );
     let hits: Cache<String, i64> =
         node.open_with("hits", &Settings::new().database(1).time_to_live(MINUTE * 60)).await.unwrap();
     assert_eq!([hits.incr("a", 5).await.unwrap(), hits.incr("a", -7).await.unwrap()], [5, -2]);
@@ -172,6 +190,7 @@ async fn counters_lifetimes_and_quotas() {
     );
     assert_eq!(hits.update("b", &Options::new(), |old| old.unwrap() * 21).await.unwrap(), 42);
     assert_eq!(ask(&node, "GET b"), "42");
+    assert_eq!(hits.untyped().database().await.unwrap(), 1);
     assert!(hits.persist("a").await.unwrap() && hits.remove("b").await.unwrap());
     assert_eq!([hits.ttl("a").await.unwrap(), hits.ttl("b").await.unwrap()], [Ttl::Unlimited, Ttl::Missing]);
 
@@ -185,6 +204,13 @@ async fn counters_lifetimes_and_quotas() {
             "{stored:?}"
         );
         assert!((50..200).contains(&small.entry_count().await.unwrap()));
+        // A value that can never fit used to evict the others.
+        let (huge, options) = ("x".repeat(2 << 20), Options::new());
+        assert!(small.set(&0, &huge).await.unwrap_err().to_string().contains("may hold only 1048576"));
+        assert!(small.update(&0, &options, |_| huge.clone()).await.is_err());
+        assert!(small.set_many(&[(0, huge.clone())], &options).await.is_err());
+        assert!(small.get_or_compute(&1000, &options, async { Ok::<_, Error>(huge) }).await.is_ok() || !fits);
+        assert!(small.entry_count().await.unwrap() >= 50);
     }
 }
 
@@ -196,6 +222,9 @@ async fn a_value_of_an_earlier_type_is_computed_again_unless_somebody_sets_it() 
     let (new, options) = (old.untyped().typed::<u8, (u32, u32)>(), Options::new());
     old.set_many(&[(1, "one".into()), (2, "two".into())], &options).await.unwrap();
     assert!(matches!(new.get(&1).await, Err(Error::Decode(_))));
+    assert!(
+        matches!(new.get_many(&[3, 2]).await, Err(Error::Decode(why)) if why.to_string().contains("key \"2\""))
+    );
     assert_eq!(new.get_or_compute(&1, &options, async { Ok::<_, Error>((1, 1)) }).await.unwrap(), (1, 1));
     let (mut entries, mut outcomes) = (new.entries(), Vec::new());
     while let Some(entry) = entries.next().await.transpose() {
@@ -226,7 +255,9 @@ async fn three_nodes_open_the_same_caches_at_once_and_keep_many_keys_when_one_di
     let all = Vec::from_iter(keys.iter().cloned().zip(values));
     writer.set_many(&all, &Options::new().tag("all")).await.unwrap();
     assert_eq!([reader.entry_count().await.unwrap(), other.entry_count().await.unwrap()], [700, 0]);
+    eventually("a node may die", async || third.check_safe().is_ok()).await;
     drop(third);
+    eventually("no further one may", async || first.check_safe().is_err()).await;
 
     // A task shows that the futures are `Send`.
     let reading = tokio::spawn(async move {
@@ -284,4 +315,9 @@ async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_roun
     second.open::<u8, u8>("pages").await.unwrap();
     assert_eq!(second.open::<u8, u8>("carts").await.unwrap().get(&1).await.unwrap(), Some(7));
     assert!(ask(&second, "CONFIG GET cache").contains("carts db=1 pages db=3"));
+    second.shutdown().await.unwrap();
+
+    let second = start("renamed db=3").await.unwrap();
+    second.open::<u8, u8>("renamed").await.unwrap();
+    assert!(ask(&second, "CONFIG GET cache").contains("carts db=1 renamed db=3"));
 }

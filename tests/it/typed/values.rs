@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use shoal::cache::{Auto, Codec};
+use shoal::cache::{Auto, Codec, Json, Postcard};
 use std::borrow::Cow;
 use std::fmt::Debug;
 
@@ -113,8 +113,16 @@ fn text_is_not_taken_for_another_type() {
     assert!(Codec::<(u8, u8)>::decode(&Auto, b"42").is_err());
     assert!(Codec::<Any>::decode(&Auto, br#"{"a":1}"#).is_err());
     assert!(Codec::<Option<String>>::decode(&Auto, br#"{"a":1}"#).is_err());
+    assert!(Codec::<Validated<Vec<std::num::NonZeroU8>>>::decode(&Auto, b"[0]").is_err());
     assert!(Codec::<u8>::decode(&Auto, b"a").is_err());
     assert!(Codec::<String>::decode(&Auto, b"\xff").is_err());
+}
+
+#[test]
+fn what_could_not_be_read_back_is_refused() {
+    assert!(Auto.encode(&(1, f64::NAN)).is_err() && Json.encode(&f32::INFINITY).is_err());
+    assert!(Postcard.encode(&Any::Number(1)).is_err());
+    assert_eq!(stored((None::<f64>, "null".to_string())), br#"[null,"null"]"#);
 }
 
 #[tokio::test]
