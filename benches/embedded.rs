@@ -31,7 +31,7 @@ async fn main() -> Result<ExitCode> {
         cache.set(key, &value).await?;
     }
     println!("Strings of {VALUE_BYTES} bytes, one caller; the median of {ROUNDS} rounds.\n");
-    let mut held = row("get, lone node", Some(300.0), &keys, async |key| get(&cache, key).await).await?;
+    let mut held = row("get, lone node", Some(250.0), &keys, async |key| get(&cache, key).await).await?;
 
     for name in ["second", "third"] {
         nodes.push(start(&dir, name, nodes.first())?);
@@ -44,7 +44,7 @@ async fn main() -> Result<ExitCode> {
         get(&near, &key).await?;
         if near.near_cache_stats().misses == misses { own.push(key) } else { others.push(key) }
     }
-    held &= row("get, key of this node", Some(300.0), &own, async |key| get(&cache, key).await).await?;
+    held &= row("get, key of this node", Some(250.0), &own, async |key| get(&cache, key).await).await?;
     held &= row("get, near-cache hit", Some(200.0), &others, async |key| get(&near, key).await).await?;
     row("get, key of another node", None, &others, async |key| get(&cache, key).await).await?;
     row("set, key of this node", None, &own, async |key| Ok(cache.set(key, &value).await?)).await?;
