@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 /// How long to wait for the serving nodes. A node that has died is out of the map long before.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Delay before a retry while a script runs, or a proposal is open.
+/// Delay before a retry while a script runs.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// Applies the settings of each new map, for ever.
@@ -60,15 +60,6 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             () = state.cluster.newer(map.version) => {}
             asked = state.cluster.reversions.receive() => reversions = asked,
         }
-    }
-}
-
-/// Waits until the changes that this node has proposed so far are agreed on or undone.
-pub(crate) async fn await_proposals(state: &State) {
-    let latest = state.cluster.latest_proposal.lock().upgrade();
-    // Only its own client can be woken by its answer.
-    while latest.as_ref().is_some_and(|latest| !latest.is_answered()) {
-        sleep(RETRY_DELAY).await;
     }
 }
 

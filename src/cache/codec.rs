@@ -47,7 +47,7 @@ impl<V: Serialize + DeserializeOwned> Codec<V> for Json {
 
 /// The binary format of the crate `postcard`. It is compact, and keeps NaN and maps with any keys.
 ///
-/// It stores no names, so it refuses untagged enums, flattened or skipped fields and `serde_json::Value`. It may not notice that a value
+/// It stores no names, so it refuses untagged enums, flattened fields, `skip_serializing_if` and `serde_json::Value`. It may not notice that a value
 /// was written with another type or codec.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Postcard;

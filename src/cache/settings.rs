@@ -110,14 +110,14 @@ impl Cache {
         }
         let (named, caches) = (&*self.named, &self.named.host.state.caches);
         let words = Vec::from_iter(settings.words.iter().map(|(name, value)| format!("{name}={value}")));
-        // A definition holds here before the cluster has agreed on it, so a second caller must not take it for done.
-        let _alone = named.defining.lock().await;
         await_edits(named).await?;
         loop {
             let seen = caches.version();
             let db = match named.db().await {
                 // CACHE SET holds up all nodes, and programs open their caches at every start.
-                Ok(_) if has_settings(named, &words) => return Ok(()),
+                Ok(_) if has_settings(named, &words) && !named.host.state.cluster.has_open_change() => {
+                    return Ok(());
+                }
                 Err(Error::UnknownCache(_)) if !settings.words.contains_key("db") => {
                     Some(format!("db={}", free_database(named).await?))
                 }

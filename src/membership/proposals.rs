@@ -51,8 +51,10 @@ impl Membership {
                         _ => sleep(HEARTBEAT_INTERVAL).await,
                     }
                 };
-                // Otherwise this node alone would have the change, and would tell nobody of a second attempt.
+                // A failed change is undone, or this node alone would have it. Later ones may build on it, and fail with it.
                 if outcome.is_none() {
+                    together.extend(proposals.drain(..));
+                    together.extend(self.state.cluster.settings_proposals.drain().await);
                     crate::broadcast::settings::revert(&self.state).await;
                 }
                 together.iter().for_each(|proposal| proposal.answer(outcome));

@@ -2,7 +2,6 @@
 //!
 //! The file is opened for every line, as in Redis, so log rotation does not need to notify this process.
 
-pub(super) mod guest;
 mod line;
 
 use crate::config::{Config, id};

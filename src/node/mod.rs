@@ -175,7 +175,6 @@ impl Node {
                 persistence::start::restore(&state, setup.cluster());
                 drop(loading);
                 if !state.snapshots.is_loading() {
-                    let _quiet = (!crate::memory::is_dedicated()).then(log::guest::hide_openraft);
                     membership::run(&state, setup, &listeners, jobs);
                 }
             }

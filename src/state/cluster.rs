@@ -92,7 +92,7 @@ pub struct Cluster {
     pub(crate) meetings: Mailbox<Meeting>,
     /// The requests of CLUSTER RECOVER, on their way to the same thread.
     pub(crate) recoveries: Mailbox<Recovery>,
-    /// The settings that were proposed last. Proposals are answered in order.
+    /// The last proposal of a client. Proposals are answered in order.
     pub(crate) latest_proposal: Mutex<Weak<SettingsProposal>>,
     /// Requests to apply the map's settings again. Each is called once that is done.
     pub(crate) reversions: Mailbox<Box<dyn FnOnce() + Send>>,
@@ -139,10 +139,6 @@ pub struct SettingsProposal {
 }
 
 impl SettingsProposal {
-    pub(crate) fn is_answered(&self) -> bool {
-        self.answer.lock().is_some()
-    }
-
     /// Sets the outcome; `None` if it is unknown.
     pub fn answer(&self, outcome: Option<Outcome>) {
         *self.answer.lock() = Some(outcome);
@@ -384,9 +380,13 @@ impl Cluster {
             answer: Mutex::default(),
             waker: AtomicWaker::new(),
         });
-        *self.latest_proposal.lock() = Arc::downgrade(&proposal);
         self.settings_proposals.send(Arc::clone(&proposal));
         proposal
+    }
+
+    /// Whether a client has changed a setting at this node that may yet be undone, as the cluster has not agreed on it.
+    pub(crate) fn has_open_change(&self) -> bool {
+        self.latest_proposal.lock().upgrade().is_some_and(|latest| latest.answer.lock().is_none())
     }
 
     /// [Proposes](Cluster::propose_settings) settings, and waits for the outcome, but not until other nodes have applied them.

@@ -616,4 +616,6 @@ fn a_setting_that_the_cluster_has_not_agreed_on_is_undone() {
         "{replies:?} {second}"
     );
     assert!(!left.contains("pages") && left.contains("noeviction"), "{left}");
+    cluster.await_that("changes work again", || ask(node, "CACHE SET later db=2") == "+OK");
+    cluster.await_that("the others get them", || ask(&witnesses[0], "CONFIG GET cache").contains("later"));
 }

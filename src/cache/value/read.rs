@@ -2,7 +2,7 @@
 
 use super::Kind;
 use serde::de::value::SeqDeserializer;
-use serde::de::{Deserializer, Error as _, IntoDeserializer, Visitor};
+use serde::de::{Deserializer, Error as _, IgnoredAny, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Result};
 
@@ -20,7 +20,9 @@ impl<'de> Raw<'de> {
     }
 
     fn bytes(self) -> Result<&'de [u8]> {
-        if self.1.is_mistaken(self.0, false) { Err(Error::custom("it is JSON")) } else { Ok(self.0) }
+        let is_json =
+            || self.1.is_mistaken(self.0, false) && serde_json::from_slice::<IgnoredAny>(self.0).is_ok();
+        if self.1 == Kind::Unknown || is_json() { Err(Error::custom("it is JSON")) } else { Ok(self.0) }
     }
 }
 

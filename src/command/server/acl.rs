@@ -316,6 +316,7 @@ fn deluser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.int(gone.len() as i64);
     shared_settings::agree(cx, gone);
+    shared_settings::await_open_changes(cx);
     Ok(())
 }
 

@@ -134,10 +134,18 @@ pub(crate) fn change(cx: &mut Cx, pairs: &[(&[u8], &[u8])]) -> Result<(), SetErr
         shared_settings::agree(cx, vec![user]);
     }
     shared_settings::agree_on_directives(cx, &change);
+    if pairs.iter().any(|(name, _)| is_shared(name)) {
+        shared_settings::await_open_changes(cx);
+    }
     if change.touches(id::MAXMEMORY) || change.touches(id::MAXMEMORY_CLIENTS) {
         limits::evict_clients(cx.state, cx.stats);
     }
     Ok(())
+}
+
+/// Whether setting the directive with this `name` changes all nodes of a cluster.
+fn is_shared(name: &[u8]) -> bool {
+    parse::is(name, "requirepass") || shared_settings::are_shared(&[(name, b"")])
 }
 
 /// Checks that the caches fit this node, and the memory of all others, if `change` concerns them.
@@ -248,7 +256,6 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 const OF_SET: Inspect = Inspect {
     is_secret,
     refusal_on_each: |args| {
-        let is_shared = |name| parse::is(name, "requirepass") || shared_settings::are_shared(&[(name, b"")]);
         let has_shared = args.iter().skip(2).step_by(2).any(is_shared);
         has_shared.then_some("ERR all nodes share that directive: use CONFIG SET without CLUSTER EACH")
     },

@@ -39,6 +39,14 @@ pub fn agree(cx: &mut Cx, mut settings: Settings) {
     cx.client.conditions.share(cx.state, settings);
 }
 
+/// Makes the reply wait for the changes of other clients, and fail with them. A retry finds nothing to change while its first attempt
+/// holds here, and must not report success for that.
+pub(crate) fn await_open_changes(cx: &mut Cx) {
+    if cx.client.conditions.asked.is_empty() && cx.state.cluster.has_open_change() {
+        cx.client.conditions.asked.push(cx.state.cluster.propose_settings(Settings::new()));
+    }
+}
+
 /// Must be called before a shared setting is changed: a node that has just started does not know the present
 /// ones, and would overwrite them.
 pub fn must_be_known(state: &State) -> Result<(), CmdError> {

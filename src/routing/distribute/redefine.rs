@@ -39,8 +39,6 @@ impl PendingRequest<'_> {
                 return reply;
             }
         }
-        // An earlier attempt may hold here and yet be undone. This one would find nothing to change, and answer OK.
-        settings::await_proposals(&worker.state).await;
         let mut gathered = Vec::new();
         let frozen = self.freeze(|| (how.concerned)(&worker.state, args), &mut gathered).await;
         worker.with_site(self.client, &mut out, |context| match &frozen {

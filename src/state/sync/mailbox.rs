@@ -24,6 +24,12 @@ impl<T> Mailbox<T> {
         let _ = self.sender.send(message);
     }
 
+    /// Takes all messages that there are now.
+    pub(crate) async fn drain(&self) -> Vec<T> {
+        let mut receiver = self.receiver.lock().await;
+        std::iter::from_fn(|| receiver.try_recv().ok()).collect()
+    }
+
     /// Takes all messages once there are any.
     pub async fn receive(&self) -> VecDeque<T> {
         let mut messages = Vec::new();

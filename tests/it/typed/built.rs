@@ -51,19 +51,6 @@ async fn a_node_leaves_its_process_as_it_is() {
     // The kit reserves its ports with one more. The kernel's table may skip a line while other tests change it.
     eventually("it has no cluster port", async || tcp_sockets() == 2).await;
     assert_ne!(limits(), before);
-    a_cluster_logs_only_its_own_lines().await;
-}
-
-/// The program's log used to get nine lines a second from openraft.
-async fn a_cluster_logs_only_its_own_lines() {
-    let dirs = [(); 2].map(|()| TempDir::new().unwrap());
-    let file = dirs[0].join("log");
-    tracing_subscriber::fmt().with_writer(std::fs::File::create(&file).unwrap()).init();
-    let first = member(&dirs[0]).start().await.unwrap();
-    let seeds = format!("{0},{0}", first.addresses()[0]);
-    let _second = member(&dirs[1]).join([seeds]).start().await.unwrap();
-    let log = std::fs::read_to_string(file).unwrap();
-    assert!(log.contains("founded cluster") && !log.contains("openraft"), "{log}");
 }
 
 /// A start that failed halfway used to leave its workers running.
@@ -205,7 +192,7 @@ async fn counters_lifetimes_and_quotas() {
         );
         assert!((50..200).contains(&small.entry_count().await.unwrap()));
         // A value that can never fit used to evict the others.
-        let (huge, options) = ("x".repeat(2 << 20), Options::new());
+        let (huge, options) = ("x".repeat(1 << 20), Options::new());
         assert!(small.set(&0, &huge).await.unwrap_err().to_string().contains("may hold only 1048576"));
         assert!(small.update(&0, &options, |_| huge.clone()).await.is_err());
         assert!(small.set_many(&[(0, huge.clone())], &options).await.is_err());
@@ -301,7 +288,9 @@ async fn shutdown_keeps_to_what_a_client_has_ordered() {
 async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_round() {
     let dirs = [(); 2].map(|()| TempDir::new().unwrap());
     let first = member(&dirs[0]).set("cache", "carts db=1").start().await.unwrap();
-    let start = |caches| member(&dirs[1]).set("cache", caches).join(first.addresses()).start();
+    let start = |caches| {
+        member(&dirs[1]).set("cache", caches).join([format!("{0},{0}", first.addresses()[0])]).start()
+    };
     let second = start("carts db=1").await.unwrap();
     second.open::<u8, u8>("carts").await.unwrap().set(&1, &7).await.unwrap();
     eventually("the cluster settles", async || {

@@ -72,6 +72,7 @@ fn strings_and_bytes_are_stored_as_they_are_in_any_wrapper() {
         [&b"[1]"[..], b"", b"abc"]
     );
     assert_eq!(stored(Box::new(r#"{"a":1}"#.to_string())), br#"{"a":1}"#);
+    assert_eq!(Codec::<ByteBuf>::decode(&Auto, br#""a","b""#).unwrap(), br#""a","b""#);
     assert_eq!(stored(std::net::Ipv4Addr::LOCALHOST), b"127.0.0.1");
     assert_eq!(
         [stored(Vec::<String>::new()), stored(7_u8), stored((1_u8, 2_u8))],
