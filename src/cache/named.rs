@@ -70,6 +70,8 @@ pub(super) struct Named {
     pub computations: Turns,
     /// The callers of `update`.
     pub updates: Turns,
+    /// Held by the caller of `open`.
+    pub defining: tokio::sync::Mutex<()>,
     /// The database, and above it 1 + the version of the node's caches under which it was looked up.
     resolved: AtomicU64,
     idle: Mutex<Vec<Connection>>,
@@ -91,6 +93,7 @@ impl Named {
             near: OnceLock::new(),
             computations: Turns::default(),
             updates: Turns::default(),
+            defining: tokio::sync::Mutex::default(),
             resolved: AtomicU64::new(0),
             idle: Mutex::default(),
             requests: Semaphore::new(MAX_REQUESTS),
@@ -137,10 +140,10 @@ impl Named {
             0 if !state.cluster.is_on() => state.config.size(id::MAXMEMORY),
             quota => quota,
         };
-        if limit > 0 && crate::memory::taken(value.len()) >= limit {
-            let (bytes, name) = (value.len(), &self.name);
+        let (bytes, name) = (crate::memory::taken(value.len()), &self.name);
+        if limit > 0 && bytes >= limit {
             return Err(Error::OutOfMemory(format!(
-                "the value has {bytes} bytes, and the cache {name:?} may hold only {limit}"
+                "the value takes {bytes} bytes without its key, and the cache {name:?} may hold only {limit}"
             )));
         }
         Ok(())

@@ -110,6 +110,8 @@ impl Cache {
         }
         let (named, caches) = (&*self.named, &self.named.host.state.caches);
         let words = Vec::from_iter(settings.words.iter().map(|(name, value)| format!("{name}={value}")));
+        // One caller makes the change, which holds up all nodes, and the others find it done.
+        let _alone = named.defining.lock().await;
         await_edits(named).await?;
         loop {
             let seen = caches.version();
@@ -126,8 +128,8 @@ impl Cache {
             };
             let request = Request::new("CACHE").arg("SET").arg(&named.name).args(&words).args(db.as_slice());
             match call(named, 0, request).await {
-                // Another caller may have taken that database, or have given this cache another one.
-                Err(Error::Refused(_)) if db.is_some() && caches.version() != seen => {}
+                // Another node may have taken that database, or have made this cache and written to it.
+                Err(Error::Refused(_)) if caches.version() != seen => {}
                 Err(Error::Refused(why)) if why.ends_with(UNSERVED) || why.ends_with(SCRIPT_IS_RUNNING) => {
                     return Err(Error::Unavailable(why));
                 }
