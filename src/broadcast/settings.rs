@@ -37,7 +37,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             share(state).await;
             continue;
         }
-        if map.is_founded() && (held.as_ref() != Some(&map.settings) || !reversions.is_empty()) {
+        let may_differ = state.cluster.open.close(&map, state.cluster.me()) || !reversions.is_empty();
+        if map.is_founded() && (may_differ || held.as_ref() != Some(&map.settings)) {
             let was_open = state.acl.default_user().is_open();
             // The regions come last. A database that has become unsharded must be known as such before the region that has
             // gathered its keys is gone, or they would be spread again.
@@ -58,6 +59,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         reversions.drain(..).for_each(|done| done());
         tokio::select! {
             () = state.cluster.newer(map.version) => {}
+            () = state.cluster.open.answered.notified() => {}
             asked = state.cluster.reversions.receive() => reversions = asked,
         }
     }

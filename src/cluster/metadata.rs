@@ -222,6 +222,11 @@ impl Default for Metadata {
 }
 
 impl Metadata {
+    /// The number of the last [`Change::Once`] of `node` that has been applied.
+    pub(crate) fn last_proposal(&self, node: NodeId) -> Option<u64> {
+        self.answered.get(&node).map(|(number, _)| *number)
+    }
+
     /// Whether the cluster is founded.
     pub fn is_founded(&self) -> bool {
         self.cluster != 0

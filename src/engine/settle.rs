@@ -44,9 +44,7 @@ impl Conditions {
             return;
         }
         if state.cluster.is_on() {
-            let proposal = state.cluster.propose_settings(settings);
-            *state.cluster.latest_proposal.lock() = Arc::downgrade(&proposal);
-            self.asked.push(proposal);
+            self.asked.push(state.cluster.propose_applied(settings, None));
         } else if state.log.is_on() {
             let position =
                 state.log.append(Item::Settings(&postcard::to_stdvec(&settings).unwrap_or_default()));

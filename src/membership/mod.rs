@@ -20,6 +20,7 @@ mod recovering;
 mod replicas;
 mod returning;
 mod setup;
+mod users;
 mod watching;
 mod zones;
 
@@ -149,6 +150,8 @@ struct Membership {
     founding: Mutex<()>,
     /// Read while a change is proposed here, and written by one that must follow the present map directly.
     proposing: tokio::sync::RwLock<()>,
+    /// Held while a change of users is proposed here.
+    changing_users: tokio::sync::Mutex<()>,
     /// What it knows of other nodes that wait for a cluster, while it waits itself.
     bootstrap: RefCell<Option<BootstrapState>>,
     /// The nodes by which CLUSTER MEET has asked it to join.
@@ -197,6 +200,7 @@ impl Membership {
             is_loading_spares: Cell::new(false),
             founding: Mutex::default(),
             proposing: tokio::sync::RwLock::default(),
+            changing_users: tokio::sync::Mutex::default(),
             bootstrap: RefCell::default(),
             met: RefCell::default(),
             promise: Cell::new(None),

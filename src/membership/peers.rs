@@ -4,7 +4,7 @@ use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus;
 use crate::cluster::joining::address_of;
 use crate::cluster::link::{Frame, LinkError, Peer, Sender};
-use crate::cluster::metadata::{Change, Member, NodeId};
+use crate::cluster::metadata::{Member, NodeId};
 use crate::cluster::recovery::{self, EXPELLED};
 use crate::engine::admit::release;
 use crate::server::jobs::Job;
@@ -107,10 +107,7 @@ impl Membership {
             kind::LEASE => self.grant(&payload),
             // What an ended process has asked for may arrive late, and would hit its successor.
             kind::PROPOSE if self.is_replaced(sender.peer()) => Err("another process has its place".into()),
-            kind::PROPOSE => match decode::<Change>(&payload) {
-                Ok(change) => self.propose_here(change).await.and_then(|outcome| encode(&outcome)),
-                Err(error) => Err(error),
-            },
+            kind::PROPOSE => self.answer_proposal(&payload).await,
             kind::INVENTORY => Rc::clone(&self).answer_inventory(&payload).await,
             kind::INTRODUCE => encode(&self.profile().await),
             kind::INVITE => self.invited(&payload).await,

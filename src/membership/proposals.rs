@@ -1,6 +1,7 @@
 //! Proposes changes of the metadata to the leader, for clients, administrators and this node.
 
 use super::leading::HEARTBEAT_INTERVAL;
+use super::users::Edits;
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus;
 use crate::cluster::metadata::{self, Change, NodeId, Outcome};
@@ -22,6 +23,7 @@ impl Membership {
         loop {
             let mut proposals = self.state.cluster.settings_proposals.receive().await;
             while let Some(first) = proposals.pop_front() {
+                let mut edits = Edits::from_iter(first.edit.clone().map(|edit| (0, edit)));
                 let (mut settings, mut together) = (first.settings.clone(), vec![first]);
                 let mut size = metadata::size_of_settings(&settings);
                 // They are combined into one change: there may be thousands of users, for example.
@@ -31,6 +33,7 @@ impl Membership {
                     && size + metadata::size_of_settings(&next.settings) <= MAX_SETTINGS_CHANGE_BYTES
                 {
                     size += metadata::size_of_settings(&next.settings);
+                    edits.extend(next.edit.clone().map(|edit| (settings.len(), edit)));
                     settings.extend_from_slice(&next.settings);
                     together.extend(proposals.pop_front());
                 }
@@ -38,6 +41,7 @@ impl Membership {
                 let since_ns = together.last().map_or(0, |proposal| proposal.since_ns);
                 let until_ns = since_ns + ANSWER_TIMEOUT.as_nanos() as u64;
                 let (node, number) = (self.id(), fastrand::u64(..));
+                together.iter().for_each(|proposal| _ = proposal.number.set(number));
                 let change = Change::Once { node, number, change: Box::new(Change::Set(settings)) };
                 // To the leader, and from there to the others.
                 let travel = 2 * consensus::transfer_time(size);
@@ -45,7 +49,7 @@ impl Membership {
                 let outcome = loop {
                     let left =
                         Duration::from_nanos(until_ns.saturating_sub(self.now_ns())).max(HEARTBEAT_INTERVAL);
-                    match timeout(left + travel, self.propose(change.clone())).await {
+                    match timeout(left + travel, self.propose_edited(&change, &edits)).await {
                         Ok(Ok(outcome)) => break Some(outcome),
                         _ if self.now_ns() > until_ns => break None,
                         _ => sleep(HEARTBEAT_INTERVAL).await,
@@ -55,9 +59,11 @@ impl Membership {
                 if outcome.is_none() {
                     together.extend(proposals.drain(..));
                     together.extend(self.state.cluster.settings_proposals.drain().await);
+                    self.state.cluster.open.abandon(&together);
                     crate::broadcast::settings::revert(&self.state).await;
                 }
                 together.iter().for_each(|proposal| proposal.answer(outcome));
+                self.state.cluster.open.answered.notify_one();
             }
         }
     }
@@ -104,10 +110,22 @@ impl Membership {
 
     /// Has a change made, by this node if it leads, else by the leader.
     pub(super) async fn propose(&self, change: Change) -> Result<Outcome, Failure> {
-        match self.propose_here(change.clone()).await {
+        self.propose_edited(&change, &Edits::new()).await
+    }
+
+    async fn propose_edited(&self, change: &Change, edits: &Edits) -> Result<Outcome, Failure> {
+        match self.propose_edited_here(change.clone(), edits).await {
             Ok(outcome) => Ok(outcome),
-            Err(_) => decode(&self.ask_leader(kind::PROPOSE, &encode(&change)?).await?),
+            Err(_) => decode(&self.ask_leader(kind::PROPOSE, &encode(&(change, edits))?).await?),
         }
+    }
+
+    /// Makes the change that another node asks for.
+    pub(super) async fn answer_proposal(&self, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        let (change, rest) = postcard::take_from_bytes(payload)?;
+        // Older nodes send no edits.
+        let edits = if rest.is_empty() { Edits::new() } else { decode(rest)? };
+        encode(&self.propose_edited_here(change, &edits).await?)
     }
 }
 

@@ -8,6 +8,7 @@
 //! Invariant: a removed user has no permissions, so a connection that still holds it can do nothing more.
 
 pub mod catalogue;
+pub(crate) mod edit;
 pub mod log;
 pub mod rules;
 pub mod selector;
@@ -218,10 +219,7 @@ impl Acl {
 
     /// Sets the only password of the default user; an empty one removes the need for a password.
     pub fn set_default_password(&self, password: &str) {
-        let words = match password {
-            "" => vec![b"nopass".to_vec()],
-            password => vec![b"resetpass".to_vec(), [&b">"[..], &crate::config::to_bytes(password)].concat()],
-        };
+        let words = password_rules(password);
         let set = self.set_user(DEFAULT, words.iter().map(Vec::as_slice), false);
         debug_assert!(set.is_ok(), "passwords are rules");
     }
@@ -262,6 +260,14 @@ impl Acl {
             }
         }
         changes
+    }
+}
+
+/// The rules that make this the only `password`, or none if it is empty.
+pub(crate) fn password_rules(password: &str) -> Vec<Vec<u8>> {
+    match password {
+        "" => vec![b"nopass".to_vec()],
+        password => vec![b"resetpass".to_vec(), [&b">"[..], &crate::config::to_bytes(password)].concat()],
     }
 }
 

@@ -14,6 +14,7 @@ mod lease;
 pub(crate) mod load;
 mod losses;
 mod map;
+mod proposals;
 pub(crate) mod protection;
 pub(crate) mod releases;
 pub(crate) mod sealed;
@@ -21,6 +22,7 @@ pub(crate) mod unknown;
 
 pub use lease::LeaseCheck;
 pub(crate) use map::LocalMap;
+pub use proposals::SettingsProposal;
 
 use super::keyspace::Held;
 use super::keyspace::partition::Partition;
@@ -30,7 +32,7 @@ use super::sync::mailbox::Mailbox;
 use super::transaction::coordinated::Coordinated;
 use super::transaction::queue::Queue;
 use crate::cluster::link::{Identity, Steering, Tls};
-use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, Settings};
+use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome};
 use crate::cluster::plan::Outlook;
 use atomic_waker::AtomicWaker;
 use contact::Contact;
@@ -93,7 +95,9 @@ pub struct Cluster {
     /// The requests of CLUSTER RECOVER, on their way to the same thread.
     pub(crate) recoveries: Mailbox<Recovery>,
     /// The last proposal of a client. Proposals are answered in order.
-    pub(crate) latest_proposal: Mutex<Weak<SettingsProposal>>,
+    latest_proposal: Mutex<Weak<SettingsProposal>>,
+    /// The settings that clients have changed here, and that the map has yet to catch up with.
+    pub(crate) open: proposals::OpenSettings,
     /// Requests to apply the map's settings again. Each is called once that is done.
     pub(crate) reversions: Mailbox<Box<dyn FnOnce() + Send>>,
     /// How full and how busy the other nodes are.
@@ -125,31 +129,6 @@ pub struct Cluster {
     begun_empty: AtomicU64,
     /// See `losses.rs`.
     last_loss: AtomicU64,
-}
-
-/// Settings of the cluster that a client has changed.
-pub struct SettingsProposal {
-    /// The settings.
-    pub settings: Settings,
-    /// When they were changed, by the node's clock.
-    pub since_ns: u64,
-    /// The outcome once there is one; `Some(None)` if it is unknown.
-    answer: Mutex<Option<Option<Outcome>>>,
-    waker: AtomicWaker,
-}
-
-impl SettingsProposal {
-    /// Sets the outcome; `None` if it is unknown.
-    pub fn answer(&self, outcome: Option<Outcome>) {
-        *self.answer.lock() = Some(outcome);
-        self.waker.wake();
-    }
-
-    /// Ready with the outcome once it is set.
-    pub fn poll(&self, task: &mut Context<'_>) -> Poll<Option<Outcome>> {
-        self.waker.register(task.waker());
-        self.answer.lock().map_or(Poll::Pending, Poll::Ready)
-    }
 }
 
 /// A change that an administrator asks for.
@@ -370,29 +349,6 @@ impl Cluster {
     pub fn poll_broken(&self, task: &mut Context<'_>) -> Poll<()> {
         self.breaking.register(task.waker());
         if self.broken.swap(false, Ordering::AcqRel) { Poll::Ready(()) } else { Poll::Pending }
-    }
-
-    /// Has all members agree on `settings`.
-    pub fn propose_settings(&self, settings: Settings) -> Arc<SettingsProposal> {
-        let proposal = Arc::new(SettingsProposal {
-            settings,
-            since_ns: self.now_ns(),
-            answer: Mutex::default(),
-            waker: AtomicWaker::new(),
-        });
-        self.settings_proposals.send(Arc::clone(&proposal));
-        proposal
-    }
-
-    /// Whether a client has changed a setting at this node that may yet be undone, as the cluster has not agreed on it.
-    pub(crate) fn has_open_change(&self) -> bool {
-        self.latest_proposal.lock().upgrade().is_some_and(|latest| latest.answer.lock().is_none())
-    }
-
-    /// [Proposes](Cluster::propose_settings) settings, and waits for the outcome, but not until other nodes have applied them.
-    pub(crate) async fn agree_on(&self, settings: Settings) -> Option<Outcome> {
-        let asked = self.propose_settings(settings);
-        std::future::poll_fn(|task| asked.poll(task)).await
     }
 
     /// Records that this node has yet to receive the cluster's settings, including its users.

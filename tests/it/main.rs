@@ -59,6 +59,7 @@ mod scripts;
 mod search;
 mod security;
 mod sentinel;
+mod shared_settings;
 mod snapshots;
 mod state_server;
 mod statistics;

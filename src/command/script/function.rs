@@ -312,6 +312,10 @@ pub fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) ->
     let mut libraries = state.scripts.functions();
     let present = codes(&libraries);
     let before: BTreeSet<(&str, &[u8])> = present.iter().map(|(name, code)| (&**name, &**code)).collect();
+    // What a client has changed here since stays.
+    let is_open = |name: &str| state.cluster.open.contains(&Setting::Library(name.into()));
+    let own = before.iter().copied().filter(|(name, _)| is_open(name));
+    let wanted = BTreeMap::from_iter(wanted.into_iter().filter(|(name, _)| !is_open(name)).chain(own));
     let after = wanted.iter().map(|(name, code)| (*name, *code)).collect();
     let mut changed = before.symmetric_difference(&after).map(|(name, _)| name.to_string()).peekable();
     if changed.peek().is_none() {
@@ -376,6 +380,7 @@ fn agree(cx: &mut Cx, before: BTreeMap<String, Vec<u8>>) {
     let new = after.into_iter().filter(|(name, code)| before.get(name) != Some(code));
     changes.extend(new.map(|(name, code)| (Setting::Library(name), Some(code))));
     shared_settings::agree(cx, changes);
+    shared_settings::await_open_changes(cx);
 }
 
 /// Whether this node has adopted exactly this change from another one: library `name` has this `code`, or is

@@ -19,6 +19,7 @@ use crate::engine::{parse, table};
 use crate::error::Error;
 use crate::state::State;
 use crate::state::acl::catalogue::{Catalogue, Named};
+use crate::state::acl::edit::Edit;
 use crate::state::acl::rules::{RuleError, Rules, merge_selectors};
 use crate::state::acl::selector::Selector;
 use crate::state::acl::{Acl, Changed, SetError, User, has_blanks};
@@ -215,8 +216,13 @@ pub(super) fn untouched_default(state: &State) -> Rules {
     Rules::of_default(state.acl.terms(all_channels(state)))
 }
 
-/// Applies the `rules` of a user as agreed by the cluster; without rules, deletes the user.
+/// Applies the `rules` of a user as agreed by the cluster; without rules, deletes the user. Leaves a user alone
+/// that a client has changed here since.
 pub fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
+    let _alone = state.cluster.open.users.lock();
+    if state.cluster.open.contains(&Setting::User(name.to_vec())) {
+        return;
+    }
     let lost = match rules {
         Some(rules) => {
             // A node of the last release would ignore such a user, and must stay out from now on.
@@ -273,6 +279,17 @@ fn all_channels(state: &State) -> bool {
     state.config.choice(id::ACL_PUBSUB_DEFAULT) == "allchannels"
 }
 
+/// Makes this the only `password` of the default user, on all nodes.
+pub(super) fn require_password(cx: &mut Cx, password: &str) {
+    let _alone = cx.state.cluster.open.users.lock();
+    cx.state.acl.set_default_password(password);
+    // Rules from another node may have come in between, and made this node forget it.
+    cx.state.config.show(id::REQUIREPASS, password);
+    let rules = crate::state::acl::password_rules(password);
+    let edit = Edit::new(rules.iter().map(Vec::as_slice), all_channels(cx.state));
+    shared_settings::agree_on_edit(cx, cx.state.acl.default_user(), edit);
+}
+
 /// ACL SETUSER username [rule [rule ...]]
 fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     shared_settings::must_be_known(cx.state)?;
@@ -284,6 +301,7 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if let Some(user) = cx.state.acl.user(&args[2]) {
         release::admit_rules(cx.state, &user.rules().describe())?;
     }
+    let _alone = cx.state.cluster.open.users.lock();
     let set = cx.state.acl.set_user(&args[2], args.from(3).iter(), all_channels(cx.state));
     let user = set.map_err(|error| match error {
         SetError::OpenSelector(start) => {
@@ -296,7 +314,7 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     })?;
     end_lost_subscriptions(cx, &user);
-    shared_settings::agree(cx, vec![setting_of(&user)]);
+    shared_settings::agree_on_edit(cx, &user, Edit::new(args.from(3).iter(), all_channels(cx.state)));
     cx.out.ok();
     Ok(())
 }
@@ -307,6 +325,7 @@ fn deluser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.from(2).iter().any(|name| name == crate::state::acl::DEFAULT) {
         return Err(CmdError::new("ERR The 'default' user cannot be removed"));
     }
+    let _alone = cx.state.cluster.open.users.lock();
     let mut gone = Settings::new();
     for name in args.from(2) {
         if let Some(user) = cx.state.acl.remove(name) {
@@ -561,6 +580,7 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     })?;
     let users = parse_file(cx.state, &text).map_err(|errors| CmdError::with(format!("ERR {errors}")))?;
     release::admit_rules(cx.state, &text)?;
+    let alone = cx.state.cluster.open.users.lock();
     let Changed { gone, changed } = cx.state.acl.replace(users, all_channels(cx.state));
     gone.iter().for_each(|user| end_connections(cx, user));
     changed.iter().for_each(|user| end_lost_subscriptions(cx, user));
@@ -568,6 +588,7 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let mut all: Settings = cx.state.acl.users().iter().map(|user| setting_of(user)).collect();
     all.extend(gone.iter().map(|user| setting_of(user)));
     shared_settings::agree(cx, all);
+    drop(alone);
     super::declared::note_users(cx.state, true);
     cx.out.ok();
     Ok(())

@@ -121,7 +121,12 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// Sets directives to values, applies them, and shares those that all nodes have. After an error nothing has changed.
 pub(crate) fn change(cx: &mut Cx, pairs: &[(&[u8], &[u8])]) -> Result<(), SetError> {
     let caller = Caller { local: cx.client.is_local(), loading: cx.state.snapshots.is_loading() };
-    let change = cx.state.config.change(pairs, caller)?;
+    let changing = cx.state.cluster.open.directives.read();
+    let (change, password) = {
+        // The default user of a map must not clear a new `requirepass` before it is read: that would remove the password.
+        let _alone = cx.state.cluster.open.users.lock();
+        (cx.state.config.change(pairs, caller)?, cx.state.config.text(id::REQUIREPASS))
+    };
     if let Err((directive, reason)) =
         check_caches(cx.state, &change).and_then(|()| cx.state.reconfigure(&change))
     {
@@ -129,11 +134,10 @@ pub(crate) fn change(cx: &mut Cx, pairs: &[(&[u8], &[u8])]) -> Result<(), SetErr
         return Err(SetError::Refused { argument: directive.name().to_string(), reason: reason.into() });
     }
     if change.touches(id::REQUIREPASS) {
-        cx.state.acl.set_default_password(&cx.state.config.text(id::REQUIREPASS));
-        let user = super::acl::setting_of(cx.state.acl.default_user());
-        shared_settings::agree(cx, vec![user]);
+        super::acl::require_password(cx, &password);
     }
     shared_settings::agree_on_directives(cx, &change);
+    drop(changing);
     if pairs.iter().any(|(name, _)| is_shared(name)) {
         shared_settings::await_open_changes(cx);
     }

@@ -16,6 +16,8 @@ use crate::engine::clock::Clock;
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::Cx;
 use crate::state::State;
+use crate::state::acl::User;
+use crate::state::acl::edit::Edit;
 use crate::state::cluster::sealed;
 use crate::state::search::Definition;
 use std::collections::BTreeMap;
@@ -37,6 +39,16 @@ pub fn agree(cx: &mut Cx, mut settings: Settings) {
         });
     }
     cx.client.conditions.share(cx.state, settings);
+}
+
+/// Shares a `user` after this `edit`.
+pub(super) fn agree_on_edit(cx: &mut Cx, user: &User, edit: Edit) {
+    if cx.state.cluster.is_on() {
+        cx.client
+            .conditions
+            .asked
+            .push(cx.state.cluster.propose_applied(vec![acl::setting_of(user)], Some(edit)));
+    }
 }
 
 /// Makes the reply wait for the changes of other clients, and fail with them. A retry finds nothing to change while its first attempt
@@ -101,13 +113,21 @@ pub fn own(state: &State) -> Option<Settings> {
     Some(settings)
 }
 
-/// Applies the cluster's values of some directives at once. Ignores those that this node does not know or share.
-fn adopt_directives(state: &State, values: &[(&str, &[u8])]) {
-    let (mut pairs, mut differences) = (Vec::new(), Vec::new());
+/// Applies the cluster's values of some directives at once. Ignores those that are open, or that this node does not know or share.
+/// Returns false if a client is changing directives, so that this must be tried again.
+fn adopt_directives(state: &State, values: &[(&str, &[u8])]) -> bool {
+    let (mut pairs, mut differences, mut alone) = (Vec::new(), Vec::new(), None);
     for &(name, value) in values {
         let Some(id) = Id::find(name).filter(|id| id.row().shared) else { continue };
         let own = state.config.print(id);
         if own.as_bytes() == value {
+            continue;
+        }
+        alone = alone.or_else(|| state.cluster.open.directives.try_write());
+        if alone.is_none() {
+            return false;
+        }
+        if state.cluster.open.contains(&Setting::Directive(name.into())) {
             continue;
         }
         let (own, theirs) = (without_secrets(id, &own), without_secrets(id, &String::from_utf8_lossy(value)));
@@ -115,9 +135,11 @@ fn adopt_directives(state: &State, values: &[(&str, &[u8])]) {
         differences.push((id, name, own, theirs));
     }
     if pairs.is_empty() {
-        return;
+        return true;
     }
     let changed = state.config.change(&pairs, Caller { local: true, loading: false });
+    // What follows may wait for the partitions of a transaction that has a CONFIG SET.
+    drop(alone);
     let applied = changed.map_err(|error| error.to_string()).and_then(|mut change| {
         change.is_adopted = true;
         state.reconfigure(&change).map_err(|(_, why)| why)
@@ -132,6 +154,7 @@ fn adopt_directives(state: &State, values: &[(&str, &[u8])]) {
             tracing::warn!("the cluster's caches do not fit this node: {why}");
         }
     }
+    true
 }
 
 /// Lets clients use as many databases as the cluster has. This node may be able to hold more, but not fewer.
@@ -156,8 +179,8 @@ fn adopt_databases(state: &State, value: &[u8]) {
     beyond.for_each(|client| state.clients.kill(&client));
 }
 
-/// Applies the cluster's `settings`, which replace those `before`; false if a script is running, so that this must
-/// be tried again.
+/// Applies the cluster's `settings`, which replace those `before`, except for the open ones; false if a script or another change
+/// is running, so that this must be tried again.
 pub fn adopt(
     state: &State,
     before: Option<&BTreeMap<Setting, Option<Vec<u8>>>>,
@@ -176,15 +199,20 @@ pub fn adopt(
     // A cluster that was founded before these directives existed has their defaults, whatever this node's file says.
     let is_shared = |id: Id| settings.contains_key(&Setting::Directive(id.name().into()));
     for id in [config::id::SHARDED, config::id::CACHE] {
-        if is_shared(config::id::ACK) && !is_shared(id) {
-            adopt_directives(state, &[(id.name(), id.row().default.as_bytes())]);
+        if is_shared(config::id::ACK)
+            && !is_shared(id)
+            && !adopt_directives(state, &[(id.name(), id.row().default.as_bytes())])
+        {
+            return false;
         }
     }
     // With only some of these, keys would go to the wrong servers.
     let of_upstream = upstream::DIRECTIVES
         .into_iter()
         .filter_map(|id| Some((id.name(), settings.get(&Setting::Directive(id.name().into()))?.as_deref()?)));
-    adopt_directives(state, &of_upstream.collect::<Vec<_>>());
+    if !adopt_directives(state, &of_upstream.collect::<Vec<_>>()) {
+        return false;
+    }
     for (setting, value) in settings {
         match (setting, value) {
             (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),
@@ -192,7 +220,9 @@ pub fn adopt(
                 adopt_databases(state, value)
             }
             (Setting::Directive(name), Some(value)) => {
-                adopt_directives(state, &[(name, exact(settings, name, value))])
+                if !adopt_directives(state, &[(name, exact(settings, name, value))]) {
+                    return false;
+                }
             }
             (Setting::Directive(_) | Setting::Library(_), _) => {}
         }

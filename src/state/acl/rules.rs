@@ -226,7 +226,7 @@ pub fn merge_selectors<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Result<
     }
 }
 
-fn digest(password: &[u8]) -> Box<str> {
+pub(super) fn digest(password: &[u8]) -> Box<str> {
     hex_digits(&Sha256::digest(password)).map(char::from).collect::<String>().into()
 }
 

@@ -1,0 +1,121 @@
+//! Changes of shared settings, on their way from this node into the map.
+//!
+//! A command applies its change here first. The setting is then *open* until a map includes that change. Earlier maps must leave it
+//! alone, or the next command would build on the old value, and overwrite a change that was acknowledged.
+
+use super::Cluster;
+use crate::cluster::metadata::{Metadata, NodeId, Outcome, Setting, Settings};
+use crate::state::acl::edit::Edit;
+use atomic_waker::AtomicWaker;
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use tokio::sync::Notify;
+
+/// Settings of the cluster that a client has changed.
+pub struct SettingsProposal {
+    /// The settings.
+    pub settings: Settings,
+    /// When they were changed, by the node's clock.
+    pub since_ns: u64,
+    /// How the only setting came about, if that is a user.
+    pub(crate) edit: Option<Edit>,
+    /// The number of the `Change::Once` that carries it.
+    pub(crate) number: OnceLock<u64>,
+    /// The outcome once there is one; `Some(None)` if it is unknown.
+    answer: Mutex<Option<Option<Outcome>>>,
+    waker: AtomicWaker,
+}
+
+impl SettingsProposal {
+    /// Sets the outcome; `None` if it is unknown.
+    pub fn answer(&self, outcome: Option<Outcome>) {
+        *self.answer.lock() = Some(outcome);
+        self.waker.wake();
+    }
+
+    /// Ready with the outcome once it is set.
+    pub fn poll(&self, task: &mut Context<'_>) -> Poll<Option<Outcome>> {
+        self.waker.register(task.waker());
+        self.answer.lock().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Whether `map` is older than this proposal of node `me`. The answer may come before its map, or after it.
+    fn is_ahead_of(&self, map: &Metadata, me: NodeId) -> bool {
+        match *self.answer.lock() {
+            Some(outcome) => matches!(outcome, Some(Outcome::Set(version)) if map.version < version),
+            None => self.number.get().is_none_or(|number| map.last_proposal(me) != Some(*number)),
+        }
+    }
+}
+
+/// The settings that are open.
+#[derive(Default)]
+pub(crate) struct OpenSettings {
+    /// The latest proposal for each.
+    latest: Mutex<BTreeMap<Setting, Arc<SettingsProposal>>>,
+    /// Notified after answers. A proposal that changes nothing brings no new map.
+    pub(crate) answered: Notify,
+    /// Held from changing a user until that is proposed, and while a user of the map is applied.
+    pub(crate) users: Mutex<()>,
+    /// The same for directives. Commands may hold partitions or wait for them, so they share it, and the map's side only tries it.
+    pub(crate) directives: RwLock<()>,
+}
+
+impl OpenSettings {
+    pub(crate) fn contains(&self, setting: &Setting) -> bool {
+        self.latest.lock().contains_key(setting)
+    }
+
+    /// Closes those that `map` has caught up with, and returns whether there were any.
+    pub(crate) fn close(&self, map: &Metadata, me: NodeId) -> bool {
+        self.latest.lock().extract_if(.., |_, proposal| !proposal.is_ahead_of(map, me)).count() > 0
+    }
+
+    /// Closes those whose latest proposal is among the `failed` ones.
+    pub(crate) fn abandon(&self, failed: &[Arc<SettingsProposal>]) {
+        let failed = BTreeSet::from_iter(failed.iter().map(Arc::as_ptr));
+        self.latest.lock().retain(|_, proposal| !failed.contains(&Arc::as_ptr(proposal)));
+    }
+}
+
+impl Cluster {
+    /// Has all members agree on `settings`.
+    pub fn propose_settings(&self, settings: Settings) -> Arc<SettingsProposal> {
+        self.propose(settings, None)
+    }
+
+    /// The same for `settings` that a command has applied at this node.
+    pub(crate) fn propose_applied(&self, settings: Settings, edit: Option<Edit>) -> Arc<SettingsProposal> {
+        let mut latest = self.open.latest.lock();
+        let proposal = self.propose(settings, edit);
+        latest.extend(proposal.settings.iter().map(|(setting, _)| (setting.clone(), Arc::clone(&proposal))));
+        *self.latest_proposal.lock() = Arc::downgrade(&proposal);
+        proposal
+    }
+
+    fn propose(&self, settings: Settings, edit: Option<Edit>) -> Arc<SettingsProposal> {
+        let proposal = Arc::new(SettingsProposal {
+            settings,
+            since_ns: self.now_ns(),
+            edit,
+            number: OnceLock::new(),
+            answer: Mutex::default(),
+            waker: AtomicWaker::new(),
+        });
+        self.settings_proposals.send(Arc::clone(&proposal));
+        proposal
+    }
+
+    /// Whether a client has changed a setting at this node that may yet be undone, as the cluster has not agreed on it.
+    pub(crate) fn has_open_change(&self) -> bool {
+        self.latest_proposal.lock().upgrade().is_some_and(|latest| latest.answer.lock().is_none())
+    }
+
+    /// [Proposes](Cluster::propose_settings) settings, and waits for the outcome, but not until other nodes have applied them.
+    pub(crate) async fn agree_on(&self, settings: Settings) -> Option<Outcome> {
+        let asked = self.propose_settings(settings);
+        std::future::poll_fn(|task| asked.poll(task)).await
+    }
+}
