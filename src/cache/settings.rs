@@ -110,9 +110,9 @@ impl Cache {
         }
         let (named, caches) = (&*self.named, &self.named.host.state.caches);
         let words = Vec::from_iter(settings.words.iter().map(|(name, value)| format!("{name}={value}")));
+        await_edits(named).await?;
         // One caller makes the change, which holds up all nodes, and the others find it done.
         let _alone = named.defining.lock().await;
-        await_edits(named).await?;
         loop {
             let seen = caches.version();
             let db = match named.db().await {

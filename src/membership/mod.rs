@@ -150,8 +150,8 @@ struct Membership {
     founding: Mutex<()>,
     /// Read while a change is proposed here, and written by one that must follow the present map directly.
     proposing: tokio::sync::RwLock<()>,
-    /// Held while a change of users is proposed here.
-    changing_users: tokio::sync::Mutex<()>,
+    /// Held while a change of users is proposed here. True if the outcome of the last one is unknown.
+    changing_users: tokio::sync::Mutex<bool>,
     /// What it knows of other nodes that wait for a cluster, while it waits itself.
     bootstrap: RefCell<Option<BootstrapState>>,
     /// The nodes by which CLUSTER MEET has asked it to join.

@@ -25,14 +25,14 @@ impl Membership {
             while let Some(first) = proposals.pop_front() {
                 let mut edits = Edits::from_iter(first.edit.clone().map(|edit| (0, edit)));
                 let (mut settings, mut together) = (first.settings.clone(), vec![first]);
-                let mut size = metadata::size_of_settings(&settings);
+                let mut size = together[0].size();
                 // They are combined into one change: there may be thousands of users, for example.
                 while let Some(next) = proposals.front()
                     && !may_be_refused(&together[0].settings)
                     && !may_be_refused(&next.settings)
-                    && size + metadata::size_of_settings(&next.settings) <= MAX_SETTINGS_CHANGE_BYTES
+                    && size + next.size() <= MAX_SETTINGS_CHANGE_BYTES
                 {
-                    size += metadata::size_of_settings(&next.settings);
+                    size += next.size();
                     edits.extend(next.edit.clone().map(|edit| (settings.len(), edit)));
                     settings.extend_from_slice(&next.settings);
                     together.extend(proposals.pop_front());

@@ -102,3 +102,18 @@ fn a_change_is_not_undone_by_the_map_of_another() {
         assert_eq!(ask(&mut client, "CONFIG GET cache").matches("pages").count(), 2 * CLIENTS);
     }
 }
+
+#[test]
+fn a_password_changes_at_once_at_nodes_where_others_edit_the_user() {
+    let cluster = cluster();
+    at_once(&cluster.nodes, |client, number, round| {
+        if number > 0 {
+            return (0..3).for_each(|_| _ = ask(client, &format!("ACL SETUSER app ~key{number}.{round}")));
+        }
+        ask(client, &format!("ACL SETUSER app on resetpass >word{}", round + 1));
+        for mut other in cluster.nodes.iter().map(Server::connect) {
+            assert!(other.line(&format!("AUTH app word{round}")).expect("a reply").is_error());
+            ask(&mut other, &format!("AUTH app word{}", round + 1));
+        }
+    });
+}

@@ -216,14 +216,12 @@ pub(super) fn untouched_default(state: &State) -> Rules {
     Rules::of_default(state.acl.terms(all_channels(state)))
 }
 
-/// Applies the `rules` of a user as agreed by the cluster; without rules, deletes the user. Leaves a user alone
-/// that a client has changed here since.
+/// Applies the `rules` of a user as agreed by the cluster; without rules, deletes the user. What clients have
+/// changed here since stays.
 pub fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
     let _alone = state.cluster.open.users.lock();
-    if state.cluster.open.contains(&Setting::User(name.to_vec())) {
-        return;
-    }
-    let lost = match rules {
+    let rules = state.cluster.open.rules(&state.acl, name, rules);
+    let lost = match rules.as_deref() {
         Some(rules) => {
             // A node of the last release would ignore such a user, and must stay out from now on.
             if release::names_modules(rules) {

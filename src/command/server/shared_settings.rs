@@ -179,7 +179,7 @@ fn adopt_databases(state: &State, value: &[u8]) {
     beyond.for_each(|client| state.clients.kill(&client));
 }
 
-/// Applies the cluster's `settings`, which replace those `before`, except for the open ones; false if a script or another change
+/// Applies the cluster's `settings`, which replace those `before`, keeping later changes made here; false if a script or another change
 /// is running, so that this must be tried again.
 pub fn adopt(
     state: &State,

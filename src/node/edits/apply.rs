@@ -14,6 +14,7 @@ use crate::config::table::Id;
 use crate::config::{id, to_bytes, upstream};
 use crate::engine::admit::release;
 use crate::state::acl::DEFAULT;
+use crate::state::acl::edit::Edit;
 use crate::state::declared::Declaration;
 use crate::worker::Worker;
 use shoal_protocol::resp::Reply;
@@ -168,20 +169,23 @@ impl Applier<'_> {
         let mut users = BTreeMap::new();
         for &item in edits {
             match item {
-                Item::User(name) => drop(users.insert(name.clone(), values.get(item).cloned())),
+                Item::User(name) => drop(users.insert(name.clone(), (values.get(item).cloned(), None))),
                 // As with CONFIG SET requirepass, the user keeps its rights.
                 _ => drop(users.entry(DEFAULT.to_vec()).or_insert_with(|| {
                     let mut rules = (*state.acl.default_user().rules()).clone();
-                    for rule in
-                        [&b"resetpass"[..]].into_iter().chain(values[item].split(|byte| *byte == b' '))
-                    {
+                    let words =
+                        [&b"resetpass"[..]].into_iter().chain(values[item].split(|byte| *byte == b' '));
+                    for rule in words.clone() {
                         rules.apply(state.acl.terms(false), rule).expect("these are rules of a user");
                     }
-                    Some(rules.describe())
+                    (Some(rules.describe()), Some(Edit::new(words, false)))
                 })),
             }
         }
-        self.propose(users.into_iter().map(|(name, rules)| (Setting::User(name), rules)).collect()).await
+        self.propose(
+            users.into_iter().map(|(name, (rules, edit))| (vec![(Setting::User(name), rules)], edit)),
+        )
+        .await
     }
 
     async fn set_directives(&self, edits: &[&Item]) -> Result<(), String> {
@@ -219,12 +223,12 @@ impl Applier<'_> {
         // cluster is older than the directive.
         let mut own = shared_settings::directives(state, ids.into_iter());
         own.retain(|(setting, value)| map.settings.get(setting) != Some(value));
-        self.propose(own).await
+        self.propose(own.into_iter().map(|one| (vec![one], None))).await
     }
 
-    async fn propose(&self, settings: Settings) -> Result<(), String> {
+    async fn propose(&self, changes: impl Iterator<Item = (Settings, Option<Edit>)>) -> Result<(), String> {
         // The member's thread combines them into changes of a size that the others take.
-        let each = settings.into_iter().map(|one| self.worker.state.cluster.propose_settings(vec![one]));
+        let each = changes.map(|(settings, edit)| self.worker.state.cluster.propose(settings, edit));
         settings::agreed(self.worker, each.collect()).await.then_some(()).ok_or_else(|| UNANSWERED.into())
     }
 

@@ -1,4 +1,4 @@
-//! The rules that a command has added to a user, for the leader of a cluster to apply again.
+//! The rules that a command has added to a user, kept so that a cluster can apply them again.
 //!
 //! Another node may have changed the user meanwhile. If each proposed only its result, one of the changes would be lost.
 
@@ -25,21 +25,44 @@ impl Edit {
         Edit { words: words.into_iter().map(hashed).collect(), all_channels }
     }
 
-    /// What it makes of the rules `before`, as an ACL file has them; `None` if this node does not understand a rule.
-    pub(crate) fn apply(&self, acl: &Acl, before: &[u8]) -> Option<Vec<u8>> {
-        let terms = acl.terms(self.all_channels);
-        let mut rules = Rules::new(terms);
-        let words = before.split(|byte| *byte == b' ').chain(self.words.iter().map(Vec::as_slice));
-        for word in merge_selectors(words).ok()? {
-            match rules.apply(terms, &word) {
+    /// About how many bytes it takes in a message.
+    pub(crate) fn size(&self) -> usize {
+        self.words.iter().map(|word| word.len() + 1).sum()
+    }
+
+    /// Returns `None` if this node does not understand a rule.
+    fn apply(&self, acl: &Acl, mut rules: Rules) -> Option<Rules> {
+        for word in merge_selectors(self.words.iter().map(Vec::as_slice)).ok()? {
+            match rules.apply(acl.terms(self.all_channels), &word) {
                 Ok(()) => {}
                 // The other change has already done what this rule asks for.
                 Err(RuleError::KeysAfterAll | RuleError::ChannelsAfterAll | RuleError::NoSuchPassword) => {}
                 Err(_) => return None,
             }
         }
-        Some(rules.describe())
+        Some(rules)
     }
+}
+
+/// A change of a user: the rules that it gave at its node, or `None` for a deletion, and its edit, unless it replaces all rules.
+pub(crate) type Step<'a> = (Option<&'a [u8]>, Option<&'a Edit>);
+
+/// The rules that a user has after these `steps`. Parses and prints it only once, as it may be large.
+pub(crate) fn replay(acl: &Acl, steps: &[Step]) -> Option<Vec<u8>> {
+    // Without earlier rules to build on, the first result counts: it may include rules from its node's files.
+    let start = steps.iter().rposition(|(_, edit)| edit.is_none()).unwrap_or(0);
+    let ((before, _), later) = steps[start..].split_first()?;
+    let Some((_, Some(first))) = later.first() else { return before.map(<[u8]>::to_vec) };
+    let before = Edit::new(before.unwrap_or_default().split(|byte| *byte == b' '), first.all_channels);
+    let mut edits = std::iter::once(&before).chain(later.iter().filter_map(|(_, edit)| *edit));
+    let after =
+        edits.try_fold(Rules::new(acl.terms(first.all_channels)), |rules, edit| edit.apply(acl, rules));
+    after.map(|rules| rules.describe()).or_else(|| {
+        tracing::warn!(
+            "a user has rules that this node does not know: of concurrent changes, only the last counts"
+        );
+        later.last()?.0.map(<[u8]>::to_vec)
+    })
 }
 
 #[cfg(test)]
@@ -57,11 +80,21 @@ mod tests {
                 let edit = Edit::new(words(text), all_channels);
                 assert!(!String::from_utf8_lossy(&edit.words.concat()).contains("secret"));
                 let after = acl.set_user(b"app", words(text), all_channels).unwrap().rules().describe();
-                assert_eq!(edit.apply(&acl, &before).as_ref(), Some(&after), "{text}");
+                assert_eq!(
+                    replay(&acl, &[(Some(&before), None), (None, Some(&edit))]).as_ref(),
+                    Some(&after),
+                    "{text}"
+                );
                 before = after;
             }
-            let apply = |text| Edit::new(words(text), all_channels).apply(&acl, &before).unwrap();
-            assert_eq!(apply("~covered <gone on"), apply("on"));
+            let apply = |steps: &[Step], text| {
+                let edit = Edit::new(words(text), all_channels);
+                replay(&acl, &[steps, &[(Some(b"proposed"), Some(&edit))]].concat()).unwrap()
+            };
+            let (known, deleted) = ((Some(&*before), None), (None, None));
+            assert_eq!(apply(&[known], "~covered <gone on"), apply(&[known], "on"));
+            assert_eq!(apply(&[known, deleted], "on"), apply(&[known], "reset on"));
+            assert_eq!([apply(&[], "on"), apply(&[known], "+nosuch")], [b"proposed"; 2]);
         }
     }
 }

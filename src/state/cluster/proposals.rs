@@ -1,11 +1,14 @@
 //! Changes of shared settings, on their way from this node into the map.
 //!
-//! A command applies its change here first. The setting is then *open* until a map includes that change. Earlier maps must leave it
-//! alone, or the next command would build on the old value, and overwrite a change that was acknowledged.
+//! A command applies its change here first. The setting is then *open* until a map includes that change. Earlier maps must not undo
+//! it, or the next command would build on the old value, and overwrite a change that was acknowledged.
+//!
+//! The order of the locks is `directives`, `users`, `pending`, `answer`.
 
 use super::Cluster;
-use crate::cluster::metadata::{Metadata, NodeId, Outcome, Setting, Settings};
-use crate::state::acl::edit::Edit;
+use crate::cluster::metadata::{Metadata, NodeId, Outcome, Setting, Settings, size_of_settings};
+use crate::state::acl::Acl;
+use crate::state::acl::edit::{Edit, replay};
 use atomic_waker::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +22,7 @@ pub struct SettingsProposal {
     pub settings: Settings,
     /// When they were changed, by the node's clock.
     pub since_ns: u64,
-    /// How the only setting came about, if that is a user.
+    /// If the settings are one user, the rules that the command has added to it.
     pub(crate) edit: Option<Edit>,
     /// The number of the `Change::Once` that carries it.
     pub(crate) number: OnceLock<u64>,
@@ -41,6 +44,11 @@ impl SettingsProposal {
         self.answer.lock().map_or(Poll::Pending, Poll::Ready)
     }
 
+    /// About how many bytes it takes in a message.
+    pub(crate) fn size(&self) -> usize {
+        size_of_settings(&self.settings) + self.edit.as_ref().map_or(0, Edit::size)
+    }
+
     /// Whether `map` is older than this proposal of node `me`. The answer may come before its map, or after it.
     fn is_ahead_of(&self, map: &Metadata, me: NodeId) -> bool {
         match *self.answer.lock() {
@@ -50,11 +58,13 @@ impl SettingsProposal {
     }
 }
 
+/// The proposals that change a setting, in order, and its position in each.
+type Pending = Vec<(Arc<SettingsProposal>, usize)>;
+
 /// The settings that are open.
 #[derive(Default)]
 pub(crate) struct OpenSettings {
-    /// The latest proposal for each.
-    latest: Mutex<BTreeMap<Setting, Arc<SettingsProposal>>>,
+    pending: Mutex<BTreeMap<Setting, Pending>>,
     /// Notified after answers. A proposal that changes nothing brings no new map.
     pub(crate) answered: Notify,
     /// Held from changing a user until that is proposed, and while a user of the map is applied.
@@ -65,18 +75,34 @@ pub(crate) struct OpenSettings {
 
 impl OpenSettings {
     pub(crate) fn contains(&self, setting: &Setting) -> bool {
-        self.latest.lock().contains_key(setting)
+        self.pending.lock().contains_key(setting)
     }
 
-    /// Closes those that `map` has caught up with, and returns whether there were any.
+    /// The rules of user `name`: the `agreed` ones with this node's later changes. So a revocation at another node need not wait for those.
+    pub(crate) fn rules(&self, acl: &Acl, name: &[u8], agreed: Option<&[u8]>) -> Option<Vec<u8>> {
+        let pending = self.pending.lock().get(&Setting::User(name.to_vec())).cloned().unwrap_or_default();
+        let later = pending.iter().map(|(one, at)| (one.settings[*at].1.as_deref(), one.edit.as_ref()));
+        replay(acl, &Vec::from_iter(std::iter::once((agreed, None)).chain(later)))
+    }
+
+    /// Forgets the proposals that `map` has caught up with, and returns whether there were any.
     pub(crate) fn close(&self, map: &Metadata, me: NodeId) -> bool {
-        self.latest.lock().extract_if(.., |_, proposal| !proposal.is_ahead_of(map, me)).count() > 0
+        self.forget(|proposal| !proposal.is_ahead_of(map, me))
     }
 
-    /// Closes those whose latest proposal is among the `failed` ones.
+    /// Forgets the `failed` proposals.
     pub(crate) fn abandon(&self, failed: &[Arc<SettingsProposal>]) {
         let failed = BTreeSet::from_iter(failed.iter().map(Arc::as_ptr));
-        self.latest.lock().retain(|_, proposal| !failed.contains(&Arc::as_ptr(proposal)));
+        self.forget(|proposal| failed.contains(&Arc::as_ptr(proposal)));
+    }
+
+    fn forget(&self, is_over: impl Fn(&Arc<SettingsProposal>) -> bool) -> bool {
+        let mut count = 0;
+        self.pending.lock().retain(|_, pending| {
+            count += pending.extract_if(.., |(proposal, _)| is_over(proposal)).count();
+            !pending.is_empty()
+        });
+        count > 0
     }
 }
 
@@ -88,14 +114,17 @@ impl Cluster {
 
     /// The same for `settings` that a command has applied at this node.
     pub(crate) fn propose_applied(&self, settings: Settings, edit: Option<Edit>) -> Arc<SettingsProposal> {
-        let mut latest = self.open.latest.lock();
+        let mut pending = self.open.pending.lock();
         let proposal = self.propose(settings, edit);
-        latest.extend(proposal.settings.iter().map(|(setting, _)| (setting.clone(), Arc::clone(&proposal))));
+        for (at, (setting, _)) in proposal.settings.iter().enumerate() {
+            pending.entry(setting.clone()).or_default().push((Arc::clone(&proposal), at));
+        }
         *self.latest_proposal.lock() = Arc::downgrade(&proposal);
         proposal
     }
 
-    fn propose(&self, settings: Settings, edit: Option<Edit>) -> Arc<SettingsProposal> {
+    /// The same for settings that are not applied yet, with the `edit` of a user.
+    pub(crate) fn propose(&self, settings: Settings, edit: Option<Edit>) -> Arc<SettingsProposal> {
         let proposal = Arc::new(SettingsProposal {
             settings,
             since_ns: self.now_ns(),
