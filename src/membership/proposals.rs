@@ -62,8 +62,7 @@ impl Membership {
                     self.state.cluster.open.abandon(&together);
                     crate::broadcast::settings::revert(&self.state).await;
                 }
-                together.iter().for_each(|proposal| proposal.answer(outcome));
-                self.state.cluster.open.answered.notify_one();
+                self.state.cluster.open.answer(&together, outcome);
             }
         }
     }

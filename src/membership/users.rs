@@ -29,9 +29,14 @@ impl Membership {
             self.propose_here(Change::Set(Settings::new())).await?;
         }
         let (state, map) = (Arc::clone(&self.state), consensus.metadata().borrow().clone());
-        let (proposed, edits) = (std::mem::take(settings), edits.clone());
+        let (proposed, edits, base) = (std::mem::take(settings), edits.clone(), Arc::clone(&map));
         // A user with thousands of patterns takes long to parse, and this thread grants the leases.
         *settings = tokio::task::spawn_blocking(move || edited(&state.acl, &map, &proposed, &edits)).await?;
+        let now = consensus.metadata().borrow().clone();
+        let mut users = settings.iter().filter(|(setting, _)| matches!(setting, Setting::User(_)));
+        if users.any(|(user, _)| now.settings.get(user) != base.settings.get(user)) {
+            return Err("another leader has changed the users meanwhile".into());
+        }
         let outcome = self.propose_here(change).await?;
         *is_in_doubt = false;
         Ok(outcome)

@@ -90,6 +90,13 @@ impl OpenSettings {
         self.forget(|proposal| !proposal.is_ahead_of(map, me))
     }
 
+    /// Answers the proposals that were made `together`. They must close together too, or a part of them would be replayed.
+    pub(crate) fn answer(&self, together: &[Arc<SettingsProposal>], outcome: Option<Outcome>) {
+        let _pending = self.pending.lock();
+        together.iter().for_each(|proposal| proposal.answer(outcome));
+        self.answered.notify_one();
+    }
+
     /// Forgets the `failed` proposals.
     pub(crate) fn abandon(&self, failed: &[Arc<SettingsProposal>]) {
         let failed = BTreeSet::from_iter(failed.iter().map(Arc::as_ptr));
