@@ -59,7 +59,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         reversions.drain(..).for_each(|done| done());
         tokio::select! {
             () = state.cluster.newer(map.version) => {}
-            () = state.cluster.open.answered.notified() => {}
+            _ = state.cluster.open.answered.receive() => {}
             asked = state.cluster.reversions.receive() => reversions = asked,
         }
     }

@@ -9,12 +9,12 @@ use super::Cluster;
 use crate::cluster::metadata::{Metadata, NodeId, Outcome, Setting, Settings, size_of_settings};
 use crate::state::acl::Acl;
 use crate::state::acl::edit::{Edit, replay};
+use crate::state::sync::mailbox::Mailbox;
 use atomic_waker::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
-use tokio::sync::Notify;
 
 /// Settings of the cluster that a client has changed.
 pub struct SettingsProposal {
@@ -65,8 +65,8 @@ type Pending = Vec<(Arc<SettingsProposal>, usize)>;
 #[derive(Default)]
 pub(crate) struct OpenSettings {
     pending: Mutex<BTreeMap<Setting, Pending>>,
-    /// Notified after answers. A proposal that changes nothing brings no new map.
-    pub(crate) answered: Notify,
+    /// Gets a message after answers. A proposal that changes nothing brings no new map.
+    pub(crate) answered: Mailbox<()>,
     /// Held from changing a user until that is proposed, and while a user of the map is applied.
     pub(crate) users: Mutex<()>,
     /// The same for directives. Commands may hold partitions or wait for them, so they share it, and the map's side only tries it.
@@ -94,7 +94,7 @@ impl OpenSettings {
     pub(crate) fn answer(&self, together: &[Arc<SettingsProposal>], outcome: Option<Outcome>) {
         let _pending = self.pending.lock();
         together.iter().for_each(|proposal| proposal.answer(outcome));
-        self.answered.notify_one();
+        self.answered.send(());
     }
 
     /// Forgets the `failed` proposals.
