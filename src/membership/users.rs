@@ -22,6 +22,7 @@ impl Membership {
         let Some(settings) = settings_with_users(&mut change) else { return self.propose_here(change).await };
         let mut is_in_doubt = self.changing_users.lock().await;
         let consensus = self.consensus().ok_or("not a member")?;
+        let term = consensus.status().borrow().term;
         // A new leader may not have applied all that is agreed.
         consensus.confirm_quorum().await.map_err(|_| "this node does not lead a majority")?;
         if std::mem::replace(&mut *is_in_doubt, true) {
@@ -29,13 +30,11 @@ impl Membership {
             self.propose_here(Change::Set(Settings::new())).await?;
         }
         let (state, map) = (Arc::clone(&self.state), consensus.metadata().borrow().clone());
-        let (proposed, edits, base) = (std::mem::take(settings), edits.clone(), Arc::clone(&map));
+        let (proposed, edits) = (std::mem::take(settings), edits.clone());
         // A user with thousands of patterns takes long to parse, and this thread grants the leases.
         *settings = tokio::task::spawn_blocking(move || edited(&state.acl, &map, &proposed, &edits)).await?;
-        let now = consensus.metadata().borrow().clone();
-        let mut users = settings.iter().filter(|(setting, _)| matches!(setting, Setting::User(_)));
-        if users.any(|(user, _)| now.settings.get(user) != base.settings.get(user)) {
-            return Err("another leader has changed the users meanwhile".into());
+        if consensus.status().borrow().term != term {
+            return Err("another leader may have changed the users meanwhile".into());
         }
         let outcome = self.propose_here(change).await?;
         *is_in_doubt = false;

@@ -32,7 +32,7 @@ pub struct SettingsProposal {
 }
 
 impl SettingsProposal {
-    /// Sets the outcome; `None` if it is unknown.
+    /// Sets the outcome; `None` if it is unknown. A node does so through `OpenSettings::answer`, which also has the settings closed.
     pub fn answer(&self, outcome: Option<Outcome>) {
         *self.answer.lock() = Some(outcome);
         self.waker.wake();
@@ -92,6 +92,7 @@ impl OpenSettings {
 
     /// Answers the proposals that were made `together`. They must close together too, or a part of them would be replayed.
     pub(crate) fn answer(&self, together: &[Arc<SettingsProposal>], outcome: Option<Outcome>) {
+        // With this held, `close` sees all of them answered, or none.
         let _pending = self.pending.lock();
         together.iter().for_each(|proposal| proposal.answer(outcome));
         self.answered.send(());
