@@ -174,6 +174,16 @@ impl Follower {
     }
 }
 
+/// Why a record was [wrong](Verdict::Wrong), for the log. Late records are usual after a stall, and no sign of damage.
+pub(crate) fn why_wrong(state: &State, record: Record) -> &'static str {
+    let head = record.head();
+    match state.keyspace.enter(head.partition).replication.as_deref() {
+        Some(own) if own.epoch > head.epoch => "is from before its partition got a new primary",
+        Some(own) if own.stream > head.stream => "is from a stream that has been replaced",
+        _ => "does not fit this node's copy of its partition",
+    }
+}
+
 /// Applies the entries that replicas on `node` have and this new primary lacks, before it serves the
 /// partitions.
 pub fn take_over(state: &State, node: NodeId, asked: &[Question], told: &[Position]) {

@@ -4,7 +4,7 @@
 //! written, the node first has to tell the cluster: from then on its copies count as copies in memory only. A frame that
 //! ends a full sync is acknowledged once it is synced, and later ones do not wait for that.
 
-use super::follower::{Follower, Verdict};
+use super::follower::{Follower, Verdict, why_wrong};
 use crate::cluster::disks;
 use crate::cluster::link::{Frame, Sender};
 use crate::engine::admit::disk::saves_key;
@@ -189,10 +189,8 @@ impl Applier {
                     }
                     Verdict::Applied => break,
                     Verdict::Wrong => {
-                        let name = state.cluster.map().name(self.node);
-                        tracing::warn!(
-                            "node {name} sent a change that does not fit this node's copy of its partition"
-                        );
+                        let (name, why) = (state.cluster.map().name(self.node), why_wrong(state, record));
+                        tracing::warn!("node {name} sent a change that {why}: refused");
                         return None;
                     }
                     Verdict::Early => state.cluster.newer(seen).await,

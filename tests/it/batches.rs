@@ -206,7 +206,7 @@ fn a_replica_has_what_all_workers_wrote_in_their_order() {
     let mut cluster = Cluster { nodes: vec![first, second, third] };
     cluster.settle(3);
     increment_everywhere(&cluster, 9, 3);
-    assert!(!cluster.logs().contains("does not fit"), "{}", cluster.logs());
+    assert!(!cluster.logs().contains("sent a change that"), "{}", cluster.logs());
     cluster.nodes.remove(0);
     let mut client = cluster.nodes[1].connect();
     for key in 0..600 {

@@ -506,6 +506,21 @@ fn a_record_waits_for_the_map_that_names_its_primary() {
     assert_eq!(follower.apply(&replica, entry, b""), Verdict::Applied);
 }
 
+#[test]
+fn a_late_record_is_told_from_one_that_does_not_fit() {
+    let replica = node(Role::Replica, None);
+    if let Some(own) = &mut replica.keyspace.enter(7).replication {
+        (own.stream, own.is_whole) = (2, true);
+    }
+    for (epoch, stream, sequence, why) in
+        [(0, 2, 1, "new primary"), (1, 1, 1, "replaced"), (1, 2, 9, "does not fit")]
+    {
+        let entry = Record::Entry(Head { partition: 7, epoch, sequence, stream, origin: 0 });
+        assert_eq!(Follower::new(&replica, 1).apply(&replica, entry, b""), Verdict::Wrong);
+        assert!(crate::replication::follower::why_wrong(&replica, entry).contains(why), "{why}");
+    }
+}
+
 /// One of three replicas was being synced from a new primary when that one died as well. The replica counted
 /// as in sync, was promoted, and started again, empty.
 #[test]
