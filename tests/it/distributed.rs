@@ -112,7 +112,9 @@ fn one_of_several_keys_gives_its_element_wherever_it_is() {
 /// Keys that were only read together with keys of other nodes were evicted first, as if nobody used them.
 #[test]
 fn keys_read_across_nodes_count_as_used() {
-    let cluster = Cluster::start_with(2, &["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0"]);
+    let exact_counters =
+        ["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0", "--lfu-decay-time", "0"];
+    let cluster = Cluster::start_with(2, &exact_counters);
     let mut client = cluster.nodes[0].connect();
     let keys = cluster.nodes.iter().map(|node| key_at(node, "set")).collect::<Vec<_>>();
     let both = keys.join(" ");

@@ -555,7 +555,8 @@ fn client_options_travel_with_forwarded_requests() {
             assert_eq!(line(&mut client, &format!("LLEN {name}")).int(), Some(0));
         }
         let mut other = cluster.nodes[0].connect();
-        line(&mut other, "CONFIG SET maxmemory-policy allkeys-lfu");
+        // Counters would fall whenever the clock passes a full minute.
+        line(&mut other, "CONFIG SET maxmemory-policy allkeys-lfu lfu-decay-time 0");
         line(&mut client, "CLIENT NO-TOUCH ON");
         for name in names("t") {
             line(&mut client, &format!("SET {name} x"));

@@ -22,7 +22,7 @@ pub(super) fn fill(client: &mut Client, name: &str, count: usize) -> usize {
 fn a_full_cache_evicts_or_refuses_by_its_own_policy_and_leaves_the_others_alone() {
     let caches =
         ["--cache", "pages db=0 maxmemory=1mb policy=allkeys-lfu", "--cache", "jobs db=1 maxmemory=1mb"];
-    let node = node(&caches);
+    let node = node(&[&caches[..], &["--lfu-decay-time", "0"]].concat());
     let (mut pages, mut jobs, mut other) = (in_db(&node, 0), in_db(&node, 1), in_db(&node, 2));
     assert_eq!(fill(&mut other, "k", 2000), 0);
     let kept = 2000 - fill(&mut jobs, "k", 2000);
