@@ -1,9 +1,12 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test host test-host features lowest-versions test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
+.PHONY: run cluster deb check test build-tests host test-host features lowest-versions test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
+# Optimised nodes take a third of the processor time. That repays their longer build in the whole suite, but not in the unit tests.
+OPTIMISED := $(ALL) --config profile.dev.package.shoal.opt-level=1 --config profile.dev.package.shoal.incremental=false
+INTEGRATION := $(OPTIMISED) --test '*' --bins --examples
 
 run:
 	cargo run --release
@@ -25,15 +28,22 @@ check: lint
 # Rust first, then real clients against a node. The differential tests and the transcripts' oracle want
 # redis-server and memcached, the clients' suites python3, node, php, ruby, perl and gcc: what is missing is skipped and said so.
 test:
-	cargo test $(ALL) --no-fail-fast
+	cargo test $(ALL) --lib --no-fail-fast
+	cargo test $(INTEGRATION) --no-fail-fast
+	cargo test $(OPTIMISED) --doc --no-fail-fast
 	tests/clients/run
+
+# What `test` and `instructions` run.
+build-tests:
+	cargo test $(ALL) --lib --test tidy --no-run --quiet
+	cargo test $(INTEGRATION) --no-run --quiet
 
 # A rolling upgrade from the previous release, which is built from the history with the same dependencies. Its own crates
 # get another profile and its binary another name, or cargo would take them for those of this tree.
 PREVIOUS ?= 199ca145
 
 test-upgrade: target/previous/$(PREVIOUS)/shoal
-	SHOAL_PREVIOUS=$< cargo test $(ALL) --test it upgrade::
+	SHOAL_PREVIOUS=$< cargo test $(OPTIMISED) --test it upgrade::
 
 previous: target/previous/$(PREVIOUS)/shoal
 
@@ -57,7 +67,7 @@ host:
 
 test-host: host
 	target/host/debug/shoal-host
-	cargo test $(ALL) --no-run --test it
+	cargo test $(ALL) --no-run --test tidy
 	CARGO_INCREMENTAL=0 SHOAL_BINARY=$(CURDIR)/target/debug/shoal cargo test $(HOST)
 
 # Whether the library compiles with each of its features alone.
@@ -150,10 +160,10 @@ bench-counts:
 	cargo build --release
 	benches/cluster_counts.py target/release/shoal
 
-# The instructions that a node takes per request, against benches/instructions.txt; needs valgrind. This counts in the tests'
+# The instructions that a node takes per request, against benches/instructions.txt; needs valgrind. This counts in the unoptimised
 # build, so it shows work that was added, but not what the optimiser makes of it.
 instructions record-instructions:
-	cargo test $(ALL) --no-run --test it
+	cargo test $(ALL) --no-run --test tidy
 	benches/instructions.py target/debug/shoal $(if $(filter record-%,$@),--write)
 
 # Whether GET and SET store to a cache line that all workers write; needs valgrind, pkg-config and gcc.

@@ -350,7 +350,7 @@ def main():
         counts, agree = counts | own, agree and is_as_expected
     if options.write:
         rows = "".join(f"{count:8}  {name}\n" for name, count in counts.items())
-        head = "# Instructions per request in the tests' build. `make record-instructions` writes this file."
+        head = "# Instructions per request without optimisation. `make record-instructions` writes this file."
         FILE.write_text(f"{head}\n{compiler}\n{rows}")
     if not agree or expected is not None and expected.keys() != counts.keys():
         sys.exit("instructions: the counts have changed; if that is intended, run `make record-instructions`")
