@@ -72,7 +72,11 @@ pub fn transcript(blocks: &[Block]) -> String {
 /// Sends all requests at once, and returns their replies.
 pub fn exchange(client: &mut Client, requests: &[Request]) -> io::Result<Vec<Value>> {
     client.send_raw(&requests.iter().flat_map(|request| encode(&request.words)).collect::<Vec<u8>>())?;
-    requests.iter().map(|_| client.recv()).collect()
+    let unanswered = |error: io::Error| {
+        let sent = Vec::from_iter(requests.iter().map(|request| shown(&request.words)));
+        io::Error::new(error.kind(), format!("{error}, after:\n{}", sent.join("\n")))
+    };
+    requests.iter().map(|_| client.recv().map_err(unanswered)).collect()
 }
 
 /// Starts a cluster, and waits until it has settled.
@@ -240,6 +244,7 @@ impl Judge {
         at: usize,
     ) -> io::Result<Option<Difference>> {
         let [reference, single, three] = clients.each_mut().map(|client| exchange(client, requests));
+        let reference = reference.map_err(|error| io::Error::other(format!("the reference: {error}")));
         let mut all = requests.iter().zip(reference?).zip(single?).zip(three?);
         Ok(all.find_map(|(((request, a), b), c)| self.difference(request, [a, b, c], at)))
     }

@@ -74,6 +74,36 @@ fn keys_move_between_sharded_and_unsharded_databases() {
     }
 }
 
+/// A script held only the partition that the key left. MOVE panicked, and the client lost its connection.
+#[test]
+fn scripts_move_and_copy_keys_between_sharded_and_unsharded_databases() {
+    let sharding = ["--sharded", "yes 1 no 2 no"];
+    let (cluster, lone) = (Cluster::start_with(3, &sharding), node(&sharding));
+    let script = "redis.call('incr', KEYS[1]) redis.call('copy', KEYS[1], 'copy', 'db', ARGV[1], 'replace') \
+                  return redis.call('move', KEYS[1], ARGV[1])";
+    for node in cluster.nodes.iter().chain([&lone]) {
+        let mut client = node.connect();
+        let mut check = |line: &str, reply: &str| {
+            assert_eq!(client.line(line).expect("a reply").to_string(), reply, "{line}{}", cluster.logs());
+        };
+        for key in ["a", "b", "c"] {
+            for (count, db) in (1..).zip([1, 2, 0]) {
+                check(&format!("EVAL \"{script}\" 1 {key} {db}"), ":1");
+                check(&format!("EXISTS {key}"), ":0");
+                check(&format!("SELECT {db}"), "+OK");
+                check(&format!("MGET {key} copy"), &format!(r#"["{count}" "{count}"]"#));
+            }
+            check(&format!("EVAL \"return redis.call('move', KEYS[1], 1)\" 1 {key}"), ":1");
+            check("SELECT 1", "+OK");
+            check("MULTI", "+OK");
+            check(&format!("EVAL \"return redis.call('move', '{key}', 0)\" 0"), "+QUEUED");
+            check("EXEC", "[:1]");
+            check("SELECT 0", "+OK");
+            check(&format!("GETDEL {key}"), r#""3""#);
+        }
+    }
+}
+
 #[test]
 fn the_sharding_of_a_database_with_keys_changes_while_clients_write() {
     let cluster = Cluster::start(3);

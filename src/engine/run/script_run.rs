@@ -13,7 +13,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Stray;
 use crate::engine::place::distributed::runs_script;
-use crate::engine::table::command::{Command, Cx, flag};
+use crate::engine::table::command::{Command, Cx, Databases, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{is_keyless, reach};
 use crate::engine::table::{self, Row, first_db, rename};
@@ -296,8 +296,10 @@ impl Run<'_, '_, '_> {
     #[inline]
     fn hold_partitions(&mut self, row: &Row, args: Args) -> bool {
         let (keys, keyspace) = (&mut *self.cx.keys, &self.cx.state.keyspace);
+        // MOVE has one key, which may lie in another partition in the other database.
+        let has_one_partition = row.only_key > 0 && matches!(row.command.databases, Databases::None);
         match args.get(row.only_key) {
-            Some(key) if row.only_key > 0 && keys.route_only(key) => return true,
+            Some(key) if has_one_partition && keys.route_only(key) => return true,
             _ => keys.forget_routed(),
         }
         let needed = reach(&keyspace.sharding(), self.cx.client.db, keyspace.databases(), row.command, args);
