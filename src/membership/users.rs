@@ -33,10 +33,11 @@ impl Membership {
         let (proposed, edits) = (std::mem::take(settings), edits.clone());
         // A user with thousands of patterns takes long to parse, and this thread grants the leases.
         *settings = tokio::task::spawn_blocking(move || edited(&state.acl, &map, &proposed, &edits)).await?;
+        let _proposing = self.proposing.read().await;
         if consensus.status().borrow().term != term {
             return Err("another leader may have changed the users meanwhile".into());
         }
-        let outcome = self.propose_here(change).await?;
+        let outcome = consensus.propose(change).await?;
         *is_in_doubt = false;
         Ok(outcome)
     }
