@@ -28,9 +28,10 @@ check: lint
 # Rust first, then real clients against a node. The differential tests and the transcripts' oracle want
 # redis-server and memcached, the clients' suites python3, node, php, ruby, perl and gcc: what is missing is skipped and said so.
 test:
-	cargo test $(ALL) --lib --no-fail-fast
-	cargo test $(INTEGRATION) --no-fail-fast
-	cargo test $(OPTIMISED) --doc --no-fail-fast
+	failed=0; \
+	cargo test $(ALL) --lib --no-fail-fast || failed=1; \
+	cargo test $(OPTIMISED) --doc --no-fail-fast || failed=1; \
+	cargo test $(INTEGRATION) --no-fail-fast && exit $$failed
 	tests/clients/run
 
 # What `test` and `instructions` run.
