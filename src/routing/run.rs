@@ -192,7 +192,7 @@ pub(super) mod tests {
     use super::*;
     use crate::config::Config;
     use crate::engine::table::command::Merge;
-    use crate::state::keyspace::partition::partition_of;
+    use crate::state::keyspace::partition::{Unsharded, partition_of};
     use shoal_protocol::resp::{Mark, OwnedArgs, Proto};
     use smallvec::smallvec;
 
@@ -218,6 +218,21 @@ pub(super) mod tests {
         ] {
             let requests: Vec<Forwarded> = lines.iter().copied().map(forwarded).collect();
             assert_eq!(followed(&state, &requests), expected, "{lines:?}");
+        }
+    }
+
+    /// A DEL that had found nothing left no record. Sent again, it could delete the key that had arrived since.
+    #[test]
+    fn a_part_is_followed_by_a_key_from_another_database() {
+        let state = State::new(Config::default(), 1, Default::default());
+        state.keyspace.begin_with(Unsharded(bit(1)));
+        let home = state.keyspace.sharding().partition_of(1, b"a");
+        assert_ne!(home, partition_of(b"a"));
+        for (line, expected) in [("move a 1", &[0][..]), ("copy a a db 1", &[0]), ("rename a {a}2", &[])] {
+            let [mut first, mut second] = ["del a", line].map(forwarded);
+            (first.db, first.parts[0].target) = (1, Target::Partition(home));
+            second.parts[0].is_recorded = false;
+            assert_eq!(followed(&state, &[first, second]), expected, "{line}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Keys are known by their hashes, and without their database: two requests may seem to meet although they do not, never
 //! the other way round.
 
-use super::command::{Command, flag};
+use super::command::{Command, Databases, flag};
 use super::facts::Fact;
 use super::needs::reach;
 use crate::engine::keys::Located;
@@ -66,6 +66,10 @@ pub(crate) fn partitions_of(state: &State, db: usize, part: &Part) -> PartitionS
     let home = sharding.home(db);
     let has_one_key = part.form == Form::Single && part.requests[0].as_args().len() <= 2;
     match part.target {
+        // A key may lie in another partition there.
+        Target::Partition(_) if !sharding.is_default() && may_change_other_database(part) => {
+            PartitionSet::ALL
+        }
         Target::Partition(only)
             if home.is_some() || has_one_key || part.is_recorded && part.places.len() <= 1 =>
         {
@@ -81,6 +85,17 @@ pub(crate) fn partitions_of(state: &State, db: usize, part: &Part) -> PartitionS
         Target::Partitions(partitions) => partitions,
         Target::Node(_) => PartitionSet::default(),
     }
+}
+
+/// Whether a part that changes several partitions names a database, as MOVE does.
+fn may_change_other_database(part: &Part) -> bool {
+    let names_one = |args: &OwnedArgs| {
+        table::find(args.as_args()).is_ok_and(|row| row.command.databases != Databases::None)
+    };
+    !part.is_recorded
+        && !part.is_repeatable
+        && part.form != Form::Memcached
+        && part.requests.iter().any(names_one)
 }
 
 /// The partitions of the keys that a part names in database `db`, under `sharding`.
