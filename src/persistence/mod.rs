@@ -15,6 +15,7 @@ pub(crate) mod foreign;
 pub(crate) mod jobs;
 pub(crate) mod kept;
 pub(crate) mod load;
+mod lock;
 pub mod log;
 pub(crate) mod origin;
 pub(crate) mod outline;

@@ -7,6 +7,7 @@ use super::format::{self, HEAD};
 use crate::config::{Config, id};
 use crate::persistence::aside::{self, Way};
 use crate::persistence::file;
+use crate::persistence::lock::FileLock;
 use crate::state::log::item::Item;
 use std::fmt;
 use std::fs::{self, File};
@@ -84,14 +85,14 @@ impl Directory {
     }
 
     /// Keeps other nodes from using the log until the result is dropped. Not all file systems have locks.
-    pub(super) fn lock(&self) -> io::Result<File> {
+    pub(super) fn lock(&self) -> io::Result<FileLock> {
         let file = File::options()
             .create(true)
             .append(true)
             .open(self.path.join(format!("{}.shoal.lock", self.name)))?;
         match file.try_lock() {
             Err(fs::TryLockError::WouldBlock) => Err(io::Error::other("another node writes its log there")),
-            _ => Ok(file),
+            _ => Ok(FileLock { file, unlock: File::unlock }),
         }
     }
 
@@ -275,5 +276,22 @@ impl Segment {
     pub(super) fn mark_synced(&mut self, len: u64) {
         // Nothing is lost without the mark.
         let _ = self.write(&mut format::record_of(Item::Synced(len)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An embedded node found its own log in use while its program started a process.
+    #[test]
+    fn the_lock_ends_although_its_descriptor_is_shared() {
+        let dir = shoal_testkit::TempDir::new().unwrap();
+        let directory = Directory { path: dir.to_path_buf(), name: "log".into() };
+        let held = directory.lock().unwrap();
+        let _inherited = held.file.try_clone().unwrap();
+        assert!(directory.lock().is_err());
+        drop(held);
+        assert!(directory.lock().is_ok());
     }
 }

@@ -16,13 +16,13 @@ use super::syncer::Syncer;
 use crate::config::id;
 use crate::persistence::aside::Way;
 use crate::persistence::file::{self, Writeback};
+use crate::persistence::lock::FileLock;
 use crate::persistence::snapshot::{Scope, Snapshot};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::log::Log;
 use crate::state::replication::{Role, restored};
 use crate::state::snapshots::Condition;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ struct Writer<'scope, 'env> {
     log: &'env Log,
     scope: &'scope thread::Scope<'scope, 'env>,
     directory: Directory,
-    lock: Option<File>,
+    lock: Option<FileLock>,
     /// The manifest on disk, while the log is complete.
     manifest: Option<Manifest>,
     /// Where records go. Without one they are dropped, as the next base will hold them.
