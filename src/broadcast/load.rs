@@ -47,7 +47,7 @@ async fn measure_disk(state: Arc<State>) {
     }
 }
 
-/// Takes in what `node` has sent. Earlier versions send only the first parts, and ignore what follows them.
+/// Takes in what `node` has sent. What follows the known parts is ignored, so a later version may add more.
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
     if let Ok((load, rest)) = postcard::take_from_bytes(payload) {
         let (storage, rest) = postcard::take_from_bytes(rest).ok().unzip();

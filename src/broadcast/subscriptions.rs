@@ -20,7 +20,6 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -169,14 +168,13 @@ pub(crate) fn listen(
     sender: &Sender,
     frame: &Frame,
 ) {
-    // Nodes of protocol 6 neither send nor read the channels, which follow.
+    // The channels follow the interest.
     let Ok((interest, channels)) = postcard::take_from_bytes::<Interest>(&frame.payload) else {
         return sender.refuse(frame.id, NOT_UNDERSTOOD);
     };
     let state = &worker.state;
     let subscriber = subscriber.get_or_insert_with(|| {
         let subscriber = state.remote_subscribers.open(sender.peer().node, &state.tracking);
-        subscriber.is_of_last_release.store(sender.peer().is_of_last_release(), Relaxed);
         spawn_local(speak(Arc::clone(&subscriber), sender.clone()));
         subscriber
     });

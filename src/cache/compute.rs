@@ -4,7 +4,6 @@
 //! node that dies, and a worker renews it for as long as the computation lasts.
 
 use super::lock::Lock;
-use super::versions::Version;
 use super::{Auto, Cache, Codec, Error, Options};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -69,13 +68,7 @@ impl Cache {
         }
         let stored = match lock.value.take() {
             Some(unreadable) => self.put(key, bytes, &[b"IFEQ", &unreadable], options).await.map(drop),
-            None => match lock.end(lock.filling(&bytes, options)).await {
-                // The key's node is of the last release, which lacks that request.
-                Err(Error::Refused(why)) if why == "ERR syntax error" => {
-                    self.store(key, Version::MISSING, bytes, options).await.map(drop)
-                }
-                stored => stored,
-            },
+            None => lock.end(lock.filling(&bytes, options)).await,
         };
         match stored {
             Ok(()) | Err(Error::Conflict | Error::LockLost) => {}

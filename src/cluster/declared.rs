@@ -64,7 +64,7 @@ pub(crate) struct Refusal {
 }
 
 impl Record {
-    /// The record of `node`. A new member has none, nor has one of the last release.
+    /// The record of `node`. A new member has none, nor has one that has only run 0.1.0.
     pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Record> {
         capacity::read(map, format!("{RECORD}{node}"))
     }

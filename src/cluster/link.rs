@@ -44,7 +44,6 @@ pub use connection::Connection;
 pub(crate) use connection::{Admission, Terms};
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
-pub(crate) use handshake::is_of_last_release;
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub use queue::{CallError, Limits, Reply, Sender};

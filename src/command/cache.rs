@@ -8,7 +8,7 @@ use super::tag::SINCE;
 use crate::config::cache::is_setting;
 use crate::config::cache::{Cache, Caches, POLICIES, shown};
 use crate::config::table::Id;
-use crate::config::upstream::{first_needing_upgrade, has_password};
+use crate::config::upstream::has_password;
 use crate::config::{SetError, id};
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{
@@ -124,7 +124,7 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         };
         entered.into_iter().for_each(|mut partition| held.add(state, &mut partition, cache.db));
     }
-    // Nodes add up their figures by position, also with those of the last release. So later settings come after them.
+    // Nodes add up their figures by position, also with those of other versions. So later settings come after them.
     let [early @ .., (_, patterns), state_server_port] = cache.settings();
     let early: Vec<_> =
         [("name", cache.name.clone())].into_iter().chain(early).chain(cache.upstream.shown()).collect();
@@ -284,15 +284,7 @@ pub(super) fn concerned<'a>(
     let resharded: Vec<usize> = wanted.differences(state.keyspace.sharding().unsharded, databases).collect();
     let switched: Vec<usize> =
         (0..databases).filter(|db| switched & crate::state::caches::bit(*db) != 0).collect();
-    // Such directives shut out nodes of the last release even while no servers are listed.
-    let is_new = first_needing_upgrade(&given).is_some();
     let upstream = state.switch_to(&state.config.upstreams_with(after, given).ok()?);
-    let needs_upgrade = is_new || after.iter().any(Cache::needs_upgrade);
     let changes = before != *after || !resharded.is_empty() || upstream != Default::default();
-    (changes || is_new && state.cluster.is_on()).then_some(Concerned {
-        resharded,
-        switched,
-        needs_upgrade,
-        upstream,
-    })
+    changes.then_some(Concerned { resharded, switched, upstream })
 }

@@ -36,7 +36,7 @@ pub const COMMANDS: &[Command] = &[
             "Listens for messages published to channels that match one or more patterns.",
         ),
     command("publish", 3, Group::PubSub, publish)
-        .in_proxy(InProxy::Publishes(Kind::Channel))
+        .in_proxy(InProxy::Publishes)
         .fact(Fact::OfSentinel)
         .channels(Channels::First)
         .spread(Spread::Nodes(Merge::Sum))
@@ -100,7 +100,7 @@ pub const COMMANDS: &[Command] = &[
             "Stops listening to messages published to channels that match one or more patterns.",
         ),
     command("spublish", 3, Group::PubSub, spublish)
-        .in_proxy(InProxy::Publishes(Kind::Shard))
+        .in_proxy(InProxy::Publishes)
         .channels(Channels::First)
         .spread(Spread::Nodes(Merge::Sum))
         .flags(PUBLISH)

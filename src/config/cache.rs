@@ -94,11 +94,6 @@ impl Cache {
         changed.chain(self.upstream.written())
     }
 
-    /// Whether it has settings that the last release does not know.
-    pub(crate) fn needs_upgrade(&self) -> bool {
-        !self.keys.is_all() || self.state_server_port != 0 || self.upstream.need_upgrade()
-    }
-
     /// Applies a word of the form `setting=value`, which is one of these `words`.
     fn set(&mut self, word: &str, words: &[&str]) -> Result<(), String> {
         let Some((setting, value)) = word.split_once('=') else { return Err(no_setting(word, words)) };

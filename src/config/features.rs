@@ -37,8 +37,6 @@ impl Features {
     pub(crate) const MULTI: Features = Features(1 << 18);
     /// The caller has come by the port of a cache.
     pub(crate) const CACHE_PORT: Features = Features(1 << 19);
-    /// The cluster has a node of the last release.
-    pub(crate) const OUTDATED_NODE: Features = Features(1 << 20);
 
     /// These, and `other` if `is_on`.
     #[inline(always)]

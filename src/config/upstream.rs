@@ -26,9 +26,6 @@ pub(crate) const DIRECTIVES: [Id; 12] = [
     id::UPSTREAM_EJECT,
     id::UPSTREAM_READ_REPLICAS,
 ];
-/// Those that the last release does not know.
-const NEW_DIRECTIVES: [Id; 4] =
-    [id::UPSTREAM_WRITES, id::UPSTREAM_KEY_PREFIX, id::UPSTREAM_EJECT, id::UPSTREAM_READ_REPLICAS];
 /// The setting of a cache that names its database in a Redis.
 pub(super) const DB_SETTING: &str = "upstream-db";
 const MAX_SERVERS: usize = 1024;
@@ -248,21 +245,6 @@ pub(super) fn key_prefixes(words: &[&str]) -> Result<String, &'static str> {
     are_plain.then(|| prefixes.join(" ")).ok_or("a prefix cannot have commas or control characters")
 }
 
-/// The first directive that is `given` a value for which all nodes must be upgraded.
-pub(crate) fn first_needing_upgrade<'a>(given: impl Fn(Id) -> Option<&'a [u8]>) -> Option<Id> {
-    DIRECTIVES.into_iter().find(|id| given(*id).is_some_and(|value| needs_upgrade(*id, value)))
-}
-
-/// Whether a node of the last release would refuse or ignore this `value` of one of the [`DIRECTIVES`].
-fn needs_upgrade(directive: Id, value: &[u8]) -> bool {
-    let value = String::from_utf8_lossy(value);
-    if directive != id::UPSTREAM {
-        return NEW_DIRECTIVES.contains(&directive) && !value.eq_ignore_ascii_case(directive.row().default);
-    }
-    let listed = parse_servers(&[&value]).ok().flatten();
-    listed.is_some_and(|it| it.kind == Kind::RedisSentinel || it.servers.iter().any(Server::is_socket))
-}
-
 /// Checks a value of `upstream-hash-tag`.
 pub(super) fn hash_tag(text: &str) -> Result<(), &'static str> {
     let is_pair = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -373,15 +355,6 @@ impl Overrides {
             let is_none = text.is_empty() && *name == id::UPSTREAM.name();
             (*name, if is_none { "none".into() } else { text.replace(' ', ",") })
         })
-    }
-
-    /// Whether the last release cannot parse them.
-    pub(super) fn need_upgrade(&self) -> bool {
-        NEW_DIRECTIVES.iter().any(|id| self.0.contains_key(id.name()))
-            || self
-                .0
-                .get(id::UPSTREAM.name())
-                .is_some_and(|text| needs_upgrade(id::UPSTREAM, text.as_bytes()))
     }
 
     /// [`Overrides::written`] without the password.

@@ -10,7 +10,6 @@ pub(crate) mod memory;
 pub mod min_replicas;
 mod pause;
 pub mod permission;
-pub(crate) mod release;
 pub(super) mod script;
 
 use super::client::{Client, Ending};
@@ -132,11 +131,6 @@ fn check(
         && commands(context.client, command, args).any(|(command, _)| command.flags.has(flag::WRITE))
     {
         return Err(error::READ_ONLY.into());
-    }
-    if features.any(Features::OUTDATED_NODE) {
-        let db = context.client.present_db();
-        commands(context.client, command, args)
-            .try_for_each(|(command, _)| release::admit(context.state, db, command))?;
     }
     if is_full || features.any(Features::QUOTAS) {
         memory::admit(context, command, args, is_full)?;

@@ -3,7 +3,6 @@
 //! The process that has been followed may remove what it likes. Any other is checked before its keys replace those here.
 //! It is seldom quite empty, as its clients write again at once.
 
-use super::recorder::Job;
 use super::session::{Break, End, Session};
 use super::shard::Shard;
 use super::writer::Writer;
@@ -134,9 +133,6 @@ pub(super) async fn admit(session: &Rc<Session>, shard: &Shard, primary: Primary
     let (session, source) = (Rc::clone(session), session.source().to_string());
     // The link may be dropped at any time, and the writer must not be left with a reply to come.
     let admitted = spawn_local(async move {
-        if primary.site.is_some() {
-            session.recorder.ask(Job::CheckVersions).await.map_err(End::Stop)?;
-        }
         let record = session.recorder.record().await;
         if let Some(most) = primary.may_replace(&record, &source) {
             let mut writer = session.writer.lock().await;

@@ -8,7 +8,6 @@ use crate::cluster::metadata::Settings;
 use crate::config::id;
 use crate::replication::wait_logged;
 use crate::routing::distribute::redefine;
-use crate::routing::network;
 use crate::state::State;
 use crate::state::import::{Data, Plan, Record};
 use crate::state::snapshots::has_rules;
@@ -28,8 +27,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// What a session leaves to a worker, which has the links to other nodes.
 pub(super) enum Job {
     Agree(Settings),
-    /// Fails unless all nodes understand what a standby is sent.
-    CheckVersions,
     /// Brings the files of all nodes up to date; also snapshots that no rule asks for, if one may be partial.
     Store {
         has_partial_snapshot: bool,
@@ -47,9 +44,6 @@ pub(super) async fn serve(worker: Rc<Worker>, client: u64, mut requests: mpsc::U
             // A session that has ended has recorded nothing that rests on the job.
             let _ = outcome.send(match job {
                 _ if worker.state.import.refuses(client) => Err("another import has begun".into()),
-                Job::CheckVersions => {
-                    redefine::require_upgraded(&network::of(&worker), "standby sites").await
-                }
                 Job::Agree(settings) => super::agree(&worker, settings).await,
                 Job::Store { has_partial_snapshot } => store(&worker, has_partial_snapshot).await,
             });

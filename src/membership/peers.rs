@@ -6,9 +6,7 @@ use crate::cluster::joining::address_of;
 use crate::cluster::link::{Frame, LinkError, Peer, Sender};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::cluster::recovery::{self, EXPELLED};
-use crate::engine::admit::release;
 use crate::server::jobs::Job;
-use crate::state::caches;
 use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
 use crate::worker::tasks::spawn_local;
 use std::net::SocketAddr;
@@ -75,26 +73,6 @@ impl Membership {
         let (id, payload) = (frame.id, frame.payload);
         let answer: Result<Vec<u8>, Failure> = match frame.kind {
             _ if recovery::is_expelled(&self.map(), sender.peer().node) => Err(EXPELLED.into()),
-            // It would look for keys in the wrong partitions.
-            _ if sender.peer().is_of_last_release() && self.state.keyspace.regions_version() != 0 => {
-                Err("this cluster has had regions, and takes no node of an earlier version".into())
-            }
-            // It would take the caches for plain databases.
-            _ if sender.peer().is_of_last_release() && caches::need_upgrade(&self.map()) => Err(
-                "new upstream settings are in use, or a cache has keys or state-server-port, so this cluster takes no node of an earlier version"
-                    .into(),
-            ),
-            // It would ignore these users once they are shared, and so might ask for no password.
-            kind::PREPARE | kind::JOIN
-                if sender.peer().is_of_last_release()
-                    && !self.map().members.contains_key(&sender.peer().node)
-                    && release::any_user_names_modules(&self.state) =>
-            {
-                Err("ACL rules name JSON, Bloom filters or search, so this cluster takes no node of an earlier version".into())
-            }
-            _ if sender.peer().is_of_last_release() && self.state.excludes_last_release() => {
-                Err("this cluster has used JSON, Bloom filters or search, and takes no node of an earlier version".into())
-            }
             kind if consensus::is_own_kind(kind) => match self.consensus() {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),

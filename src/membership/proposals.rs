@@ -121,9 +121,7 @@ impl Membership {
 
     /// Makes the change that another node asks for.
     pub(super) async fn answer_proposal(&self, payload: &[u8]) -> Result<Vec<u8>, Failure> {
-        let (change, rest) = postcard::take_from_bytes(payload)?;
-        // Older nodes send no edits.
-        let edits = if rest.is_empty() { Edits::new() } else { decode(rest)? };
+        let (change, edits): (Change, Edits) = decode(payload)?;
         encode(&self.propose_edited_here(change, &edits).await?)
     }
 }

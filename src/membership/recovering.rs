@@ -173,9 +173,6 @@ impl Membership {
         let began = Instant::now();
         match timeout(SURVEY_TIMEOUT.max(self.state.cluster.lease_time()), asked).await {
             Ok(Ok(answer)) => return Ok(Some(decode::<Result<Report, String>>(&answer)??)),
-            Ok(Err(error)) if error.to_string().contains(kind::UNKNOWN) => {
-                return Err("its version cannot recover a cluster: upgrade it, or stop it".into());
-            }
             Ok(Err(error)) if error.to_string().contains(EXPELLED) => return Err(EXPELLED.into()),
             Ok(Err(_)) if began.elapsed() < PROBE_TIMEOUT => return Ok(None),
             _ => {}

@@ -14,7 +14,7 @@ use crate::command::server::declared::{edits, in_effect, is_agreed};
 use crate::config::{id, to_bytes};
 use crate::state::State;
 use crate::worker::Worker;
-use apply::{Applier, UNANSWERED, is_of_upstream, needs_upgrade};
+use apply::{Applier, UNANSWERED, is_of_upstream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ async fn await_present_settings(state: &State) {
     }
 }
 
-/// Names what a member cannot apply, as its last release kept no record by which to tell an edit from a command.
+/// Names what a member cannot apply, as it has no record of its earlier files by which to tell an edit from a command.
 fn warn_of_differences(state: &State) {
     let (wanted, present) = (state.declared.get().values, in_effect(state, &state.cluster.map()));
     let items = BTreeSet::from_iter(wanted.keys().chain(present.keys()));
@@ -131,9 +131,8 @@ fn drop_superseded(state: &State, pending: &mut Pending) {
     let mut has_other_upstream = false;
     pending.retain(|item, refusal| {
         if present.get(item) == wanted.get(item) {
-            // Without an answer from the cluster, this node alone may have the new value. So it has a new user that waits.
-            return refusal.why == UNANSWERED
-                || needs_upgrade(&wanted, item) && !is_agreed(&state.cluster.map(), item);
+            // Without an answer from the cluster, this node alone may have the new value.
+            return refusal.why == UNANSWERED;
         }
         let is_open = present.get(item).map(|value| fingerprint(value)) == refusal.replaces;
         has_other_upstream |= !is_open && is_of_upstream(item);

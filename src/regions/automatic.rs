@@ -8,7 +8,7 @@
 //! Nothing is made or dissolved unasked in a cluster that would restart from snapshots. A partition that came back from a
 //! snapshot would lack the keys that have moved there since, while the partitions that they have left go on without them.
 
-use super::{describe, edit, home, may_move, measure, measure_once, require_upgraded};
+use super::{describe, edit, home, may_move, measure, measure_once};
 use crate::cluster::regions::{Region, Regions};
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet, Requests};
 use crate::state::transaction::{Answer, Ask};
@@ -50,7 +50,6 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     let state = &*net.worker().state;
     may_move(state, db)?;
     has_place(&Regions::of(&state.cluster.map()), db, prefix)?;
-    require_upgraded(net).await?;
     let before = state.regions.totals(db, prefix);
     let others = count_requests(net, db, prefix).await;
     let (totals, nodes) = (state.regions.totals(db, prefix), state.cluster.serving_nodes().len() as u64);

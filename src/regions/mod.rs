@@ -8,7 +8,6 @@ mod flushes;
 mod home;
 mod moving;
 
-use crate::cluster::link::is_of_last_release;
 use crate::cluster::metadata::Outcome;
 use crate::cluster::regions::{MAX_REGIONS, Region, Regions};
 use crate::engine::place::forwarded::by_primary;
@@ -57,7 +56,6 @@ pub(crate) async fn add(net: &Net, db: usize, prefix: &[u8]) -> Result<(), Strin
     if is_unsharded && !prefix.is_empty() {
         return Err(format!("database {db} is unsharded: all its keys lie in one partition already"));
     }
-    require_upgraded(net).await?;
     let home = match Regions::of(&state.cluster.map()).get(db, prefix) {
         Some(region) => region.home(),
         None if is_unsharded => Unsharded::home_for(db),
@@ -141,26 +139,6 @@ async fn list(net: &Net) -> Vec<Listed> {
 fn may_move(state: &State, db: usize) -> Result<(), String> {
     if state.is_warming(db) {
         return Err(format!("the keys of database {db} cannot move while it is in warm mode"));
-    }
-    Ok(())
-}
-
-/// Fails unless all members are known to understand regions.
-async fn require_upgraded(net: &Net) -> Result<(), String> {
-    let cluster = &net.worker().state.cluster;
-    let map = cluster.map();
-    if Regions::of(&map).version != 0 {
-        return Ok(());
-    }
-    for node in map.members.keys().copied().filter(|node| *node != cluster.me()) {
-        let name = map.name(node);
-        match if map.is_up(node) { net.version(node).await } else { None } {
-            Some(version) if !is_of_last_release(version) => {}
-            Some(_) => return Err(format!("regions need node {name} to be upgraded")),
-            None => {
-                return Err(format!("the first region needs all members, but node {name} does not answer"));
-            }
-        }
     }
     Ok(())
 }

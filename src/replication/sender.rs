@@ -12,7 +12,7 @@ use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, WorkerTurn};
 use crate::cluster::metadata::NodeId;
 use crate::state::replication::ReplicationStream;
 use crate::state::replication::hints::{Hint, HintSender};
-use crate::transport::data::{connect, kind, link, open_link};
+use crate::transport::data::{kind, link, open_link};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use bytes::Bytes;
@@ -34,31 +34,18 @@ const TRIES: usize = 10;
 /// should have.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The link for a lane to `node`. To a node of the last release it is one of its own: that refuses all records on a link once
-/// it has refused one.
-async fn open(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
-    let shared = link(worker, node).await?;
-    if !shared.peer().is_of_last_release() {
-        return Some(shared);
-    }
-    let own = connect(worker, node).await?;
-    let sender = own.sender();
-    worker.serve_link(own);
-    Some(sender)
-}
-
 /// Sends `stream` until it ends or breaks.
 pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
     let mut opened = None;
     for _ in 0..TRIES {
-        opened = open(&worker, stream.node).await;
+        opened = link(&worker, stream.node).await;
         if opened.is_some() || stream.is_over() {
             break;
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
     let Some(sender) = opened else { return break_off(&worker, &stream) };
-    stream.note_version(sender.peer().version);
+    stream.note_connected();
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sending = Sending {
@@ -80,9 +67,6 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
             tracing::debug!("the replication stream to node {:016x} has ended: {end}", stream.node);
         }
         () = poll_fn(|task| sending.poll(task)) => {}
-    }
-    if sender.peer().is_of_last_release() {
-        sender.close();
     }
     if !stream.is_over() {
         break_off(&worker, &stream);
@@ -124,7 +108,7 @@ impl Sending {
                 match Pin::new(reply).poll(task) {
                     Poll::Pending => break,
                     Poll::Ready(Ok(room)) => {
-                        // A node without a limit tells nothing, and earlier versions only the first number.
+                        // A node without a limit tells nothing.
                         let mut told = room.as_chunks().0.iter().copied().map(u64::from_le_bytes);
                         let any = told.next().unwrap_or(u64::MAX);
                         self.stream.note_room(any, told.next().unwrap_or(any));

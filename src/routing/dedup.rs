@@ -17,7 +17,7 @@ pub struct Again {
     pub partition: u8,
     /// The time since it was first sent, in ms.
     pub age_ms: u32,
-    /// The version of the map by then. Nodes of protocol 6 do not tell it.
+    /// The version of the map by then. `None` in the first attempt.
     pub first_known: Option<u64>,
 }
 

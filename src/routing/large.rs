@@ -28,7 +28,7 @@ pub(super) async fn send(
     /// The most that RESP adds to an argument or a request, in bytes.
     const FRAMING: usize = 25;
     let mut out = Vec::new();
-    header(worker, sender, request, part, run, ALONE)?.write(&mut out);
+    header(worker, request, part, run, ALONE)?.write(&mut out);
     let requests = || part.requests.iter().map(|args| args.as_args());
     out.reserve_exact(requests().map(|args| args.extent() + FRAMING * (args.len() + 1)).sum());
     let announce = |mark: u8, count: usize, out: &mut Vec<u8>| {

@@ -45,7 +45,6 @@ use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
-use dedup::Again;
 use flight::Flight;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
 use run::{Numbers, Run};
@@ -229,9 +228,8 @@ fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (A
             let link = &mut nodes[at].1;
             let sender = link.filter(|_| !large::is_large(part));
             let sent = sender.and_then(|sender| {
-                let is_followed = is_followed && !sender.peer().is_of_last_release();
                 let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                send(worker, sender, request, part, run.for_node(sender, part)?, known.is_some()).ok()
+                send(worker, sender, request, part, run, known.is_some()).ok()
             });
             *link = sender.filter(|_| sent.is_some());
             asked.push(sent);
@@ -409,14 +407,14 @@ fn send(
     run: Run,
     follows: bool,
 ) -> Result<Asked, CallError> {
-    let header = header(worker, sender, request, part, run, if follows { FOLLOWS } else { 0 })?;
+    let header = header(worker, request, part, run, if follows { FOLLOWS } else { 0 })?;
     let size = part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
     let write = |out: &mut Vec<u8>| match &*part.requests {
         [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
         requests => requests.iter().for_each(|args| args.write_request(out)),
     };
     let token = part.form.token();
-    let reply = if token.is_none() && header.fits_bundle() && !sender.peer().is_of_last_release() {
+    let reply = if token.is_none() && header.fits_bundle() {
         let (shared, own) = header.split();
         sender.try_request_bundled([&shared, header.user], size, |out| {
             out.extend_from_slice(&own);
@@ -437,7 +435,6 @@ fn send(
 #[inline]
 fn header<'r>(
     worker: &Worker,
-    sender: &Sender,
     request: &'r Forwarded,
     part: &Part,
     run: Run,
@@ -449,15 +446,12 @@ fn header<'r>(
         return Err(CallError::Full);
     }
     let flags = [
-        // Nodes of protocol 6 report only if they are asked to.
         (true, REPORTS),
         (Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS),
         (caller.tracker.is_some(), TRACKS),
         (caller.no_touch, NO_TOUCH),
         (caller.imports, IMPORTS),
     ];
-    let again = run.again(part);
-    let first_known = again.first_known.filter(|_| !sender.peer().is_of_last_release());
     Ok(RequestHeader {
         db: request.db as u32,
         known: worker.state.cluster.version(),
@@ -471,7 +465,7 @@ fn header<'r>(
         flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum::<u8>() | more,
         client: caller.client,
         attempt: run.attempt,
-        again: Again { first_known, ..again },
+        again: run.again(part),
         user,
         cover: match part.target {
             Target::Partitions(partitions) => Some(partitions),

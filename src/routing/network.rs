@@ -43,8 +43,8 @@ impl Network for Links {
         &self.0
     }
 
-    fn version(&self, node: NodeId) -> Task<'_, Option<u16>> {
-        Box::pin(async move { Some(link(&self.0, node).await?.peer().version) })
+    fn connect(&self, node: NodeId) -> Task<'_, bool> {
+        Box::pin(async move { link(&self.0, node).await.is_some() })
     }
 
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer> {

@@ -212,7 +212,7 @@ impl PendingRequest<'_> {
                             Err(error) => Err(error),
                         }
                     }
-                    Some(node) => self.ask_once(node, part, &mut run, seen).await,
+                    Some(node) => self.ask_once(node, part, run, seen).await,
                     None => Err(CallError::Full),
                 },
             };
@@ -306,22 +306,13 @@ impl PendingRequest<'_> {
     }
 
     /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
-    async fn ask_once(
-        &mut self,
-        node: NodeId,
-        part: &Part,
-        run: &mut Run,
-        seen: u64,
-    ) -> Result<Bytes, CallError> {
+    async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
         let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
-        *run = run
-            .for_node(&sender, part)
-            .ok_or(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())))?;
         let asked = if large::is_large(part) {
-            let reply = Box::pin(large::send(self.worker, &sender, self.request, part, *run)).await?;
-            Asked::new(&sender, reply, *run)
+            let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
+            Asked::new(&sender, reply, run)
         } else {
-            send(self.worker, &sender, self.request, part, *run, false)?
+            send(self.worker, &sender, self.request, part, run, false)?
         };
         await_reply(self.worker, part, asked, seen, &mut self.client.report).await
     }

@@ -1,7 +1,6 @@
 //! The attempts to have a part run, and which parts of a batch get a record (`state/replication/completions.rs`).
 
 use super::dedup::Again;
-use crate::cluster::link::Sender;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::table;
 use crate::engine::table::footprint::{self, Footprint, Footprints, part_changes, partitions_of};
@@ -39,15 +38,6 @@ impl Run {
             _ if part.form.token().is_some() => Again { age_ms: age_ms(), ..Again::default() },
             _ => Again::default(),
         }
-    }
-
-    /// This run for the node at the other end of `sender`; `None` if that cannot tell whether `part` has run. Nodes of
-    /// protocol 6 keep no records of requests on all keys.
-    pub(super) fn for_node(self, sender: &Sender, part: &Part) -> Option<Run> {
-        if !sender.peer().is_of_last_release() || !matches!(part.target, Target::Partitions(_)) {
-            return Some(self);
-        }
-        (self.attempt.before == 0).then(|| Run { attempt: Attempt::default(), ..self })
     }
 }
 

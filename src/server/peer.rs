@@ -470,7 +470,7 @@ impl Peer {
             refused.answer(sender, id, &[], &self.client.report);
             return true;
         }
-        self.client.report.may_be_brief = !sender.peer().is_of_last_release();
+        self.client.report.may_be_brief = true;
         self.out.proto = header.proto;
         let begins = !std::mem::replace(&mut self.is_begun, true);
         self.lease.begin(&self.worker.state.cluster);

@@ -3,7 +3,7 @@
 //! The directive `cache` is the source of all this (`config/cache.rs`).
 
 use super::State;
-use crate::cluster::metadata::{Metadata, Setting};
+use crate::cluster::metadata::Setting;
 use crate::config::allowance;
 use crate::config::cache::{Cache, MAX_CACHES, POLICIES};
 use crate::config::features::Features;
@@ -28,16 +28,6 @@ pub(crate) fn bit(db: usize) -> u64 {
 pub(crate) fn members(set: u64) -> impl Iterator<Item = usize> {
     let rests = std::iter::successors(Some(set), |rest| Some(rest & rest.wrapping_sub(1)));
     rests.take_while(|rest| *rest != 0).map(|rest| rest.trailing_zeros() as usize)
-}
-
-/// Whether a cluster has agreed on settings of caches that the last release does not know.
-pub(crate) fn need_upgrade(map: &Metadata) -> bool {
-    let agreed = |name: &str| map.settings.get(&Setting::Directive(name.into())).and_then(Option::as_deref);
-    let caches = String::from_utf8_lossy(agreed(id::CACHE.name()).unwrap_or_default());
-    let caches = crate::config::cache::Caches::parse(&caches);
-    crate::config::upstream::first_needing_upgrade(|id| agreed(id.name())).is_some()
-        || super::cluster::sealed::is_used(map)
-        || caches.is_ok_and(|caches| caches.iter().any(Cache::needs_upgrade))
 }
 
 /// What a cache does to its keys; see [`Cache`].

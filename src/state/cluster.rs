@@ -16,7 +16,6 @@ mod losses;
 mod map;
 mod proposals;
 pub(crate) mod protection;
-pub(crate) mod releases;
 pub(crate) mod sealed;
 pub(crate) mod unknown;
 
@@ -69,7 +68,6 @@ pub struct Cluster {
     tls: RwLock<Option<Tls>>,
     /// Its links, and what protects them.
     pub(crate) protection: protection::Protection,
-    outdated: releases::Outdated,
     /// The number of workers: replication streams have a lane for each.
     pub workers: usize,
     /// The links to which other nodes may open further connections, by node and name.

@@ -231,7 +231,6 @@ impl Catalog {
             }
         }
         if all != present.all || revision != present.revision {
-            crate::store::value::note_use_of_modules();
             *present = Arc::new(present.followed_by(all, revision));
             self.version.set(present.version);
         }

@@ -15,8 +15,7 @@ use std::collections::BTreeSet;
 /// The part of a value that a command uses, besides its type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// How many elements at the `side` of a list or sorted set. Invariant: at least 1, as the previous release ignores
-    /// `side`, and sends so many of both ends.
+    /// How many elements at the `side` of a list or sorted set. Invariant: at least 1.
     pub ends: usize,
     /// Members of a set.
     pub names: BTreeSet<Vec<u8>>,
@@ -49,10 +48,6 @@ impl Part {
         Part { names: BTreeSet::from([name.to_vec()]), ..Part::default() }
     }
 }
-
-/// What an excerpt lacks. The previous release sends this along, and nothing reads it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Gap(Option<usize>, usize, Option<[(Vec<u8>, f64); 2]>);
 
 /// A value that a command which uses only `part` cannot tell from `object`; `None` if it needs all of that.
 pub fn excerpt(object: &Object, part: &Part, limits: &Limits) -> Option<Object> {

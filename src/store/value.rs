@@ -12,7 +12,6 @@ use super::types::listpack::Listpack;
 use super::types::set::Set;
 use super::types::stream::Stream;
 use super::types::zset::ZSet;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// A value of a type other than string.
 #[derive(Clone)]
@@ -39,21 +38,6 @@ const _: () = assert!(size_of::<Object>() <= 24);
 /// The names of all types.
 pub(crate) const TYPE_NAMES: &[&str] =
     &["string", "list", "set", "zset", "hash", "stream", "MBbloom--", "ReJSON-RL"];
-
-static HAS_USED_MODULES: AtomicBool = AtomicBool::new(false);
-
-/// Notes that the process has made something that takes a module in Redis. The last release cannot hold that.
-#[inline]
-pub(crate) fn note_use_of_modules() {
-    // A store would take the cache line from all other workers.
-    if !has_used_modules() {
-        HAS_USED_MODULES.store(true, Relaxed);
-    }
-}
-
-pub(crate) fn has_used_modules() -> bool {
-    HAS_USED_MODULES.load(Relaxed)
-}
 
 impl Object {
     /// The type name, as in Redis.
@@ -235,11 +219,7 @@ macro_rules! stored {
             }
 
             fn into_object(self) -> Object {
-                let object = Object::$variant(self.into());
-                if object.is_of_module() {
-                    note_use_of_modules();
-                }
-                object
+                Object::$variant(self.into())
             }
         }
     )*};

@@ -18,7 +18,6 @@ pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
 
 use super::{Net, ask};
-use crate::cluster::link::is_of_last_release;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
 use crate::engine::place::rounds::Changes;
@@ -120,8 +119,6 @@ struct Member {
     work_bytes: usize,
     needs_memory: bool,
     writes: bool,
-    /// Whether it does not know [`End::Commit`].
-    needs_two_phases: bool,
     /// The results so far, unless they were taken, and how many there will be once the queued work is done.
     outputs: BTreeMap<usize, Output>,
     expected: usize,
@@ -217,9 +214,9 @@ impl Attempt {
 
     /// The member for `node`, which is added if it is new.
     async fn member(&mut self, node: NodeId) -> Result<&mut Member, Abort> {
-        if node != self.id.node && !self.nodes.contains_key(&node) {
-            let version = self.net().version(node).await.ok_or(Abort::Unserved)?;
-            self.nodes.entry(node).or_default().needs_two_phases = is_of_last_release(version);
+        let is_new = node != self.id.node && !self.nodes.contains_key(&node);
+        if is_new && !self.net().connect(node).await {
+            return Err(Abort::Unserved);
         }
         Ok(self.nodes.entry(node).or_default())
     }

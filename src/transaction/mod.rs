@@ -39,8 +39,8 @@ pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 pub trait Network {
     /// The worker.
     fn worker(&self) -> &Rc<Worker>;
-    /// The version of the protocol that another node speaks; `None` if it cannot be reached.
-    fn version(&self, node: NodeId) -> Task<'_, Option<u16>>;
+    /// Opens a link to another node unless there is one; false if it cannot be reached.
+    fn connect(&self, node: NodeId) -> Task<'_, bool>;
     /// Asks another node, and waits for as long as that may still answer. The answer is [`Answer::Elsewhere`] if the
     /// message was not sent, and [`Answer::Unknown`] if none came.
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer>;

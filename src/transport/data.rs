@@ -190,9 +190,6 @@ pub(crate) async fn read_worker(
     state: &State,
     connection: &mut Connection,
 ) -> Result<Option<usize>, LinkError> {
-    if connection.peer.is_of_last_release() {
-        return Ok(None);
-    }
     let reading = timeout(state.cluster.stretched(HANDSHAKE_TIMEOUT), connection.wire.read_u16_le());
     let index = reading.await.map_err(|_| LinkError::Timeout)??;
     Ok((index != NO_WORKER).then_some(index.into()))
@@ -270,9 +267,6 @@ async fn try_connect(worker: &Worker, node: NodeId, is_shared: bool) -> Result<L
     let connecting = async {
         let mut connection =
             transport::reach(&worker.state, &address, node, Purpose::Data, &identity).await?;
-        if connection.peer.is_of_last_release() {
-            return Ok(transport::lead(&worker.state, connection, Purpose::Data));
-        }
         connection.wire.write_u16_le(if is_shared { worker.index as u16 } else { NO_WORKER }).await?;
         connection.wire.flush().await?;
         if is_shared {

@@ -236,7 +236,6 @@ pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) ->
         sender: link.sender(),
         steering: link.steering(),
     });
-    state.note_release(link.sender().peer());
     let mut accepted = state.cluster.accepted_links.lock();
     accepted.retain(|_, steering| !steering.has_ended());
     accepted.insert((node, name), link.steering());

@@ -10,7 +10,6 @@ use crate::config::id;
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::protection::{OpenLink, is_marked, mark, stale_marks};
-use crate::state::cluster::releases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,17 +21,7 @@ const GRACE_INTERVALS: u32 = 10;
 
 /// Looks after the links of this node, for ever.
 pub(crate) async fn run(state: Arc<State>) {
-    tokio::join!(renew_outdated(&state), end_refused(&state), keep_mark(&state), watch_releases(&state));
-}
-
-/// Tells the cluster when it can no longer take nodes of the last release.
-async fn watch_releases(state: &State) {
-    loop {
-        sleep(until_due(INTERVAL)).await;
-        if state.review_releases() && state.cluster.is_on() && state.cluster.has_lease() {
-            state.cluster.agree_on(vec![(releases::mark(), Some(b"yes".to_vec()))]).await;
-        }
-    }
+    tokio::join!(renew_outdated(&state), end_refused(&state), keep_mark(&state));
 }
 
 async fn renew_outdated(state: &State) {
@@ -113,15 +102,6 @@ async fn keep_mark(state: &State) {
             _ => {}
         }
         let mut settings = stale_marks(&map);
-        // The last release makes no marks, but encrypts all its links or none. Of a relayed link, only one half is known.
-        let older = encrypted
-            .iter()
-            .filter(|link| link.sender.peer().is_of_last_release() && link.steering.route() == Route::Direct)
-            .map(OpenLink::node);
-        let older = BTreeSet::from_iter(
-            older.filter(|node| map.members.contains_key(node) && !is_marked(&map, *node)),
-        );
-        settings.extend(older.into_iter().map(|node| (mark(node), Some(b"yes".to_vec()))));
         // The mark waits for the proof that TLS works, so wrong certificates cut no node off. It stays for as long as
         // this node uses TLS with any other, so that its `tls-cluster no` does not weaken them.
         let is_over = has_plain && encrypted.is_empty() || cluster.protection.optional_tls.read().is_none();

@@ -215,11 +215,7 @@ impl Site for Processes {
     }
 
     fn safe(&mut self, node: usize) -> Outcome {
-        match self.health(node, "safe") {
-            // An older release has no such check.
-            Err(response) if response.starts_with("HTTP/1.1 404") => self.settled(node),
-            outcome => outcome,
-        }
+        self.health(node, "safe")
     }
 
     fn settled(&mut self, node: usize) -> Outcome {

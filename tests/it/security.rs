@@ -270,10 +270,6 @@ fn secret_password_and_tls_change_by_restarts_in_turn() {
     site.round(&lines(0));
     site.assert_only_tls("new-secret");
     site.await_none(&["links_previous_secret"]);
-    if std::env::var_os("SHOAL_PREVIOUS").is_some() {
-        // That release has not noted what its files said, so no change in them is seen.
-        site.run(&block(PASSWORD, 2));
-    }
     site.password = "new-password";
     site.round(&lines(1));
     site.await_none(&["links_encrypted"]);

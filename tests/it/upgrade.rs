@@ -351,9 +351,8 @@ fn previous() -> Option<PathBuf> {
     Some(std::fs::canonicalize(path).expect("SHOAL_PREVIOUS names a file"))
 }
 
-/// `upstream-writes copy` was accepted while no servers were listed, and then locked the older nodes out.
 #[test]
-fn both_releases_share_warm_mode_but_do_not_copy() {
+fn both_releases_share_warm_mode() {
     let Some(previous) = previous() else { return };
     let Ok(upstream) = Server::redis(&[]) else { return shoal_testkit::missing("redis-server") };
     let seats = [(); 3].map(|()| Seat::new());
@@ -365,11 +364,8 @@ fn both_releases_share_warm_mode_but_do_not_copy() {
     let says = |server: &Server, line: &str| server.connect().line(line).expect("a reply").to_string();
     let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
     let list = format!("CONFIG SET upstream-timeout 8000 upstream \"redis {}\"", upstream.resp_addr());
-    for line in ["CONFIG SET upstream-writes remove", &list] {
-        assert_eq!(says(new, line), "+OK");
-        for copy in ["CONFIG SET upstream-writes COPY", "CACHE SET c db=1 upstream-writes=copy"] {
-            assert!(says(new, copy).contains("to be upgraded"), "{copy} after {line}");
-        }
+    for line in ["CONFIG SET upstream-writes COPY", "CONFIG SET upstream-writes remove", &list] {
+        assert_eq!(says(new, line), "+OK", "{line}");
     }
     let [a, b, timed] = [(old, "a"), (new, "b"), (new, "timed")].map(|(node, name)| key_at(node, name));
     assert_eq!(says(&upstream, &format!("MSET {a} 1 {b} 2 {timed} 3")), "+OK");
@@ -386,7 +382,6 @@ fn both_releases_share_warm_mode_but_do_not_copy() {
     eventually("they make it up", || says(&upstream, &get) == r#"[nil nil "3"]"#);
 }
 
-/// The previous release shares some policies under another name.
 #[test]
 fn both_releases_agree_on_the_eviction_policy() {
     let Some(previous) = previous() else { return };
@@ -480,7 +475,7 @@ fn a_rolling_upgrade_under_load_gives_no_error() {
     }
 }
 
-/// Partitions move with every stop, so the snapshots that the previous release has saved soon lack keys of their nodes.
+/// Partitions move with every stop, so the snapshots from before the upgrade soon lack keys of their nodes.
 #[test]
 fn what_was_saved_before_an_upgrade_outlasts_the_death_of_all_nodes() {
     const KEYS: usize = 1000;
@@ -514,7 +509,7 @@ fn what_was_saved_before_an_upgrade_outlasts_the_death_of_all_nodes() {
     assert_eq!(found.int(), Some(KEYS as i64), "{found}\n{}", cluster.logs());
 }
 
-/// The previous release makes excerpts of large values in its own way, and turns a move into a pop and a push.
+/// Only excerpts of large values travel between the nodes.
 #[test]
 fn elements_of_large_values_move_between_releases() {
     let Some(previous) = previous() else { return };
@@ -547,9 +542,9 @@ fn elements_of_large_values_move_between_releases() {
     }
 }
 
-/// A replica of the previous release would find the cache's lifetime in the way of `EXPIRE ... NX`.
+/// A replica that ran the command would find the cache's lifetime in the way of `EXPIRE ... NX`.
 #[test]
-fn an_older_replica_follows_the_rules_of_a_cache_and_is_given_no_setting_that_it_lacks() {
+fn an_older_replica_follows_the_rules_of_a_cache() {
     let Some(previous) = previous() else { return };
     let seats = [(); 3].map(|()| Seat::new());
     let binaries = [&previous, Path::new(BINARY), &previous];
@@ -562,16 +557,12 @@ fn an_older_replica_follows_the_rules_of_a_cache_and_is_given_no_setting_that_it
     for line in ["CACHE SET c db=0 ttl=14d".into(), format!("INCR {key}"), format!("EXPIRE {key} 600 NX")] {
         assert!(!new.line(&line).expect("a reply").is_error(), "{line}");
     }
-    assert!(text(&new.line("CACHE SET c keys=sess:*").expect("a reply")).contains("to be upgraded"));
-    for line in [
-        "CONFIG SET upstream-eject yes",
-        "CONFIG SET upstream-key-prefix app:",
-        "CONFIG SET upstream 'redis-sentinel main 127.0.0.1:1'",
-        "CACHE SET c upstream=redis,/no/such.sock",
-        "CACHE SET c upstream-read-replicas=no",
-    ] {
-        assert!(text(&new.line(line).expect("a reply")).contains("to be upgraded"), "{line}");
+    for line in ["CACHE SET other db=1 keys=sess:*", "CONFIG SET upstream-eject yes"] {
+        assert_eq!(new.line(line).expect("a reply").to_string(), "+OK", "{line}");
     }
+    let ejects =
+        || text(&cluster.nodes[0].connect().line("CONFIG GET upstream-eject").expect("a reply").items()[1]);
+    cluster.await_that("the older node has the setting", || ejects() == "yes");
     for client in [&mut old, &mut new] {
         assert!(client.line("CACHE INFO c").expect("a reply").to_string().contains(r#""keys" :1 "#));
     }
@@ -579,7 +570,7 @@ fn an_older_replica_follows_the_rules_of_a_cache_and_is_given_no_setting_that_it
     assert!((1..=600).contains(&number(&old.line(&format!("TTL {key}")).expect("a reply"))));
 }
 
-/// In proxy mode, only the new release publishes and subscribes at the servers.
+/// In proxy mode, nodes publish and subscribe at the servers.
 #[test]
 fn proxies_of_both_releases_get_each_message_once() {
     let Some(previous) = previous() else { return };
@@ -603,9 +594,8 @@ fn proxies_of_both_releases_get_each_message_once() {
     }
 }
 
-/// An older replica could not hold them, and an older node would ignore all changes of a user whose rules name them.
 #[test]
-fn documents_and_filters_wait_for_the_last_older_node_and_then_keep_it_out() {
+fn both_releases_hold_documents_and_filters() {
     let Some(previous) = previous() else { return };
     let seats = [(); 4].map(|()| Seat::new());
     let binaries = [Path::new(BINARY), Path::new(BINARY), &previous];
@@ -626,43 +616,30 @@ fn documents_and_filters_wait_for_the_last_older_node_and_then_keep_it_out() {
     ];
     let mut client = cluster.nodes[0].connect();
     for line in lines {
-        assert!(text(&client.line(line).expect("a reply")).contains("to be upgraded"), "{line}");
+        let reply = client.line(line).expect("a reply");
+        assert!(!reply.is_error(), "{line}: {reply}");
     }
-    signal(&cluster.nodes[2], "TERM");
-    cluster.nodes[2].wait(SETTLES).expect("it ends");
-    cluster.nodes[2] = seats[2].start(Path::new(BINARY), &seats[0]);
-    cluster.settle(3);
-    for line in lines {
-        cluster.await_that(line, || !client.line(line).expect("a reply").is_error());
-    }
-    // Each node then knows by itself, without waiting for the map.
     for node in &cluster.nodes {
-        assert_eq!(
-            client.line(&format!("BF.ADD {} a", key_at(node, "own"))).expect("a reply").int(),
-            Some(1)
-        );
+        let added = client.line(&format!("BF.ADD {} a", key_at(node, "own"))).expect("a reply");
+        assert_eq!(added.int(), Some(1));
     }
-    assert_eq!(client.line("ACL DELUSER app").expect("a reply").int(), Some(1));
-    let late = seats[3].start(&previous, &seats[0]);
-    cluster.await_that("the older node is told why it is refused", || {
-        std::fs::read_to_string(late.dir().join("log")).is_ok_and(|log| log.contains("has used JSON"))
-    });
+    cluster.nodes.push(seats[3].start(&previous, &seats[0]));
+    cluster.settle(4);
+    let mut late = cluster.nodes[3].connect();
+    assert_eq!(late.line("BF.EXISTS filter a").expect("a reply").int(), Some(1));
+    assert_eq!(text(&late.line("JSON.GET doc").expect("a reply")), "1");
 }
 
-/// An older node ignored the whole user. It kept a password that had been replaced, or served its clients without any.
 #[test]
-fn users_in_files_that_name_new_commands_never_reach_an_older_node() {
+fn edits_of_users_in_files_reach_an_older_node() {
     let Some(previous) = previous() else { return };
-    let seats = [(); 5].map(|()| Seat::new());
-    let start = |at: usize, seed: usize, rule| {
+    let seats = [(); 3].map(|()| Seat::new());
+    let start = |at: usize, rule| {
         seats[at].start_with(
             Path::new(BINARY),
-            &seats[seed],
+            &seats[0],
             &["--user", "app", "on", "nopass", rule, "--user", &format!("own{at}{rule}"), rule],
         )
-    };
-    let has_logged = |node: &Server, words| {
-        std::fs::read_to_string(node.dir().join("log")).is_ok_and(|log| log.contains(words))
     };
     let says = |node: &Server, line: &str| node.connect().line(line).expect("a reply").to_string();
     let has_rule = |node: &Server, user| says(node, &format!("ACL GETUSER {user}")).contains("+@json");
@@ -671,21 +648,12 @@ fn users_in_files_that_name_new_commands_never_reach_an_older_node() {
         node.wait(SETTLES).expect("it ends");
     };
     let mut cluster = Cluster {
-        nodes: vec![start(0, 0, "+get"), start(1, 0, "+get"), seats[2].start_with(&previous, &seats[0], &[])],
+        nodes: vec![start(0, "+get"), start(1, "+get"), seats[2].start_with(&previous, &seats[0], &[])],
     };
     cluster.settle(3);
     stop(&mut cluster.nodes[1]);
-    cluster.nodes[1] = start(1, 0, "+@json");
-    cluster.await_that("the edit waits", || has_logged(&cluster.nodes[1], "to be upgraded"));
-    cluster.settle(3);
-    assert!(!cluster.nodes.iter().any(|node| has_rule(node, "app")));
-    assert!(says(&cluster.nodes[1], "ACL SETUSER own1+@json on").contains("to be upgraded"));
-    stop(&mut cluster.nodes[2]);
-    cluster.nodes[2] = start(2, 0, "+@json");
+    cluster.nodes[1] = start(1, "+@json");
     cluster.await_that("the edit applies", || {
         cluster.nodes.iter().all(|node| has_rule(node, "app") && has_rule(node, "own1+@json"))
     });
-
-    let (_founder, late) = (start(3, 3, "+@json"), seats[4].start(&previous, &seats[3]));
-    cluster.await_that("the older node is refused", || has_logged(&late, "ACL rules name JSON"));
 }

@@ -8,7 +8,6 @@ use crate::consensus::place;
 use crate::network::{self, Body, CONNECT, ConnId, Heard, Kind, Waiting};
 use crate::world::{self, MS, World};
 use crate::{faults, node, planted};
-use shoal::cluster::link::VERSIONS;
 use shoal::cluster::metadata::NodeId;
 use shoal::state::State;
 use shoal::state::transaction::{Answer, Ask};
@@ -141,10 +140,10 @@ impl Network for Links {
         &self.worker
     }
 
-    fn version(&self, node: NodeId) -> Task<'_, Option<u16>> {
+    fn connect(&self, node: NodeId) -> Task<'_, bool> {
         self.request(move |w, at, result| {
             node::link(w, at, place(node), Kind::Data, CONNECT, move |_, conn| {
-                let _ = result.send(conn.map(|_| VERSIONS.1));
+                let _ = result.send(conn.is_some());
             });
         })
     }

@@ -6,7 +6,6 @@ use crate::node;
 use crate::planted::Fault;
 use crate::world::{MS, World};
 use bytes::Bytes;
-use shoal::cluster::link::VERSIONS;
 use shoal::cluster::metadata::NodeId;
 use shoal::replication::follower::{Follower, Verdict};
 use shoal::state::replication::hints::{Hint, HintSender};
@@ -67,7 +66,7 @@ fn connect_stream(w: &mut World, at: usize, stream: Arc<ReplicationStream>, trie
             let senders = &mut w.nodes[at].streams.senders;
             if let Some(sender) = senders.iter_mut().find(|sender| Arc::ptr_eq(&sender.stream, &stream)) {
                 sender.conn = Some(conn);
-                stream.note_version(VERSIONS.1);
+                stream.note_connected();
             }
         }
         None if tries > 1 => w.on_node(at, 50 * MS, move |w| connect_stream(w, at, stream, tries - 1)),

@@ -93,7 +93,7 @@ async fn scan(session: &Session, search: &Search) -> Result<(Vec<Vec<u8>>, Strin
         let count = step_keys.to_string();
         let request = match &search.tag {
             Some(tag) => vec!["TAG.SCAN", &cursor, "ANY", "1", tag, "COUNT", &count],
-            // Only where it matters, as upstream servers and earlier releases do not know the option.
+            // Only where it matters, as upstream servers do not know the option.
             None if has_stale => vec!["SCAN", &cursor, "COUNT", &count, "KEEPSTALE", "MATCH", pattern],
             None => vec!["SCAN", &cursor, "COUNT", &count, "MATCH", pattern],
         };
@@ -143,9 +143,6 @@ pub(super) async fn show(Extension(session): Extension<Session>, named: Paramete
     }
     let peek = session.peek(db, std::slice::from_ref(&name), &["WITHVALUE"]).await?.remove(0);
     match &peek {
-        Reply::Error(why) if why.starts_with(b"ERR unknown command") => Err(Failure::unavailable(
-            "the node that serves this key runs an earlier release, which cannot show it",
-        )),
         Reply::Error(why) => Err(Failure::of_reply(why)),
         _ => Ok(Json(key.details(&peek))),
     }

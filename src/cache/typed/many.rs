@@ -105,7 +105,7 @@ impl<K: Key, V, C> Keys<'_, K, V, C> {
                 || Request::new("SCAN").arg(cursor).args(&["TYPE", "string", "COUNT"]).number(BATCH_KEYS);
             let named = &self.cache.untyped.named;
             let [cursor, keys] = pair(match named.read(scan().arg("KEEPSTALE")).await {
-                // A node of the last release lacks that option.
+                // In proxy mode the upstream servers answer, which lack that option.
                 Err(Error::Refused(why)) if why == "ERR syntax error" => named.read(scan()).await?,
                 reply => reply?,
             })?;

@@ -6,9 +6,15 @@ use std::io;
 const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requirepass are accepted, and none if the \
     default user lacks a right or clients need more than its password";
 
-/// The remedy for a peer that is too old. That commit speaks versions 4 to 6.
-const UPGRADE_PATH: &str =
-    "upgrade through commit 199ca145: first bring all nodes to that commit, and then to this version";
+/// The remedy for a peer that is too old, and speaks no version after `last`. Commit 199ca145 speaks versions 4 to 6, and 0.2.0
+/// speaks 6 and 7.
+fn upgrade_path(last: u16) -> &'static str {
+    if last < 6 {
+        "upgrade through commit 199ca145 and 0.2.0 (commit 0effc3c7): bring all nodes to each of them in turn, and then to this version"
+    } else {
+        "upgrade through 0.2.0 (commit 0effc3c7): first bring all nodes to that release, and then to this version"
+    }
+}
 
 /// Why a link could not be established, or ended.
 #[derive(Debug)]
@@ -97,7 +103,7 @@ impl std::fmt::Display for LinkError {
                     "no common version of the protocol: this node speaks {} to {}, the peer {} to {}",
                     ours.0, ours.1, theirs.0, theirs.1
                 )?;
-                if theirs.1 < ours.0 { write!(f, "; {UPGRADE_PATH}") } else { Ok(()) }
+                if theirs.1 < ours.0 { write!(f, "; {}", upgrade_path(theirs.1)) } else { Ok(()) }
             }
             LinkError::NoSecret { ours: true } => write!(f, "without a cluster-secret, {WITHOUT_SECRET}"),
             LinkError::NoSecret { ours: false } => {

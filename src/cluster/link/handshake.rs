@@ -29,7 +29,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// The first and the last version of the protocol between nodes that this program speaks.
-pub const VERSIONS: (u16, u16) = (6, 7);
+pub const VERSIONS: (u16, u16) = (7, 7);
 
 /// Ends in a line break, so that a server of another protocol answers with an error at once.
 pub(super) const MAGIC: [u8; 8] = *b"SHOAL1\r\n";
@@ -97,21 +97,6 @@ pub struct Peer {
     pub incarnation: u64,
     /// The version of the protocol spoken on this link.
     pub version: u16,
-}
-
-/// Whether a node of this `version` speaks protocol 6. That lacks bundles, brief reports, links with requests both ways, commits
-/// in one phase, and records that last while they are awaited. All code that serves only such nodes lies behind a call of this.
-#[inline]
-pub(crate) fn is_of_last_release(version: u16) -> bool {
-    version < 7
-}
-
-impl Peer {
-    /// See [`is_of_last_release`].
-    #[inline]
-    pub(crate) fn is_of_last_release(&self) -> bool {
-        is_of_last_release(self.version)
-    }
 }
 
 /// The listening side's decision about a peer.

@@ -1,14 +1,12 @@
 //! ITEM.RESTORE: stores a key exactly as a snapshot has it. `shoal restore` sends it, and so does a site to its standby.
 
 use crate::command::tag::SINCE;
-use crate::engine::admit::release::require_upgraded;
 use crate::engine::encoding;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
-use crate::store::extra::Extra;
 use crate::store::rdb::file::{Contents, Parcel};
 use crate::store::table::Keyed;
 use shoal_protocol::resp::Args;
@@ -47,9 +45,6 @@ fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Contents::Key(mut entry, access)
             if cx.keys.is_importing() || !entry.is_expired(now_ms) || entry.is_locked(now_ms) =>
         {
-            if Extra::ModuleValues.is_in(&entry) {
-                require_upgraded(cx.state)?;
-            }
             // A standby is not told when a lock ends.
             if cx.client.is_importer() {
                 entry = entry.with_lock(None);

@@ -1,7 +1,6 @@
 //! DUMP, RESTORE and MIGRATE: serialised values for transfer to another key or server.
 
 use crate::config::{id, notify};
-use crate::engine::admit::release::require_upgraded;
 use crate::engine::client::Waiting;
 use crate::engine::client::job::{self, BackgroundJob};
 use crate::engine::encoding;
@@ -195,9 +194,6 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         at_ms if options.absolute => Some(at_ms),
         ttl_ms => Some(ttl_ms.saturating_add(now_ms)),
     };
-    if rdb::is_of_module(&args[3]) {
-        require_upgraded(cx.state)?;
-    }
     let leniency = Leniency {
         any_version: cx.state.config.choice(id::RDB_VERSION_CHECK) == "relaxed",
         any_checksum: cx.state.skip_checksums.load(Ordering::Relaxed),

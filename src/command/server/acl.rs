@@ -10,7 +10,6 @@ use super::shared_settings;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::config::{Caller, UserLine, acl_file, id};
 use crate::engine::admit::permission;
-use crate::engine::admit::release;
 use crate::engine::error::{self, CmdError, bad_subcommand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
@@ -223,10 +222,6 @@ pub fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
     let rules = state.cluster.open.rules(&state.acl, name, rules);
     let lost = match rules.as_deref() {
         Some(rules) => {
-            // A node of the last release would ignore such a user, and must stay out from now on.
-            if release::names_modules(rules) {
-                crate::store::value::note_use_of_modules();
-            }
             if state.acl.user(name).is_some_and(|user| user.rules().describe() == rules) {
                 return;
             }
@@ -293,11 +288,6 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     shared_settings::must_be_known(cx.state)?;
     if has_blanks(&args[2]) {
         return Err(CmdError::new("ERR Usernames can't contain spaces or null characters"));
-    }
-    args.from(3).iter().try_for_each(|rules| release::admit_rules(cx.state, rules))?;
-    // The user may be from this node's files alone, and all its rules are about to be shared.
-    if let Some(user) = cx.state.acl.user(&args[2]) {
-        release::admit_rules(cx.state, &user.rules().describe())?;
     }
     let _alone = cx.state.cluster.open.users.lock();
     let set = cx.state.acl.set_user(&args[2], args.from(3).iter(), all_channels(cx.state));
@@ -577,7 +567,6 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         CmdError::with(format!("ERR Error loading ACLs, opening file '{}': {error}", path.display()))
     })?;
     let users = parse_file(cx.state, &text).map_err(|errors| CmdError::with(format!("ERR {errors}")))?;
-    release::admit_rules(cx.state, &text)?;
     let alone = cx.state.cluster.open.users.lock();
     let Changed { gone, changed } = cx.state.acl.replace(users, all_channels(cx.state));
     gone.iter().for_each(|user| end_connections(cx, user));

@@ -6,9 +6,8 @@ use crate::command::cache::concerned;
 use crate::config::Config;
 use crate::config::cache::{Caches, is_setting};
 use crate::config::table::Id;
-use crate::config::upstream::{first_needing_upgrade, has_password};
+use crate::config::upstream::has_password;
 use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
-use crate::engine::admit::release;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
@@ -89,9 +88,6 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         (2..args.len()).step_by(2).map(|at| (&args[at], &args[at + 1])).collect();
     if shared_settings::are_shared(&pairs) {
         shared_settings::must_be_known(cx.state)?;
-    }
-    if given_value(args, id::REQUIREPASS).is_some() {
-        release::admit_rules(cx.state, &cx.state.acl.default_user().rules().describe())?;
     }
     let moves_keys = |directive: &Id| {
         [id::SHARDED, id::CACHE].contains(directive)
@@ -284,7 +280,6 @@ fn moving_directive(args: Args) -> Option<Id> {
     [id::SHARDED, id::CACHE, id::UPSTREAM_MODE, id::UPSTREAM_WRITES, id::UPSTREAM]
         .into_iter()
         .find(|id| given_value(args, *id).is_some())
-        .or_else(|| first_needing_upgrade(|id| given_value(args, id)))
 }
 
 /// The value that a CONFIG SET request gives a `directive`, if any.

@@ -84,7 +84,7 @@ pub(crate) fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settin
     sealed::seal(state, values)
 }
 
-/// What the previous release shares in place of `value`, if directive `name` is the eviction policy. Policies are
+/// What 0.1.0 has stored in the metadata in place of `value`, if directive `name` is the eviction policy. Policies are
 /// otherwise shared in lower case, so upper case means that [`EXACT_POLICY`] is current.
 fn policy_stand_in(name: &str, value: &[u8]) -> Option<&'static str> {
     match value {

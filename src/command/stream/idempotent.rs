@@ -9,7 +9,7 @@ use shoal_protocol::resp::Args;
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[command("xidmprecord", 5, Group::Stream, xidmprecord)
-    // Replicas of earlier versions lack the command.
+    // Replicas and the log get its result, not the command.
     .flags(flags([flag::WRITE, flag::DENYOOM, flag::FAST, flag::BY_RESULT]))
     .keys(spec::UPDATE)
     .doc(

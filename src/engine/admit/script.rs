@@ -44,7 +44,6 @@ pub(crate) fn write(
     if state.import.refuses(client.author.client) {
         return Err(error::READ_ONLY);
     }
-    super::release::admit(state, client.db, command)?;
     // The script may have selected another database since it began.
     if needs_memory && (client.request.script_oom || evict::is_used_up(state, client.db)) {
         return Err(error::out_of_memory(state, client.db));

@@ -102,7 +102,7 @@ pub(crate) fn ask(cx: &mut Cx, request: Args, ids: Option<&[u64]>, total: Total)
 fn nodes_with(state: &State, ids: Option<&[u64]>) -> Vec<NodeId> {
     let (map, me) = (state.cluster.map(), state.cluster.me());
     let firsts: BTreeSet<u64> = map.members.keys().chain([&me]).map(|node| first_id(*node)).collect();
-    // An id below all ranges may be one that an earlier release gave out before its node was in a cluster.
+    // An id below all ranges says nothing about its node.
     let range_of = |id: &u64| firsts.range(..=*id).next_back().copied();
     let ranges: Option<BTreeSet<u64>> = ids.and_then(|ids| ids.iter().map(range_of).collect());
     let may_have = |node: &NodeId| ranges.as_ref().is_none_or(|ranges| ranges.contains(&first_id(*node)));

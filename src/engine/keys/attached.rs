@@ -41,7 +41,7 @@ impl Keys<'_> {
     /// Ends the lock of `key` if that is missing. Its holder is making a value, which a delete has just outdated.
     pub(super) fn void_lock_of_missing(&mut self, key: &[u8]) {
         let db = self.db;
-        // A replica is told of it: the deletes of the last release, and in its logs, have ended no such lock.
+        // A replica is told of it: a delete that is replayed ends no such lock, as those in the logs of 0.1.0 did not.
         if !self.is_confined && self.enter(key).0.remove_placeholder(db, key) {
             self.dirty += 1;
             self.awake(key);

@@ -204,9 +204,6 @@ pub(in crate::engine) fn intercept(
             } else {
                 record::passed_on(context, row, args);
             }
-            if let InProxy::Publishes(kind) = command.in_proxy {
-                state.remote_subscribers.tell_last_release(&args[1], &args[2], kind == Kind::Shard);
-            }
             let is_silent = context.client.replies != ReplyMode::On && !command.is(Fact::Subscribes);
             pass(context, form, args, is_silent);
             Reply::begin(context).end(context, Some(row));
@@ -317,7 +314,7 @@ fn is_passed(
     }
     match command.in_proxy {
         _ if command.is(Fact::Anywhere) || command.group == Group::Transactions => Ok(false),
-        InProxy::Publishes(_) if is_before_redis(state, client) => Ok(true),
+        InProxy::Publishes if is_before_redis(state, client) => Ok(true),
         _ if is_queued => refuse("a transaction can only have commands on keys"),
         InProxy::Subscribes(_) | InProxy::CountsSubscribers => Ok(is_before_redis(state, client)),
         InProxy::Passed => Ok(true),

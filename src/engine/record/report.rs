@@ -89,7 +89,7 @@ pub(crate) struct Report {
     pub detail: Detail,
     /// Whether the request has turned into a distributed transaction, which counts itself.
     pub is_counted: bool,
-    /// Whether the node that gets it can read a brief one.
+    /// Whether it is written in the brief form if it fits. That of a blocking request never is.
     pub may_be_brief: bool,
     /// For how many ns the request has run, and its hits and misses. The rest is in `events`.
     nanos: u64,

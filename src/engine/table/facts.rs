@@ -89,7 +89,7 @@ pub(crate) enum InProxy {
     /// The servers answer it, although it has no keys.
     Passed,
     /// It concerns channels. These are at the servers if those speak RESP, and else at this node.
-    Publishes(Kind),
+    Publishes,
     Subscribes(Kind),
     CountsSubscribers,
     /// It is refused, for this reason.

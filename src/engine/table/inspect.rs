@@ -76,8 +76,6 @@ pub(crate) struct Concerned {
     pub(crate) resharded: Vec<usize>,
     /// Those that get replicas, or lose them. They must have no keys.
     pub(crate) switched: Vec<usize>,
-    /// Whether nodes of the last release could not read the new settings.
-    pub(crate) needs_upgrade: bool,
     /// Those that change between warm and proxy mode.
     pub(crate) upstream: crate::state::warm::switch::Switch,
 }

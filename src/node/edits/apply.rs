@@ -12,7 +12,6 @@ use crate::command::server::shared_settings;
 use crate::config::cache::Caches;
 use crate::config::table::Id;
 use crate::config::{id, to_bytes, upstream};
-use crate::engine::admit::release;
 use crate::state::acl::DEFAULT;
 use crate::state::acl::edit::Edit;
 use crate::state::declared::Declaration;
@@ -41,16 +40,6 @@ enum Group<'a> {
 /// Whether an item is one of the `upstream` directives. With only some of their edits, keys would go to the wrong servers.
 pub(super) fn is_of_upstream(item: &Item) -> bool {
     directive_of(item).is_some_and(|id| upstream::DIRECTIVES.contains(&id))
-}
-
-/// Whether an item is of a user whose `wanted` rules the last release cannot read.
-pub(super) fn needs_upgrade(wanted: &Values, item: &Item) -> bool {
-    let user = match item {
-        Item::User(_) => item,
-        Item::Password => &Item::User(DEFAULT.to_vec()),
-        _ => return false,
-    };
-    wanted.get(user).is_some_and(|rules| release::names_modules(rules))
 }
 
 pub(super) struct Applier<'a> {
@@ -84,15 +73,6 @@ impl Applier<'_> {
                 let waits = |item: &mut &Item| is_of_default_user(item) || !self.wanted.named.contains(item);
                 outcomes.push((Err(why), users.extract_if(.., waits).collect()));
             }
-            if let Some(node) = self.maybe_outdated_node() {
-                let why = format!(
-                    "its rules name JSON, Bloom filters or search, which need node {node} to be upgraded"
-                );
-                outcomes.push((
-                    Err(why),
-                    users.extract_if(.., |item| needs_upgrade(&self.wanted.values, item)).collect(),
-                ));
-            }
             outcomes.push((self.set_users(&users).await, users));
         }
         if let Some(copies) = groups.remove(&Group::Copies) {
@@ -125,16 +105,6 @@ impl Applier<'_> {
                 id => id.row().shared.then_some(Group::Directive(id))?,
             },
         })
-    }
-
-    /// The name of a member that may be of the last release. This node has just started, so not all have opened a link to it yet;
-    /// but that release keeps no record.
-    fn maybe_outdated_node(&self) -> Option<String> {
-        let (state, map) = (&self.worker.state, self.worker.state.cluster.map());
-        let unknown = map.members.keys().find(|node| Record::of(&map, **node).is_none());
-        state
-            .outdated_node()
-            .or(unknown.filter(|_| !state.excludes_last_release()).map(|node| map.name(*node)))
     }
 
     /// Fails if the `edits` would take the default user's password or restrictions away by mistake. One node that is started without

@@ -233,8 +233,7 @@ impl Reconciler {
             if self.is_short(&mut partition, number, *node, is_last) {
                 continue;
             }
-            let has_partners = partition.ledger().is_some_and(|ledger| !ledger.partners().is_empty());
-            let must_wait = partition.is_dirty() || has_partners && !stream.knows_partners();
+            let must_wait = partition.is_dirty();
             let Some(own) = &mut partition.replication else { continue };
             if own.role != Role::Primary || own.epoch != assignment.epoch {
                 continue;

@@ -4,7 +4,6 @@
 //! does not matter.
 
 use crate::broadcast::settings;
-use crate::cluster::link::is_of_last_release;
 use crate::engine::keys::Routed;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::run;
@@ -17,7 +16,6 @@ use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::resharding::not_empty;
 use crate::state::warm::switch::Switch;
-use crate::transaction::Net;
 use crate::transaction::coordinator::Coordinator;
 use crate::worker::Worker;
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
@@ -68,9 +66,6 @@ impl PendingRequest<'_> {
         let (state, net, mut is_saved) = (&*self.worker.state, network::of(self.worker), false);
         loop {
             let Some(dbs) = concerned() else { return Ok(None) };
-            if dbs.needs_upgrade {
-                require_upgraded(&net, "new upstream settings, keys and state-server-port").await?;
-            }
             crate::upstream::warm::drain(&net, dbs.upstream.to_proxy).await?;
             let empty = must_be_empty(state, &dbs);
             let mut coordinator = Coordinator::new(&net, self.client, self.request.proto, None);
@@ -105,18 +100,6 @@ impl PendingRequest<'_> {
             }
         }
     }
-}
-
-/// Fails if a running member is of the last release, which lacks these `features`.
-pub(crate) async fn require_upgraded(net: &Net, features: &str) -> Result<(), String> {
-    let cluster = &net.worker().state.cluster;
-    let map = cluster.map();
-    for node in map.members.keys().copied().filter(|node| *node != cluster.me() && map.is_up(*node)) {
-        if net.version(node).await.is_some_and(is_of_last_release) {
-            return Err(format!("{features} need node {} to be upgraded", map.name(node)));
-        }
-    }
-    Ok(())
 }
 
 /// The databases that must have no keys for a change.

@@ -89,7 +89,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// The number of its `nth` request. That of one which may block is odd, as nodes of protocol 6 expect.
+    /// The number of its `nth` request. That of one which may block is odd, which `Completions::add` relies on.
     pub fn number(&self, nth: usize, may_block: bool) -> u64 {
         debug_assert!(nth < self.count, "the ticket has no number for this request");
         self.first.wrapping_add(2 * nth as u64) | u64::from(may_block)

@@ -6,8 +6,7 @@
 
 use super::protection::secrets;
 use crate::cluster::capacity;
-use crate::cluster::declared::Record;
-use crate::cluster::metadata::{Metadata, NodeId, Setting, Settings};
+use crate::cluster::metadata::{Setting, Settings};
 use crate::config::id;
 use crate::config::passwords::{self, SEALED};
 use crate::config::table::Id;
@@ -33,7 +32,7 @@ pub(crate) fn seal(state: &State, directives: impl Iterator<Item = (String, Stri
     for (name, value) in directives {
         let value = if state.cluster.is_on() {
             passwords::replace(&name, &value, |password| {
-                if passwords::is_missing(password.as_bytes()) || !can_all_open(state) {
+                if passwords::is_missing(password.as_bytes()) {
                     return password.into();
                 }
                 settings.extend(keys.envelopes(password));
@@ -84,25 +83,6 @@ pub(crate) fn upkeep(state: &State, sweeps: bool) -> Settings {
         }
     }
     settings
-}
-
-/// Whether `map` has sealed passwords, whose names the last release would take for the passwords.
-pub(crate) fn is_used(map: &Metadata) -> bool {
-    !names(&map.settings).is_empty()
-}
-
-/// Whether no node of the last release is, or is about to be, a member.
-fn can_all_open(state: &State) -> bool {
-    let (map, links) = (state.cluster.map(), state.cluster.protection.links());
-    // Only this release makes records, which tell of members that are down.
-    let is_known = |node: &NodeId| {
-        *node == state.cluster.me()
-            || links.iter().any(|link| link.node() == *node)
-            || Record::of(&map, *node).is_some()
-    };
-    is_used(&map)
-        || map.members.keys().all(is_known)
-            && !links.iter().any(|link| link.sender.peer().is_of_last_release())
 }
 
 fn holders(agreed: &Agreed) -> impl Iterator<Item = (&'static str, Cow<'_, str>)> {

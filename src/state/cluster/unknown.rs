@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) enum Cause {
     /// Its node went away, and it has no record in one partition, as it concerns several.
     Unrecorded,
-    /// Its record has no answer, or may have been lost with all copies of the partition, or dropped by an older node.
+    /// Its record has no answer, or may have been lost with all copies of the partition.
     Forgotten,
     /// It is a read without a record, and a later write of its pipeline may have changed its keys.
     Overtaken,

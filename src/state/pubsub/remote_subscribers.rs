@@ -91,7 +91,6 @@ pub struct RemoteSubscriber {
     is_closed: AtomicBool,
     /// When its link last brought anything.
     heard_ns: AtomicU64,
-    pub(crate) is_of_last_release: AtomicBool,
 }
 
 #[derive(Default)]
@@ -263,7 +262,6 @@ impl RemoteSubscribers {
             waker: AtomicWaker::new(),
             is_closed: AtomicBool::new(false),
             heard_ns: AtomicU64::new(0),
-            is_of_last_release: AtomicBool::new(false),
         });
         let mut open = Open {
             subscriber: Arc::clone(&subscriber),
@@ -310,19 +308,6 @@ impl RemoteSubscribers {
         all.iter_mut()
             .filter(|open| Arc::ptr_eq(&open.subscriber, subscriber))
             .for_each(|open| open.channels = channels);
-    }
-
-    /// Passes on a message that goes to upstream servers, where nodes of the last release do not subscribe.
-    pub(crate) fn tell_last_release(&self, channel: &[u8], text: &[u8], is_shard: bool) {
-        for open in self.open.read().iter() {
-            if open.messages && open.subscriber.is_of_last_release.load(Ordering::Relaxed) {
-                open.subscriber.tell(Notification::Message {
-                    channel: channel.into(),
-                    text: text.into(),
-                    is_shard,
-                });
-            }
-        }
     }
 
     /// Notes that a client publishes a message; returns whether none has for a while. A program may then have just subscribed
@@ -450,7 +435,7 @@ mod tests {
         assert_eq!(spared(0), [false; 2]);
         let subscriber = subscribers.open(7, &tracking);
         subscriber.note_heard(now_ns);
-        assert_eq!(spared(0), [false; 2], "a node of protocol 6 names no channels");
+        assert_eq!(spared(0), [false; 2], "it has named no channels yet");
         subscribers.set_channels(&subscriber, PartitionSet::from_iter([partition_of(b"news")]));
         assert_eq!([spared(TRUSTED_NS - 1), spared(TRUSTED_NS)], [[false, true], [false; 2]]);
         subscribers.open(7, &tracking);

@@ -9,7 +9,7 @@
 //! until the client's node has said that it no longer waits (`state/cluster/awaited.rs`). So no clock decides whether a
 //! request may run.
 //!
-//! Nobody says that of *foreign* records: those of nodes of protocol 6, of processes that have ended, and of distributed
+//! Nobody says that of *foreign* records: those of processes that have ended, and of distributed
 //! transactions. They are kept for some seconds, and their senders tell how old a request is.
 
 use super::effect::{self, Reader};
@@ -26,7 +26,7 @@ pub const FOREIGN_BYTES: usize = 256 << 10;
 const LATE_NS: u64 = 60_000_000_000;
 /// Added to the age of a request, which is rounded, in ns.
 const MARGIN_NS: u64 = 10_000_000;
-/// In a full sync, the record with this number has [`Completions::complete_since`] as its answer. Older nodes ignore it.
+/// In a full sync, the record with this number has [`Completions::complete_since`] as its answer.
 const SINCE: u64 = 0;
 
 /// A number for a foreign record of a request that does not block.
@@ -142,7 +142,7 @@ impl Completions {
             Some(version) if request == SINCE => {
                 self.complete_since = version.try_into().ok().map(u64::from_le_bytes);
             }
-            // A primary of protocol 6 records this of a request that has made a consumer, and waits.
+            // The logs of 0.1.0 have this for a request that has made a consumer, and waits.
             Some([]) if request & 1 == 1 => {}
             _ => self.records.push(request, answer),
         }

@@ -135,7 +135,7 @@ mod tests {
     fn copied() -> (Replication, Arc<ReplicationStream>) {
         let (mut own, stream) =
             (Replication::new(Role::Primary, 1), ReplicationStream::for_workers(2, 1, 0, 2));
-        stream.lanes().for_each(|lane| lane.note_version(7));
+        stream.lanes().for_each(|lane| lane.note_connected());
         own.attach(Arc::clone(&stream), 0);
         (own, stream)
     }

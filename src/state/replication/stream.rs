@@ -3,7 +3,6 @@
 use super::recent::LogEntry;
 use super::record::{Record, entries};
 use super::staging;
-use crate::cluster::link::is_of_last_release;
 use crate::cluster::metadata::NodeId;
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 /// When a record is sent.
@@ -53,8 +52,8 @@ pub struct ReplicationStream {
     kept: AtomicU64,
     /// The position up to which hint holders cannot stand in for the node.
     required: AtomicU64,
-    /// The version of the protocol that the node speaks; 0 until it is connected.
-    version: AtomicU16,
+    /// Whether a link to the node has been opened.
+    is_connected: AtomicBool,
     turns: AtomicU64,
     lost: AtomicBool,
     waiters: Mutex<Vec<(u64, Waker)>>,
@@ -175,7 +174,7 @@ impl ReplicationStream {
             stored: AtomicU64::new(u64::MAX),
             kept: AtomicU64::new(0),
             required: AtomicU64::new(0),
-            version: AtomicU16::new(0),
+            is_connected: AtomicBool::new(false),
             turns: AtomicU64::new(0),
             lost: AtomicBool::new(false),
             waiters: Mutex::default(),
@@ -212,19 +211,14 @@ impl ReplicationStream {
         self.others.iter().fold(figure(self), |sum, lane| sum + figure(lane))
     }
 
-    /// Records the version of the protocol that the node speaks.
-    pub fn note_version(&self, version: u16) {
-        self.version.store(version, Ordering::Release);
+    /// Records that a link to the node has been opened.
+    pub fn note_connected(&self) {
+        self.is_connected.store(true, Ordering::Release);
     }
 
     /// Whether a link to the node has been opened.
     pub(crate) fn is_connected(&self) -> bool {
-        self.version.load(Ordering::Acquire) > 0
-    }
-
-    /// Whether the node is known to understand the entries of transactions with one phase.
-    pub(crate) fn knows_partners(&self) -> bool {
-        !is_of_last_release(self.version.load(Ordering::Acquire))
+        self.is_connected.load(Ordering::Acquire)
     }
 
     /// Records how many bytes the node has left: for any copy, and for the last one of a partition.

@@ -4,7 +4,7 @@
 //! node uses.
 
 use super::{Step, Stepped, TransactionId, wire};
-use crate::store::partial::{Gap, Part};
+use crate::store::partial::Part;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -57,8 +57,7 @@ pub struct Event {
 pub struct Wanted {
     /// The partition.
     pub partition: u8,
-    /// Whether the coordinator applies all rules of caches to its copies, and so needs the remains of the keys. One of the
-    /// previous release leaves it to the participant to renew their lifetimes.
+    /// Always true, and not read here. Without it, a participant of 0.2.0 would renew the lifetimes of the keys itself.
     pub(crate) applies_rules: bool,
     /// The keys, in every database.
     pub keys: Vec<Vec<u8>>,
@@ -259,8 +258,7 @@ pub struct CopiedKeys {
     /// Effects that create the keys in an empty partition.
     #[serde(with = "wire::bytes")]
     pub effects: Vec<u8>,
-    /// Unused.
-    pub gaps: Vec<(usize, Vec<u8>, Gap)>,
+    pub(crate) unused: u8,
 }
 
 impl Ask {

@@ -40,7 +40,7 @@ fn a_decider_that_said_aborted_never_decides() {
     assert!(ledger.forget(id(2)) && ledger.is_empty());
 }
 
-/// The bytes are those that nodes of protocol 6 send and expect.
+/// The bytes are those that nodes of 0.2.0 send and expect.
 #[test]
 fn messages_keep_their_encoding() {
     let release = Ask::Release { id: id(1), partitions: vec![9] };

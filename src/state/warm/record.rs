@@ -1,7 +1,6 @@
 //! The effects by which replicas, the log and snapshots get a partition's notes.
 //!
-//! Nodes of the last release know only [`Debt`]s. So a [`Remark`] is written as the end of a debt about a server that cannot
-//! exist, which they ignore.
+//! The format has kinds only for [`Debt`]s. A [`Remark`] is written as the end of a debt about a server that cannot exist.
 
 use super::ServerId;
 use super::notes::Standing;

@@ -93,17 +93,15 @@ impl Attempt {
         self.leave(Committed::Yes)
     }
 
-    /// Waits until the participants have tried to pass the committed writes upstream. Those of the last release cannot tell.
+    /// Waits until the participants have tried to pass the committed writes upstream.
     pub(in crate::transaction) async fn await_upstream(&self) {
-        let nodes = self.nodes_where(|_, member| !member.needs_two_phases);
-        let asked = nodes.into_iter().map(|node| ask(self.net(), node, Ask::AwaitUpstream(self.id)));
+        let asked = self.nodes.keys().map(|node| ask(self.net(), *node, Ask::AwaitUpstream(self.id)));
         within(self.net(), UPSTREAM_TIMEOUT, join_all(asked)).await;
     }
 
     /// The node and the decider, if there is no other node and something may change.
     fn only_node(&self) -> Option<(NodeId, u8)> {
-        let is_alone = self.nodes.len() == 1 && self.nodes.values().all(|member| !member.needs_two_phases);
-        self.choose_decider(None).filter(|_| is_alone)
+        if self.nodes.len() == 1 { self.choose_decider(None) } else { None }
     }
 
     /// Has the only `node` commit; `None` if it has only prepared.

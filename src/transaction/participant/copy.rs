@@ -59,9 +59,7 @@ pub(super) fn copy_keys(
     for key in keys {
         let h = hash(key);
         for (db, table) in partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db)) {
-            if let Some(remains) =
-                table.remains().and_then(|all| all.find(h, key)).filter(|_| wanted.applies_rules)
-            {
+            if let Some(remains) = table.remains().and_then(|all| all.find(h, key)) {
                 effect::write_remains(&mut copies.effects, db, remains);
             }
             let Some(entry) = table.find(h, key) else { continue };
@@ -86,9 +84,5 @@ pub(super) fn touch_keys(state: &State, partition: &mut Partition, wanted: &Want
             continue;
         };
         recorder.read(entry, now_ms);
-        let renewal = state.caches.rules_for(db, key).renewal(entry.expires_at(), now_ms);
-        if let Some(until_ms) = renewal.filter(|_| !wanted.applies_rules) {
-            partition.set_lifetime(db, key, until_ms, now_ms);
-        }
     }
 }

@@ -45,11 +45,6 @@ fn results_of(stepped: &Stepped) -> Option<Vec<u8>> {
     postcard::to_stdvec(&Answer::Concluded(Stepped { outputs, ..Stepped::default() })).ok()
 }
 
-/// Whether all replicas of `partition` understand what a partner sends them.
-fn may_be_partner(partition: &Partition) -> bool {
-    partition.replication.iter().flat_map(|own| &own.replicas).all(|replica| replica.lane().knows_partners())
-}
-
 /// Whether what a transaction has read of `partition` may yet be lost. Then it has to vote.
 fn is_unconfirmed(partition: &Partition) -> bool {
     let mut waits = Waits::default();
@@ -68,7 +63,7 @@ impl Participant<'_> {
         (decider, epoch): (u8, u64),
         stepped: &Stepped,
     ) -> bool {
-        let results = results_of(stepped).filter(|_| held.iter().all(|(_, own)| may_be_partner(own)));
+        let results = results_of(stepped);
         let own = held.iter_mut().find(|(number, _)| *number == decider).and_then(|(_, own)| led(own));
         // The coordinator may have given up on this step, and have been told that it has not run.
         let is_late = |own: &Replication| {

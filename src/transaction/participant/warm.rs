@@ -1,6 +1,5 @@
 //! Warm mode (`state/warm.rs`) at a participant: it waits for the fetches of keys before it reserves or watches them.
 
-use crate::cluster::link::is_of_last_release;
 use crate::engine::keys::access::{is_repeatable, visit_keys};
 use crate::engine::table;
 use crate::state::keyspace::partition::{DbKey, Partition};
@@ -31,13 +30,7 @@ pub(super) async fn fetch_for(net: &Net, step: &Step) -> Result<Fetches, Answer>
                 None => net.give_way().await,
             }
         };
-        if let Err(refusal) = admitted {
-            // A coordinator of the last release does not know that answer. It tries again until its time is up.
-            let node = step.id.node;
-            let is_old =
-                node != state.cluster.me() && net.version(node).await.is_some_and(is_of_last_release);
-            return Err(if is_old { Answer::Elsewhere } else { Answer::Unfetched(refusal) });
-        }
+        admitted.map_err(Answer::Unfetched)?;
     }
     Ok(fetches)
 }

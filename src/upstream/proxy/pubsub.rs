@@ -37,7 +37,7 @@ use tokio::task::AbortHandle;
 
 #[inline]
 pub(super) fn publishes(command: &Command) -> bool {
-    matches!(command.in_proxy, InProxy::Publishes(_))
+    matches!(command.in_proxy, InProxy::Publishes)
 }
 
 /// Whether a request must wait for the replies up to that of the one `before`. A message may announce a write at another server.

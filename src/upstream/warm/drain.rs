@@ -1,6 +1,5 @@
 //! Has all nodes bring the old servers up to date, before these take over (`state/warm/switch.rs`).
 
-use crate::cluster::link::is_of_last_release;
 use crate::state::transaction::{Answer, Ask};
 use crate::state::warm::switch::{DRAIN, Lag};
 use crate::transaction::{Net, ask, join_all, within};
@@ -42,10 +41,6 @@ pub(super) async fn ask_until_settled(net: &Net, limit: Duration, question: impl
 async fn ask_all(net: &Net, question: &impl Fn() -> Ask) -> Lag {
     let state = &net.worker().state;
     let lag_of = |node| async move {
-        // Such a node removes all that it writes.
-        if node != state.cluster.me() && net.version(node).await.is_some_and(is_of_last_release) {
-            return Lag::Lasting;
-        }
         if let Answer::Lag(lag) = ask(net, node, question()).await { lag } else { Lag::Pending }
     };
     if !state.cluster.is_on() {

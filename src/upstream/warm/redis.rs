@@ -37,7 +37,6 @@ pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &
     };
     let value = match dump {
         Reply::Null => return Ok(None),
-        Reply::Bulk(payload) if rdb::is_of_module(&payload) && state.outdated_node().is_some() => None,
         Reply::Bulk(payload) => rdb::restore(&payload, &encoding::limits(state), Leniency::default()).ok(),
         Reply::Error(_) => None,
         _ => return Err(Refusal::Silent),
@@ -87,7 +86,6 @@ async fn by_type(
         b"hash" => (&[b"HGETALL", key], b"HSET"),
         b"zset" => (&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], b"ZADD"),
         b"stream" => (&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"], b"XADD"),
-        _ if state.outdated_node().is_some() => return Err(Refusal::UnknownType),
         b"ReJSON-RL" => (&[b"JSON.GET", key], b"JSON.SET"),
         b"MBbloom--" => return filter(state, exchange, target, key).await.map(Some),
         _ => return Err(Refusal::UnknownType),

@@ -104,7 +104,7 @@ fn replicas_follow_also_during_a_full_sync_and_nothing_is_left_behind() {
         let (stream, mut follower) = (ReplicationStream::new(2, 1), Follower::new(&replica, 1));
         let mut client = peer(&primary, u64::MAX, Some(PartitionSet::from_iter([number])));
         // The strings that SETRANGE makes are large for parts of this size.
-        stream.note_version(6);
+        stream.note_connected();
         for step in 0..800 {
             let lines = if rng.u8(..150) == 0 { RARE_LINES } else { LINES };
             let line = any_of(&mut rng, &primary, lines);

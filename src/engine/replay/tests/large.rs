@@ -222,7 +222,7 @@ fn large_values_change_while_they_are_synced() {
 #[test]
 fn entries_refer_to_staged_arguments() {
     let mut pair = Pair::new();
-    pair.stream.note_version(6);
+    pair.stream.note_connected();
     pair.begin();
     while pair.send() {}
     let value = "v".repeat((1 << 20) + 1);

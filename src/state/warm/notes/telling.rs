@@ -45,7 +45,7 @@ impl Notes {
     /// Tells a flush.
     pub(crate) fn tell_flush(&self, tell: Tell) {
         tell(Record::Owed(Debt::Flush));
-        // Nodes of the last release do not conclude this by themselves.
+        // A flush implies this, but the format of links and logs spells it out.
         self.abandoned.iter().for_each(|server| tell(Record::Paid(Debt::Abandoned(server))));
     }
 
