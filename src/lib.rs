@@ -57,6 +57,8 @@ pub mod memory;
 #[doc(hidden)]
 pub mod node;
 #[doc(hidden)]
+pub mod ordered;
+#[doc(hidden)]
 pub mod persistence;
 #[doc(hidden)]
 pub mod process;

@@ -66,7 +66,7 @@ const OUTER: &[&str] = &[
 const PURE: &[&str] = &["replication/reconciler", "replication/follower.rs", "routing/dedup.rs"];
 
 /// Modules that every layer above `text` may use; they may use `text` and each other.
-const EVERYWHERE: &[&str] = &["config", "error", "memory", "process"];
+const EVERYWHERE: &[&str] = &["config", "error", "memory", "ordered", "process"];
 
 /// Identifiers that access the outside world, and the files or directories under `src` that may use them. `OUTER`
 /// stands for the layers of that name.

@@ -14,6 +14,7 @@ use crate::cluster::metadata::{Assignment, PARTITIONS};
 use crate::cluster::node_loss;
 use crate::command::cluster::health::Health;
 use crate::engine::table;
+use crate::ordered::CollectTree;
 use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::partition::SLOTS_PER_PARTITION;
 use crate::state::stats::errors::{OUTAGES, REFUSALS};
@@ -207,7 +208,7 @@ impl Scrape {
         self.add(names::REFUSED_WRITES, &[], state.stats.sum(|worker| &worker.refused_writes) as f64);
         // Prometheus sees no increase in the first sample of a series, so those that alerts read begin at 0.
         let mut errors: BTreeMap<String, u64> =
-            REFUSALS.iter().chain(&OUTAGES).map(|code| (code.to_string(), 0)).collect();
+            REFUSALS.iter().chain(&OUTAGES).map(|code| (code.to_string(), 0)).collect_tree();
         // Codes that differ only in bytes which are not UTF-8 share a label.
         state
             .errors

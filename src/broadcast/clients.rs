@@ -9,6 +9,7 @@ use crate::cluster::metadata::NodeId;
 use crate::engine::client::other_clients::{Leaving, Question, Total};
 use crate::engine::error::{self, CmdError};
 use crate::memory;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::first_id;
 use crate::transport::data::{self, NoLink, kind};
@@ -114,7 +115,7 @@ pub(crate) fn add_up(
     out: &mut Output,
 ) -> Result<(), CmdError> {
     // As in Redis, the ids of a list ascend.
-    shares.sort_by_key(|(node, _)| first_id(*node));
+    shares.cold_sort_by_key(|(node, _)| first_id(*node));
     let (mut lines, mut count, mut failure) = (Vec::new(), 0, None);
     for (_, share) in shares {
         match share {

@@ -12,6 +12,7 @@ use crate::engine::client::Client;
 use crate::engine::client::job::Survey;
 use crate::engine::context::{Flow, Prefetched};
 use crate::engine::record::report::Detail;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::stats::hot_keys::{Answer, Order};
@@ -150,7 +151,7 @@ async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str) -> Answers 
         asked
             .push((address, spawn_local(async move { timeout(limit, ask(&worker, node, &question)).await })));
     }
-    asked.sort_by(|(one, _), (other, _)| one.cmp(other));
+    asked.cold_sort_by(|(one, _), (other, _)| one.cmp(other));
     let mut answers = Answers::new();
     for (address, task) in asked {
         let answer = task.await.ok().and_then(Result::ok);

@@ -3,6 +3,7 @@
 //! FT.INFO does not show aliases, PHONETIC and TEMPORARY. The options that only save memory are not taken.
 
 use super::{Client, ClientError};
+use crate::ordered::ColdSort;
 use crate::store::rdb::file::indexes::counted;
 use shoal_protocol::resp::Reply;
 use std::collections::BTreeMap;
@@ -61,7 +62,7 @@ fn index(info: &[Reply]) -> Vec<Vec<u8>> {
         [("PREFIX", list(definition, "prefixes")), ("STOPWORDS", list(info, "stopwords_list"))]
     {
         if let Some(mut operands) = operands.map(texts) {
-            operands.sort();
+            operands.cold_sort();
             words.extend(counted(option, operands));
         }
     }

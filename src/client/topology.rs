@@ -1,6 +1,7 @@
 //! The shards of a Redis Cluster, as CLUSTER NODES describes them.
 
 use super::Address;
+use crate::ordered::ColdSort;
 use crate::state::keyspace::partition::SLOTS;
 use std::ops::RangeInclusive;
 
@@ -45,7 +46,7 @@ pub(crate) fn parse(text: &str, teller: &Address) -> Option<Vec<Shard>> {
             shard.replicas.push((id, address));
         }
     }
-    shards.sort_by_key(|shard| (shard.slots.is_empty(), shard.address.clone()));
+    shards.cold_sort_by_key(|shard| (shard.slots.is_empty(), shard.address.clone()));
     (!shards.is_empty()).then_some(shards)
 }
 

@@ -14,6 +14,7 @@
 
 use super::metadata::{Change, Metadata, NodeId, Standing};
 use super::zones;
+use crate::ordered::ColdSort;
 use std::collections::BTreeSet;
 
 /// The number of hint holders in a cluster that has so many members, unless more are [`needed`].
@@ -50,7 +51,7 @@ fn too_many_silent(count: usize) -> usize {
 /// The members that should be hint holders: the present ones if possible, spread over the zones.
 fn wanted(map: &Metadata) -> BTreeSet<NodeId> {
     let mut living: Vec<NodeId> = map.members.keys().copied().filter(|node| map.is_up(*node)).collect();
-    living.sort_by_key(|node| !map.keepers.contains_key(node));
+    living.cold_sort_by_key(|node| !map.keepers.contains_key(node));
     let spread = |count| zones::spread(map, &living, count, |_| false);
     let (usual, three) = (spread(USUAL.max(needed(map.copies))), spread(3));
     // If the loss of one zone would make successors wait, one hint holder in each of three zones is better.
@@ -84,6 +85,8 @@ pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Chan
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::cluster::metadata::tests::member;
 

@@ -14,6 +14,7 @@
 use super::capacity::{self, Capacity, Shortage};
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};
 use super::{disks, zones};
+use crate::ordered::ColdSort;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[cfg(test)]
@@ -459,7 +460,7 @@ impl Planner {
             let mut from: Vec<NodeId> = nodes.iter().copied().filter(|n| load[n] >= load[&to] + 2).collect();
             // Nodes above their share give copies one after the other, so that few nodes send copies at the
             // same time.
-            from.sort_by_key(|node| {
+            from.cold_sort_by_key(|node| {
                 std::cmp::Reverse(if load[node] > share { usize::MAX } else { load[node] })
             });
             let found = from.into_iter().find_map(|from| {

@@ -17,6 +17,7 @@ use super::encoding::{self, to_bytes, to_path, to_text};
 use super::table::Id;
 use super::{Config, id, memcached, modules, substitute};
 use crate::error::{Error, Place};
+use crate::ordered::ColdSort;
 use crate::text::glob::glob_match;
 use crate::text::words;
 
@@ -204,7 +205,7 @@ fn included(pattern: &str) -> Vec<PathBuf> {
                 }
             }
         }
-        matches.sort();
+        matches.cold_sort();
         paths = matches;
     }
     paths.retain(|path| path.exists());

@@ -11,6 +11,7 @@ use super::table::Id;
 use super::upstream::{self, Overrides};
 use super::{Config, file, id};
 use crate::error::{Error, Place};
+use crate::ordered::ColdSort;
 use std::path::{Path, PathBuf};
 use yaml::{Complaint, Entry, Settings, Value};
 
@@ -185,7 +186,7 @@ fn apply(config: &mut Config, mut pools: Vec<Pool>) -> Result<(), String> {
     share(config, id::BIND, "the host of listen", hosts)?;
     share(config, id::REQUIREPASS, "redis_auth", pools.iter().map(|pool| (pool, &*pool.password)))?;
     // The clients of a Unix socket begin in database 0.
-    pools.sort_by_key(|pool| pool.listen.host().is_some());
+    pools.cold_sort_by_key(|pool| pool.listen.host().is_some());
     let mut caches = config.named_caches();
     for Pool { name, listen, is_redis, upstream, .. } in &pools {
         if caches.iter().any(|cache| cache.name == *name) {

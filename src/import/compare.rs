@@ -12,6 +12,7 @@ use super::tool;
 use crate::client::deployment::{Cursor, Deployment, Dump};
 use crate::client::indexes::Described;
 use crate::client::{ClientError, mentions, shown};
+use crate::ordered::{ColdSort, CollectTree};
 use crate::persistence::outline::inert;
 use indicatif::ProgressBar;
 use options::{Options, USAGE};
@@ -50,7 +51,7 @@ async fn compare(options: Options) -> Result<u8, String> {
     let sizes = [source.databases().await.map_err(failed(0))?, target.databases().await.map_err(failed(1))?];
     let mut pairs: Vec<[usize; 2]> =
         sizes.iter().flat_map(|sizes| sizes.keys()).chain(&[0]).map(|db| [*db; 2]).collect();
-    pairs.sort_unstable();
+    pairs.cold_sort();
     pairs.dedup();
     let pairs = options.dbs.map_or(pairs, |pair| vec![pair]);
     let total =
@@ -251,7 +252,7 @@ impl Comparison<'_> {
 
     /// Reads the suspects again, and reports those that remain.
     async fn judge(&mut self) -> Result<(), Failure> {
-        self.suspects.sort_by(|a, b| a.key.cmp(&b.key));
+        self.suspects.cold_sort_by(|a, b| a.key.cmp(&b.key));
         self.suspects.dedup_by(|a, b| a.key == b.key);
         for delay_ms in RECHECK_DELAYS_MS {
             if !self.suspects.is_empty() {
@@ -296,7 +297,7 @@ fn differences<T: PartialEq>(
     kind: &str,
     content: &str,
 ) -> (usize, Vec<String>) {
-    let names: BTreeSet<&Vec<u8>> = source.keys().chain(target.keys()).collect();
+    let names: BTreeSet<&Vec<u8>> = source.keys().chain(target.keys()).collect_tree();
     let lines = names.iter().filter_map(|name| {
         let what = match (source.get(*name), target.get(*name)) {
             (theirs, ours) if theirs == ours => return None,

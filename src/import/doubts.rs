@@ -23,6 +23,7 @@
 use super::filters::leaves_size_open;
 use crate::client::mentions;
 use crate::engine::parse::is;
+use crate::ordered::CollectTree;
 use crate::persistence::foreign;
 use crate::state::unix_ms;
 use crate::store::rdb;
@@ -219,7 +220,7 @@ fn differs_at_redis(name: &str, args: Args) -> bool {
     match name {
         "json.del" | "json.forget" => path_has(","),
         "json.merge" => path_has(".."),
-        "json.mset" => BTreeSet::from_iter(args.iter().skip(1).step_by(3)).len() < args.len() / 3,
+        "json.mset" => args.iter().skip(1).step_by(3).collect_tree::<BTreeSet<_>>().len() < args.len() / 3,
         _ => false,
     }
 }

@@ -9,6 +9,7 @@ use super::lineage;
 use super::session::{Break, End, RETRY_DELAY, Session};
 use crate::client::deployment::{Cursor, Deployment};
 use crate::client::{Address, Client, ClientError, mentions, shown};
+use crate::ordered::CollectTree;
 use crate::state::import::{Phase, ShardProgress};
 use crate::worker::tasks::erased;
 use shoal_protocol::resp::{OwnedArgs, Reply};
@@ -331,8 +332,8 @@ impl Copier<'_> {
     /// Fails if other nodes publish the events by now.
     async fn check_primaries(&mut self) -> Result<(), Break> {
         self.source.refresh().await?;
-        let present: BTreeSet<Address> = self.source.primaries().into_iter().collect();
-        let is_same = present == self.primaries.iter().cloned().collect();
+        let present: BTreeSet<Address> = self.source.primaries().into_iter().collect_tree();
+        let is_same = present == self.primaries.iter().cloned().collect_tree();
         if is_same { Ok(()) } else { Err(Break::Link("the cluster has other primaries".into())) }
     }
 }

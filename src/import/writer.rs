@@ -20,6 +20,7 @@ use crate::config::optional::HAS_LUA;
 use crate::engine::parse::is;
 use crate::engine::table;
 use crate::engine::table::command::{Command, flag};
+use crate::ordered::CollectTree;
 use crate::persistence::foreign;
 use crate::state::State;
 use crate::state::keyspace::partition::{SLOTS, slot};
@@ -110,7 +111,7 @@ impl Writer {
             state,
             client,
             db: 0,
-            dbs: BTreeSet::from([0]),
+            dbs: [0].into_iter().collect_tree(),
             sent: Vec::new(),
             in_multi: false,
             is_cleared: false,

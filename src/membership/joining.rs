@@ -7,6 +7,7 @@ use crate::cluster::link::LinkError;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Standing};
 use crate::cluster::recovery;
 use crate::config::id;
+use crate::ordered::ColdSort;
 use crate::persistence::origin;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
@@ -347,7 +348,7 @@ impl Membership {
         }
         let leader = self.consensus().and_then(|consensus| consensus.status().borrow().leader);
         let mut others: Vec<&Member> = map.members.values().filter(|other| other.id != self.id()).collect();
-        others.sort_by_key(|other| (Some(other.id) != leader, other.standing == Standing::Down));
+        others.cold_sort_by_key(|other| (Some(other.id) != leader, other.standing == Standing::Down));
         let mut failures = Vec::new();
         for other in others {
             match self.ask_to_join(&other.cluster_address(), Some(other.id)).await {

@@ -8,6 +8,7 @@ use super::session::{self, BUSY, NO_PART, Start};
 use crate::cluster::link::CallError;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
+use crate::ordered::ColdSort;
 use crate::routing::network;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::state::snapshots::{Ask, Purpose};
@@ -77,7 +78,7 @@ impl Sessions {
         // All coordinators ask in the same order, so one of them gets all turns.
         let mut members = if is_alone { Vec::new() } else { cluster.serving_nodes() };
         members.push(cluster.me());
-        members.sort_unstable();
+        members.cold_sort();
         members.dedup();
         for node in members.into_iter().map(|node| (node != cluster.me()).then_some(node)) {
             self.nodes.push(node);

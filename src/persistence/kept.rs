@@ -7,6 +7,7 @@
 
 use super::{aside, file, origin, start};
 use crate::cluster::saved::{self, Copies, Survey};
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::replication::restored::{self, Description};
@@ -33,7 +34,7 @@ fn paths(path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
         let number = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
         paths.extend(number.map(|number| (number, found)));
     }
-    paths.sort();
+    paths.cold_sort();
     Ok(paths)
 }
 

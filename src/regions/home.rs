@@ -2,6 +2,7 @@
 
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::regions::Regions;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::cluster::load::Load;
@@ -53,7 +54,7 @@ pub(super) async fn choose(
         copies.find(|node| !spaces.get(node).is_some_and(|space| takes(*space, gain(*node))))
     };
     let mut ranked: Vec<(u8, NodeId)> = possible.collect();
-    ranked.sort_by_cached_key(rank);
+    ranked.cold_sort_by_cached_key(rank);
     if let Some((number, _)) = ranked.iter().find(|(number, _)| cramped(*number).is_none()) {
         return Ok(*number);
     }

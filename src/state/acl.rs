@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::ordered::CollectTree;
+
 /// The name of the user for connections that have not logged in.
 pub const DEFAULT: &[u8] = b"default";
 
@@ -129,7 +131,7 @@ impl Acl {
         let rules = Rules::of_default(terms);
         let peer = Arc::new(User::new(b"", rules.clone()));
         let default = Arc::new(User::new(DEFAULT, rules));
-        let users = RwLock::new(BTreeMap::from([(DEFAULT.into(), Arc::clone(&default))]));
+        let users = RwLock::new([(DEFAULT.into(), Arc::clone(&default))].into_iter().collect_tree());
         Acl { catalogue, log: log::Log::default(), default, peer, unauthenticated, users }
     }
 

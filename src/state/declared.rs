@@ -2,6 +2,7 @@
 
 use super::sync::event_count::EventCount;
 use crate::cluster::declared::{Item, Values, fingerprint};
+use crate::ordered::CollectTree;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub(crate) struct Declaration {
 impl Declaration {
     pub(crate) fn fingerprints(&self) -> BTreeMap<Item, u64> {
         let named = self.values.iter().filter(|(item, _)| self.named.contains(item));
-        named.map(|(item, value)| (item.clone(), fingerprint(value))).collect()
+        named.map(|(item, value)| (item.clone(), fingerprint(value))).collect_tree()
     }
 }
 

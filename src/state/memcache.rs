@@ -6,6 +6,7 @@ pub(crate) mod tombstones;
 pub mod watchers;
 
 use super::stats::Counter;
+use crate::ordered::ColdSort;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -173,7 +174,7 @@ impl Prefixes {
     pub fn all(&self) -> Vec<(Box<[u8]>, PrefixCounts)> {
         let counts = self.counts.lock();
         let mut all: Vec<_> = counts.iter().map(|(prefix, counts)| (prefix.clone(), *counts)).collect();
-        all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        all.cold_sort_by(|a, b| a.0.cmp(&b.0));
         all
     }
 

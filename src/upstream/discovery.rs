@@ -4,6 +4,7 @@ use crate::client::topology::{self, Shard};
 use crate::client::{Address, ClientError};
 use crate::config::to_bytes;
 use crate::config::upstream::Settings;
+use crate::ordered::ColdSort;
 use shoal_protocol::resp::Reply;
 use std::collections::HashMap;
 
@@ -79,10 +80,10 @@ fn of_cluster(teller: &Address, nodes: Reply, slots: &Reply) -> Result<View, Str
                 hosts.get(&**id).and_then(|host| Address::parse(&format!("{host}:{}", address.port)));
             preferred.into_iter().for_each(|preferred| *address = preferred);
         }
-        shard.replicas.sort();
+        shard.replicas.cold_sort();
     }
     // All workers and nodes must agree on the order, as a cursor of SCAN refers to it.
-    shards.sort_by_key(|shard| (shard.slots.is_empty(), shard.address.clone()));
+    shards.cold_sort_by_key(|shard| (shard.slots.is_empty(), shard.address.clone()));
     Ok(View { shards, epoch: 0 })
 }
 

@@ -5,6 +5,7 @@
 use super::hash::{self, Hash};
 use crate::config::to_bytes;
 use crate::config::upstream::{Server, Settings};
+use crate::ordered::ColdSort;
 
 /// The port that is left out of a server's name.
 const MEMCACHED_PORT: u16 = 11211;
@@ -43,7 +44,7 @@ impl Placement {
             _ if servers.len() == 1 => Method::Only,
             "modula" => {
                 // twemproxy sorts its servers.
-                order.sort_by_key(|at| (names[*at].len(), &names[*at]));
+                order.cold_sort_by_key(|at| (names[*at].len(), &names[*at]));
                 remainders(&order, |at| servers[at].weight)
             }
             "libmemcached-modula" => remainders(&order, |_| 1),
@@ -134,6 +135,6 @@ fn ring<const N: usize>(
             ring.extend(points(&label).map(|point| (point, at)));
         }
     }
-    ring.sort_unstable();
+    ring.cold_sort();
     Method::Ring(ring)
 }

@@ -2,6 +2,7 @@
 
 use super::{Answer, Parameters, shown};
 use crate::admin::session::{CLIENT_NAME, Failure, Session, bytes};
+use crate::ordered::ColdSort;
 use axum::extract::Query;
 use axum::{Extension, Json};
 use serde::Deserialize;
@@ -90,7 +91,7 @@ fn summarize(lists: &[(String, Reply)], selection: &Selection) -> Value {
         Order::Memory => "tot-mem",
         Order::Idle => "idle",
     };
-    lines.sort_by_cached_key(|line| Reverse(line.number(figure)));
+    lines.cold_sort_by_cached_key(|line| Reverse(line.number(figure)));
     json!({
         "count": count,
         "matching": lines.len(),
@@ -108,7 +109,7 @@ fn largest_groups(lines: &[Line]) -> Value {
         *counts.entry([host, line.field("user"), line.field("lib-name")]).or_default() += 1;
     }
     let mut groups = Vec::from_iter(counts);
-    groups.sort_by_key(|(_, count)| Reverse(*count));
+    groups.cold_sort_by_key(|(_, count)| Reverse(*count));
     let describe = |(names, count): ([&str; 3], usize)| {
         let [host, user, library] = names.map(|name| shown(name.as_bytes()));
         json!({ "host": host, "user": user, "library": library, "count": count })

@@ -6,6 +6,7 @@ use crate::admin::session::{Session, bytes, items, pairs, text};
 use crate::cluster::metadata::{Assignment, Member, NodeId, PARTITIONS};
 use crate::command::cluster::health::Health;
 use crate::config::id;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use axum::{Extension, Json};
 use serde::Serialize;
@@ -68,7 +69,7 @@ fn of_cluster(state: &State) -> Value {
     let (cluster, health) = (&state.cluster, Health::of(&state.cluster));
     let (map, doubted) = (&*health.map, cluster.doubted());
     let mut members: Vec<&Member> = map.members.values().collect();
-    members.sort_by_key(|member| (&member.host, member.port, !map.is_up(member.id)));
+    members.cold_sort_by_key(|member| (&member.host, member.port, !map.is_up(member.id)));
     let place = |node: &NodeId| members.iter().position(|member| member.id == *node);
     let partition = |assignment: &Assignment| Partition {
         primary: health.server(assignment).as_ref().and_then(place),

@@ -2,6 +2,7 @@
 
 use super::{Answer, Parameters, shown};
 use crate::admin::session::{Session, bytes, field, items, number, pairs, text};
+use crate::ordered::{ColdSort, CollectTree};
 use crate::state::{State, unix_ms};
 use axum::extract::Query;
 use axum::{Extension, Json};
@@ -42,7 +43,7 @@ pub(super) async fn biggest(Extension(session): Extension<Session>, place: Param
         cursor = number(next) as u64;
         let describe = |key: &[Reply]| json!({ "key": shown(bytes(&key[0])), "type": text(bytes(&key[1])), "bytes": number(&key[2]) });
         biggest.extend(items(found).chunks_exact(3).map(describe));
-        biggest.sort_by_key(|key| Reverse(key["bytes"].as_i64()));
+        biggest.cold_sort_by_key(|key| Reverse(key["bytes"].as_i64()));
         biggest.truncate(BIG_KEYS);
         if cursor == 0 || began.elapsed() >= SCAN_TIME {
             return Ok(Json(json!({ "db": db, "cursor": cursor, "keys": biggest })));
@@ -76,15 +77,15 @@ pub(super) async fn locks(Extension(session): Extension<Session>) -> Answer {
     databases.retain(|db| session.may(*db, &COMMAND));
     let (mut oldest, mut count) = (Vec::new(), 0);
     // If the user may look into none, database 0 gives the reason.
-    for db in if databases.is_empty() { BTreeSet::from([0]) } else { databases } {
+    for db in if databases.is_empty() { [0].into_iter().collect_tree() } else { databases } {
         let replies = session.connect(db)?.run_on_each(&COMMAND).await?;
         let mut locks: Vec<&[Reply]> =
             replies.iter().flat_map(|(_, locks)| items(locks)).map(items).collect();
         count += locks.len();
-        locks.sort_by_key(|lock| lock.get(3).map(number));
+        locks.cold_sort_by_key(|lock| lock.get(3).map(number));
         oldest.extend(locks.into_iter().take(LOCKS).filter_map(|lock| describe_lock(db, lock)));
     }
-    oldest.sort_by_key(|lock| Reverse(lock["held_ms"].as_i64()));
+    oldest.cold_sort_by_key(|lock| Reverse(lock["held_ms"].as_i64()));
     oldest.truncate(LOCKS);
     Ok(Json(json!({ "count": count, "locks": oldest })))
 }
@@ -113,7 +114,7 @@ pub(super) fn describe_holder(holder: &[Reply]) -> Option<Value> {
 fn databases_in_use(state: &State) -> BTreeSet<usize> {
     let counts = state.key_counts.all();
     let mut all: BTreeSet<usize> =
-        counts.values().flat_map(|partition| &partition.dbs).map(|count| count.db).collect();
+        counts.values().flat_map(|partition| &partition.dbs).map(|count| count.db).collect_tree();
     for partition in (0..=u8::MAX).filter_map(|number| state.keyspace.try_enter(number)) {
         all.extend(partition.dbs.iter().enumerate().filter(|(_, keys)| !keys.is_empty()).map(|(db, _)| db));
     }

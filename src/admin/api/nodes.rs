@@ -3,6 +3,7 @@
 use super::{Answer, shown};
 use crate::admin::info;
 use crate::admin::session::{Session, bytes, field, items, number, pairs, text};
+use crate::ordered::ColdSort;
 use axum::{Extension, Json};
 use serde_json::json;
 use shoal_protocol::resp::Reply;
@@ -78,7 +79,7 @@ pub(super) async fn slow_commands(Extension(session): Extension<Session>) -> Ans
             }));
         }
     }
-    all.sort_by_key(|entry| Reverse(entry["time"].as_i64()));
+    all.cold_sort_by_key(|entry| Reverse(entry["time"].as_i64()));
     all.truncate(SLOW_COMMANDS);
     Ok(Json(json!({ "commands": all })))
 }

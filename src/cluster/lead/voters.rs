@@ -6,6 +6,7 @@
 
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::zones;
+use crate::ordered::ColdSort;
 use std::collections::BTreeSet;
 
 /// The maximum number of voters in a cluster.
@@ -37,7 +38,9 @@ pub(crate) fn choose_voters_as(
 ) -> Option<BTreeSet<NodeId>> {
     let mut wanted = wanted(map, voters)?;
     let mut order: Vec<NodeId> = voters.union(learners).copied().filter(|node| map.is_up(*node)).collect();
-    order.sort_by_key(|node| (map.is_draining(*node), !voters.contains(node), Some(*node) != leader, *node));
+    order.cold_sort_by_key(|node| {
+        (map.is_draining(*node), !voters.contains(node), Some(*node) != leader, *node)
+    });
     let draining = |nodes: &BTreeSet<NodeId>| nodes.iter().filter(|node| map.is_draining(**node)).count();
     let spread = |order: &[NodeId], count| zones::spread(map, order, count, |node| map.is_draining(node));
     let (mut best, fewer) = (spread(&order, wanted), spread(&order, 3));

@@ -9,6 +9,7 @@ use crate::engine::table::Row;
 use crate::engine::table::command::Cx;
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, rename};
+use crate::ordered::ColdSort;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// CLUSTER EACH command [arg ...]
@@ -32,7 +33,7 @@ fn check(row: &Row, args: Args) -> Result<(), CmdError> {
     let spell = |row: &Row| row.command.name.replace('|', " ").to_ascii_uppercase();
     let mut allowed: Vec<String> =
         table::all().filter(|row| row.command.is(Fact::RunsOnEach)).map(spell).collect();
-    allowed.sort_unstable();
+    allowed.cold_sort();
     Err(CmdError::with(format!("ERR CLUSTER EACH does not run {}, only {}", spell(row), allowed.join(", "))))
 }
 

@@ -3,6 +3,7 @@
 use crate::cluster::declared::{Item, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::server::declared;
+use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::acl::DEFAULT;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,8 @@ impl Records {
 
     fn differences<'a>(&'a self, map: &Metadata, in_effect: &'a Values) -> Differences<'a> {
         let mut found = Differences::default();
-        let mut items = BTreeSet::from_iter(self.0.values().flat_map(|record| record.fingerprints.keys()));
+        let mut items: BTreeSet<_> =
+            self.0.values().flat_map(|record| record.fingerprints.keys()).collect_tree();
         // Who keeps users in files wants to know of any others.
         if items.iter().any(|item| matches!(item, Item::User(_))) {
             items.extend(in_effect.keys().filter(|item| matches!(item, Item::User(name) if name != DEFAULT)));

@@ -14,6 +14,7 @@ use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
+use crate::ordered::ColdSort;
 use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::export::{Feed, Phase};
 use crate::state::replication::ReplicationStream;
@@ -103,7 +104,7 @@ pub fn followers(cx: &mut Cx) -> Vec<Follower> {
             all[at].joining += usize::from(!replica.in_sync);
         }
     });
-    all.sort_by_key(|follower| follower.node);
+    all.cold_sort_by_key(|follower| follower.node);
     all
 }
 
@@ -164,7 +165,7 @@ pub fn replicas(cx: &mut Cx) -> Vec<Replica> {
         }
     };
     let mut replicas: Vec<Replica> = known.map(replica).collect();
-    replicas.sort_by_key(|replica| !replica.is_online);
+    replicas.cold_sort_by_key(|replica| !replica.is_online);
     replicas.truncate(copies);
     replicas
 }

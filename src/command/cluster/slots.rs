@@ -9,6 +9,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::scan;
 use crate::engine::table::command::Cx;
+use crate::ordered::ColdSort;
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION, slot, slot_of};
 use crate::store::table::Keyed;
 use crate::store::types::listpack::Element;
@@ -91,9 +92,9 @@ pub fn slot_stats(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut counts = key_counts(cx, 0, SLOTS - 1);
     // Slots with equal numbers of keys are in ascending order in both cases.
     if ascending {
-        counts.sort_by_key(|(_, count)| *count);
+        counts.cold_sort_by_key(|(_, count)| *count);
     } else {
-        counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        counts.cold_sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     }
     counts.truncate(limit);
     write_stats(cx.out, &counts);

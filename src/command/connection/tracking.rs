@@ -5,6 +5,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::tracking;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Cx, flag};
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::keyspace::partition::partition_of;
@@ -119,7 +120,7 @@ fn start(
         prefixes.push(Box::default());
     }
     prefixes.extend(old.iter().cloned());
-    prefixes.sort_unstable();
+    prefixes.cold_sort();
     prefixes.dedup();
     let tracker = Tracker::new(Arc::clone(&cx.client.shared), redirect, mode, no_loop, prefixes);
     cx.state.tracking.start(&tracker);

@@ -449,10 +449,9 @@ impl<'a> Query<'a> {
             self.search.ranges().flat_map(inside).filter_map(measured).take(enough).collect();
         let nearest =
             |a: &Found, b: &Found| a.distance_m.partial_cmp(&b.distance_m).unwrap_or(Ordering::Equal);
-        match self.sort {
-            Sort::None => {}
-            Sort::Nearest => found.sort_by(nearest),
-            Sort::Farthest => found.sort_by(|a, b| nearest(b, a)),
+        if self.sort != Sort::None {
+            let is_farthest_first = self.sort == Sort::Farthest;
+            found.sort_by(|a, b| if is_farthest_first { nearest(b, a) } else { nearest(a, b) });
         }
         if self.count > 0 {
             found.truncate(self.count);

@@ -9,6 +9,7 @@ use crate::engine::parse::{has_option, is};
 use crate::engine::table::command::{Command, Cx, Spread};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
+use crate::ordered::ColdSort;
 use crate::store::types::json::{Draft, Json, Kind, Number, Path, Precision};
 use crate::store::value::Stored;
 use shoal_protocol::resp::Args;
@@ -130,7 +131,7 @@ fn put(room: Room, document: Json, path: Path, value: &Json, mode: Mode) -> Resu
         (_, true) => return add_member(room, document, path, value),
         (Mode::IfAbsent, false) => return Ok(None),
         // Inner values come first, as a patch may move or remove them.
-        (Mode::Merge, false) => targets.all.sort_unstable_by(|a, b| b.place.cmp(&a.place)),
+        (Mode::Merge, false) => targets.all.cold_sort_by(|a, b| b.place.cmp(&a.place)),
         (Mode::Set | Mode::IfPresent, false) => targets.keep_outermost(),
     }
     targets.admit(slice::from_ref(value), None)?;
@@ -230,13 +231,13 @@ fn json_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn without(document: Json, targets: &Targets) -> Json {
     let mut items = Vec::from_iter(targets.all.iter().filter_map(|target| target.place.split_last()));
     // Inner parents come first, as a removal moves other items.
-    items.sort_by_key(|(_, parent)| Reverse(*parent));
+    items.cold_sort_by_key(|(_, parent)| Reverse(*parent));
     let mut draft = Draft::new(document);
     for siblings in items.chunk_by(|a, b| a.1 == b.1) {
         let parent = draft.at(siblings[0].1);
         let mut positions = Vec::from_iter(siblings.iter().map(|(position, _)| **position));
         if parent.root().kind() == Kind::Object {
-            positions.sort_by_cached_key(|position| Rank::of(parent.root(), *position));
+            positions.cold_sort_by_cached_key(|position| Rank::of(parent.root(), *position));
         }
         *parent = parent.root().without(positions);
     }

@@ -15,6 +15,7 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
+use crate::ordered::CollectTree;
 use crate::script::library::Libraries;
 use crate::script::shebang::library_name;
 use crate::script::stateful::{Loans, Stateful};
@@ -302,7 +303,7 @@ pub fn libraries(state: &State) -> Option<Settings> {
 
 fn codes(libraries: &Option<Libraries>) -> BTreeMap<String, Vec<u8>> {
     let all = libraries.iter().flat_map(|libraries| libraries.all());
-    all.map(|(name, library)| (name.to_string(), library.code.to_vec())).collect()
+    all.map(|(name, library)| (name.to_string(), library.code.to_vec())).collect_tree()
 }
 
 /// Replaces the libraries of this node with those agreed by the cluster; returns false if the claim is
@@ -311,12 +312,14 @@ pub fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) ->
     let Some(_claim) = state.scripts.try_claim() else { return false };
     let mut libraries = state.scripts.functions();
     let present = codes(&libraries);
-    let before: BTreeSet<(&str, &[u8])> = present.iter().map(|(name, code)| (&**name, &**code)).collect();
+    let before: BTreeSet<(&str, &[u8])> =
+        present.iter().map(|(name, code)| (&**name, &**code)).collect_tree();
     // What a client has changed here since stays.
     let is_open = |name: &str| state.cluster.open.contains(&Setting::Library(name.into()));
     let own = before.iter().copied().filter(|(name, _)| is_open(name));
-    let wanted = BTreeMap::from_iter(wanted.into_iter().filter(|(name, _)| !is_open(name)).chain(own));
-    let after = wanted.iter().map(|(name, code)| (*name, *code)).collect();
+    let wanted: BTreeMap<_, _> =
+        wanted.into_iter().filter(|(name, _)| !is_open(name)).chain(own).collect_tree();
+    let after = wanted.iter().map(|(name, code)| (*name, *code)).collect_tree();
     let mut changed = before.symmetric_difference(&after).map(|(name, _)| name.to_string()).peekable();
     if changed.peek().is_none() {
         return true;

@@ -1,5 +1,6 @@
 //! The arguments of FT.SEARCH.
 
+use crate::ordered::ColdSort;
 use crate::store::index::filter::{Filter, Limit};
 use crate::store::index::query::{Context, Query};
 use crate::store::index::schema::{Kind, Schema, Source, Storage};
@@ -229,7 +230,9 @@ impl<'a> Options<'a> {
             .unwrap_or_else(|| leading.iter().copied().chain(root).map(|name| (name, name)).collect());
         let mut seen = BTreeSet::new();
         names.retain(|(_, name)| seen.insert(*name));
-        names.sort_by_key(|(_, name)| leading.iter().position(|first| first == name).unwrap_or(usize::MAX));
+        names.cold_sort_by_key(|(_, name)| {
+            leading.iter().position(|first| first == name).unwrap_or(usize::MAX)
+        });
         let named = names.into_iter().map(|(source, name)| (name.to_vec(), property(schema, query, source)));
         self.has_content.then(|| Wanted { named: named.collect(), has_all_fields: self.returned.is_none() })
     }

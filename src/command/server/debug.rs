@@ -12,6 +12,7 @@ use crate::engine::parse;
 use crate::engine::table::command::{Command, Cx, Group, Spread, command, flag, flags, reply_help};
 use crate::engine::table::inspect::{self, Inspect};
 use crate::memory;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::snapshots::{Job, Reload};
@@ -351,7 +352,7 @@ fn client_eviction(cx: &mut Cx) -> Result<(), CmdError> {
         (client.figures.memory.load(Ordering::Relaxed) + client.inbox_bytes(), client.id)
     };
     let mut clients: Vec<(usize, u64)> = cx.state.clients.all().iter().map(|client| memory(client)).collect();
-    clients.sort_unstable_by(|a, b| b.cmp(a));
+    clients.cold_sort_by(|a, b| b.cmp(a));
     let lines: String = clients.iter().map(|(bytes, id)| format!("client {id}: {bytes} bytes\n")).collect();
     cx.out.verbatim(*b"txt", lines.as_bytes());
     Ok(())

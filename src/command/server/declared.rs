@@ -5,6 +5,7 @@ use crate::cluster::declared::{Item, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, Setting};
 use crate::config::table::Id;
 use crate::config::{Config, acl_file, id};
+use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::acl::DEFAULT;
 use std::collections::BTreeSet;
@@ -137,7 +138,7 @@ fn own_directives(config: &Config) -> Values {
     let plain = Id::all()
         .filter(is_item)
         .map(|id| (Item::Directive(id.name().into()), config.print(id).into_bytes()));
-    let mut values: Values = plain.collect();
+    let mut values: Values = plain.collect_tree();
     for cache in config.named_caches().iter() {
         let item = |setting: &str| Item::Cache { name: cache.name.clone(), setting: setting.into() };
         values.extend(cache.written().map(|(setting, value)| (item(setting), value.into_bytes())));

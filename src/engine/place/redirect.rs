@@ -6,6 +6,7 @@ use crate::engine::client::{Caller, Client};
 use crate::engine::context::RequestContext;
 use crate::engine::error::CmdError;
 use crate::engine::table::command::Command;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::keyspace::partition::{partition_of, slot};
@@ -59,12 +60,14 @@ pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<
 /// first, unless it is `lost`. One of the others will soon take its place, and holds requests until then.
 pub fn to_ask(assignment: &Assignment, lost: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let mut nodes = assignment.in_sync.clone();
-    nodes.sort_by_key(|node| lost.contains(node));
+    nodes.cold_sort_by_key(|node| lost.contains(node));
     nodes
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]

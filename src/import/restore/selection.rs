@@ -5,6 +5,7 @@
 
 use super::snapshot::Snapshot;
 use crate::cluster::regions::steps_of;
+use crate::ordered::ColdSort;
 use crate::state::caches::bit;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::recent::EntryId;
@@ -58,7 +59,7 @@ pub(super) fn select(
     mut files: Vec<Snapshot>,
     keeps_existing: bool,
 ) -> Result<(Vec<Share>, Vec<u8>), String> {
-    files.sort_by_key(|file| file.made_s);
+    files.cold_sort_by_key(|file| file.made_s);
     let members = || files.iter().filter_map(|file| Some((&file.name, file.member.as_ref()?.cluster)));
     let Some((first, cluster)) = members().next() else {
         let whole = |file| Share {
@@ -70,7 +71,7 @@ pub(super) fn select(
         };
         let mut shares: Vec<Share> = files.into_iter().map(whole).collect();
         if keeps_existing {
-            shares.sort_by_key(|share| Reverse(share.file.made_s));
+            shares.cold_sort_by_key(|share| Reverse(share.file.made_s));
         }
         return Ok((shares, Vec::new()));
     };

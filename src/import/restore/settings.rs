@@ -8,6 +8,7 @@ use crate::client::shown;
 use crate::config::allowance::{self, Allowance};
 use crate::config::cache::{Cache, Caches};
 use crate::config::{id, passwords};
+use crate::ordered::ColdSort;
 use crate::persistence::outline::Outline;
 use shoal_protocol::resp::Reply;
 
@@ -59,7 +60,7 @@ pub(super) async fn apply(target: &mut Target, shares: &[Share], keeps_existing:
 /// Adds the indexes and aliases whose names are free. An application at the target may rely on the others as they are.
 async fn apply_indexes(target: &mut Target, shares: &[Share]) -> Result<(), String> {
     let mut files = Vec::from_iter(shares.iter().filter(|share| share.has_settings).map(|share| &share.file));
-    files.sort_by_key(|file| file.made_s);
+    files.cold_sort_by_key(|file| file.made_s);
     let saved = files.iter().flat_map(|file| &file.indexes).cloned().collect();
     for (db, step) in Outline::default().steps_to(&saved) {
         let step = step.as_args();

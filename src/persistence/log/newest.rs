@@ -6,6 +6,7 @@
 use super::directory::Directory;
 use super::{known, redis};
 use crate::config::{Config, id};
+use crate::ordered::ColdSort;
 use crate::persistence::start;
 use crate::state::snapshots::has_rules;
 use crate::store::rdb::file::{FileReader, Item};
@@ -136,7 +137,7 @@ fn own_files(directory: &Directory) -> Result<Vec<PathBuf>, String> {
 fn beside_redis(directory: &Directory, config: &Config) -> io::Result<Newest> {
     let (snapshot, plain) = (start::path(config), redis::plain_path(config));
     let mut files = directory.files_of_redis()?;
-    files.sort();
+    files.cold_sort();
     let log = if files.is_empty() { &plain } else { &directory.path };
     if files.is_empty() && plain.try_exists()? {
         files.push(plain.clone());

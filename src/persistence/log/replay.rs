@@ -7,6 +7,7 @@ use crate::command::script::function;
 use crate::engine::clock::Clock;
 use crate::engine::replay::Replayer;
 use crate::engine::table;
+use crate::ordered::CollectTree;
 use crate::persistence::settings;
 use crate::state::State;
 use crate::state::keyspace::Guard;
@@ -154,9 +155,9 @@ impl<'s> Replay<'s> {
         if self.settings.is_empty() {
             return Ok(());
         }
-        let mut all: BTreeMap<_, _> = function::libraries(state).into_iter().flatten().collect();
+        let mut all: BTreeMap<_, _> = function::libraries(state).into_iter().flatten().collect_tree();
         all.extend(self.settings.clone());
-        state.search.load(&all.extract_if(.., |setting, _| setting.is_of_search()).collect());
+        state.search.load(&all.extract_if(.., |setting, _| setting.is_of_search()).collect_tree());
         let mut libraries = BTreeMap::new();
         for (setting, value) in &all {
             match (setting, value) {

@@ -13,6 +13,7 @@ use crate::cluster::capacity::{self, Capacity, Shortage};
 use crate::cluster::disks;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Settings};
 use crate::config::id;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::keyspace::evict::copies::{CopyRoom, copies_to_shed};
 use crate::state::keyspace::partition::Partition;
@@ -189,7 +190,7 @@ impl Reconciler {
             Some((*number, self.me, partition.about_bytes()))
         };
         let mut shed: Vec<_> = spare.iter().filter_map(sized).collect();
-        shed.sort_by_key(|(.., bytes)| std::cmp::Reverse(*bytes));
+        shed.cold_sort_by_key(|(.., bytes)| std::cmp::Reverse(*bytes));
         shed.truncate(count);
         if !shed.is_empty() {
             tracing::warn!("this node gives up {} copies, as clients need the memory", shed.len());

@@ -7,6 +7,7 @@ use super::{DIRECTIVES, bad, build, connector, for_upstreams, is_used, load};
 use crate::config::table::Id;
 use crate::config::{Config, id};
 use crate::error::Error;
+use crate::ordered::CollectTree;
 use crate::process::until_due;
 use crate::server::listeners::Listeners;
 use crate::state::{State, unix_ms};
@@ -87,7 +88,7 @@ fn reload(state: &State, listeners: &Listeners) -> Result<(), Error> {
 /// A digest of all that a TLS setup is made from.
 pub(super) fn digest(config: &Config) -> [u8; 32] {
     let listed = config.path(id::TLS_CA_CERT_DIR).and_then(|path| std::fs::read_dir(path).ok());
-    let listed: BTreeSet<_> = listed.into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    let listed: BTreeSet<_> = listed.into_iter().flatten().flatten().map(|entry| entry.path()).collect_tree();
     let paths = FILES.into_iter().filter_map(|directive| config.path(directive)).chain(listed);
     // Why a file cannot be read is told when it is loaded.
     let files = paths.filter(|path| path.is_file()).map(|path| std::fs::read(path).unwrap_or_default());

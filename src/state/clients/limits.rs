@@ -6,6 +6,7 @@
 
 use super::{ClientShared, client_flag};
 use crate::config::{ClientClass, id};
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::stats::WorkerStats;
 use std::sync::atomic::Ordering::Relaxed;
@@ -110,7 +111,7 @@ pub fn evict_clients(state: &State, stats: &WorkerStats) {
     let mut clients = state.clients.all();
     clients.retain(|client| !client.has_flag(client_flag::NO_EVICT));
     // Other workers change the figures meanwhile, so each is read once.
-    clients.sort_by_cached_key(|client| client.figures.memory.load(Relaxed));
+    clients.cold_sort_by_cached_key(|client| client.figures.memory.load(Relaxed));
     while total_memory(state) > limit {
         let Some(client) = clients.pop() else { return };
         let freed = client.figures.memory.swap(0, Relaxed);

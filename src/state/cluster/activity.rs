@@ -1,5 +1,6 @@
 //! What the clients of a node have met with, as counters. The dashboard's history is made of those of all members.
 
+use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::stats::requests::{BOUNDS_US, Service};
 use serde::{Deserialize, Serialize};
@@ -66,14 +67,14 @@ fn refusals(state: &State) -> BTreeMap<Cause, u64> {
         let count = state.stats.sum(|worker| &worker.cache(cache.db).refused_writes);
         (count > 0).then(|| (Cause::Cache(cache.name.clone()), count))
     });
-    by_reason.chain(by_cache).collect()
+    by_reason.chain(by_cache).collect_tree()
 }
 
 fn waits(state: &State) -> BTreeMap<u32, u64> {
     let totals = Service::ALL.map(|service| state.stats.requests(service));
     let bounds = BOUNDS_US.into_iter().map(|us| us as u32).chain([ENDLESS_US]);
     let counts = bounds.enumerate().map(|(at, us)| (us, totals.iter().map(|total| total.counts[at]).sum()));
-    counts.filter(|(_, count)| *count > 0).collect()
+    counts.filter(|(_, count)| *count > 0).collect_tree()
 }
 
 /// Completes "Writes are refused".

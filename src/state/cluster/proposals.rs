@@ -7,6 +7,7 @@
 
 use super::Cluster;
 use crate::cluster::metadata::{Metadata, NodeId, Outcome, Setting, Settings, size_of_settings};
+use crate::ordered::CollectTree;
 use crate::state::acl::Acl;
 use crate::state::acl::edit::{Edit, replay};
 use crate::state::sync::mailbox::Mailbox;
@@ -100,7 +101,7 @@ impl OpenSettings {
 
     /// Forgets the `failed` proposals.
     pub(crate) fn abandon(&self, failed: &[Arc<SettingsProposal>]) {
-        let failed = BTreeSet::from_iter(failed.iter().map(Arc::as_ptr));
+        let failed: BTreeSet<_> = failed.iter().map(Arc::as_ptr).collect_tree();
         self.forget(|proposal| failed.contains(&Arc::as_ptr(proposal)));
     }
 

@@ -6,6 +6,7 @@
 use super::partition::{Partition, Sharding, Unsharded, partition_of};
 use super::{Held, Keyspace, SLEEP_INTERVAL};
 use crate::cluster::regions::Regions;
+use crate::ordered::CollectTree;
 use crate::state::log::item::Item;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::{State, unix_ms};
@@ -231,7 +232,7 @@ impl State {
         let next = Sharding { version: table.version, regions, ..locked.sharding.clone() };
         let before = locked.replace(next.clone(), self.keyspace.max_databases);
         let listed = before.regions.iter().chain(&next.regions).flat_map(|regions| regions.iter());
-        let dbs = Vec::from_iter(listed.map(|region| region.db).collect::<BTreeSet<_>>());
+        let dbs = Vec::from_iter(listed.map(|region| region.db).collect_tree::<BTreeSet<_>>());
         for (number, partition) in &mut locked.held {
             let stamp = table.stamp(*number);
             if std::mem::replace(&mut partition.filing.wanted, stamp) != stamp {

@@ -291,7 +291,7 @@ impl Tracking {
         let own = all.values().filter(|tracker| tracker.client().is_some());
         let mut prefixes: Vec<Vec<u8>> =
             own.flat_map(|tracker| &tracker.prefixes).map(|prefix| prefix.to_vec()).collect();
-        prefixes.sort();
+        prefixes.sort_unstable();
         prefixes.dedup();
         prefixes
     }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
+use crate::ordered::ColdSort;
+
 /// An address is gone after so many equal answers without it.
 const STEADY_LOOKUPS: usize = 3;
 /// If the answers vary, or it has come back before, it takes so many.
@@ -39,7 +41,7 @@ impl Addresses {
 
     /// Notes the `answer` to a lookup; true if the server has moved.
     pub(super) fn note_lookup(&mut self, mut answer: Vec<IpAddr>) -> bool {
-        answer.sort_unstable();
+        answer.cold_sort();
         self.repeats = if answer == self.answer { self.repeats + 1 } else { 1 };
         self.answer = answer;
         self.used.retain(|_, used| used.connections.strong_count() > 0);

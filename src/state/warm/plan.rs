@@ -6,6 +6,7 @@
 
 use crate::config::cache::MAX_CACHES;
 use crate::config::upstream::{Kind, Mode, Settings, Writes};
+use crate::ordered::CollectTree;
 use crate::state::caches::bit;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -62,7 +63,7 @@ impl Listing {
         // The same Sentinels may watch several primaries.
         let primary = settings.primary_name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
         let servers =
-            settings.servers.iter().map(|server| (server.address() + &primary, settings.db)).collect();
+            settings.servers.iter().map(|server| (server.address() + &primary, settings.db)).collect_tree();
         Listing { layout: layout(settings), servers }
     }
 }

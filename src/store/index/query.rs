@@ -17,6 +17,7 @@ use super::schema::{self, Schema};
 use super::terms::{Pattern, each_word, normalized};
 use super::vector::Target;
 use super::words::{shown, unsupported};
+use crate::ordered::ColdSort;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokens::{Kind, Token};
@@ -109,7 +110,7 @@ impl<'a> Parser<'a> {
             all.extend(part(self)?);
         }
         // Distances cost more than any other condition.
-        all.sort_by_key(|filter| matches!(filter, Filter::Within(..)));
+        all.cold_sort_by_key(|filter| matches!(filter, Filter::Within(..)));
         Ok(joined(all, Filter::And))
     }
 

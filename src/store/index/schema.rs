@@ -3,6 +3,7 @@
 use super::terms::{STOP_WORDS, normalized};
 use super::vector::{Element, Metric, Space};
 use super::words::{Words, bad_operand, keyword, shown, unsupported};
+use crate::ordered::CollectTree;
 use crate::store::types::json::Path;
 use std::collections::BTreeSet;
 
@@ -101,7 +102,7 @@ impl Schema {
             fingerprint: xxhash_rust::xxh3::xxh3_64(&encoded),
             storage: Storage::Hash,
             prefixes: Vec::new(),
-            stop_words: STOP_WORDS.split(' ').map(Vec::from).collect(),
+            stop_words: STOP_WORDS.split(' ').map(Vec::from).collect_tree(),
             names_stop_words: false,
             hints: Vec::new(),
             fields: Vec::new(),
@@ -143,7 +144,7 @@ impl Schema {
             }
             "STOPWORDS" => {
                 self.stop_words =
-                    words.counted("STOPWORDS")?.iter().map(|word| normalized(word, false)).collect();
+                    words.counted("STOPWORDS")?.iter().map(|word| normalized(word, false)).collect_tree();
                 self.names_stop_words = true;
             }
             "SCORE" if words.number::<f64>("SCORE")? == 1.0 => {}

@@ -1,6 +1,7 @@
 //! The schemas of one database. There may be one for each tenant, so a write must not look at them all.
 
 use super::schema::Schema;
+use crate::ordered::{ColdSort, CollectTree};
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,15 +18,15 @@ pub(crate) struct Schemas {
 
 impl Schemas {
     pub(crate) fn new(mut all: Vec<Arc<Schema>>) -> Arc<Schemas> {
-        all.sort_by(|one, other| one.name.cmp(&other.name));
+        all.cold_sort_by(|one, other| one.name.cmp(&other.name));
         let mut by_prefix = HashMap::<_, Vec<_>>::new();
         for (position, schema) in all.iter().enumerate() {
             let mut prefixes = schema.prefixes.clone();
-            prefixes.sort();
+            prefixes.cold_sort();
             prefixes.dedup_by(|longer, kept| longer.starts_with(kept));
             prefixes.into_iter().for_each(|prefix| by_prefix.entry(prefix).or_default().push(position));
         }
-        let lengths = BTreeSet::from_iter(by_prefix.keys().map(Vec::len)).into_iter().collect();
+        let lengths = by_prefix.keys().map(Vec::len).collect_tree::<BTreeSet<_>>().into_iter().collect();
         Arc::new(Schemas { all, by_prefix, lengths })
     }
 

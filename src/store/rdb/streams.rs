@@ -8,6 +8,7 @@
 use super::kind;
 use super::read::Reader;
 use super::write::Writer;
+use crate::ordered::ColdSort;
 use crate::store::types::listpack::Listpack;
 use crate::store::types::stream::{Group, Producers, Stream, StreamId};
 use std::collections::BTreeMap;
@@ -120,7 +121,7 @@ fn write_group(version: u8, group: &Group, writer: &mut Writer<'_>) {
         writer.time_ms(0);
     }
     if has_stand_in || version == kind::STREAM_5 {
-        released.sort_by_key(|(_, pending)| pending.delivered_ms);
+        released.cold_sort_by_key(|(_, pending)| pending.delivered_ms);
         writer.length(released.len());
         released.iter().for_each(|(id, _)| write_id(id, writer));
     }

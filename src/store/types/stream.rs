@@ -23,6 +23,7 @@ pub use node::Pairs;
 pub use producers::Producers;
 
 use super::listpack::Listpack;
+use crate::ordered::{ColdSort, CollectTree};
 use crate::store::defrag::{Mover, Position, TreeKey};
 use crate::store::prefetch::{prefetch, prefetch_lines};
 use crate::store::table::Step;
@@ -181,7 +182,7 @@ impl Stream {
         entries_added: u64,
         groups: BTreeMap<Box<[u8]>, Group>,
     ) -> Option<Stream> {
-        dumped.sort_by_key(|(first, _)| *first);
+        dumped.cold_sort_by_key(|(first, _)| *first);
         let (mut nodes, mut last) = (VecDeque::with_capacity(dumped.len()), None);
         for (first, dump) in dumped {
             if last.is_some_and(|last| last >= first) {
@@ -248,7 +249,7 @@ impl Stream {
         }
         let len = nodes.iter().map(Node::len).sum();
         let group = group.and_then(|name| Some((name.into(), self.groups.get(name)?.without_pending())));
-        Stream { nodes, len, groups: group.into_iter().collect(), producers: None, ..*self }
+        Stream { nodes, len, groups: group.into_iter().collect_tree(), producers: None, ..*self }
     }
 
     /// Bytes the stream has allocated. Of a long stream, only some nodes are measured: most are equally full.

@@ -42,7 +42,8 @@ pub(super) async fn run(state: Arc<State>) {
         }
         // Each round begins elsewhere, so that the first partitions do not take all the room.
         let (first, mut numbers) = (fastrand::u8(..), Vec::from_iter(left.iter()));
-        numbers.sort_unstable_by_key(|number| number.wrapping_sub(first));
+        let before_first = numbers.partition_point(|number| *number < first);
+        numbers.rotate_left(before_first);
         left = numbers.into_iter().filter(|number| !payer.visit(*number)).collect();
         tokio::task::yield_now().await;
     }

@@ -5,6 +5,7 @@
 
 use super::{Failed, Paid, refused};
 use crate::engine::keys::text;
+use crate::ordered::CollectTree;
 use crate::state::warm::payment::Order;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
@@ -184,7 +185,7 @@ impl Batch<'_> {
             .add(&[b"XGROUP", b"DESTROY", key, b""]);
         // Only an entry that exists can be claimed, so a deleted one that is still pending gets a stand-in.
         let pending = stream.groups().values().flat_map(|group| group.pending().keys().copied());
-        let deleted: BTreeSet<StreamId> = pending.filter(|id| !stream.contains(*id)).collect();
+        let deleted: BTreeSet<StreamId> = pending.filter(|id| !stream.contains(*id)).collect_tree();
         let mut stand_ins = deleted.iter().peekable();
         for entry in stream.range(StreamId::default(), stream.last_id) {
             while let Some(id) = stand_ins.next_if(|id| **id < entry.id) {

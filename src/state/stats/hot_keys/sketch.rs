@@ -6,6 +6,8 @@
 
 use hashbrown::HashMap;
 
+use crate::ordered::ColdSort;
+
 /// Maximum keys in a sketch.
 const CAPACITY: usize = 1024;
 /// Keys are cut to this many bytes.
@@ -58,7 +60,7 @@ pub(super) fn heaviest<'k>(weights: impl Iterator<Item = (&'k [u8], u64)>, count
     let mut sums: HashMap<&[u8], u64> = HashMap::new();
     weights.for_each(|(key, weight)| *sums.entry(key).or_default() += weight);
     let mut sums: Vec<(&[u8], u64)> = sums.into_iter().filter(|(_, sum)| *sum > 0).collect();
-    sums.sort_unstable_by_key(|(key, sum)| (std::cmp::Reverse(*sum), *key));
+    sums.cold_sort_by_key(|(key, sum)| (std::cmp::Reverse(*sum), *key));
     sums.into_iter().take(count).map(|(key, sum)| (key.to_vec(), sum)).collect()
 }
 

@@ -5,6 +5,7 @@
 
 use super::{Doubt, Flushing, Notes, Owed, Resting, Standing, Tell, is_abandoned};
 use crate::cluster::metadata::NodeId;
+use crate::ordered::CollectTree;
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::payment::{Change, Order, Payment};
 use crate::state::warm::plan::Phase;
@@ -261,7 +262,7 @@ impl Notes {
         }
         // A single failure may only mean that a burst of writes has filled a queue.
         let repeated = failed().filter(|(_, owed)| owed.failures > 1);
-        for server in repeated.flat_map(|(_, owed)| owed.failed_at.clone()).collect::<BTreeSet<_>>() {
+        for server in repeated.flat_map(|(_, owed)| owed.failed_at.clone()).collect_tree::<BTreeSet<_>>() {
             self.abandon(&server, tell);
             self.recovered = RETRIES.1;
         }

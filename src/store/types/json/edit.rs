@@ -6,6 +6,7 @@ use super::build::{Builder, Open};
 use super::node::{Item, View};
 use super::tree::{Body, Tree};
 use super::{Form, Json, Kind, Node};
+use crate::ordered::ColdSort;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 use std::sync::Arc;
@@ -110,7 +111,7 @@ impl Node<'_> {
             return members.finish();
         }
         let mut splices = Vec::from_iter(positions.into_iter().filter_map(|at| Splice::cut(at..at + 1)));
-        splices.sort_unstable_by_key(|splice| splice.range.start);
+        splices.cold_sort_by_key(|splice| splice.range.start);
         self.spliced(&splices)
     }
 

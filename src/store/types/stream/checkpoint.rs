@@ -4,6 +4,7 @@
 use super::group::GroupCheckpoint;
 use super::node::Node;
 use super::{Group, Keep, Producers, Stream, StreamId};
+use crate::ordered::CollectTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which groups a command may change.
@@ -40,7 +41,7 @@ impl Stream {
     /// change `groups`.
     pub(crate) fn checkpoint(&self, keeps: &[Keep], ids: &[StreamId], groups: Groups) -> Checkpoint {
         let trimmed = keeps.iter().map(|keep| self.nodes_trimmed(*keep)).max().unwrap_or(0);
-        let mut places: BTreeSet<usize> = (0..trimmed).chain(self.nodes.len().checked_sub(1)).collect();
+        let mut places: BTreeSet<usize> = (0..trimmed).chain(self.nodes.len().checked_sub(1)).collect_tree();
         if !matches!(groups, Groups::Read(_)) {
             places.extend(ids.iter().filter_map(|id| self.nodes_until(*id).checked_sub(1)));
         }

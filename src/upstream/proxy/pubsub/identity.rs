@@ -2,6 +2,7 @@
 //! may lead to another server than before.
 
 use crate::client::{Client, ClientError, Info};
+use crate::ordered::CollectTree;
 use crate::upstream::discovery::text;
 use shoal_protocol::resp::Reply;
 use std::collections::BTreeSet;
@@ -31,7 +32,7 @@ impl Identity {
         let lines = replies.get(2).and_then(text).unwrap_or_default().lines();
         Ok(Identity {
             process: info.field("run_id").map(String::from),
-            nodes: lines.filter_map(|line| Some(line.split_once(' ')?.0.into())).collect(),
+            nodes: lines.filter_map(|line| Some(line.split_once(' ')?.0.into())).collect_tree(),
             is_provisional,
             is_replica: info.field("role") == Some("slave"),
         })
