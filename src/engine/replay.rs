@@ -14,23 +14,16 @@ use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{DbKey, Partition, Sharding};
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
-use crate::state::replication::effect::kind::{
-    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, EXPORTED, FILED, FINISH, FORGET,
-    KEEP_STALE, LIFETIME, MOVE, PARTNERS, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP,
-    UPSTREAM_OWED, UPSTREAM_PAID,
-};
-use crate::state::replication::effect::{self, Put, Reader};
+use crate::state::replication::effect::{self, Attach, Effect, Effects, Put};
 use crate::state::replication::exported::Exported;
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
 use crate::state::warm::record::Record;
-use crate::store::attachment::Attachment;
 use crate::store::entry::{Entry, Extras};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
-use shoal_protocol::resp::{Args, Output, Proto, Span};
-use smallvec::SmallVec;
+use shoal_protocol::resp::{Args, Output, Proto};
 
 mod staged;
 #[cfg(test)]
@@ -167,103 +160,74 @@ impl Replayer {
         clock: &mut Clock,
         effects: &[u8],
     ) -> Option<Held<'s>> {
-        let mut reader = Reader(effects);
-        while let Some(kind) = reader.byte() {
-            match kind {
-                COMMAND => {
-                    let db = reader.db(state)?;
-                    clock.unix_ms = reader.number()? as i64;
-                    let mut spans = SmallVec::<[Span; 8]>::new();
-                    for _ in 0..reader.number()? {
-                        let len = reader.bytes()?.len();
-                        spans.push(Span { start: effects.len() - reader.0.len() - len, len });
-                    }
-                    held = self.run(state, stats, held, clock, db, Args::new(effects, &spans))?;
+        let mut effects = Effects::within(effects, state.keyspace.max_databases());
+        while let Some(effect) = effects.next() {
+            match effect.ok()? {
+                Effect::Command { db, now_ms, args } => {
+                    clock.unix_ms = now_ms;
+                    held = self.run(state, stats, held, clock, db, args.as_args())?;
                 }
-                PUT_TEXT | PUT_RAW | PUT_OBJECT => {
-                    let (db, entry) = read_put(state, &mut reader, kind, clock.unix_ms)?;
+                Effect::Put(put) => {
+                    let entry = entry_of(state, &put, clock.unix_ms)?;
                     state.versions.observe(held[0].0, entry.cas());
-                    self.put(state, &mut held[0].1, db, entry, clock.unix_ms);
+                    self.put(state, &mut held[0].1, put.db, entry, clock.unix_ms);
                 }
-                ATTACH => {
-                    let (number, partition) = &mut held[0];
-                    attach(state, *number, partition, &mut reader, clock.unix_ms)?;
+                Effect::Attach(effect) => {
+                    state.versions.observe(held[0].0, effect.cas);
+                    attach(&mut held[0].1, effect, clock.unix_ms);
                 }
-                REMOVE => {
-                    let (db, key) = (reader.db(state)?, reader.bytes()?);
-                    self.remove(state, &mut held[0].1, db, key);
-                }
-                EXPIRE_FIELDS => {
-                    let (db, key, now_ms) = (reader.db(state)?, reader.bytes()?, reader.number()? as i64);
-                    let count = usize::try_from(reader.number()?).ok()?;
-                    held[0]
-                        .1
-                        .uncommitted
-                        .iter_mut()
-                        .for_each(|uncommitted| uncommitted.note_expired(db, key));
-                    if self.records {
-                        held[0].1.note_change(db, key);
+                Effect::Remove { db, key } => self.remove(state, &mut held[0].1, db, key),
+                Effect::ExpireFields { db, key, now_ms, count } => {
+                    let partition = &mut *held[0].1;
+                    if let Some(uncommitted) = &mut partition.uncommitted {
+                        uncommitted.note_expired(db, key);
                     }
-                    let _gone = held[0].1.dbs[db].expire_fields(hash(key), key, now_ms, count);
+                    if self.records {
+                        partition.note_change(db, key);
+                    }
+                    let _gone = partition.dbs[db].expire_fields(hash(key), key, now_ms, count);
                 }
-                LIFETIME | KEEP_STALE | DROP_REMAINS => {
-                    let db = reader.db(state)?;
-                    held[0].1.apply_until(kind, db, &mut reader, clock.unix_ms)?;
+                Effect::Lifetime { db, key, until_ms } => {
+                    held[0].1.set_lifetime(db, key, until_ms, clock.unix_ms)
                 }
-                REMAINS => {
-                    let kind = reader.byte()?;
-                    let (db, remains) = read_put(state, &mut reader, kind, clock.unix_ms)?;
-                    held[0].1.save_copy_of_remains(db, hash(remains.key()), remains.key());
-                    held[0].1.save_remains(db, remains.key(), None);
-                    held[0].1.put_remains(db, remains, clock.unix_ms);
+                Effect::KeepStale { db, key, until_ms } => {
+                    held[0].1.follow_stale(db, key, until_ms, clock.unix_ms)
                 }
-                UPSTREAM_OWED | UPSTREAM_PAID => {
-                    held[0].1.follow_debt(state, reader.db(state)?, Record::read(kind, &mut reader)?);
+                Effect::DropRemains { db, key } => held[0].1.drop_remains(db, key),
+                Effect::Remains(put) => {
+                    let remains = entry_of(state, &put, clock.unix_ms)?;
+                    held[0].1.save_copy_of_remains(put.db, hash(put.key), put.key);
+                    held[0].1.save_remains(put.db, put.key, None);
+                    held[0].1.put_remains(put.db, remains, clock.unix_ms);
                 }
-                EXPORTED => {
-                    if Exported::read(&mut reader)? == Exported::Followed && !state.snapshots.is_loading() {
+                Effect::Upstream { db, record } => held[0].1.follow_debt(state, db, Record::read(record)?),
+                Effect::Exported(exported) => {
+                    if exported == Exported::Followed && !state.snapshots.is_loading() {
                         state.exports.taps.expect(state.cluster.now_ns());
                         held[0].1.begin_tail(state);
                     }
                 }
-                MOVE => held[0].1.follow_move(reader.byte()? == 1, &state.lazyfree),
-                CLEAR => {
-                    let (db, partition) = (reader.db(state)?, &mut *held[0].1);
-                    // A full sync is sent the state of the changed keys in place of these effects, and would keep the
-                    // others: it starts over.
-                    partition.replication.iter_mut().for_each(|own| own.replicas.retain(|r| !r.is_syncing()));
-                    let table = partition.clear(db);
-                    match &mut partition.uncommitted {
-                        Some(uncommitted) => uncommitted.save_table(db, table),
-                        None => state.lazyfree.add(Garbage::Tables(vec![table])),
-                    }
-                }
-                SWAP => {
-                    let (a, b) = (reader.db(state)?, reader.db(state)?);
-                    held[0].1.swap(a, b);
-                }
-                PREPARE => {
-                    let (id, decider) = (reader.transaction()?, reader.byte()?);
-                    let change: PartitionChange = postcard::from_bytes(reader.bytes()?).ok()?;
+                Effect::Move { begins } => held[0].1.follow_move(begins, &state.lazyfree),
+                Effect::Clear { db } => clear(state, &mut held[0].1, db),
+                Effect::Swap { a, b } => held[0].1.swap(a, b),
+                Effect::Prepare { id, decider, change } => {
+                    let change = change.decode()?;
                     let now_ns = state.cluster.now_ns();
                     held[0].1.with_ledger(|ledger| ledger.keep(id, decider, change, now_ns));
                 }
-                PARTNERS => {
-                    let count = reader.number()?;
-                    let partners =
-                        (0..count).map(|_| reader.number()?.try_into().ok()).collect::<Option<_>>()?;
+                Effect::Partners(partners) => {
+                    let partners = partners.iter().collect();
                     held[0].1.ledger()?.prepared()?;
                     held[0].1.with_ledger(|ledger| ledger.note_partners(partners));
                 }
-                FILED => {
-                    let (stamp, partition) = (reader.number()?, &mut *held[0].1);
+                Effect::Filed { stamp } => {
+                    let partition = &mut *held[0].1;
                     partition.file_under(stamp);
                     if let Some(own) = partition.replication.as_mut().filter(|_| self.records) {
                         effect::write_filed(own.effects(), stamp);
                     }
                 }
-                FINISH => {
-                    let (id, commit) = (reader.transaction()?, reader.byte()? == 1);
+                Effect::Finish { id, commit } => {
                     let prepared = held[0].1.with_ledger(|ledger| ledger.finish(id))?;
                     if commit {
                         let own_ms = clock.unix_ms;
@@ -271,22 +235,20 @@ impl Replayer {
                         clock.unix_ms = own_ms;
                     }
                 }
-                DECIDE => {
-                    let (id, prepared) = (reader.transaction()?, reader.bytes()?.to_vec());
+                Effect::Decide { id, prepared } => {
+                    let prepared = prepared.to_vec();
                     let now_ns = state.cluster.now_ns();
                     held[0].1.with_ledger(|ledger| ledger.note_decision(id, prepared, now_ns));
                 }
-                COMPLETE => {
-                    let (request, answer) = reader.complete()?;
+                Effect::Complete { request, answer } => {
                     if let Some(own) = &mut held[0].1.replication {
                         own.completions.add(request, answer);
                     }
                 }
-                FORGET => {
-                    let id = reader.transaction()?;
+                Effect::Forget { id } => {
                     held[0].1.with_ledger(|ledger| ledger.forget(id));
                 }
-                _ => held = self.apply_staged(state, stats, held, clock, kind, &mut reader)?,
+                Effect::Staged(effect) => held = self.apply_staged(state, stats, held, clock, effect)?,
             }
         }
         Some(held)
@@ -364,30 +326,36 @@ fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
     drop(old.and_then(|old| state.lazyfree.dispose_entry(old, true)));
 }
 
-/// Applies an [`ATTACH`] to the partition with this `number`.
-fn attach(
-    state: &State,
-    number: u8,
-    partition: &mut Partition,
-    reader: &mut Reader<'_>,
-    now_ms: i64,
-) -> Option<()> {
-    let (db, key, cas) = (reader.db(state)?, reader.bytes()?, reader.number()?);
-    let (attachment, h) = (Attachment::decode(reader.bytes()?)?, hash(key));
-    state.versions.observe(number, cas);
+/// Removes all keys of database `db`.
+fn clear(state: &State, partition: &mut Partition, db: usize) {
+    // A full sync is sent the state of the changed keys in place of these effects, and would keep the others: it starts
+    // over.
+    if let Some(own) = &mut partition.replication {
+        own.replicas.retain(|replica| !replica.is_syncing());
+    }
+    let table = partition.clear(db);
+    match &mut partition.uncommitted {
+        Some(uncommitted) => uncommitted.save_table(db, table),
+        None => state.lazyfree.add(Garbage::Tables(vec![table])),
+    }
+}
+
+/// Gives a key its version, its tags and its lock.
+fn attach(partition: &mut Partition, Attach { db, key, cas, attachment }: Attach<'_>, now_ms: i64) {
+    let h = hash(key);
     let table = &mut partition.dbs[db];
     // A copy that is being synced may lack the key.
-    let Some(entry) = table.find(h, key) else { return Some(()) };
+    let Some(entry) = table.find(h, key) else { return };
     partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.save_copy(db, entry));
     let extras = Extras { cas, ..entry.extras() };
     table.set_extras(h, key, extras, now_ms);
     table.set_attachment(h, key, attachment, now_ms);
-    Some(())
 }
 
-fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8, now_ms: i64) -> Option<(usize, Entry)> {
-    let put = Put::read(reader, kind).filter(|put| put.db < state.keyspace.max_databases())?;
+/// The entry that `put` sets; `None` if its value is damaged.
+#[inline]
+fn entry_of(state: &State, put: &Put<'_>, now_ms: i64) -> Option<Entry> {
     let mut entry = put.entry(|| encoding::limits(state))?;
     Recorder::of(state, put.db).adopt(&mut entry, now_ms);
-    Some((put.db, entry))
+    Some(entry)
 }

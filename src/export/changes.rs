@@ -3,9 +3,9 @@
 //! Locks, tombstones, stale values and the debts of warm mode stay in the cluster.
 
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::replication::effect::{Put, Reader, kind};
+use crate::state::replication::effect::staged::{StagedArgument, StagedEffect};
+use crate::state::replication::effect::{Effect, Effects, Put, Reader};
 use crate::state::replication::exported::{Audience, Exported, Whole};
-use crate::state::replication::staging::kind as staged;
 use crate::state::warm::record::Record;
 use crate::store::attachment::{Attachment, Tags};
 use smallvec::SmallVec;
@@ -69,55 +69,70 @@ impl<'a> Meaning<'a> {
     }
 
     fn read(&mut self, effects: &'a [u8]) -> Option<()> {
-        let reader = &mut Reader(effects);
-        while let Some(kind) = reader.byte() {
-            let change = match kind {
-                kind::COMMAND | staged::COMMAND => self.command(kind, reader)?,
-                kind::PUT_TEXT | kind::PUT_RAW | kind::PUT_OBJECT => self.put(kind, reader)?,
-                kind::REMOVE => Change::Remove { db: db(reader)?, key: reader.bytes()? },
-                kind::LIFETIME => {
-                    Change::Lifetime { db: db(reader)?, key: reader.bytes()?, until_ms: reader.number()? }
+        let mut effects = Effects::new(effects);
+        while let Some(effect) = effects.next() {
+            match effect.ok()? {
+                Effect::Command { db, args, .. } => self.command(db, args.iter().collect())?,
+                Effect::Put(put) => self.put(put, &mut effects)?,
+                Effect::Remove { db, key }
+                | Effect::KeepStale { db, key, .. }
+                | Effect::Remains(Put { db, key, .. }) => self.changes.push(Change::Remove { db, key }),
+                Effect::Lifetime { db, key, until_ms } => {
+                    self.changes.push(Change::Lifetime { db, key, until_ms: until_ms as u64 })
                 }
-                kind::KEEP_STALE => {
-                    let (db, key, _until_ms) = (db(reader)?, reader.bytes()?, reader.number()?);
-                    Change::Remove { db, key }
+                Effect::Filed { .. } => self.changes.push(Change::Filed),
+                Effect::Exported(exported) => self.exported(exported)?,
+                Effect::Staged(effect) => self.staged(effect)?,
+                Effect::Complete { request, .. } => self.completed.push(request),
+                Effect::Prepare { change, .. } => {
+                    let own = self.changes.len();
+                    self.read(change.effects()?)?;
+                    self.step = Step::Prepare(self.changes.split_off(own), None);
                 }
-                kind::REMAINS => {
-                    let Put { db, key, .. } = reader.byte().and_then(|kind| Put::read(reader, kind))?;
-                    Change::Remove { db, key }
+                Effect::Partners(all) => {
+                    let Step::Prepare(_, partners) = &mut self.step else { return None };
+                    *partners = Some(all.iter().collect());
                 }
-                kind::FILED => reader.number().map(|_| Change::Filed)?,
-                _ => {
-                    self.note(kind, reader)?;
-                    continue;
+                Effect::Finish { id, commit } => self.finish(id.number, commit),
+                Effect::Decide { id, prepared } => {
+                    // After a FINISH it only reminds partners of the outcome.
+                    if let Step::None = self.step {
+                        self.step = Step::Decide(id.number, prepared.iter().copied().collect());
+                    }
                 }
-            };
-            self.changes.push(change);
+                Effect::Clear { .. } | Effect::Swap { .. } if self.has_whole => {}
+                Effect::Clear { .. } | Effect::Swap { .. } => return None,
+                // An HDEL has been exported for these.
+                Effect::ExpireFields { .. } => {}
+                // Followers are not told of it, but a damaged one spoils the entry.
+                Effect::Upstream { record, .. } => _ = Record::read(record)?,
+                Effect::Attach(_)
+                | Effect::DropRemains { .. }
+                | Effect::Forget { .. }
+                | Effect::Move { .. } => {}
+            }
         }
         Some(())
     }
 
-    /// Reads any other effect.
-    fn note(&mut self, kind: u8, reader: &mut Reader<'a>) -> Option<()> {
-        match kind {
-            kind::EXPORTED => self.exported(Exported::read(reader)?)?,
-            kind::PREPARE | kind::PARTNERS | kind::FINISH | kind::DECIDE => self.step(kind, reader)?,
-            kind::COMPLETE => self.completed.push(reader.complete()?.0),
-            staged::TEXT => {
-                let (number, _len, _offset) = (reader.number()?, reader.number()?, reader.number()?);
-                self.texts.push((number, reader.bytes()?));
+    fn staged(&mut self, effect: StagedEffect<'a, '_>) -> Option<()> {
+        match effect {
+            StagedEffect::Refers => {}
+            StagedEffect::Text { staged, text, .. } => self.texts.push((staged, text)),
+            StagedEffect::Command { db, args, .. } => {
+                let args = args.iter().map(|arg| match arg {
+                    StagedArgument::Inline(text) => Some(text),
+                    StagedArgument::Staged(number) => self.text(number),
+                });
+                self.command(db, args.collect::<Option<_>>()?)?;
             }
-            staged::REFERS => {}
-            kind::CLEAR if self.has_whole => _ = db(reader)?,
-            kind::SWAP if self.has_whole => _ = (db(reader)?, db(reader)?),
-            kind::ATTACH => _ = attach(reader)?,
-            // An HDEL has been exported for these.
-            kind::EXPIRE_FIELDS => _ = (db(reader)?, reader.bytes()?, reader.number()?, reader.number()?),
-            kind::DROP_REMAINS => _ = (db(reader)?, reader.bytes()?, reader.number()?),
-            kind::UPSTREAM_OWED | kind::UPSTREAM_PAID => _ = (db(reader)?, Record::read(kind, reader)?),
-            kind::FORGET => _ = reader.transaction()?,
-            kind::MOVE => _ = reader.byte()?,
-            _ => return None,
+            // It makes sense only after a PUT, which takes it along.
+            StagedEffect::Adopt(_) => return None,
+            // These are sent beside the entries, so no follower gets them.
+            StagedEffect::Begin { .. }
+            | StagedEffect::Members { .. }
+            | StagedEffect::Node { .. }
+            | StagedEffect::Release { .. } => return None,
         }
         Some(())
     }
@@ -142,82 +157,39 @@ impl<'a> Meaning<'a> {
         Some(())
     }
 
-    fn step(&mut self, kind: u8, reader: &mut Reader<'a>) -> Option<()> {
-        match kind {
-            kind::PREPARE => {
-                let (_id, _decider, change) = (reader.transaction()?, reader.byte()?, reader.bytes()?);
-                // The effects are the first field of a `PartitionChange`.
-                let (effects, _) = postcard::take_from_bytes(change).ok()?;
-                let own = self.changes.len();
-                self.read(effects)?;
-                self.step = Step::Prepare(self.changes.split_off(own), None);
-            }
-            kind::PARTNERS => {
-                let Step::Prepare(_, partners) = &mut self.step else { return None };
-                let all = (0..reader.number()?).map(|_| u8::try_from(reader.number()?).ok());
-                *partners = Some(all.collect::<Option<_>>()?);
-            }
-            kind::FINISH => {
-                let (number, applies) = (reader.transaction()?.number, reader.byte()? == 1);
-                // For a replica in a full sync, a commit drops the prepared changes and brings their results.
-                let has_results = !applies && self.completed.contains(&number);
-                self.changes.retain(|_| !has_results);
-                self.step = if applies || has_results { Step::Commit(number) } else { Step::Abort };
-            }
-            _ => {
-                let (number, prepared) = (reader.transaction()?.number, reader.bytes()?);
-                // After a FINISH it only reminds partners of the outcome.
-                if let Step::None = self.step {
-                    self.step = Step::Decide(number, prepared.iter().copied().collect());
-                }
-            }
+    /// Notes the end of the prepared transaction with this `number`.
+    fn finish(&mut self, number: u64, applies: bool) {
+        // For a replica in a full sync, a commit drops the prepared changes and brings their results.
+        let has_results = !applies && self.completed.contains(&number);
+        if has_results {
+            self.changes.clear();
         }
+        self.step = if applies || has_results { Step::Commit(number) } else { Step::Abort };
+    }
+
+    /// Adds a command; `None` if the primary has not said who may run it.
+    fn command(&mut self, db: usize, args: SmallVec<[&'a [u8]; 6]>) -> Option<()> {
+        let audience = self.audience.take()?;
+        self.changes.push(Change::Command { db, audience, args });
         Some(())
     }
 
-    fn command(&mut self, kind: u8, reader: &mut Reader<'a>) -> Option<Change<'a>> {
-        let (db, _now_ms, count) = (db(reader)?, reader.number()?, reader.number()?);
-        let args = (0..count).map(|_| match if kind == staged::COMMAND { reader.number()? } else { 0 } {
-            0 => reader.bytes(),
-            number => self.text(number),
-        });
-        Some(Change::Command { db, args: args.collect::<Option<_>>()?, audience: self.audience.take()? })
-    }
-
-    /// Reads a PUT, with the effects that complete it.
-    fn put(&self, kind: u8, reader: &mut Reader<'a>) -> Option<Change<'a>> {
-        let (mut put, mut attachment) = (Put::read(reader, kind)?, Attachment::NONE);
-        if skip(reader, kind::ATTACH)
-            && let (db, key, found) = attach(reader)?
-            && (db, key) == (put.db, put.key)
-        {
-            attachment = found;
+    /// Adds a PUT, with those of the next `effects` that complete it.
+    fn put(&mut self, mut put: Put<'a>, effects: &mut Effects<'a>) -> Option<()> {
+        let attach =
+            effects.next_if_attach().ok()?.filter(|attach| (attach.db, attach.key) == (put.db, put.key));
+        let attachment = attach.map_or(Attachment::NONE, |attach| attach.attachment);
+        if let Some(adopt) = effects.next_if_adopt().ok()? {
+            put.value = self.text(adopt.staged)?;
         }
-        if skip(reader, staged::ADOPT) {
-            put.value = self.text(reader.number()?)?;
-            let (_db, _key, _layout) = (db(reader)?, reader.bytes()?, reader.bytes()?);
-        }
-        Some(match attachment.lock {
+        self.changes.push(match attachment.lock {
             Some(lock) if lock.is_placeholder => Change::Remove { db: put.db, key: put.key },
             _ => Change::Put(put, attachment.tags),
-        })
+        });
+        Some(())
     }
 
     fn text(&self, number: u64) -> Option<&'a [u8]> {
         self.texts.iter().find(|(own, _)| *own == number).map(|(_, text)| *text)
     }
-}
-
-fn db(reader: &mut Reader<'_>) -> Option<usize> {
-    reader.number()?.try_into().ok()
-}
-
-/// Passes the first byte of the next effect if that is of this `kind`.
-fn skip(reader: &mut Reader<'_>, kind: u8) -> bool {
-    reader.0.first() == Some(&kind) && reader.byte().is_some()
-}
-
-fn attach<'a>(reader: &mut Reader<'a>) -> Option<(usize, &'a [u8], Attachment<'a>)> {
-    let (db, key, _version) = (db(reader)?, reader.bytes()?, reader.number()?);
-    Some((db, key, Attachment::decode(reader.bytes()?)?))
 }

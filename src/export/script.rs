@@ -5,7 +5,7 @@ use crate::engine::table;
 use crate::state::caches::bit;
 use crate::state::export::{Dialect, write_command};
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::replication::effect::{Put, kind};
+use crate::state::replication::effect::Put;
 use crate::state::replication::exported::{Audience, Whole};
 use crate::store::attachment::{Attachment, Tags};
 use crate::store::entry::ValueRef;
@@ -115,7 +115,7 @@ impl Translator {
     fn put(&mut self, script: &mut Script, put: Put, tags: Tags) -> Option<()> {
         let (Put { db, key, extras, .. }, mut digits) = (put, itoa::Buffer::new());
         let at_ms = extras.expires_at.map(|at_ms| digits.format(at_ms.max(1)).as_bytes());
-        if put.kind != kind::PUT_OBJECT && self.dialect != Dialect::Shoal {
+        if !put.is_object() && self.dialect != Dialect::Shoal {
             self.extras[Extra::Tags as usize] += u64::from(!tags.is_empty());
             self.extras[Extra::Flags as usize] += u64::from(extras.client_flags != 0);
             match at_ms {

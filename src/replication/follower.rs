@@ -11,8 +11,8 @@ use crate::engine::table;
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::state::log::item::Item;
+use crate::state::replication::effect::staged;
 use crate::state::replication::recent::{EntryId, LogEntry, Recent};
-use crate::state::replication::staging;
 use crate::state::replication::{Record, Replication, Role};
 use crate::state::stats::Stats;
 
@@ -107,7 +107,7 @@ impl Follower {
                 self.replay_part(state, guard, head.partition, effects)
             }
             // A staged argument is logged with the entry that refers to it.
-            Record::Part(_) if own.is_whole && staging::refers(effects) => {
+            Record::Part(_) if own.is_whole && staged::refers(effects) => {
                 self.replay(state, guard, head.partition, effects, |_| {})
             }
             Record::Last(_) if is_synced => {

@@ -294,7 +294,7 @@ impl Replication {
         self.made_in = self.epoch;
         let refers = !self.referred.is_empty();
         if refers {
-            self.effects.insert(0, staging::kind::REFERS);
+            effect::staged::mark_as_referring(&mut self.effects);
         }
         self.log_sent(partition, record);
         let id = self.last_entry();

@@ -32,7 +32,6 @@ use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::completions::{Attempt, Began, Found};
 use crate::state::replication::effect;
-use crate::state::replication::effect::kind::{DECIDE, FINISH, PREPARE};
 use crate::state::replication::{Replication, Role, Waits};
 use crate::state::transaction::{
     Answer, Ask, End, PartitionChange, Seen, Step, TransactionId, WatchedKey, Work,
@@ -365,7 +364,7 @@ impl<'w> Participant<'w> {
             if own.is_copied() {
                 write(own.effects());
             }
-            let is_step = matches!(own.effects().get(start), Some(&(PREPARE | DECIDE | FINISH)));
+            let is_step = effect::begins_with_step(&own.effects()[start..]);
             own.commit(number);
             if is_step {
                 own.make_durable();

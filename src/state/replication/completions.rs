@@ -12,7 +12,7 @@
 //! Nobody says that of *foreign* records: those of processes that have ended, and of distributed
 //! transactions. They are kept for some seconds, and their senders tell how old a request is.
 
-use super::effect::{self, Reader};
+use super::effect::{self, first_completion};
 use crate::state::cluster::awaited::{Senders, Status};
 use hashbrown::HashMap;
 
@@ -74,13 +74,6 @@ struct Records {
     indexed: usize,
 }
 
-/// A record at the start of `bytes`: the request, its answer if that is known, and the length of the record.
-fn first_record(bytes: &[u8]) -> Option<(u64, Option<&[u8]>, usize)> {
-    let mut reader = Reader(bytes.get(1..)?);
-    let (request, answer) = reader.complete()?;
-    Some((request, answer, bytes.len() - reader.0.len()))
-}
-
 impl Records {
     #[inline]
     fn push(&mut self, request: u64, answer: Option<&[u8]>) {
@@ -89,17 +82,17 @@ impl Records {
     }
 
     fn find(&mut self, request: u64) -> Option<Found> {
-        while let Some((number, _, len)) = first_record(&self.bytes[self.indexed..]) {
+        while let Some((number, _, len)) = first_completion(&self.bytes[self.indexed..]) {
             self.index.insert(number, self.indexed);
             self.indexed += len;
         }
-        let (_, answer, _) = first_record(&self.bytes[*self.index.get(&request)?..])?;
+        let (_, answer, _) = first_completion(&self.bytes[*self.index.get(&request)?..])?;
         Some(answer.map_or(Found::Unknown, |answer| Found::Answer(answer.to_vec())))
     }
 
     fn retain(&mut self, mut keeps: impl FnMut(u64, Option<&[u8]>) -> bool) {
         let (mut at, mut kept) = (0, 0);
-        while let Some((request, answer, len)) = first_record(&self.bytes[at..]) {
+        while let Some((request, answer, len)) = first_completion(&self.bytes[at..]) {
             if keeps(request, answer) {
                 if at > kept {
                     self.bytes.copy_within(at..at + len, kept);

@@ -4,20 +4,30 @@
 //! primary's clock and, given the same contents, gets the same result. All others (keys in several
 //! partitions, random choices, memcached requests, expiry, eviction) are replicated by their results: each
 //! key's new value, or its removal. So is SET, whose result is as short and less work to apply.
-//! `engine/replay.rs` applies what is written here.
+//!
+//! This file writes effects, and [`Effects`] reads them. No code outside this module knows the byte of a kind.
+//! `engine/replay.rs` applies them.
 //!
 //! Nodes agree on a version of the format when they connect. The append-only log stores effects, so the layout of a kind
 //! never changes.
 
-use crate::state::State;
-use crate::state::transaction::{PartitionChange, TransactionId};
-use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload, ValueRef};
-use crate::store::rdb::{self, Value};
-use crate::store::table::Keyed;
-use crate::store::types::Limits;
-use std::sync::Arc;
+mod decode;
+pub(crate) mod staged;
+#[cfg(test)]
+mod tests;
 
-/// The kinds of effects, stored in their first byte. Those from 32 on belong to `staging.rs`.
+pub(crate) use decode::{Attach, Effect, Effects, Put, begins_with_step, first_completion};
+pub use decode::{Reader, first_key};
+
+use crate::state::transaction::{PartitionChange, TransactionId};
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::rdb;
+use crate::store::table::Keyed;
+
+/// The kinds of effects, stored in their first byte. Those from 32 on are in `staged.rs`.
+///
+/// Some are public because they have been released. Within this crate, match on [`Effect`] instead.
+#[doc(hidden)]
 pub mod kind {
     /// Run a command.
     pub const COMMAND: u8 = 0;
@@ -46,27 +56,27 @@ pub mod kind {
     /// Record that the entry answers a request.
     pub const COMPLETE: u8 = 12;
     /// Name the partitions that prepare the same transaction, which has no decision.
-    pub(crate) const PARTNERS: u8 = 14;
+    pub(super) const PARTNERS: u8 = 14;
     /// Record under which table of regions the keys are filed.
-    pub(crate) const FILED: u8 = 15;
+    pub(super) const FILED: u8 = 15;
     /// Set the expiry of a key and nothing else.
-    pub(crate) const LIFETIME: u8 = 20;
+    pub(super) const LIFETIME: u8 = 20;
     /// Remove a key, and keep its value as a stale one.
-    pub(crate) const KEEP_STALE: u8 = 21;
+    pub(super) const KEEP_STALE: u8 = 21;
     /// Remove a key, and give it the remains that the next effect would set as an entry.
-    pub(crate) const REMAINS: u8 = 22;
+    pub(super) const REMAINS: u8 = 22;
     /// Remove the remains of a key.
-    pub(crate) const DROP_REMAINS: u8 = 23;
+    pub(super) const DROP_REMAINS: u8 = 23;
     /// Begin or end to keep the keys of caches without replicas: see `unreplicated.rs`.
-    pub(crate) const MOVE: u8 = 24;
+    pub(super) const MOVE: u8 = 24;
     /// Record that something is outdated upstream: see `state/warm/record.rs`.
-    pub(crate) const UPSTREAM_OWED: u8 = 25;
+    pub(super) const UPSTREAM_OWED: u8 = 25;
     /// Drop such a record.
-    pub(crate) const UPSTREAM_PAID: u8 = 26;
+    pub(super) const UPSTREAM_PAID: u8 = 26;
     /// Nothing, for a replica: see `exported.rs`.
-    pub(crate) const EXPORTED: u8 = 16;
+    pub(super) const EXPORTED: u8 = 16;
     /// Set the version, the tags and the lock of a key, if it is there.
-    pub(crate) const ATTACH: u8 = 13;
+    pub(super) const ATTACH: u8 = 13;
 }
 use kind::{
     CLEAR, COMMAND, COMPLETE, DECIDE, EXPIRE_FIELDS, FINISH, FORGET, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT,
@@ -118,53 +128,6 @@ pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
     }
 }
 
-/// What [`write_put`] has written, up to the attachment.
-#[derive(Clone, Copy)]
-pub(crate) struct Put<'a> {
-    pub(crate) kind: u8,
-    pub(crate) db: usize,
-    pub(crate) key: &'a [u8],
-    pub(crate) extras: Extras,
-    clock: u32,
-    pub(crate) marks: Marks,
-    pub(crate) value: &'a [u8],
-}
-
-impl<'a> Put<'a> {
-    /// Reads what follows the `kind`.
-    #[inline]
-    pub(crate) fn read(reader: &mut Reader<'a>, kind: u8) -> Option<Put<'a>> {
-        let (db, key) = (usize::try_from(reader.number()?).ok()?, reader.bytes()?);
-        let expires_at = reader.number()?.checked_sub(1).map(|at_ms| at_ms as i64);
-        let (client_flags, cas) = (u32::try_from(reader.number()?).ok()?, reader.number()?);
-        let (clock, marks) = (u32::try_from(reader.number()?).ok()?, Marks::from_bits(reader.byte()?));
-        let extras = Extras { expires_at, client_flags, cas };
-        Some(Put { kind, db, key, extras, clock, marks, value: reader.bytes()? })
-    }
-
-    /// The entry that it sets; `None` if its value is damaged.
-    #[inline]
-    pub(crate) fn entry(&self, limits: impl FnOnce() -> Limits) -> Option<Entry> {
-        let value = self.value;
-        let payload = match self.kind {
-            PUT_OBJECT => match rdb::take_value(&mut rdb::Reader::new(value), &limits())? {
-                Value::Object(object) => Payload::Object(object),
-                Value::String(_) => return None,
-            },
-            _ if value.len() > INLINE_MAX => Payload::Shared(Arc::new(value.to_vec().into())),
-            PUT_RAW => Payload::Inline(value),
-            _ => Payload::string(value),
-        };
-        let mut entry = Entry::new(self.key, payload, self.extras);
-        entry.set_clock(self.clock);
-        entry.set_marks(self.marks);
-        if self.kind == PUT_RAW && value.len() <= INLINE_MAX {
-            entry.set_raw();
-        }
-        Some(entry)
-    }
-}
-
 /// Writes the effect that gives a key the version, the tags and the lock of `entry`.
 pub(crate) fn write_attach(out: &mut Vec<u8>, db: usize, entry: &Entry) {
     out.push(kind::ATTACH);
@@ -192,8 +155,22 @@ pub fn write_expire_fields(out: &mut Vec<u8>, db: usize, key: &[u8], now_ms: i64
     number(out, count as u64);
 }
 
-/// Writes an effect of `kind` on `key` that lasts until the Unix time `until_ms`.
-pub(crate) fn write_until(out: &mut Vec<u8>, kind: u8, db: usize, key: &[u8], until_ms: i64) {
+/// Writes the effect that lets `key` expire at the Unix time `until_ms`.
+pub(crate) fn write_lifetime(out: &mut Vec<u8>, db: usize, key: &[u8], until_ms: i64) {
+    write_until(out, kind::LIFETIME, db, key, until_ms);
+}
+
+/// Writes the effect that removes `key`, and keeps its value as a stale one until the Unix time `until_ms`.
+pub(crate) fn write_keep_stale(out: &mut Vec<u8>, db: usize, key: &[u8], until_ms: i64) {
+    write_until(out, kind::KEEP_STALE, db, key, until_ms);
+}
+
+/// Writes the effect that removes the remains of `key`.
+pub(crate) fn write_drop_remains(out: &mut Vec<u8>, db: usize, key: &[u8]) {
+    write_until(out, kind::DROP_REMAINS, db, key, 0);
+}
+
+fn write_until(out: &mut Vec<u8>, kind: u8, db: usize, key: &[u8], until_ms: i64) {
     out.push(kind);
     number(out, db as u64);
     bytes(out, key);
@@ -270,6 +247,32 @@ pub fn write_complete(out: &mut Vec<u8>, request: u64, answer: Option<&[u8]>) {
     bytes(out, answer.unwrap_or_default());
 }
 
+/// Writes the effect that `begins` or ends a move of the keys without replicas.
+pub(super) fn write_move(out: &mut Vec<u8>, begins: bool) {
+    out.extend([kind::MOVE, begins.into()]);
+}
+
+/// Begins an effect for followers. `Exported::write` adds the rest.
+pub(super) fn begin_exported(out: &mut Vec<u8>) {
+    out.push(kind::EXPORTED);
+}
+
+/// A record about upstream. `state/warm/record.rs` says what its tag and its name mean.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct UpstreamRecord<'a> {
+    pub(crate) is_owed: bool,
+    pub(crate) tag: u8,
+    pub(crate) name: &'a [u8],
+}
+
+/// Writes the effect that holds a `record` about the upstream of database `db`.
+pub(crate) fn write_upstream(out: &mut Vec<u8>, db: usize, record: UpstreamRecord<'_>) {
+    out.push(if record.is_owed { kind::UPSTREAM_OWED } else { kind::UPSTREAM_PAID });
+    number(out, db as u64);
+    out.push(record.tag);
+    bytes(out, record.name);
+}
+
 fn transaction(out: &mut Vec<u8>, id: TransactionId) {
     number(out, id.node);
     number(out, id.number);
@@ -287,97 +290,4 @@ pub(crate) fn number(out: &mut Vec<u8>, mut value: u64) {
 pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     number(out, value.len() as u64);
     out.extend_from_slice(value);
-}
-
-/// The database and the key that the first of `effects` is likely to concern, for lookahead.
-pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
-    let mut reader = Reader(effects);
-    while let [kind::EXPORTED, rest @ ..] = reader.0 {
-        reader.0 = rest;
-        super::exported::Exported::read(&mut reader)?;
-    }
-    let (kind, db) = (reader.byte()?, reader.number()?);
-    match kind {
-        // The time, the number of arguments and the command's name precede the key.
-        COMMAND => drop((reader.number()?, reader.number().filter(|count| *count > 1)?, reader.bytes()?)),
-        PUT_TEXT | PUT_RAW | PUT_OBJECT | REMOVE | kind::ATTACH => {}
-        _ => return None,
-    }
-    Some((db as usize, reader.bytes()?))
-}
-
-/// Reads the parts of effects in the order in which they were written. Each is `None` if it is cut off.
-pub struct Reader<'a>(pub &'a [u8]);
-
-impl<'a> Reader<'a> {
-    /// A byte.
-    pub fn byte(&mut self) -> Option<u8> {
-        let (first, rest) = self.0.split_first()?;
-        self.0 = rest;
-        Some(*first)
-    }
-
-    /// A number.
-    pub fn number(&mut self) -> Option<u64> {
-        let (mut value, mut shift) = (0u64, 0);
-        loop {
-            let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f).checked_shl(shift)?;
-            if byte < 0x80 {
-                return Some(value);
-            }
-            shift += 7;
-        }
-    }
-
-    /// Bytes of any length.
-    pub fn bytes(&mut self) -> Option<&'a [u8]> {
-        let len = usize::try_from(self.number()?).ok()?;
-        let (value, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(value)
-    }
-
-    /// A request, and the answer to it if that was kept.
-    pub fn complete(&mut self) -> Option<(u64, Option<&'a [u8]>)> {
-        let (request, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        let is_kept = self.byte()? == 1;
-        let answer = self.bytes()?;
-        Some((u64::from_le_bytes(*request), is_kept.then_some(answer)))
-    }
-
-    /// The identity of a distributed transaction.
-    pub fn transaction(&mut self) -> Option<TransactionId> {
-        Some(TransactionId { node: self.number()?, number: self.number()? })
-    }
-
-    /// The number of a database that `state` has.
-    pub fn db(&mut self, state: &State) -> Option<usize> {
-        let db = usize::try_from(self.number()?).ok()?;
-        (db < state.keyspace.max_databases()).then_some(db)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::entry::{Extras, Payload};
-
-    #[test]
-    fn the_first_key_is_found_in_effects_that_have_one() {
-        let written = |write: &dyn Fn(&mut Vec<u8>)| {
-            let mut out = Vec::new();
-            write(&mut out);
-            write_remove(&mut out, 0, b"later");
-            first_key(&out).map(|(db, key)| (db, key.to_vec()))
-        };
-        let entry = Entry::new(b"key", Payload::string(b"value"), Extras::default());
-        let key = Some((300, b"key".to_vec()));
-        assert_eq!(written(&|out| write_command(out, 300, 1 << 40, [&b"incr"[..], b"key"].into_iter())), key);
-        assert_eq!(written(&|out| write_put(out, 300, &entry)), key);
-        assert_eq!(written(&|out| write_remove(out, 300, b"key")), key);
-        assert_eq!(written(&|out| write_command(out, 300, 0, [&b"ping"[..]].into_iter())), None);
-        assert_eq!(written(&|out| write_clear(out, 300)), None);
-    }
 }

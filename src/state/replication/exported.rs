@@ -4,7 +4,7 @@
 //! who else may run it, and adds commands with the same result for the others. Replicas skip all that, but keep it in their
 //! tails.
 
-use super::effect::{self, Reader, kind};
+use super::effect::{self, Reader};
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
@@ -81,7 +81,7 @@ pub(crate) enum Exported<'a> {
 impl<'a> Exported<'a> {
     /// Appends it to `out`.
     pub(crate) fn write(self, out: &mut Vec<u8>) {
-        out.push(kind::EXPORTED);
+        effect::begin_exported(out);
         match self {
             Exported::Next(audience) => out.extend([0, audience.to_byte()]),
             Exported::Command(audience, db, args) => {
@@ -104,7 +104,7 @@ impl<'a> Exported<'a> {
     }
 
     /// Reads what follows the kind.
-    pub(crate) fn read(reader: &mut Reader<'a>) -> Option<Exported<'a>> {
+    pub(super) fn read(reader: &mut Reader<'a>) -> Option<Exported<'a>> {
         let partitions =
             |reader: &mut Reader| Some(PartitionSet::from_bytes(reader.bytes()?.try_into().ok()?));
         Some(match reader.byte()? {

@@ -3,7 +3,7 @@
 //! A primary logs the entries that it sends, and a replica what it applies. An entry that refers to staged arguments is
 //! logged together with them, so that it needs no record before it.
 
-use super::staging::{self, kind};
+use super::effect::staged::{refers, write_release, write_text_head};
 use super::{Haste, Replication, Role, Waits};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
@@ -61,7 +61,7 @@ impl Replication {
         let entry = Item::Entry(partition, self.last_entry(), effects);
         let Some(logged) = &mut self.logged else { return };
         let mut record = logged.log.record(logged.stamp);
-        let staged = staging::refers(effects).then(|| self.staged.texts());
+        let staged = refers(effects).then(|| self.staged.texts());
         add_entry(&mut record, partition, entry, staged.into_iter().flatten());
         (logged.last, logged.stamp) = (record.position(), record.stamp());
     }
@@ -131,9 +131,9 @@ fn add_entry<'t>(
     let mut releases = Vec::new();
     for (number, text) in staged {
         let mut head = Vec::new();
-        staging::write_text_head(&mut head, number, text.len());
+        write_text_head(&mut head, number, text.len());
         record.add_part(partition, &head, text);
-        staging::write_head(&mut releases, kind::RELEASE, number);
+        write_release(&mut releases, number);
     }
     record.add(entry);
     if !releases.is_empty() {

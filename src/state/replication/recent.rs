@@ -46,7 +46,7 @@ pub struct Recent {
 impl Recent {
     /// Whether an entry with these effects can be kept.
     pub(crate) fn keeps(effects: &[u8]) -> bool {
-        effects.len() <= KEPT && !super::staging::refers(effects)
+        effects.len() <= KEPT && !super::effect::staged::refers(effects)
     }
 
     /// Adds the entry that was applied after `before`.

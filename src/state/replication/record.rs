@@ -1,7 +1,7 @@
 //! The records of a replication stream, and their layout on links. Pure.
 
+use super::effect::staged;
 use super::recent::{EntryId, LogEntry};
-use super::staging;
 
 /// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Record {
 /// The entries among `records` that others can keep, each with its partition.
 pub fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
     std::iter::from_fn(move || Record::read(&mut records)).filter_map(|(record, effects)| match record {
-        Record::Entry(Head { partition, epoch, sequence, .. }) if !staging::refers(effects) => {
+        Record::Entry(Head { partition, epoch, sequence, .. }) if !staged::refers(effects) => {
             Some((partition, LogEntry { id: EntryId { epoch, sequence }, effects: effects.to_vec() }))
         }
         _ => None,
@@ -97,7 +97,7 @@ pub fn append_entries(mut records: &[u8], out: &mut Vec<u8>) {
     loop {
         let before = records;
         match Record::read(&mut records) {
-            Some((Record::Entry(_), effects)) if !staging::refers(effects) => {
+            Some((Record::Entry(_), effects)) if !staged::refers(effects) => {
                 out.extend_from_slice(&before[..before.len() - records.len()]);
             }
             Some(_) => {}

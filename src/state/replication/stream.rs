@@ -1,8 +1,8 @@
 //! The stream of records from one node to another, and what has been acknowledged of it.
 
+use super::effect::staged;
 use super::recent::LogEntry;
 use super::record::{Record, entries};
-use super::staging;
 use crate::cluster::metadata::NodeId;
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
@@ -252,7 +252,7 @@ impl ReplicationStream {
         record.write(effects, &mut queue.bytes);
         let position = self.end() + 1;
         self.end.store(position, Ordering::Release);
-        if staging::refers(effects) && matches!(record, Record::Entry(_)) {
+        if staged::refers(effects) && matches!(record, Record::Entry(_)) {
             // Under the lock, so that hint holders are sent nothing from behind this entry before.
             self.require(position);
         }
@@ -312,9 +312,8 @@ impl ReplicationStream {
         queue.cut_frames();
         queue.frames.iter().any(|frame| {
             let mut rest = &frame.records[..];
-            std::iter::from_fn(|| Record::read(&mut rest)).any(|(record, effects)| {
-                record.head().partition == partition && !staging::is_release(effects)
-            })
+            std::iter::from_fn(|| Record::read(&mut rest))
+                .any(|(record, effects)| record.head().partition == partition && !staged::is_release(effects))
         })
     }
 

@@ -3,8 +3,9 @@
 //! Every copy keeps them until they have been pulled, so the next primary has what the last one did not hand out. A node
 //! that gives its copy up keeps them, too, as a copy that has come by a full sync lacks the entries before that.
 
+use super::effect::staged;
 use super::recent::EntryId;
-use super::{Replication, Role, staging};
+use super::{Replication, Role};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use std::collections::VecDeque;
@@ -61,7 +62,7 @@ impl Tail {
         let start = self.effects.len();
         crate::memory::aside(|| {
             for (number, text) in staged {
-                staging::write_text(&mut self.effects, number, text.len(), 0, text);
+                staged::write_text(&mut self.effects, number, text.len(), 0, text);
             }
             self.effects.extend_from_slice(effects);
             self.entries.push_back((id, self.effects.len() - start));
@@ -108,7 +109,7 @@ impl Replication {
     pub(crate) fn keep_in_tail(&mut self, id: EntryId, effects: &[u8]) {
         let previous = self.last_entry();
         if let Some(tail) = &mut self.tail {
-            let staged = staging::refers(effects).then(|| self.staged.texts());
+            let staged = staged::refers(effects).then(|| self.staged.texts());
             tail.push((previous, id), effects, staged.into_iter().flatten());
         }
     }

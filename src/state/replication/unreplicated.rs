@@ -8,7 +8,7 @@
 //! short at any time.
 
 use super::Replication;
-use super::effect::{self, kind};
+use super::effect;
 use crate::cluster::metadata::{Metadata, NodeId, Setting};
 use crate::config::cache::Caches;
 use crate::config::id;
@@ -65,7 +65,7 @@ impl Replication {
     }
 
     fn tell_move(&mut self, partition: u8, begins: bool) {
-        self.effects.extend([kind::MOVE, begins.into()]);
+        effect::write_move(&mut self.effects, begins);
         self.commit(partition);
     }
 }

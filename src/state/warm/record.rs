@@ -7,8 +7,7 @@ use super::notes::Standing;
 use super::payment::Life;
 use super::plan::History;
 use crate::cluster::metadata::NodeId;
-use crate::state::replication::effect::kind::{UPSTREAM_OWED, UPSTREAM_PAID};
-use crate::state::replication::effect::{self, Reader};
+use crate::state::replication::effect::{self, UpstreamRecord};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 
@@ -55,9 +54,9 @@ pub(crate) enum Record<'a> {
 impl<'a> Record<'a> {
     /// Writes it, for database `db`.
     pub(crate) fn write(&self, out: &mut Vec<u8>, db: usize) {
-        let (kind, debt) = match self {
-            Record::Owed(debt) => (UPSTREAM_OWED, *debt),
-            Record::Paid(debt) => (UPSTREAM_PAID, *debt),
+        let (is_owed, debt) = match self {
+            Record::Owed(debt) => (true, *debt),
+            Record::Paid(debt) => (false, *debt),
             Record::Remark(remark) => {
                 let text = BASE64_STANDARD.encode(postcard::to_stdvec(remark).expect("it is plain data"));
                 return Record::Paid(Debt::Abandoned(&format!("{REMARK}{text}"))).write(out, db);
@@ -68,15 +67,12 @@ impl<'a> Record<'a> {
             Debt::Flush => (1, &[][..]),
             Debt::Abandoned(server) => (2, server.as_bytes()),
         };
-        out.push(kind);
-        effect::number(out, db as u64);
-        out.push(tag);
-        effect::bytes(out, name);
+        effect::write_upstream(out, db, UpstreamRecord { is_owed, tag, name });
     }
 
-    /// Reads what follows the database in an effect of `kind`.
-    pub(crate) fn read(kind: u8, reader: &mut Reader<'a>) -> Option<Record<'a>> {
-        let debt = match (reader.byte()?, reader.bytes()?) {
+    /// What a `stored` record means; `None` if it is damaged.
+    pub(crate) fn read(stored: UpstreamRecord<'a>) -> Option<Record<'a>> {
+        let debt = match (stored.tag, stored.name) {
             (0, key) => Debt::Key(key),
             (1, _) => Debt::Flush,
             (2, server) => Debt::Abandoned(std::str::from_utf8(server).ok()?),
@@ -87,6 +83,6 @@ impl<'a> Record<'a> {
         {
             return postcard::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok().map(Record::Remark);
         }
-        Some(if kind == UPSTREAM_OWED { Record::Owed(debt) } else { Record::Paid(debt) })
+        Some(if stored.is_owed { Record::Owed(debt) } else { Record::Paid(debt) })
     }
 }

@@ -4,14 +4,13 @@ use crate::engine::keys::access::{is_repeatable, visit_keys};
 use crate::engine::table;
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::replication::Waits;
-use crate::state::replication::effect::{Reader, kind};
+use crate::state::replication::effect::{Effect, Effects};
 use crate::state::transaction::{Answer, PartitionChange, Step, TransactionId, Work};
 use crate::state::warm::payment::{Change, SMALL_BYTES};
 use crate::state::warm::{Access, Fetches, Promise};
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
 use crate::transaction::{Net, UPSTREAM_TIMEOUT, within};
-use shoal_protocol::resp::OwnedArgs;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 
@@ -102,28 +101,42 @@ pub(super) async fn await_payments(net: &Net, id: TransactionId) -> Answer {
 
 /// The changes in `effects`, if these hold only lifetimes and commands that upstream can repeat, as those of LMOVE do.
 fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
-    let (mut reader, mut changes) = (Reader(effects), BTreeMap::new());
+    let mut effects = Effects::within(effects, state.keyspace.max_databases());
+    let mut changes = BTreeMap::new();
     let mut add = |id: DbKey, change: Change| {
         let earlier = changes.remove(&id);
         changes.insert(id, change.after(earlier));
     };
-    while let Some(effect) = reader.byte() {
-        let db = reader.db(state)?;
-        match effect {
-            kind::LIFETIME => {
-                let (key, _until_ms) = (reader.bytes()?, reader.number()?);
-                add((db, key.into()), Change::Lifetime);
-            }
-            kind::COMMAND => {
-                let (_now_ms, count) = (reader.number()?, reader.number()?);
-                let words: OwnedArgs = (0..count).map(|_| reader.bytes()).collect::<Option<_>>()?;
-                let args = words.as_args();
+    while let Some(effect) = effects.next() {
+        match effect.ok()? {
+            Effect::Lifetime { db, key, .. } => add((db, key.into()), Change::Lifetime),
+            Effect::Command { db, args, .. } => {
+                let args = args.as_args();
                 let row = table::find(args).ok().filter(|row| is_repeatable(row.command, args))?;
                 visit_keys(db, row.command, args, |db, key, _| {
                     add((db, key.into()), Change::step(args.iter()))
                 });
             }
-            _ => return None,
+            Effect::Put(_)
+            | Effect::Attach(_)
+            | Effect::Remove { .. }
+            | Effect::ExpireFields { .. }
+            | Effect::KeepStale { .. }
+            | Effect::Remains(_)
+            | Effect::DropRemains { .. }
+            | Effect::Clear { .. }
+            | Effect::Swap { .. }
+            | Effect::Prepare { .. }
+            | Effect::Partners(_)
+            | Effect::Finish { .. }
+            | Effect::Decide { .. }
+            | Effect::Forget { .. }
+            | Effect::Complete { .. }
+            | Effect::Filed { .. }
+            | Effect::Move { .. }
+            | Effect::Upstream { .. }
+            | Effect::Exported(_)
+            | Effect::Staged(_) => return None,
         }
     }
     Some(changes)

@@ -6,7 +6,7 @@
 use super::{DbKey, Partition};
 use crate::state::State;
 use crate::state::pubsub::tracking::NOBODY;
-use crate::state::replication::effect::{self, Reader, kind};
+use crate::state::replication::effect;
 use crate::store::attachment::Lock;
 use crate::store::entry::{Entry, Extras};
 use crate::store::hasher::hash;
@@ -45,13 +45,13 @@ impl Partition {
         let extras = Extras { expires_at: Some(until_ms), ..entry.extras() };
         self.dbs[db].set_extras(h, key, extras, now_ms);
         self.dbs[db].set_default_lifetime(h, key, true);
-        self.cache_effect(db, |out| effect::write_until(out, kind::LIFETIME, db, key, until_ms));
+        self.cache_effect(db, |out| effect::write_lifetime(out, db, key, until_ms));
     }
 
     /// Keeps the value of an entry that has expired and was just removed, until `until_ms`. The effect precedes that of
     /// the removal.
     pub(crate) fn keep_stale(&mut self, db: usize, entry: Entry, until_ms: i64, now_ms: i64) {
-        self.cache_effect(db, |out| effect::write_until(out, kind::KEEP_STALE, db, entry.key(), until_ms));
+        self.cache_effect(db, |out| effect::write_keep_stale(out, db, entry.key(), until_ms));
         self.dbs[db].keep_stale(entry, until_ms, now_ms);
     }
 
@@ -69,7 +69,7 @@ impl Partition {
     /// Removes the remains of `key`.
     pub(crate) fn drop_remains(&mut self, db: usize, key: &[u8]) {
         let old = self.dbs[db].take_remains(hash(key), key);
-        self.cache_effect(db, |out| effect::write_until(out, kind::DROP_REMAINS, db, key, 0));
+        self.cache_effect(db, |out| effect::write_drop_remains(out, db, key));
         self.save_remains(db, key, old);
     }
 
@@ -109,26 +109,14 @@ impl Partition {
         self.save_remains(db, key, Some(copy));
     }
 
-    /// Applies an effect that [`effect::write_until`] has written, for database `db`.
-    pub(crate) fn apply_until(
-        &mut self,
-        kind: u8,
-        db: usize,
-        reader: &mut Reader,
-        now_ms: i64,
-    ) -> Option<()> {
-        let (key, until_ms) = (reader.bytes()?, reader.number()? as i64);
-        match kind {
-            kind::LIFETIME => self.set_lifetime(db, key, until_ms, now_ms),
-            kind::KEEP_STALE => {
-                self.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, key));
-                if let Some(entry) = self.dbs[db].remove(hash(key), key) {
-                    self.keep_stale(db, entry, until_ms, now_ms);
-                }
-            }
-            _ => self.drop_remains(db, key),
+    /// Removes a `key` that has expired at the primary, and keeps its value until `until_ms`.
+    pub(crate) fn follow_stale(&mut self, db: usize, key: &[u8], until_ms: i64, now_ms: i64) {
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.note_expired(db, key);
         }
-        Some(())
+        if let Some(entry) = self.dbs[db].remove(hash(key), key) {
+            self.keep_stale(db, entry, until_ms, now_ms);
+        }
     }
 
     /// Writes an effect, unless database `db` has no replicas and no log.

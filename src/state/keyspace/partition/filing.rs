@@ -5,7 +5,7 @@
 
 use super::slots::has_hash_tag;
 use super::{Partition, Sharding};
-use crate::state::replication::effect::{self, kind};
+use crate::state::replication::effect;
 use crate::state::transaction::regions::{Leaving, Position, Usage};
 use crate::store::db::Db;
 use crate::store::entry::Entry;
@@ -194,7 +194,7 @@ impl Leaving {
         let before = arrivals.0.len();
         if is_remains {
             effect::write_remains(&mut arrivals.0, db, entry);
-            effect::write_until(&mut self.removals, kind::DROP_REMAINS, db, entry.key(), 0);
+            effect::write_drop_remains(&mut self.removals, db, entry.key());
         } else {
             effect::write_put(&mut arrivals.0, db, entry);
             effect::write_remove(&mut self.removals, db, entry.key());

@@ -56,7 +56,7 @@ fn a_full_sync_brings_the_records_and_a_copy_without_them_claims_nothing() {
     replica.restart(SECOND);
     assert_eq!(replica.find(attempt(10, 1), UNDER_7, SECOND), Found::Unknown);
     let mut rest = &effects[..];
-    while let Some((request, answer, len)) = first_record(rest) {
+    while let Some((request, answer, len)) = first_completion(rest) {
         replica.add(request, answer);
         rest = &rest[len..];
     }

@@ -7,8 +7,11 @@
 //! Invariant: after a pass during which the value did not change, and that [began](Transfer::begin_pass) after its last
 //! change, the staged value is equal to it.
 
+use crate::state::replication::effect::staged::{
+    self, write_adopt, write_members_head, write_node_head, write_release, write_text,
+};
 use crate::state::replication::effect::{bytes, number};
-use crate::state::replication::staging::{Shape, kind, write_adopt, write_head, write_text};
+use crate::state::replication::staging::Shape;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::journal::{Changes, Journal, Name, unique_number};
 use crate::store::long::Long;
@@ -124,8 +127,7 @@ impl Transfer {
             (Transfer::Document(staged, pieces), _) => {
                 while out.len() < size {
                     let Some((own, piece)) = pieces.next() else { return true };
-                    write_head(out, kind::NODE, *staged);
-                    number(out, own);
+                    write_node_head(out, *staged, own);
                     bytes(out, &piece);
                 }
                 false
@@ -160,9 +162,9 @@ impl Transfer {
 
     /// Writes the effects that drop what has been staged.
     pub(super) fn release(self, out: &mut Vec<u8>) {
-        write_head(out, kind::RELEASE, self.staged());
+        write_release(out, self.staged());
         if let Transfer::Stream(_, groups) = self {
-            groups.values().for_each(|members| write_head(out, kind::RELEASE, members.staged));
+            groups.values().for_each(|members| write_release(out, members.staged));
         }
     }
 
@@ -179,8 +181,7 @@ impl Transfer {
 /// Begins to stage a collection; returns its number.
 fn write_begin(shape: Shape, out: &mut Vec<u8>) -> u64 {
     let staged = unique_number();
-    write_head(out, kind::BEGIN, staged);
-    out.push(shape as u8);
+    staged::write_begin(out, staged, shape);
     staged
 }
 
@@ -245,8 +246,7 @@ impl Nodes {
         self.at += 1;
         let is_new = self.sent.insert(stamp);
         if is_new {
-            write_head(out, kind::NODE, self.staged);
-            number(out, stamp);
+            write_node_head(out, self.staged, stamp);
         }
         Some(is_new)
     }
@@ -269,7 +269,7 @@ fn send_groups(
     sent.retain(|name, members| {
         let stays = groups.get_mut(name).is_some_and(|group| group.journal().feeds(&members.changes));
         if !stays {
-            write_head(out, kind::RELEASE, members.staged);
+            write_release(out, members.staged);
         }
         stays
     });
@@ -327,8 +327,7 @@ impl Members {
             }
         }
         if count > 0 {
-            write_head(out, kind::MEMBERS, self.staged);
-            number(out, count);
+            write_members_head(out, self.staged, count);
             out.append(&mut members);
         }
         self.names.is_empty() && self.cursor.is_none()

@@ -3,8 +3,10 @@
 //! Nothing waits for them meanwhile, not even requests for the same partition. Effects then refer to an argument that
 //! all replicas have instead of containing it. They find it by its contents, so commands know nothing of this.
 
-use super::{kind, write_adopt, write_head, write_text};
-use crate::state::replication::effect::{self, bytes, number};
+use crate::state::replication::effect;
+use crate::state::replication::effect::staged::{
+    self, StagedArgument, write_adopt, write_release, write_text,
+};
 use crate::state::replication::{Head, Record, Replication, ReplicationStream};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::journal::unique_number;
@@ -51,7 +53,8 @@ impl Argument {
     }
 
     fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Vec<(Arc<ReplicationStream>, u64)> {
-        let mut effects = vec![kind::REFERS];
+        let mut effects = Vec::new();
+        staged::mark_as_referring(&mut effects);
         write(&mut effects);
         let open = self.streams.iter().filter(|(stream, _)| !stream.is_over());
         open.map(|(stream, head)| (Arc::clone(stream), stream.append(&Record::Part(*head), &effects)))
@@ -61,7 +64,7 @@ impl Argument {
 
 impl Drop for Argument {
     fn drop(&mut self) {
-        self.append(|out| write_head(out, kind::RELEASE, self.number));
+        self.append(|out| write_release(out, self.number));
         self.streams.iter().for_each(|(stream, _)| stream.end_staging(self.bytes.len()));
     }
 }
@@ -135,14 +138,10 @@ impl Replication {
         if args.iter().all(|(_, staged)| staged.is_none()) {
             return effect::write_command(out, db, now_ms, args.iter().map(|(arg, _)| *arg));
         }
-        out.push(kind::COMMAND);
-        [db as u64, now_ms as u64, args.len() as u64].into_iter().for_each(|value| number(out, value));
-        for (arg, staged) in args {
-            number(out, staged.unwrap_or(0));
-            if staged.is_none() {
-                bytes(out, arg);
-            }
-        }
+        let args = args
+            .iter()
+            .map(|(arg, staged)| staged.map_or(StagedArgument::Inline(arg), StagedArgument::Staged));
+        staged::write_command(out, db, now_ms, args);
     }
 
     /// Whether any argument is being staged.

@@ -1,12 +1,10 @@
 //! The replica's side of staging: the values that it builds beside the keys of a partition.
 
-use super::{Shape, kind};
-use crate::state::State;
+use super::Shape;
 use crate::state::keyspace::lazyfree::Lazyfree;
-use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect::Reader;
+use crate::state::replication::effect::staged::{StagedArgument, StagedArguments};
 use crate::store::entry::Payload;
-use crate::store::hasher::hash;
 use crate::store::long::Long;
 use crate::store::rdb;
 use crate::store::types::Limits;
@@ -87,48 +85,37 @@ impl Staged {
         self.values.is_empty()
     }
 
-    /// Applies an effect of any `kind` of this module but [`kind::COMMAND`]; `None` if it makes no sense.
-    pub(crate) fn apply(
-        state: &State,
-        partition: &mut Partition,
-        kind: u8,
-        reader: &mut Reader<'_>,
-        limits: &Limits,
-        now_ms: i64,
-    ) -> Option<()> {
-        if kind == kind::REFERS {
-            return Some(());
-        }
-        let (this, number) = (&mut partition.replication.as_mut()?.staged, reader.number()?);
-        match kind {
-            kind::TEXT => this.write_text(number, reader)?,
-            kind::BEGIN => {
-                drop(this.values.insert(number, Value::new(Shape::from_byte(reader.byte()?)?, limits)))
-            }
-            kind::MEMBERS => {
-                let value = this.values.get_mut(&number)?;
-                for _ in 0..reader.number()? {
-                    value.set_member(reader, limits)?;
-                }
-            }
-            kind::NODE => this.values.get_mut(&number)?.add_node(reader)?,
-            kind::ADOPT => {
-                let (db, key) = (reader.db(state)?, reader.bytes()?);
-                let value = this.finish(number, Reader(reader.bytes()?), limits)?;
-                let db = &mut partition.dbs[db];
-                let entry = db.remove(hash(key), key)?.with_value(value);
-                db.insert(entry, now_ms);
-            }
-            kind::RELEASE => {
-                this.values.remove(&number).into_iter().for_each(|value| value.dispose(&state.lazyfree))
-            }
-            _ => return None,
-        }
-        Some(())
+    /// Begins to stage a collection under this `number`.
+    pub(crate) fn begin(&mut self, number: u64, shape: Shape, limits: &Limits) {
+        self.values.insert(number, Value::new(shape, limits));
     }
 
-    fn write_text(&mut self, number: u64, reader: &mut Reader<'_>) -> Option<()> {
-        let (len, offset, bytes) = (reader.number()? as usize, reader.number()? as usize, reader.bytes()?);
+    /// Sets or removes the `count` members that come next in `body`; `None` if they make no sense.
+    pub(crate) fn set_members(
+        &mut self,
+        number: u64,
+        count: u64,
+        body: &mut Reader<'_>,
+        limits: &Limits,
+    ) -> Option<()> {
+        let value = self.values.get_mut(&number)?;
+        (0..count).try_for_each(|_| value.set_member(body, limits))
+    }
+
+    /// Adds the node that comes next in `body`; `None` if it makes no sense.
+    pub(crate) fn add_node(&mut self, number: u64, stamp: u64, body: &mut Reader<'_>) -> Option<()> {
+        self.values.get_mut(&number)?.add_node(stamp, body)
+    }
+
+    /// Drops a value, if it is there.
+    pub(crate) fn release(&mut self, number: u64, lazyfree: &Lazyfree) {
+        if let Some(value) = self.values.remove(&number) {
+            value.dispose(lazyfree);
+        }
+    }
+
+    /// Writes `bytes` at `offset` into a string, which is to have `len` bytes; `None` if they make no sense.
+    pub(crate) fn write_text(&mut self, number: u64, len: usize, offset: usize, bytes: &[u8]) -> Option<()> {
         if offset > 0 && !self.values.contains_key(&number) {
             // The copy has begun anew since the first part, so nothing will refer to this.
             return Some(());
@@ -150,7 +137,8 @@ impl Staged {
     }
 
     /// Puts a value together. A string stays staged, as several keys may be set to one argument.
-    fn finish(&mut self, number: u64, mut layout: Reader<'_>, limits: &Limits) -> Option<Payload<'static>> {
+    pub(crate) fn finish(&mut self, number: u64, layout: &[u8], limits: &Limits) -> Option<Payload<'static>> {
+        let mut layout = Reader(layout);
         if let Value::Text(text) = self.values.get(&number)? {
             return Some(Payload::Shared(Arc::clone(text)));
         }
@@ -176,26 +164,26 @@ impl Staged {
         }))
     }
 
-    /// Reads the arguments of a [`kind::COMMAND`]. They must be [given back](Staged::give_back).
-    pub(crate) fn lend(&mut self, reader: &mut Reader<'_>) -> Option<Arguments> {
-        let mut args = Vec::new();
-        for _ in 0..reader.number()? {
-            let staged = reader.number()?;
-            args.push((staged, if staged == 0 { reader.bytes()? } else { &[] }));
-        }
-        let first = args.iter().map(|(staged, _)| *staged).find(|staged| *staged != 0)?;
+    /// Puts the arguments of a command together. They must be [given back](Staged::give_back).
+    pub(crate) fn lend(&mut self, args: StagedArguments<'_>) -> Option<Arguments> {
+        let first = args.iter().find_map(|arg| match arg {
+            StagedArgument::Staged(number) => Some(number),
+            StagedArgument::Inline(_) => None,
+        })?;
         let Value::Text(text) = self.values.remove(&first)? else { return None };
         let mut bytes = std::mem::take(Arc::unwrap_or_clone(text).to_mut());
-        let (len, mut spans) = (bytes.len(), Vec::with_capacity(args.len()));
-        for (staged, arg) in args {
-            let arg = match self.values.get(&staged) {
-                _ if staged == first => {
+        let (len, mut spans) = (bytes.len(), Vec::with_capacity(args.iter().count()));
+        for arg in args.iter() {
+            let arg: &[u8] = match arg {
+                StagedArgument::Inline(text) => text,
+                StagedArgument::Staged(number) if number == first => {
                     spans.push(Span { start: 0, len });
                     continue;
                 }
-                Some(Value::Text(text)) => text,
-                _ if staged == 0 => arg,
-                _ => return None,
+                StagedArgument::Staged(number) => {
+                    let Value::Text(text) = self.values.get(&number)? else { return None };
+                    text
+                }
             };
             spans.push(Span { start: bytes.len(), len: arg.len() });
             bytes.extend_from_slice(arg);
@@ -274,11 +262,11 @@ impl Value {
         Some(())
     }
 
-    fn add_node(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+    fn add_node(&mut self, stamp: u64, reader: &mut Reader<'_>) -> Option<()> {
         if let Value::Document(pieces) = self {
-            return pieces.add(reader.number()?, reader.bytes()?);
+            return pieces.add(stamp, reader.bytes()?);
         }
-        let (stamp, listpack) = (reader.number()?, Listpack::from_bytes(reader.bytes()?)?);
+        let listpack = Listpack::from_bytes(reader.bytes()?)?;
         match self {
             Value::List(nodes) => drop(nodes.insert(stamp, listpack)),
             Value::Stream(nodes) => {
