@@ -1,17 +1,14 @@
 //! What the metadata say about each member's files: which shared settings they *declare*, and a fingerprint of each value.
 //!
 //! A node that starts compares its files with its record to find what the operator has edited (`node/edits.rs`), and any node
-//! can tell whose files disagree. The record is a setting with a name that no directive has, as in `capacity.rs`.
+//! can tell whose files disagree. The record is stored under [`Key::Declared`].
 
-use super::capacity::{self, Entry};
-use super::metadata::{Metadata, NodeId, Setting};
+use super::key::{Entry, Family, Key};
+use super::metadata::{Metadata, NodeId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-
-/// Records of another layout need another prefix.
-const RECORD: &str = "configuration of ";
 
 /// The smallest part of the shared settings that an edit changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -66,18 +63,18 @@ pub(crate) struct Refusal {
 impl Record {
     /// The record of `node`. A new member has none, nor has one that has only run 0.1.0.
     pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Record> {
-        capacity::read(map, format!("{RECORD}{node}"))
+        map.decoded(Key::Declared(node))
     }
 
     /// The settings that make this the record of `node`, and remove those of former members.
     pub(crate) fn settings(&self, map: &Metadata, node: NodeId) -> Vec<Entry> {
-        let own = (Setting::Directive(format!("{RECORD}{node}")), postcard::to_stdvec(self).ok());
+        let own = Key::Declared(node).entry(postcard::to_stdvec(self).ok());
         Record::of_former_members(map).chain([own]).collect()
     }
 
     /// The settings that remove the records of former members.
     pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
-        capacity::of_former_members(map, RECORD)
+        map.of_former_members(Family::Declared)
     }
 
     /// The items that have changed, if the files now have these `fingerprints`.

@@ -1,13 +1,10 @@
 //! What the metadata say about disks that fail: the plan moves partitions away from such a node.
 //!
-//! This is a setting with a name that no directive has, as in `capacity.rs`. Each node keeps its own up to date: see
-//! `replication/reconciler/disk.rs`.
+//! Each node keeps its own [`Key::FailingDisk`] up to date: see `replication/reconciler/disk.rs`.
 
-use super::capacity::{self, Entry};
-use super::metadata::{Metadata, NodeId, Setting};
+use super::key::{Entry, Family, Key};
+use super::metadata::{Metadata, NodeId};
 use std::collections::BTreeSet;
-
-const FAILING: &str = "failing disk of ";
 
 /// Whether `node` has told that it cannot store changes.
 pub(crate) fn is_failing(map: &Metadata, node: NodeId) -> bool {
@@ -16,7 +13,7 @@ pub(crate) fn is_failing(map: &Metadata, node: NodeId) -> bool {
 
 /// The nodes that have told so.
 pub(crate) fn failing(map: &Metadata) -> BTreeSet<NodeId> {
-    capacity::all(map, FAILING).filter_map(|(node, _)| node.parse().ok()).collect()
+    map.keys_of(Family::FailingDisk).filter_map(Key::node).collect()
 }
 
 /// The nodes that may be given partitions, and can store their changes.
@@ -27,5 +24,5 @@ pub(crate) fn writers(map: &Metadata) -> impl Iterator<Item = NodeId> {
 
 /// The setting that tells whether the disk of `node` is failing.
 pub(crate) fn setting(node: NodeId, is_failing: bool) -> Entry {
-    (Setting::Directive(format!("{FAILING}{node}")), is_failing.then(Vec::new))
+    Key::FailingDisk(node).entry(is_failing.then(Vec::new))
 }

@@ -3,9 +3,10 @@
 //! Nobody knows whether it will return, so forgetting it must cost nothing either way: no copy in memory or on a disk, and
 //! no vote. If it does return, it is admitted like a new member, in sync for nothing.
 
-use super::capacity::{Capacity, Entry};
+use super::capacity::Capacity;
 use super::consensus::Voters;
 use super::declared::Record;
+use super::key::Entry;
 use super::metadata::{Assignment, Metadata, NodeId};
 use super::saved::{Saved, Survey};
 use super::{disks, returning};

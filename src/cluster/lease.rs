@@ -13,7 +13,8 @@
 //!
 //! Times are in ns of the leader's own monotonic clock; clocks of different nodes are never compared.
 
-use super::metadata::{Change, Metadata, NodeId, Setting};
+use super::key::Key;
+use super::metadata::{Change, Metadata, NodeId};
 use std::collections::BTreeMap;
 
 /// How long a lease lasts, unless `cluster-lease-time` asks for more.
@@ -21,13 +22,10 @@ pub const LEASE_MS: u64 = 500;
 /// More than clocks may drift apart in that time.
 pub(super) const MARGIN_MS: u64 = 50;
 const MS: u64 = 1_000_000;
-/// The name under which the metadata hold the bound, in ms. It is that of no directive, so no node applies it.
-const BOUND: &str = "cluster-lease-bound";
 
 /// No valid lease is longer than this many ms.
 pub(crate) fn bound_ms(map: &Metadata) -> u64 {
-    let text = map.settings.get(&Setting::Directive(BOUND.into())).and_then(Option::as_deref);
-    let bound_ms = text.and_then(|text| str::from_utf8(text).ok()?.parse::<u32>().ok());
+    let bound_ms = map.number::<u32>(Key::LeaseBound);
     bound_ms.map_or(LEASE_MS, |bound_ms| LEASE_MS.max(bound_ms.into()))
 }
 
@@ -109,7 +107,7 @@ impl Leases {
             "the bound would be below the leases that are granted"
         );
         let value = length.proposed_ms?.to_string().into_bytes();
-        Some(Change::Set(vec![(Setting::Directive(BOUND.into()), Some(value))]))
+        Some(Change::Set(vec![Key::LeaseBound.entry(Some(value))]))
     }
 
     /// The time that corresponds to `usual_ns` for leases as long as these are, or are about to be.

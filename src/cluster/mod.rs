@@ -12,6 +12,7 @@ pub(crate) mod disks;
 pub(crate) mod forgetting;
 pub mod hint_holders;
 pub mod joining;
+pub(crate) mod key;
 pub mod lead;
 pub mod lease;
 pub mod link;

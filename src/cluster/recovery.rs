@@ -3,7 +3,8 @@
 //! All other members are *expelled*. Their files still name them as members and voters, and several of them may even be a
 //! majority again. So a setting with a name that no directive has lists them, and the cluster turns them away.
 
-use super::metadata::{Assignment, Change, Metadata, NodeId, Setting};
+use super::key::Key;
+use super::metadata::{Assignment, Change, Metadata, NodeId};
 use super::saved::Saved;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,13 +33,8 @@ pub(crate) struct Losses {
     pub(crate) stale: usize,
 }
 
-fn expelled_setting() -> Setting {
-    Setting::Directive("expelled nodes".into())
-}
-
 fn expelled(map: &Metadata) -> BTreeSet<NodeId> {
-    let value = map.settings.get(&expelled_setting()).and_then(Option::as_deref);
-    value.and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default()
+    map.decoded(Key::ExpelledNodes).unwrap_or_default()
 }
 
 /// Whether a recovery has gone on without `node`.
@@ -94,7 +90,7 @@ pub(crate) fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losse
         debug_assert!(!map.members.contains_key(&node), "every partition is in sync on a survivor");
         all.insert(node);
     }
-    map.apply(Change::Set(vec![(expelled_setting(), postcard::to_stdvec(&all).ok())]));
+    map.apply(Change::Set(vec![Key::ExpelledNodes.entry(postcard::to_stdvec(&all).ok())]));
     map.version += 1;
     Ok(losses)
 }

@@ -7,11 +7,11 @@
 //!
 //! This module only decides. Invariant: a change counts only if it follows the present table.
 
+use super::key::Key;
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-const NAME: &str = "table of regions";
 /// The first byte of the setting.
 const FORMAT: u8 = 1;
 /// The greatest number of regions, and of bytes in a prefix. Each step sends the whole table to all members.
@@ -96,7 +96,7 @@ impl Region {
 impl Regions {
     /// The table of `map`; `None` if a later version of Shoal has written it.
     pub(crate) fn read(map: &Metadata) -> Option<Regions> {
-        map.settings.get(&setting()).and_then(Option::as_deref).map_or(Some(Regions::default()), decode)
+        map.value(Key::Regions).map_or(Some(Regions::default()), decode)
     }
 
     /// The same for whoever only wants to change it: no change follows a table that cannot be read.
@@ -107,7 +107,7 @@ impl Regions {
     /// The change that puts this in place of the table that it was made from.
     pub(crate) fn change(&self) -> Change {
         let next = Regions { revision: self.revision + 1, ..self.clone() };
-        Change::Set(vec![(setting(), postcard::to_extend(&next, vec![FORMAT]).ok())])
+        Change::Set(vec![Key::Regions.entry(postcard::to_extend(&next, vec![FORMAT]).ok())])
     }
 
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, Region> {
@@ -213,16 +213,12 @@ pub(crate) fn steps_of(version: u64) -> u16 {
     version as u16
 }
 
-fn setting() -> Setting {
-    Setting::Directive(NAME.into())
-}
-
 fn decode(value: &[u8]) -> Option<Regions> {
     postcard::from_bytes(value.strip_prefix(&[FORMAT])?).ok()
 }
 
 pub(crate) fn is_table(setting: &Setting) -> bool {
-    matches!(setting, Setting::Directive(name) if name == NAME)
+    Key::of(setting) == Some(Key::Regions)
 }
 
 /// Whether `setting` is the table, and its new `value` was not made from that of `map`.

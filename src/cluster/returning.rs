@@ -6,10 +6,11 @@
 //! often nodes restart. The new primary compares the copies of all members before it serves
 //! (`replication/reconciler/restoring.rs`).
 //!
-//! How long a member with a disk is waited for is a setting with a name that no directive has, as in `capacity.rs`.
+//! How long a member with a disk is waited for is stored under `Key::Disk`.
 
+use super::key::{Entry, Key};
 use super::lead::patience_ns;
-use super::metadata::{Assignment, Change, Member, Metadata, NodeId, Outcome, Setting};
+use super::metadata::{Assignment, Change, Member, Metadata, NodeId, Outcome};
 use super::saved::Saved;
 use std::collections::BTreeMap;
 
@@ -92,13 +93,13 @@ pub(crate) fn count_in_sync(
 /// The change that ends the wait for the disk of `node`, at whose address runs a node that has never been a member; `None`
 /// if there is no wait. Another member at that address proves nothing, as addresses may be dealt out anew at a restart.
 pub(crate) fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
-    let settings = vec![(disk_of(node), Some(Vec::new())), Saved::setting(node, None)];
+    let settings = vec![Key::Disk(node).entry(Some(Vec::new())), Saved::setting(node, None)];
     (!is_wiped(map, node)).then_some(Change::Set(settings))
 }
 
 /// Whether [`without_disk`] has been applied. The setting is empty then, which earlier versions read as no disk.
 pub(crate) fn is_wiped(map: &Metadata, node: NodeId) -> bool {
-    map.settings.get(&disk_of(node)).and_then(Option::as_deref).is_some_and(<[u8]>::is_empty)
+    map.value(Key::Disk(node)).is_some_and(<[u8]>::is_empty)
 }
 
 /// The changes that give `heir` the partitions whose only in-sync node has come back without its disk. Unlike a
@@ -108,18 +109,14 @@ pub(crate) fn rescue(map: &Metadata, node: NodeId, heir: NodeId) -> Vec<Change> 
     own.flat_map(|(partition, assignment)| count_in_sync(partition, assignment, node, heir)).collect()
 }
 
-fn disk_of(node: NodeId) -> Setting {
-    Setting::Directive(format!("disk of {node}"))
-}
-
 /// For how many seconds `node` wants to be waited for, if it keeps its data on disk.
 pub(crate) fn disk_timeout_s(map: &Metadata, node: NodeId) -> Option<u64> {
-    postcard::from_bytes(map.settings.get(&disk_of(node))?.as_deref()?).ok()
+    map.decoded(Key::Disk(node))
 }
 
 /// The setting that makes this the result of [`disk_timeout_s`].
-pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> (Setting, Option<Vec<u8>>) {
-    (disk_of(node), timeout_s.and_then(|timeout_s| postcard::to_stdvec(&timeout_s).ok()))
+pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> Entry {
+    Key::Disk(node).entry(timeout_s.and_then(|timeout_s| postcard::to_stdvec(&timeout_s).ok()))
 }
 
 /// How long `node` is silent before what only it has is given up, in ns. The end of its process ends no data on disk.

@@ -1,15 +1,13 @@
 //! What the metadata say about the members' files: up to which entry each has saved each partition.
 //!
 //! By this a node knows when it may remove an older snapshot, when the cluster has to save again because partitions have
-//! moved, and whose files a restart has to wait for. Each node keeps its own [`Saved`] up to date, in a setting with a name
-//! that no directive has, as in `capacity.rs`. A snapshot is published after it is written, and a log once it is complete.
+//! moved, and whose files a restart has to wait for. Each node keeps its own [`Saved`] up to date, under
+//! [`Key::Saved`]. A snapshot is published after it is written, and a log once it is complete.
 
-use super::capacity::{self, Entry};
-use super::metadata::{Metadata, NodeId, PARTITIONS, Setting};
+use super::key::{Entry, Family, Key};
+use super::metadata::{Metadata, NodeId, PARTITIONS};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-const PREFIX: &str = "files of ";
 
 /// The epoch and the number of the last entry of a copy.
 pub(crate) type Last = (u64, u64);
@@ -29,17 +27,17 @@ pub(crate) enum Saved {
 impl Saved {
     /// What `node` has told.
     pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Saved> {
-        postcard::from_bytes(map.settings.get(&name(node))?.as_deref()?).ok()
+        map.decoded(Key::Saved(node))
     }
 
     /// The setting that makes `saved` the result of [`Saved::of`].
     pub(crate) fn setting(node: NodeId, saved: Option<&Saved>) -> Entry {
-        (name(node), saved.and_then(|saved| postcard::to_stdvec(saved).ok()))
+        Key::Saved(node).entry(saved.and_then(|saved| postcard::to_stdvec(saved).ok()))
     }
 
     /// The settings that remove what former members have told.
     pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
-        capacity::of_former_members(map, PREFIX)
+        map.of_former_members(Family::Saved)
     }
 
     /// Whether these are snapshots with a copy of any partition.
@@ -54,10 +52,6 @@ impl Saved {
             Saved::Snapshots(copies) => *copies.get(usize::from(partition))?,
         }
     }
-}
-
-fn name(node: NodeId) -> Setting {
-    Setting::Directive(format!("{PREFIX}{node}"))
 }
 
 /// The later of the copies of each partition.

@@ -2,32 +2,28 @@
 //!
 //! Another setting counts their changes: the *revision*. A change that names a revision counts only if that is the next one.
 
+use super::key::{Entry, Family, Key};
 use super::metadata::Setting;
 use std::collections::BTreeMap;
 
-/// How their names begin.
-pub(crate) const PREFIX: &str = "search ";
-const REVISION: &str = "revision of search";
-
 impl Setting {
     pub(crate) fn is_of_search(&self) -> bool {
-        matches!(self, Setting::Directive(name) if name.starts_with(PREFIX))
+        Family::Search.contains(self)
     }
 }
 
 pub(crate) fn is_revision(setting: &Setting) -> bool {
-    matches!(setting, Setting::Directive(name) if name == REVISION)
+    Key::of(setting) == Some(Key::SearchRevision)
 }
 
 pub(crate) fn revision(settings: &BTreeMap<Setting, Option<Vec<u8>>>) -> u64 {
-    let value =
-        settings.get(&Setting::Directive(REVISION.into())).and_then(|value| value.as_ref()?.first_chunk());
+    let value = Key::SearchRevision.value_in(settings).and_then(<[u8]>::first_chunk);
     value.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// The part of a change that makes it follow this `revision`.
-pub(crate) fn after(revision: u64) -> (Setting, Option<Vec<u8>>) {
-    (Setting::Directive(REVISION.into()), Some((revision + 1).to_le_bytes().into()))
+pub(crate) fn after(revision: u64) -> Entry {
+    Key::SearchRevision.entry(Some((revision + 1).to_le_bytes().into()))
 }
 
 /// Whether `change` names another revision than the one after that of the `settings`.

@@ -4,7 +4,8 @@
 //! later, and each member has it in a file, as it loads its keys before it reads the map.
 
 use crate::cluster::consensus;
-use crate::cluster::metadata::{Metadata, Setting};
+use crate::cluster::key::Key;
+use crate::cluster::metadata::Metadata;
 use crate::config::{Config, id, to_path};
 use crate::persistence::file;
 use crate::process::until_due;
@@ -76,7 +77,7 @@ pub(super) async fn keep(state: Arc<State>) {
                     hasher::given_seed().filter(|own| is_common && present.is_some_and(|it| it != *own))
                 {
                     let value = own.map(u64::to_le_bytes).concat();
-                    cluster.agree_on(vec![(setting(), Some(value))]).await;
+                    cluster.agree_on(vec![Key::HashSeed.entry(Some(value))]).await;
                 }
             }
             _ => {}
@@ -93,12 +94,8 @@ fn words(seed: Seed) -> [u64; 4] {
     std::array::from_fn(|at| u64::from_le_bytes(seed.as_chunks().0[at]))
 }
 
-fn setting() -> Setting {
-    Setting::Directive("hash seed".into())
-}
-
 fn agreed(map: &Metadata) -> Option<Seed> {
-    map.settings.get(&setting())?.as_deref()?.try_into().ok()
+    map.value(Key::HashSeed)?.try_into().ok()
 }
 
 fn path(config: &Config) -> PathBuf {

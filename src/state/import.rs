@@ -17,6 +17,7 @@ use super::State;
 use super::clients::waiting::Waiter;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
+use crate::cluster::key::Key;
 use crate::cluster::metadata::{NodeId, Setting, Settings};
 use crate::config::features::{Features, Switches};
 use crate::config::{Config, id, to_bytes};
@@ -26,11 +27,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-/// The names of the settings. Their values are `id port host`, `id node client`, `id`, and the id with the record as JSON.
-const SOURCE: &str = "import-source";
-const CLAIM: &str = "import-claim";
-const ENDING: &str = "import-ending";
-const RECORD: &str = "import-record";
 /// The ids of importers' clients begin here, far beyond those of connections.
 const FIRST_IMPORTER: u64 = 1 << 62;
 /// How long a report of progress is believed, in ns.
@@ -71,32 +67,35 @@ impl Plan {
 
     /// The setting that names the source.
     pub(crate) fn source(&self) -> Settings {
-        setting(SOURCE, Some(format!("{} {} {}", self.id, self.port, self.host)))
+        setting(Key::ImportSource, Some(format!("{} {} {}", self.id, self.port, self.host)))
     }
 
     /// The setting that names the importer.
     pub(crate) fn claim(&self) -> Settings {
-        setting(CLAIM, Some(format!("{} {} {}", self.id, self.node, self.client)))
+        setting(Key::ImportClaim, Some(format!("{} {} {}", self.id, self.node, self.client)))
     }
 
     /// The setting that holds the record.
     pub(crate) fn recorded(&self) -> Settings {
-        setting(RECORD, Some(serde_json::to_string(&(self.id, &self.record)).expect("its keys are strings")))
+        setting(
+            Key::ImportRecord,
+            Some(serde_json::to_string(&(self.id, &self.record)).expect("its keys are strings")),
+        )
     }
 
     /// The setting that asks to cut over.
     pub(crate) fn ending(&self) -> Settings {
-        setting(ENDING, Some(self.id.to_string()))
+        setting(Key::ImportEnding, Some(self.id.to_string()))
     }
 
     /// The setting that calls a cut-over off.
     pub(crate) fn not_ending() -> Settings {
-        setting(ENDING, None)
+        setting(Key::ImportEnding, None)
     }
 
     /// The setting that ends the import.
     pub(crate) fn end() -> Settings {
-        setting(SOURCE, None)
+        setting(Key::ImportSource, None)
     }
 
     /// What `changes` make of a `plan`.
@@ -115,23 +114,26 @@ impl Plan {
         .concat()
     }
 
+    /// The values are `id port host` for the source, `id node client` for the claim, `id` for the ending, and the id with
+    /// the record as JSON.
     fn read(settings: &BTreeMap<Setting, Option<Vec<u8>>>) -> Option<Plan> {
-        let value = |name: &str| settings.get(&Setting::Directive(name.into())).and_then(Option::as_deref);
-        let words = |name: &str| -> Vec<&str> {
-            value(name)
+        let words = |key: Key| -> Vec<&str> {
+            key.value_in(settings)
                 .and_then(|value| std::str::from_utf8(value).ok())
                 .unwrap_or_default()
                 .splitn(3, ' ')
                 .collect()
         };
-        let [id, port, host] = words(SOURCE)[..] else { return None };
-        let (node, client) = match words(CLAIM)[..] {
+        let [id, port, host] = words(Key::ImportSource)[..] else { return None };
+        let (node, client) = match words(Key::ImportClaim)[..] {
             [claimed, node, client] if claimed == id => (node.parse().ok()?, client.parse().ok()?),
             _ => (0, 0),
         };
-        let is_ending = words(ENDING) == [id];
+        let is_ending = words(Key::ImportEnding) == [id];
         let id = id.parse().ok()?;
-        let record = value(RECORD).and_then(|json| serde_json::from_slice::<(u64, Record)>(json).ok());
+        let record = Key::ImportRecord
+            .value_in(settings)
+            .and_then(|json| serde_json::from_slice::<(u64, Record)>(json).ok());
         let record = match record {
             Some((of, record)) if of == id => record,
             _ if client == 0 => Record::default(),
@@ -142,8 +144,8 @@ impl Plan {
     }
 }
 
-fn setting(name: &str, value: Option<String>) -> Settings {
-    vec![(Setting::Directive(name.into()), value.map(String::into_bytes))]
+fn setting(key: Key<'_>, value: Option<String>) -> Settings {
+    vec![key.entry(value.map(String::into_bytes))]
 }
 
 /// How to log in at the source. Nodes tell each other while they import, and never store it.

@@ -3,6 +3,7 @@
 //! Each definition is a shared setting of its own. Its value is the request that makes it, which is also what snapshots and the
 //! log hold. A member of a cluster has only those that the members have agreed on.
 
+use crate::cluster::key::Key;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::cluster::search;
 use crate::state::sync::event_count::EventCount;
@@ -65,11 +66,12 @@ impl Definition {
     }
 
     fn setting(&self) -> Setting {
-        let (kind, name) = match self {
-            Definition::Index { name, .. } => ("index", name),
-            Definition::Alias { name, .. } => ("alias", name),
-        };
-        Setting::Directive(format!("{}{} {kind} {}", search::PREFIX, self.db(), name.escape_ascii()))
+        let (Definition::Index { db, name, .. } | Definition::Alias { db, name, .. }) = self;
+        let escaped_name = &name.escape_ascii().to_string();
+        match self {
+            Definition::Index { .. } => Key::SearchIndex { db: *db, escaped_name }.setting(),
+            Definition::Alias { .. } => Key::SearchAlias { db: *db, escaped_name }.setting(),
+        }
     }
 
     /// The change that makes it, or replaces the one with its name.

@@ -7,6 +7,7 @@
 //! applies to everything the map does not mention, and `node/edits.rs` shares what has changed in it.
 
 use super::acl;
+use crate::cluster::key::Key;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::command::script::function;
 use crate::config::table::Id;
@@ -25,9 +26,6 @@ use std::sync::atomic::Ordering;
 
 /// The directives that belong to the data, and are stored with it. Keys cannot be filed without them.
 pub(crate) const DATA_DIRECTIVES: [&str; 2] = ["sharded", "cache"];
-
-/// The setting that holds the eviction policy while the directive holds a [stand-in](policy_stand_in).
-const EXACT_POLICY: &str = "exact maxmemory-policy";
 
 /// Shares `settings` with all nodes of the cluster. A node that is alone logs those that belong to the data.
 pub fn agree(cx: &mut Cx, mut settings: Settings) {
@@ -85,7 +83,7 @@ pub(crate) fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settin
 }
 
 /// What 0.1.0 has stored in the metadata in place of `value`, if directive `name` is the eviction policy. Policies are
-/// otherwise shared in lower case, so upper case means that [`EXACT_POLICY`] is current.
+/// otherwise shared in lower case, so upper case means that [`Key::ExactPolicy`] is current.
 fn policy_stand_in(name: &str, value: &[u8]) -> Option<&'static str> {
     match value {
         _ if name != config::id::MAXMEMORY_POLICY.name() => None,
@@ -97,7 +95,7 @@ fn policy_stand_in(name: &str, value: &[u8]) -> Option<&'static str> {
 
 /// What the shared `value` of directive `name` stands for among these `settings`.
 fn exact<'a>(settings: &'a BTreeMap<Setting, Option<Vec<u8>>>, name: &str, value: &'a [u8]) -> &'a [u8] {
-    let exact = settings.get(&Setting::Directive(EXACT_POLICY.into())).and_then(Option::as_deref);
+    let exact = Key::ExactPolicy.value_in(settings);
     exact
         .filter(|exact| policy_stand_in(name, exact).is_some_and(|own| own.as_bytes() == value))
         .unwrap_or(value)

@@ -1,9 +1,10 @@
 //! Where clients are to reach a member, as far as its address for other nodes does not tell: the addresses and the name that
 //! it announces for them, `sentinel-port`, and the ports of named caches.
 //!
-//! Each node keeps the directives that these follow from among the shared settings (`broadcast/announced.rs`), under names
-//! that no directive has. So nodes that do not know them ignore them.
+//! Each node keeps the directives that these follow from among the shared settings (`broadcast/announced.rs`), under
+//! [`Key::Announced`]. So nodes that do not know them ignore them.
 
+use crate::cluster::key::Key;
 use crate::cluster::metadata::{Member, Metadata, NodeId, Setting};
 use crate::config::table::Id;
 use crate::config::{Config, id};
@@ -24,12 +25,12 @@ pub(crate) const TOLD: [Id; 7] = [
 
 /// The shared setting by which `node` tells its value of `directive`.
 pub(crate) fn setting(directive: Id, node: NodeId) -> Setting {
-    Setting::Directive(format!("{}@{node:016x}", directive.name()))
+    Key::Announced { directive: directive.name(), node }.setting()
 }
 
 /// The value of `directive` that `node` has told.
 pub(crate) fn told(map: &Metadata, directive: Id, node: NodeId) -> Option<&str> {
-    std::str::from_utf8(map.settings.get(&setting(directive, node))?.as_ref()?).ok()
+    std::str::from_utf8(map.value(Key::Announced { directive: directive.name(), node })?).ok()
 }
 
 /// The value of `directive` that this node has to tell.

@@ -3,15 +3,13 @@
 //! The map says so of partitions whose nodes were given up. Nodes that come back empty before that tell it by a setting.
 
 use super::Cluster;
-use crate::cluster::metadata::{Metadata, Setting, Settings};
+use crate::cluster::key::Key;
+use crate::cluster::metadata::{Metadata, Settings};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The name of the setting. Its value is the latest version of the map under which a partition has begun empty.
-const LAST_LOSS: &str = "partition-last-loss";
-
+/// The latest version of the map under which a partition has begun empty.
 fn last_loss(map: &Metadata) -> u64 {
-    let value = map.settings.get(&Setting::Directive(LAST_LOSS.into())).and_then(Option::as_deref);
-    value.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(0)
+    map.number(Key::LastLoss).unwrap_or(0)
 }
 
 impl Cluster {
@@ -24,9 +22,7 @@ impl Cluster {
     /// The setting that tells of that, if `map` lacks it.
     pub(crate) fn untold_loss(&self, map: &Metadata) -> Settings {
         let own = Some(self.last_loss.load(Relaxed)).filter(|own| *own > 0 && *own > last_loss(map));
-        own.map(|own| (Setting::Directive(LAST_LOSS.into()), Some(own.to_string().into())))
-            .into_iter()
-            .collect()
+        own.map(|own| Key::LastLoss.entry(Some(own.to_string().into()))).into_iter().collect()
     }
 
     /// A number that grows whenever a partition starts again, empty. Its new primary knows first.

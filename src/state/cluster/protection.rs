@@ -4,7 +4,7 @@
 //! says how long: `cluster-secret-previous`. For `tls-cluster` the map does: a member is marked there once all its links are
 //! encrypted, and only members without that mark may have plain links with a node that wants TLS.
 
-use crate::cluster::capacity;
+use crate::cluster::key::{Family, Key};
 use crate::cluster::link::{Sender, Steering, Terms, Tls};
 use crate::cluster::metadata::{Metadata, NodeId, Setting, Settings};
 use crate::config::{Config, id};
@@ -14,8 +14,6 @@ use std::collections::BTreeSet;
 
 /// The value of `cluster-secret-previous` in a cluster that has had no secret.
 const NO_SECRET: &str = "none";
-/// What the names of the marks begin with.
-const MARK: &str = "tls-cluster@";
 
 /// The links of this node, and what it needs for peers that differ from it.
 #[derive(Default)]
@@ -69,16 +67,16 @@ impl Protection {
 
 /// The shared setting which says that `node` needs no plain links.
 pub(crate) fn mark(node: NodeId) -> Setting {
-    Setting::Directive(format!("{MARK}{node}"))
+    Key::TlsMark(node).setting()
 }
 
 pub(crate) fn is_marked(map: &Metadata, node: NodeId) -> bool {
-    map.settings.get(&mark(node)).is_some_and(Option::is_some)
+    map.value(Key::TlsMark(node)).is_some()
 }
 
 /// The settings that remove the marks of former members.
 pub(crate) fn stale_marks(map: &Metadata) -> Settings {
-    capacity::of_former_members(map, MARK).collect()
+    map.of_former_members(Family::TlsMark).collect()
 }
 
 /// The present secret, then the previous one if there is one. Either is empty if it stands for having none.

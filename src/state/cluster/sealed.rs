@@ -5,7 +5,7 @@
 //! client's concurrent change of the directive.
 
 use super::protection::secrets;
-use crate::cluster::capacity;
+use crate::cluster::key::{Family, Key};
 use crate::cluster::metadata::{Setting, Settings};
 use crate::config::id;
 use crate::config::passwords::{self, SEALED};
@@ -21,8 +21,6 @@ use std::collections::BTreeMap;
 
 /// The directives that may have passwords.
 const HOLDERS: [Id; 2] = [id::UPSTREAM_AUTH, id::CACHE];
-/// An envelope's setting is this, the password's name, a blank and the secret's name. Another layout needs another prefix.
-const ENVELOPE: &str = "envelope ";
 
 type Agreed = BTreeMap<Setting, Option<Vec<u8>>>;
 
@@ -65,9 +63,14 @@ pub(crate) fn open<'a>(state: &State, agreed: &'a Agreed) -> Cow<'a, Agreed> {
 pub(crate) fn upkeep(state: &State, sweeps: bool) -> Settings {
     let (map, keys) = (state.cluster.map(), Keys::of(state));
     let names = names(&map.settings);
-    let former =
-        capacity::all(&map, ENVELOPE).filter(|(rest, _)| !names.iter().any(|name| rest.starts_with(name)));
-    let mut settings: Settings = former.map(|(_, setting)| (setting.clone(), None)).collect();
+    let envelopes = || {
+        map.keys_of(Family::Envelope).filter_map(|key| match key {
+            Key::Envelope { password, .. } => Some((password, key.setting())),
+            _ => None,
+        })
+    };
+    let former = envelopes().filter(|(password, _)| !names.iter().any(|name| password.starts_with(name)));
+    let mut settings: Settings = former.map(|(_, setting)| (setting, None)).collect();
     let present = &keys.secrets[0];
     let is_there = |setting: &Setting| map.settings.get(setting).is_some_and(Option::is_some);
     for name in &names {
@@ -77,9 +80,8 @@ pub(crate) fn upkeep(state: &State, sweeps: bool) -> Settings {
                 find(state, &map.settings, name).iter().flat_map(|password| keys.envelopes(password)),
             );
         } else if sweeps {
-            let others = capacity::all(&map, ENVELOPE)
-                .filter(|(rest, other)| rest.starts_with(name) && **other != own);
-            settings.extend(others.map(|(_, setting)| (setting.clone(), None)));
+            let others = envelopes().filter(|(password, other)| password.starts_with(name) && *other != own);
+            settings.extend(others.map(|(_, setting)| (setting, None)));
         }
     }
     settings
@@ -124,7 +126,7 @@ impl Keys {
 
     fn setting(&self, name: &str, secret: &[u8]) -> Setting {
         let secret = BASE64_URL_SAFE_NO_PAD.encode(&self.derive("secret", secret)[..6]);
-        Setting::Directive(format!("{ENVELOPE}{name} {secret}"))
+        Key::Envelope { password: name, secret: &secret }.setting()
     }
 
     fn envelopes(&self, password: &str) -> Settings {
