@@ -2,9 +2,9 @@
 
 use crate::cluster::metadata::{Member, NodeId};
 use crate::command::cluster::health::Health;
+use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::cluster::load::Storage;
-use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
@@ -19,7 +19,7 @@ pub(super) enum Condition {
 }
 
 impl Condition {
-    pub(super) fn of(health: &Health, doubted: &BTreeSet<NodeId>, member: &Member) -> Condition {
+    pub(super) fn of(health: &Health, doubted: &VecSet<NodeId>, member: &Member) -> Condition {
         let (map, id) = (&*health.map, member.id);
         let is_needed = || map.partitions.iter().any(|a| a.involves(id)) || health.needs_vote_of(id);
         if !map.is_up(id) {

@@ -14,7 +14,7 @@ use crate::cluster::metadata::{Assignment, PARTITIONS};
 use crate::cluster::node_loss;
 use crate::command::cluster::health::Health;
 use crate::engine::table;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, VecMap};
 use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::partition::SLOTS_PER_PARTITION;
 use crate::state::stats::errors::{OUTAGES, REFUSALS};
@@ -89,7 +89,7 @@ pub(super) async fn scrape(Extension(session): Extension<Session>) -> Result<imp
 
 /// The samples of each metric.
 #[derive(Debug, Default)]
-struct Scrape(BTreeMap<Metric, Vec<Sample>>);
+struct Scrape(VecMap<Metric, Vec<Sample>>);
 
 #[derive(Debug)]
 struct Sample {

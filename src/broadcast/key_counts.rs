@@ -2,6 +2,7 @@
 
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecMap;
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::key_counts::{Counts, PartitionCount};
@@ -10,7 +11,6 @@ use crate::transport::data::open_link;
 use crate::transport::data::{kind, link};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -22,8 +22,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn run(worker: Rc<Worker>) {
     let (state, mut counts) = (&worker.state, Counts::new());
     // The links over which the present counts were sent.
-    let mut told: BTreeMap<NodeId, Sender> = BTreeMap::new();
-    let mut connecting: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+    let mut told: VecMap<NodeId, Sender> = VecMap::new();
+    let mut connecting: VecMap<NodeId, JoinHandle<()>> = VecMap::new();
     loop {
         tokio::time::sleep(until_due(INTERVAL)).await;
         if !state.cluster.is_on() {

@@ -17,17 +17,17 @@ pub(crate) mod subscriptions;
 pub(crate) mod survey;
 
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecMap;
 use crate::transport::data::link;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use tokio::task::JoinHandle;
 
 /// Sends the other running members news of which the next replaces one that is lost.
 #[derive(Default)]
 struct Announcer {
-    sending: BTreeMap<NodeId, JoinHandle<()>>,
+    sending: VecMap<NodeId, JoinHandle<()>>,
 }
 
 impl Announcer {

@@ -6,6 +6,7 @@
 use super::survey::{ANSWER_TIMEOUT, Silence, others};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{ClientShared, Mail};
@@ -13,7 +14,6 @@ use crate::state::sync::event_count::EventCount;
 use crate::transport::data::{connect, kind};
 use crate::worker::tasks::erased;
 use crate::worker::{Worker, mail};
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(super) async fn watch(worker: Rc<Worker>, waiter: Arc<Waiter>, own: String) 
     let (tried, answered) = Default::default();
     let watcher =
         Rc::new(Watcher { worker: Rc::clone(&worker), client: Arc::clone(&waiter.client), tried, answered });
-    let (state, mut followed, mut tasks) = (&worker.state, BTreeSet::new(), JoinSet::new());
+    let (state, mut followed, mut tasks) = (&worker.state, VecSet::new(), JoinSet::new());
     let mut follow_members = || {
         let members = others(state);
         followed.retain(|node| members.iter().any(|(member, _)| member == node));

@@ -8,6 +8,7 @@
 
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::pubsub::Kind;
@@ -16,7 +17,6 @@ use crate::transport::data::{NOT_UNDERSTOOD, connect, kind};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Subscribes to all serving nodes, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let cluster = &worker.state.cluster;
-    let listening: Rc<RefCell<BTreeSet<NodeId>>> = Rc::default();
+    let listening: Rc<RefCell<VecSet<NodeId>>> = Rc::default();
     let mut epochs: Vec<u64> = Vec::new();
     loop {
         let map = cluster.map();

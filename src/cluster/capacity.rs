@@ -6,8 +6,8 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId};
+use crate::ordered::{ColdSort, VecMap};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The memory of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub(crate) struct Shortage {
     /// The size of the partition then, as its primary estimated it, in bytes.
     pub(crate) size: u64,
     /// For each node, a number of free bytes that is known to be too small.
-    pub(crate) nodes: BTreeMap<NodeId, u64>,
+    pub(crate) nodes: VecMap<NodeId, u64>,
 }
 
 impl Capacity {
@@ -51,7 +51,7 @@ impl Capacity {
 
 impl Shortage {
     /// The shortages by partition, as far as they concern members.
-    pub(crate) fn all(map: &Metadata) -> BTreeMap<u8, Shortage> {
+    pub(crate) fn all(map: &Metadata) -> VecMap<u8, Shortage> {
         let shortage = |key| {
             let Key::Shortage(partition) = key else { return None };
             let mut shortage: Shortage = map.decoded(key)?;
@@ -70,7 +70,7 @@ impl Shortage {
 
 /// How many of `total` things each of `nodes` should have, in proportion to their memory, rounded up, and `most` at most.
 /// Without any `maxmemory`, all have the same share. A node that has not told counts as the largest.
-pub(crate) fn shares(map: &Metadata, nodes: &[NodeId], total: usize, most: usize) -> BTreeMap<NodeId, usize> {
+pub(crate) fn shares(map: &Metadata, nodes: &[NodeId], total: usize, most: usize) -> VecMap<NodeId, usize> {
     if !Capacity::is_any_limited(map, nodes.iter().copied()) {
         return nodes.iter().map(|node| (*node, total.div_ceil(nodes.len()))).collect();
     }
@@ -78,7 +78,7 @@ pub(crate) fn shares(map: &Metadata, nodes: &[NodeId], total: usize, most: usize
     let largest = nodes.iter().filter_map(bytes).max().unwrap_or(1);
     let mut weights: Vec<(u128, NodeId)> =
         nodes.iter().map(|node| (bytes(node).unwrap_or(largest).max(1).into(), *node)).collect();
-    weights.sort_unstable_by(|one, other| other.cmp(one));
+    weights.cold_sort_by(|one, other| other.cmp(one));
     let (mut total, mut sum) = (total as u128, weights.iter().map(|(weight, _)| weight).sum::<u128>());
     let share = |(weight, node): (u128, NodeId)| {
         let share = (total * weight).div_ceil(sum) as usize;

@@ -41,6 +41,7 @@ pub(crate) use timeouts::transfer_time;
 pub(crate) use voters::Voters;
 
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome};
+use crate::ordered::{CollectTree, VecSet};
 use disk::{Disk, Write};
 use election::{Electorate, Pulse, Watchman};
 use log::Log;
@@ -117,12 +118,12 @@ pub struct Status {
     /// [`Config::election_max_ms`].
     pub leader: Option<NodeId>,
     /// The voters; during a membership change, both old and new ones.
-    pub voters: BTreeSet<NodeId>,
+    pub voters: VecSet<NodeId>,
     /// Whether a membership change is in progress. Until it is done, a quorum of the old voters and a quorum
     /// of the new ones are needed.
     pub is_joint: bool,
     /// The members that have the log but no vote.
-    pub learners: BTreeSet<NodeId>,
+    pub learners: VecSet<NodeId>,
     /// The index of the last entry in this member's log.
     pub last_log: Option<u64>,
     /// The index of the last entry applied to the metadata.
@@ -316,7 +317,7 @@ impl Consensus {
     /// Founds a group of this node alone, which other nodes reach at `address`. Refused if the node is
     /// already in a group.
     pub async fn initialise(&self, address: &str) -> Result<(), ProposeError> {
-        let members = BTreeMap::from([(self.inner.me, BasicNode::new(address))]);
+        let members: BTreeMap<_, _> = [(self.inner.me, BasicNode::new(address))].into_iter().collect_tree();
         match self.inner.raft.initialize(members).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(_)) => {
@@ -394,7 +395,7 @@ impl Consensus {
     /// member. Only on the leader. Does not wait until the node has the log. Harmless if repeated.
     pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), ProposeError> {
         let known = self.node(node);
-        let node = BTreeMap::from([(node, BasicNode::new(address))]);
+        let node = [(node, BasicNode::new(address))].into_iter().collect_tree();
         match known {
             Some(known) if known.addr == address => Ok(()),
             Some(_) => self.change(ChangeMembers::SetNodes(node)).await,
@@ -404,8 +405,8 @@ impl Consensus {
 
     /// Makes `voters` the voters: all of them must be learners or voters already. All other voters become
     /// learners. Only on the leader, which may remove itself. Harmless if repeated.
-    pub async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ProposeError> {
-        self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+    pub async fn set_voters(&self, voters: VecSet<NodeId>) -> Result<(), ProposeError> {
+        self.change(ChangeMembers::ReplaceAllVoters(voters.into_iter().collect_tree())).await
     }
 
     /// Completes a change of voters that was left half done, for example by a leader that died. Only on the
@@ -420,10 +421,10 @@ impl Consensus {
     pub async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
         let stored = self.inner.raft.metrics().borrow().membership_config.clone();
         if stored.voter_ids().any(|voter| voter == node) {
-            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([node]))).await?;
+            self.change(ChangeMembers::RemoveVoters([node].into_iter().collect_tree())).await?;
         }
         match self.node(node) {
-            Some(_) => self.change(ChangeMembers::RemoveNodes(BTreeSet::from([node]))).await,
+            Some(_) => self.change(ChangeMembers::RemoveNodes([node].into_iter().collect_tree())).await,
             None => Ok(()),
         }
     }

@@ -5,6 +5,7 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId};
+use crate::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,12 +82,14 @@ impl Record {
     pub(crate) fn edits(&self, fingerprints: &BTreeMap<Item, u64>) -> BTreeSet<Item> {
         let items = self.fingerprints.keys().chain(fingerprints.keys());
         let changed = items.filter(|item| self.fingerprints.get(item) != fingerprints.get(item));
-        changed.cloned().collect()
+        changed.cloned().collect_tree()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]

@@ -4,7 +4,7 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId};
-use std::collections::BTreeSet;
+use crate::ordered::VecSet;
 
 /// Whether `node` has told that it cannot store changes.
 pub(crate) fn is_failing(map: &Metadata, node: NodeId) -> bool {
@@ -12,7 +12,7 @@ pub(crate) fn is_failing(map: &Metadata, node: NodeId) -> bool {
 }
 
 /// The nodes that have told so.
-pub(crate) fn failing(map: &Metadata) -> BTreeSet<NodeId> {
+pub(crate) fn failing(map: &Metadata) -> VecSet<NodeId> {
     map.keys_of(Family::FailingDisk).filter_map(Key::node).collect()
 }
 

@@ -14,8 +14,7 @@
 
 use super::metadata::{Change, Metadata, NodeId, Standing};
 use super::zones;
-use crate::ordered::ColdSort;
-use std::collections::BTreeSet;
+use crate::ordered::{ColdSort, VecSet};
 
 /// The number of hint holders in a cluster that has so many members, unless more are [`needed`].
 const USUAL: usize = 5;
@@ -31,14 +30,14 @@ fn quorum(count: usize) -> usize {
 }
 
 /// Whether an entry is as safe as in `copies` copies if `holders`, including its primary, have it.
-pub fn suffices(hint_holders: &BTreeSet<NodeId>, holders: &BTreeSet<NodeId>, copies: usize) -> bool {
+pub fn suffices(hint_holders: &VecSet<NodeId>, holders: &VecSet<NodeId>, copies: usize) -> bool {
     hint_holders.len() >= needed(copies)
         && hint_holders.intersection(holders).count() >= quorum(hint_holders.len())
 }
 
 /// Whether the hint holders that have not told what they have, including the failed primary, may have been enough to
 /// answer a client.
-pub fn may_lack(hint_holders: &BTreeSet<NodeId>, silent: &BTreeSet<NodeId>) -> bool {
+pub fn may_lack(hint_holders: &VecSet<NodeId>, silent: &VecSet<NodeId>) -> bool {
     hint_holders.intersection(silent).count() >= too_many_silent(hint_holders.len())
 }
 
@@ -49,7 +48,7 @@ fn too_many_silent(count: usize) -> usize {
 }
 
 /// The members that should be hint holders: the present ones if possible, spread over the zones.
-fn wanted(map: &Metadata) -> BTreeSet<NodeId> {
+fn wanted(map: &Metadata) -> VecSet<NodeId> {
     let mut living: Vec<NodeId> = map.members.keys().copied().filter(|node| map.is_up(*node)).collect();
     living.cold_sort_by_key(|node| !map.keepers.contains_key(node));
     let spread = |count| zones::spread(map, &living, count, |_| false);
@@ -59,7 +58,7 @@ fn wanted(map: &Metadata) -> BTreeSet<NodeId> {
     let chosen = if is_exposed && zones::crowd(map, &three) == 1 { three } else { usual };
     // With too few hint holders, failures that the copies outlive could take a majority of them along, and successors would
     // wait for these. A single failure never does.
-    if map.copies > 2 && chosen.len() < needed(map.copies) { BTreeSet::new() } else { chosen }
+    if map.copies > 2 && chosen.len() < needed(map.copies) { VecSet::new() } else { chosen }
 }
 
 /// The next change towards living hint holders, if one is needed. `is_informed` tells of each member whether it knows of
@@ -85,12 +84,12 @@ pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Chan
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::*;
     use crate::cluster::metadata::tests::member;
+    use crate::ordered::VecSet;
 
-    fn subsets(of: &BTreeSet<NodeId>) -> impl Iterator<Item = BTreeSet<NodeId>> {
+    fn subsets(of: &VecSet<NodeId>) -> impl Iterator<Item = VecSet<NodeId>> {
         (0..1_u32 << of.len()).map(|bits| {
             of.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1).map(|(_, node)| *node).collect()
         })
@@ -103,13 +102,13 @@ mod tests {
         const SUCCESSOR: NodeId = 1;
         for count in 1..=7 {
             for first in [0, 1, 2] {
-                let known: BTreeSet<NodeId> = (first..first + count).collect();
+                let known: VecSet<NodeId> = (first..first + count).collect();
                 // What the primary knew: the same hint holders, or one fewer.
                 let mut before = vec![known.clone()];
                 before
                     .extend(known.iter().map(|added| known.iter().copied().filter(|n| n != added).collect()));
                 for silent in subsets(&known) {
-                    let told: BTreeSet<NodeId> = known.difference(&silent).copied().collect();
+                    let told: VecSet<NodeId> = known.difference(&silent).copied().collect();
                     if may_lack(&known, &silent) || told.contains(&PRIMARY) || silent.contains(&SUCCESSOR) {
                         continue;
                     }
@@ -133,20 +132,20 @@ mod tests {
 
     #[test]
     fn two_nodes_never_suffice_without_the_replica_and_never_wait_for_the_dead() {
-        let hint_holders = BTreeSet::from([1, 2]);
-        assert!(!suffices(&hint_holders, &BTreeSet::from([1]), 2));
-        assert!(!may_lack(&hint_holders, &BTreeSet::from([1])));
-        let hint_holders = BTreeSet::from([1, 2, 3]);
-        assert!(suffices(&hint_holders, &BTreeSet::from([1, 3]), 2));
-        assert!(!may_lack(&hint_holders, &BTreeSet::from([1])));
-        assert!(may_lack(&hint_holders, &BTreeSet::from([1, 3])));
+        let hint_holders = VecSet::from([1, 2]);
+        assert!(!suffices(&hint_holders, &VecSet::from([1]), 2));
+        assert!(!may_lack(&hint_holders, &VecSet::from([1])));
+        let hint_holders = VecSet::from([1, 2, 3]);
+        assert!(suffices(&hint_holders, &VecSet::from([1, 3]), 2));
+        assert!(!may_lack(&hint_holders, &VecSet::from([1])));
+        assert!(may_lack(&hint_holders, &VecSet::from([1, 3])));
     }
 
     #[test]
     fn an_entry_is_kept_as_often_as_a_partition_and_outlives_as_many_failures() {
-        assert!(!suffices(&BTreeSet::from([1, 2, 3, 4]), &BTreeSet::from([1, 3, 4]), 3));
+        assert!(!suffices(&VecSet::from([1, 2, 3, 4]), &VecSet::from([1, 3, 4]), 3));
         for copies in 2..=4 {
-            let hint_holders: BTreeSet<NodeId> = (1..=needed(copies) as NodeId).collect();
+            let hint_holders: VecSet<NodeId> = (1..=needed(copies) as NodeId).collect();
             for some in subsets(&hint_holders) {
                 assert_eq!(suffices(&hint_holders, &some, copies), some.len() >= copies);
                 assert_eq!(may_lack(&hint_holders, &some), some.len() >= copies);

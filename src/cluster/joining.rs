@@ -5,8 +5,8 @@
 //! node with that identifier founds the cluster.
 
 use super::metadata::{Member, Metadata, NodeId};
+use crate::ordered::VecSet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 /// How long a node must hear nothing new before it founds the cluster that all wait for, in ns.
 const FOUNDING_DELAY_NS: u64 = 3_000_000_000;
@@ -38,7 +38,7 @@ pub struct BootstrapState {
     /// How many calls in a row the first node has not answered.
     failures: usize,
     /// Nodes that are gone, which others may still report.
-    gone: BTreeSet<NodeId>,
+    gone: VecSet<NodeId>,
     /// Since when it has known the first node, and all nodes it names have been waiting.
     since_ns: u64,
     among_waiting: bool,
@@ -48,14 +48,7 @@ impl BootstrapState {
     /// The state of a node that has been waiting since `now_ns`.
     pub fn new(me: Waiting, now_ns: u64) -> BootstrapState {
         let first = me.clone();
-        BootstrapState {
-            me,
-            first,
-            failures: 0,
-            gone: BTreeSet::new(),
-            since_ns: now_ns,
-            among_waiting: false,
-        }
+        BootstrapState { me, first, failures: 0, gone: VecSet::new(), since_ns: now_ns, among_waiting: false }
     }
 
     /// The waiting node with the lowest identifier.

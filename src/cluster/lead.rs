@@ -15,8 +15,8 @@ use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::plan;
 use super::returning;
 use super::saved::Survey;
+use crate::ordered::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 
 #[cfg(test)]
 mod tests;
@@ -66,23 +66,23 @@ pub struct Leader {
     overdue: u64,
     due: (u64, u64),
     /// Members that are about to be marked down.
-    condemned: BTreeSet<NodeId>,
+    condemned: VecSet<NodeId>,
     /// Members that have been down during this term.
-    out: BTreeMap<NodeId, Out>,
+    out: VecMap<NodeId, Out>,
     /// What each member that is up said when it last requested a lease.
-    heard: BTreeMap<NodeId, Asker>,
+    heard: VecMap<NodeId, Asker>,
     /// Members that are too far away to get a lease.
-    far: BTreeSet<NodeId>,
+    far: VecSet<NodeId>,
     /// The members' processes, the hint holders, the partitions' epochs and the number of copies, and the version since which
     /// they are so.
     order: (Vec<u64>, u64),
     /// The version of the metadata for which the plan had nothing to do, with no member lost.
     settled: Option<u64>,
     /// See [`Leader::note_processes`].
-    running: BTreeSet<NodeId>,
-    ended: BTreeSet<NodeId>,
+    running: VecSet<NodeId>,
+    ended: VecSet<NodeId>,
     /// Nodes in the Raft group that are no members, and when this leader first saw them.
-    strangers: BTreeMap<NodeId, u64>,
+    strangers: VecMap<NodeId, u64>,
 }
 
 /// What a leader knows of a member that was marked down.
@@ -258,13 +258,13 @@ impl Leader {
 
     /// Sets which members' processes are known to run, whether they request leases or not, and which are known
     /// to have ended: a member that does not reach this leader still has its data.
-    pub fn note_processes(&mut self, running: BTreeSet<NodeId>, ended: BTreeSet<NodeId>) {
+    pub fn note_processes(&mut self, running: VecSet<NodeId>, ended: VecSet<NodeId>) {
         (self.running, self.ended) = (running, ended);
     }
 
     /// A node that must be removed from the Raft group: it has been one of the `learners` for a while without being
     /// a member. It, or the leader, died while it joined or left.
-    pub fn stranger(&mut self, map: &Metadata, learners: &BTreeSet<NodeId>, now_ns: u64) -> Option<NodeId> {
+    pub fn stranger(&mut self, map: &Metadata, learners: &VecSet<NodeId>, now_ns: u64) -> Option<NodeId> {
         let found = learners.iter().filter(|node| !map.members.contains_key(node));
         let found = found.map(|node| (*node, self.strangers.get(node).copied().unwrap_or(now_ns)));
         self.strangers = found.collect();
@@ -279,7 +279,7 @@ impl Leader {
             return Vec::new();
         }
         let recent_ns = self.stretched(RECENT_NS);
-        let (mut changes, mut lost, mut is_clear) = (Vec::new(), BTreeSet::new(), true);
+        let (mut changes, mut lost, mut is_clear) = (Vec::new(), VecSet::new(), true);
         if let Some(leases) = &mut self.leases {
             changes.extend(leases.next_bound(now_ns));
             for (node, member) in &map.members {
@@ -348,7 +348,7 @@ impl Leader {
 }
 
 /// The changes that let the logs of other members stand in for those of the `lost` nodes that have come back without theirs.
-fn rescues(map: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Change> {
+fn rescues(map: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
     let wiped = lost.iter().filter(|node| returning::is_wiped(map, **node));
     let heir = || {
         map.serving_nodes().find(|node| map.takes_partitions(*node)).filter(|_| Survey::of(map).has_logs())

@@ -15,7 +15,7 @@
 
 use super::key::Key;
 use super::metadata::{Change, Metadata, NodeId};
-use std::collections::BTreeMap;
+use crate::ordered::VecMap;
 
 /// How long a lease lasts, unless `cluster-lease-time` asks for more.
 pub const LEASE_MS: u64 = 500;
@@ -60,9 +60,9 @@ pub struct Leases {
     elected_ns: u64,
     confirmed_ns: u64,
     length: Length,
-    heard_ns: BTreeMap<NodeId, u64>,
+    heard_ns: VecMap<NodeId, u64>,
     /// The current process of each member, and when this leader first saw it.
-    met: BTreeMap<NodeId, (u64, u64)>,
+    met: VecMap<NodeId, (u64, u64)>,
 }
 
 impl Leases {
@@ -75,13 +75,7 @@ impl Leases {
             granted_ms: LEASE_MS,
             since_ns: now_ns,
         };
-        Leases {
-            elected_ns: now_ns,
-            confirmed_ns: 0,
-            length,
-            heard_ns: BTreeMap::new(),
-            met: BTreeMap::new(),
-        }
+        Leases { elected_ns: now_ns, confirmed_ns: 0, length, heard_ns: VecMap::new(), met: VecMap::new() }
     }
 
     /// Follows the bound in `map`, and grants leases as near to `wanted_ms` as that allows.

@@ -19,7 +19,9 @@ pub(super) mod raw;
 pub use change::{Change, Outcome, Refusal, size_of_settings};
 
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use crate::ordered::{VecMap, VecSet};
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -170,7 +172,7 @@ pub struct Metadata {
     /// The cluster's random identifier; 0 before the cluster is founded.
     pub cluster: u64,
     /// The members.
-    pub members: BTreeMap<NodeId, Member>,
+    pub members: VecMap<NodeId, Member>,
     /// The nodes that hold each partition.
     pub partitions: Vec<Assignment>,
     /// How many nodes should hold each partition, including the primary.
@@ -180,14 +182,14 @@ pub struct Metadata {
     #[serde(serialize_with = "raw::write_map", deserialize_with = "raw::read_settings")]
     pub settings: BTreeMap<Setting, Option<Vec<u8>>>,
     /// Partitions placed by hand, with the node that serves them whenever it can.
-    pub pins: BTreeMap<u8, NodeId>,
+    pub pins: VecMap<u8, NodeId>,
     /// Members whose partitions are being moved to others, even while they are down.
-    pub draining: BTreeSet<NodeId>,
+    pub draining: VecSet<NodeId>,
     /// Members that keep entries for replicas that do not answer, and the process of each that has all of them: see
     /// [`keepers`](super::hint_holders).
-    pub keepers: BTreeMap<NodeId, u64>,
+    pub keepers: VecMap<NodeId, u64>,
     /// For each member, its last change proposed by [`Change::Once`], and the outcome.
-    answered: BTreeMap<NodeId, (u64, Outcome)>,
+    answered: VecMap<NodeId, (u64, Outcome)>,
 }
 
 /// The name of a setting.
@@ -209,14 +211,14 @@ impl Default for Metadata {
         Metadata {
             version: 0,
             cluster: 0,
-            members: BTreeMap::new(),
+            members: VecMap::new(),
             partitions: vec![Assignment::default(); PARTITIONS],
             copies: 2,
             settings: BTreeMap::new(),
-            pins: BTreeMap::new(),
-            draining: BTreeSet::new(),
-            keepers: BTreeMap::new(),
-            answered: BTreeMap::new(),
+            pins: VecMap::new(),
+            draining: VecSet::new(),
+            keepers: VecMap::new(),
+            answered: VecMap::new(),
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use super::metadata::{Metadata, NodeId, PARTITIONS};
 use super::{capacity, zones};
-use std::collections::BTreeSet;
+use crate::ordered::VecSet;
 
 /// The most partitions that `node` would hold, as primary or replica, once the copies of any one other node are made again.
 pub(crate) fn partitions_after(map: &Metadata, node: NodeId) -> usize {
@@ -22,8 +22,8 @@ fn share(map: &Metadata, nodes: &[NodeId], node: NodeId) -> usize {
     let among = |nodes: &[NodeId], copies: usize| {
         capacity::shares(map, nodes, PARTITIONS * copies.min(nodes.len()), PARTITIONS)[&node]
     };
-    let all: BTreeSet<&str> = nodes.iter().map(|other| zones::of(map, *other)).collect();
-    if all.contains("") || all.len() > map.copies {
+    let all: VecSet<&str> = nodes.iter().map(|other| zones::of(map, *other)).collect();
+    if all.contains(&"") || all.len() > map.copies {
         return among(nodes, map.copies);
     }
     // With so few zones, each has a copy of every partition, however few nodes it has left.

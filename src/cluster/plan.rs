@@ -14,8 +14,7 @@
 use super::capacity::{self, Capacity, Shortage};
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};
 use super::{disks, zones};
-use crate::ordered::ColdSort;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::ordered::{ColdSort, VecMap, VecSet};
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +30,7 @@ const MOVES: usize = 8;
 
 /// The changes to propose now. `lost` are members that have been silent for so long that data held only by
 /// them is given up.
-pub fn plan(metadata: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Change> {
+pub fn plan(metadata: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
     let (writers, failing): (Vec<NodeId>, Vec<NodeId>) = {
         let (takers, failing) = (metadata.members.keys().copied(), disks::failing(metadata));
         takers.filter(|node| metadata.takes_partitions(*node)).partition(|node| !failing.contains(node))
@@ -64,7 +63,7 @@ pub fn completed(mut metadata: Metadata) -> Metadata {
     /// More rounds than any number of partitions and nodes needs.
     const ROUNDS: usize = 10_000;
     for _ in 0..ROUNDS {
-        let changes = plan(&metadata, &BTreeSet::new());
+        let changes = plan(&metadata, &VecSet::new());
         let before = metadata.version;
         for change in changes {
             metadata.apply(change);
@@ -150,14 +149,14 @@ struct Planner {
     /// The metadata with all planned changes applied.
     next: Metadata,
     changes: Vec<Change>,
-    shortages: BTreeMap<u8, Shortage>,
+    shortages: VecMap<u8, Shortage>,
     /// The nodes that may be given partitions: those that can write to their disks, and the others.
     writers: Vec<NodeId>,
     failing: Vec<NodeId>,
 }
 
 /// How many partitions or copies each node has.
-type Load = BTreeMap<NodeId, usize>;
+type Load = VecMap<NodeId, usize>;
 
 impl Planner {
     fn change(&mut self, change: Change) {
@@ -237,7 +236,7 @@ impl Planner {
     }
 
     /// Restarts partitions whose every copy was on lost members.
-    fn restart_lost(&mut self, lost: &BTreeSet<NodeId>) {
+    fn restart_lost(&mut self, lost: &VecSet<NodeId>) {
         let nodes = if self.writers.is_empty() { self.failing.clone() } else { self.nodes() };
         let (mut load, _) = self.weighed(&nodes, 1, |assignment, node| assignment.primary() == Some(node));
         for partition in self.numbers() {
@@ -451,7 +450,7 @@ impl Planner {
         let moving = |a: &Assignment| a.in_sync.len() + a.joining.len() > wanted;
         let mut moves = self.next.partitions.iter().filter(|assignment| moving(assignment)).count();
         // Nodes that have too few copies, and no room for more.
-        let mut passed = BTreeSet::new();
+        let mut passed = VecSet::new();
         // A copy that is being moved still counts at the node that it moves from.
         while moves < MOVES * nodes.len() {
             let to = load.iter().filter(|(node, _)| !passed.contains(*node)).min_by_key(|(_, count)| **count);
@@ -541,7 +540,9 @@ impl Planner {
             if too_many || pinned.is_some() {
                 let epoch = assignment.epoch;
                 self.change(Change::HandOver { partition, epoch, to: Some(heir) });
-                load.entry(heir).and_modify(|count| *count += 1);
+                if let Some(count) = load.get_mut(&heir) {
+                    *count += 1;
+                }
                 if let Some(count) = load.get_mut(&primary) {
                     *count -= 1;
                 }

@@ -6,8 +6,8 @@
 use super::key::Key;
 use super::metadata::{Assignment, Change, Metadata, NodeId};
 use super::saved::Saved;
+use crate::ordered::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The refusal of every request of an expelled node. It is compared, so it must stay as it is.
 pub(crate) const EXPELLED: &str = "the cluster has gone on without this node, by CLUSTER RECOVER";
@@ -22,7 +22,7 @@ pub(crate) struct Holding {
 }
 
 /// What each survivor has of each partition.
-pub(crate) type Survivors = BTreeMap<NodeId, Vec<Option<Holding>>>;
+pub(crate) type Survivors = VecMap<NodeId, Vec<Option<Holding>>>;
 
 /// How many partitions a recovery has harmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(crate) struct Losses {
     pub(crate) stale: usize,
 }
 
-fn expelled(map: &Metadata) -> BTreeSet<NodeId> {
+fn expelled(map: &Metadata) -> VecSet<NodeId> {
     map.decoded(Key::ExpelledNodes).unwrap_or_default()
 }
 

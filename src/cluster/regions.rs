@@ -9,8 +9,9 @@
 
 use super::key::Key;
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};
+use crate::ordered::VecSet;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The first byte of the setting.
 const FORMAT: u8 = 1;
@@ -57,9 +58,9 @@ pub(crate) struct Step {
     pub(crate) after: Regions,
     pub(crate) db: usize,
     /// The partitions that keys may leave.
-    pub(crate) sources: BTreeSet<u8>,
+    pub(crate) sources: VecSet<u8>,
     /// These, and those where keys may arrive.
-    pub(crate) concerned: BTreeSet<u8>,
+    pub(crate) concerned: VecSet<u8>,
 }
 
 impl Region {
@@ -192,9 +193,9 @@ impl Regions {
         let slots = region.moved.min(next.moved)..region.moved.max(next.moved);
         let is_rival = |other: &&Region| *other != region && other.overlaps(region.db, &region.prefix);
         // Without the region, its keys are in the partitions of their slots, or at the homes of others.
-        let away: BTreeSet<u8> =
+        let away: VecSet<u8> =
             slots.map(|at| at as u8).chain(self.iter().filter(is_rival).map(Region::home)).collect();
-        let concerned: BTreeSet<u8> = away.iter().copied().chain([region.home()]).collect();
+        let concerned: VecSet<u8> = away.iter().copied().chain([region.home()]).collect();
         after.all.retain(|other| other != region);
         if next.has_begun() || !next.is_ending {
             after.add(next);
@@ -203,7 +204,7 @@ impl Regions {
         *after.moves.entry(region.db).or_default() += 1;
         after.stamps.resize(PARTITIONS, 0);
         concerned.iter().for_each(|partition| after.stamps[usize::from(*partition)] = after.version);
-        let sources = if region.is_ending { BTreeSet::from([region.home()]) } else { away };
+        let sources = if region.is_ending { VecSet::from([region.home()]) } else { away };
         Step { before: self.clone(), after, db: region.db, sources, concerned }
     }
 }

@@ -12,7 +12,7 @@ use super::key::{Entry, Key};
 use super::lead::patience_ns;
 use super::metadata::{Assignment, Change, Member, Metadata, NodeId, Outcome};
 use super::saved::Saved;
-use std::collections::BTreeMap;
+use crate::ordered::VecMap;
 
 /// What a process has of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Has {
 }
 
 /// What the processes that the metadata name have of each partition, as far as they run.
-pub type Holdings = BTreeMap<NodeId, Vec<Has>>;
+pub type Holdings = VecMap<NodeId, Vec<Has>>;
 
 /// The members that have to say what they have, or be marked down, before `node` can be admitted with what it `has`.
 pub fn sharers(map: &Metadata, node: NodeId, has: &[Has]) -> Vec<NodeId> {

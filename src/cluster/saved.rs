@@ -6,8 +6,8 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId, PARTITIONS};
+use crate::ordered::VecMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The epoch and the number of the last entry of a copy.
 pub(crate) type Last = (u64, u64);
@@ -66,7 +66,7 @@ pub(crate) fn latest<'c>(all: impl IntoIterator<Item = &'c Copies>) -> Copies {
 /// The files of all members, by one map.
 pub(crate) struct Survey<'m> {
     map: &'m Metadata,
-    saved: BTreeMap<NodeId, Saved>,
+    saved: VecMap<NodeId, Saved>,
 }
 
 impl<'m> Survey<'m> {

@@ -4,7 +4,7 @@
 
 use super::hint_holders;
 use super::metadata::{Metadata, NodeId};
-use std::collections::BTreeSet;
+use crate::ordered::VecSet;
 
 /// A zone that the cluster cannot lose without harm.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,13 +37,13 @@ pub(crate) fn of(map: &Metadata, node: NodeId) -> &str {
 }
 
 /// How many of `nodes` are in the zone of `node`.
-fn beside(map: &Metadata, nodes: &BTreeSet<NodeId>, node: NodeId) -> usize {
+fn beside(map: &Metadata, nodes: &VecSet<NodeId>, node: NodeId) -> usize {
     let zone = of(map, node);
     nodes.iter().filter(|other| !zone.is_empty() && of(map, **other) == zone).count()
 }
 
 /// The most of `nodes` that fail together; at least 1.
-pub(super) fn crowd(map: &Metadata, nodes: &BTreeSet<NodeId>) -> usize {
+pub(super) fn crowd(map: &Metadata, nodes: &VecSet<NodeId>) -> usize {
     nodes.iter().map(|node| beside(map, nodes, *node)).fold(1, usize::max)
 }
 
@@ -54,8 +54,8 @@ pub(super) fn spread(
     candidates: &[NodeId],
     count: usize,
     is_reserve: impl Fn(NodeId) -> bool,
-) -> BTreeSet<NodeId> {
-    let mut chosen = BTreeSet::new();
+) -> VecSet<NodeId> {
+    let mut chosen = VecSet::new();
     for _ in 0..count {
         let left = candidates.iter().copied().filter(|node| !chosen.contains(node));
         let next = left.min_by_key(|node| (is_reserve(*node), beside(map, &chosen, *node)));
@@ -65,20 +65,20 @@ pub(super) fn spread(
 }
 
 /// The zones that have running members.
-pub(crate) fn all(map: &Metadata) -> BTreeSet<&str> {
+pub(crate) fn all(map: &Metadata) -> VecSet<&str> {
     let running = map.members.values().filter(|member| map.is_up(member.id));
     running.map(|member| &*member.zone).filter(|zone| !zone.is_empty()).collect()
 }
 
 /// The zones whose loss would stop a cluster with these `voters`, or lose data.
-pub(crate) fn risks(map: &Metadata, voters: &BTreeSet<NodeId>) -> Vec<Risk> {
+pub(crate) fn risks(map: &Metadata, voters: &VecSet<NodeId>) -> Vec<Risk> {
     let risk = |zone: &str| {
         let survives = |node: &&NodeId| map.is_up(**node) && of(map, **node) != zone;
         let is_lost = |copies: &[NodeId]| {
             copies.iter().any(|node| map.is_up(*node)) && !copies.iter().any(|node| survives(&node))
         };
         let stops = !voters.is_empty() && 2 * voters.iter().filter(survives).count() <= voters.len();
-        let holders: BTreeSet<NodeId> = map.keepers.keys().copied().collect();
+        let holders: VecSet<NodeId> = map.keepers.keys().copied().collect();
         let silent = holders.iter().filter(|node| !survives(node)).copied().collect();
         Risk {
             zone: zone.into(),
@@ -98,10 +98,11 @@ mod tests {
     use crate::cluster::metadata::tests::{admit, member};
     use crate::cluster::metadata::{Change, Member};
     use crate::cluster::plan::{completed, plan};
+    use crate::ordered::VecSet;
 
     /// A cluster that has come to rest after each of its members has joined, and its voters. A zone is a letter.
-    fn grown(zones: &str, copies: usize, max_bytes: Option<u64>) -> (Metadata, BTreeSet<NodeId>) {
-        let (mut map, mut voters) = (Metadata::default(), BTreeSet::from([1]));
+    fn grown(zones: &str, copies: usize, max_bytes: Option<u64>) -> (Metadata, VecSet<NodeId>) {
+        let (mut map, mut voters) = (Metadata::default(), VecSet::from([1]));
         for (id, zone) in (1..).zip(zones.chars()) {
             let member = Member { zone: zone.to_string().replace('-', ""), ..member(id) };
             if id == 1 {
@@ -117,7 +118,7 @@ mod tests {
         (map, voters)
     }
 
-    fn rest(map: Metadata, voters: &mut BTreeSet<NodeId>) -> Metadata {
+    fn rest(map: Metadata, voters: &mut VecSet<NodeId>) -> Metadata {
         let all = map.members.keys().copied().collect();
         if let Some(chosen) = choose_voters(&map, voters, &all, |_| true) {
             *voters = chosen;
@@ -127,7 +128,7 @@ mod tests {
         while let Some(change) = hint_holders::step(&map, |_| true) {
             map.apply(change);
         }
-        assert_eq!(plan(&map, &BTreeSet::new()), []);
+        assert_eq!(plan(&map, &VecSet::new()), []);
         map
     }
 

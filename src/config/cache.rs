@@ -10,6 +10,7 @@ use super::table::{Id, Kind};
 use super::upstream::{Overrides, has_password};
 use super::value::print_memory;
 use super::{Config, id};
+use crate::ordered::ColdSort;
 use crate::text::number::{parse_memory, parse_yes_no};
 use std::fmt;
 
@@ -285,7 +286,7 @@ impl Caches {
         let mut all = Vec::from_iter(
             self.iter().chain(others.iter().filter(|other| self.has_room_for(other))).cloned(),
         );
-        all.sort_by_key(|cache| cache.db);
+        all.cold_sort_by_key(|cache| cache.db);
         Caches(all)
     }
 

@@ -8,6 +8,7 @@ use super::cache::{Caches, MAX_CACHES, shown};
 use super::passwords::HIDDEN;
 use super::table::Id;
 use super::{Config, id, to_bytes, value};
+use crate::ordered::ColdSort;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -195,7 +196,7 @@ fn parse_servers(words: &[&str]) -> Result<Option<Listed>, &'static str> {
     }
     let mut names: Vec<String> =
         servers.iter().map(|server| server.name.clone().unwrap_or_else(|| server.address())).collect();
-    names.sort_unstable();
+    names.cold_sort();
     if names.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err("two servers have the same name or address");
     }

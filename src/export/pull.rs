@@ -5,6 +5,7 @@
 use crate::cluster::link::{CallError, Frame, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::memory::aside;
+use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::export::Positions;
 use crate::state::keyspace::partition::{PARTITIONS, Partition, PartitionSet};
@@ -15,7 +16,6 @@ use crate::transport::data::{NOT_UNDERSTOOD, is_down, kind, link, open_link};
 use crate::worker::Worker;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const ENTRY_BYTES: usize = 2 << 10;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// For some partitions, the entry that the tail of the primary follows, as it lacks the feed's position.
-pub(super) type Gaps = BTreeMap<u8, EntryId>;
+pub(super) type Gaps = VecMap<u8, EntryId>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Question {

@@ -9,6 +9,7 @@ use super::settings::Settings;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::engine::encoding;
+use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::export::{Feed, Positions};
 use crate::state::keyspace::partition::PartitionSet;
@@ -16,7 +17,6 @@ use crate::state::replication::recent::EntryId;
 use crate::worker::Worker;
 use crate::worker::tasks::erased;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ struct Pump {
     feed: Arc<Feed>,
     positions: Positions,
     /// Each with the time at which it was found.
-    gaps: BTreeMap<u8, (EntryId, u64)>,
+    gaps: VecMap<u8, (EntryId, u64)>,
     merge: Merge,
     settings: Settings,
     indexes: Indexes,
@@ -58,7 +58,7 @@ pub(super) async fn run(
     let pump = Rc::new(RefCell::new(Pump {
         feed: Arc::clone(feed),
         positions,
-        gaps: BTreeMap::new(),
+        gaps: VecMap::new(),
         merge: Merge::new(feed.status().as_of_ns),
         settings,
         indexes,
@@ -66,7 +66,7 @@ pub(super) async fn run(
         pinged_ns: now_ns,
         advanced_ns: now_ns,
     }));
-    let (mut tasks, mut asked) = (JoinSet::new(), BTreeSet::new());
+    let (mut tasks, mut asked) = (JoinSet::new(), VecSet::new());
     loop {
         let others =
             cluster.serving_nodes().into_iter().filter(|node| cluster.is_on() && *node != cluster.me());

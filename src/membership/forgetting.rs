@@ -7,9 +7,9 @@ use crate::cluster::declared::Record;
 use crate::cluster::forgetting;
 use crate::cluster::metadata::{Change, Member, NodeId, Outcome};
 use crate::config::id;
+use crate::ordered::VecMap;
 use crate::process::until_due;
 use crate::state::cluster::announced;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -28,7 +28,7 @@ impl Membership {
     /// Forgets the members that are gone, whenever this node leads.
     pub(super) async fn forget_absent(self: Rc<Self>) {
         let Some(consensus) = self.consensus() else { return };
-        let mut absences = BTreeMap::<(NodeId, u64), Absence>::new();
+        let mut absences = VecMap::<(NodeId, u64), Absence>::new();
         loop {
             sleep(until_due(INTERVAL)).await;
             let (map, mut earlier) = (self.map(), std::mem::take(&mut absences));
@@ -66,7 +66,7 @@ impl Membership {
         let check = || forgetting::obstacle(&self.map(), &consensus.voters(), member.id).map_or(Ok(()), Err);
         check()?;
         // The map does not tell whether a primary that has restarted is still looking for the best disk.
-        let (map, mut by_primary) = (self.map(), BTreeMap::<NodeId, Vec<u8>>::new());
+        let (map, mut by_primary) = (self.map(), VecMap::<NodeId, Vec<u8>>::new());
         for (number, assignment) in map.numbered() {
             by_primary
                 .entry(assignment.primary().ok_or("a partition has no primary")?)

@@ -9,8 +9,8 @@ use crate::cluster::metadata::{Assignment, Change, Member, Metadata, NodeId};
 use crate::cluster::returning::Has;
 use crate::command::cluster::view::slots_text;
 use crate::config::id;
+use crate::ordered::VecMap;
 use crate::replication::reconciler::{Duties, LastCopies, has_heirs};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -148,7 +148,7 @@ impl Membership {
     }
 
     /// Whether these primaries say that they have these partitions. The map may not know yet that one has died.
-    pub(super) async fn are_served(&self, map: &Metadata, by_primary: &BTreeMap<NodeId, Vec<u8>>) -> bool {
+    pub(super) async fn are_served(&self, map: &Metadata, by_primary: &VecMap<NodeId, Vec<u8>>) -> bool {
         for (node, partitions) in by_primary {
             let primary = &map.members[node];
             let told =

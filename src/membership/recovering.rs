@@ -9,12 +9,12 @@ use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus::{Consensus, Progress};
 use crate::cluster::metadata::{Member, NodeId, PARTITIONS};
 use crate::cluster::recovery::{self, EXPELLED, Holding, Losses};
+use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::replication::Role;
 use crate::transport::control;
 use crate::worker::tasks::erased;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ enum Request {
     /// That recovery has ended.
     Release(u64),
     /// Lead that recovery, as your log is the latest. These members do not answer.
-    Lead(u64, BTreeSet<NodeId>),
+    Lead(u64, VecSet<NodeId>),
 }
 
 /// What a survivor tells about itself.
@@ -48,14 +48,14 @@ struct Report {
     holdings: Vec<Option<Holding>>,
 }
 
-type Reports = BTreeMap<NodeId, Report>;
+type Reports = VecMap<NodeId, Report>;
 
 impl Membership {
     /// Carries out the CLUSTER RECOVERs of clients, one after the other.
     pub(super) async fn recover_for_admins(self: Rc<Self>) {
         loop {
             for done in self.state.cluster.recoveries.receive().await {
-                let recovered = self.recover(fastrand::u64(1..), BTreeSet::new()).await;
+                let recovered = self.recover(fastrand::u64(1..), VecSet::new()).await;
                 // The client's next request should find the cluster at work.
                 let (cluster, until) = (&self.state.cluster, Instant::now() + SERVING_TIMEOUT);
                 while recovered.is_ok()
@@ -82,7 +82,7 @@ impl Membership {
     }
 
     /// Runs the recovery `number`, without asking the `silent` members; returns what it has done.
-    async fn recover(self: &Rc<Self>, number: u64, mut silent: BTreeSet<NodeId>) -> Result<String, Failure> {
+    async fn recover(self: &Rc<Self>, number: u64, mut silent: VecSet<NodeId>) -> Result<String, Failure> {
         let consensus = self.consensus().ok_or("this node has not been let into a cluster")?;
         let mut reports = Reports::new();
         let outcome = self.survey_and_force(&consensus, number, &mut silent, &mut reports).await;
@@ -100,7 +100,7 @@ impl Membership {
         self: &Rc<Self>,
         consensus: &Consensus,
         number: u64,
-        silent: &mut BTreeSet<NodeId>,
+        silent: &mut VecSet<NodeId>,
         reports: &mut Reports,
     ) -> Result<String, Failure> {
         let mut until = None;
@@ -139,7 +139,7 @@ impl Membership {
         self: &Rc<Self>,
         consensus: &Consensus,
         number: u64,
-        silent: &mut BTreeSet<NodeId>,
+        silent: &mut VecSet<NodeId>,
         reports: &mut Reports,
     ) -> Result<(), Failure> {
         let map = consensus.latest_metadata()?;

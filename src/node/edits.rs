@@ -12,6 +12,7 @@ use crate::cluster::metadata::Setting;
 use crate::command::cluster::files;
 use crate::command::server::declared::{edits, in_effect, is_agreed};
 use crate::config::{id, to_bytes};
+use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::worker::Worker;
 use apply::{Applier, UNANSWERED, is_of_upstream};
@@ -86,7 +87,7 @@ async fn await_present_settings(state: &State) {
 /// Names what a member cannot apply, as it has no record of its earlier files by which to tell an edit from a command.
 fn warn_of_differences(state: &State) {
     let (wanted, present) = (state.declared.get().values, in_effect(state, &state.cluster.map()));
-    let items = BTreeSet::from_iter(wanted.keys().chain(present.keys()));
+    let items: BTreeSet<_> = wanted.keys().chain(present.keys()).collect_tree();
     let differing = Vec::from_iter(items.into_iter().filter(|item| wanted.get(item) != present.get(item)));
     if !differing.is_empty() {
         tracing::warn!(

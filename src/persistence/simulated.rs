@@ -10,11 +10,11 @@ use crate::cluster::returning;
 use crate::cluster::saved::Survey;
 use crate::command::cluster::health::Health;
 use crate::command::cluster::safety;
+use crate::ordered::{VecMap, VecSet};
 use crate::replication::reconciler::{Reconciler, has_heirs};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::{Purpose, Stop, has_rules};
 use crate::state::{State, saved};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Makes a process a member of `cluster`. If it `loads`, it does so from its snapshots.
 pub fn start(state: &State, cluster: u64, loads: bool) -> Result<(), String> {
@@ -39,7 +39,7 @@ pub fn start(state: &State, cluster: u64, loads: bool) -> Result<(), String> {
 }
 
 /// Tells a node what its part of the consensus would.
-pub fn note_voters(state: &State, nodes: BTreeSet<NodeId>, is_changing: bool) {
+pub fn note_voters(state: &State, nodes: VecSet<NodeId>, is_changing: bool) {
     state.cluster.contact.note_voters(Voters { nodes, is_changing });
 }
 
@@ -97,7 +97,7 @@ pub fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
 
 /// What a node that stops has left to do: the number of partitions to hand over, and those of which it is a replica, by their
 /// primaries. `None` if nobody can take any.
-pub fn duties(state: &State, reconciler: &Reconciler) -> Option<(usize, BTreeMap<NodeId, Vec<u8>>)> {
+pub fn duties(state: &State, reconciler: &Reconciler) -> Option<(usize, VecMap<NodeId, Vec<u8>>)> {
     let map = state.cluster.map();
     let duties = reconciler.duties(state, &map);
     has_heirs(&map, state.cluster.me()).then_some((duties.partitions, duties.copies))

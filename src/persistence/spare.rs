@@ -6,6 +6,7 @@
 
 use crate::config::id;
 use crate::engine::replay::Replayer;
+use crate::ordered::VecMap;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::{Dbs, Partition, PartitionSet};
 use crate::state::replication::Role;
@@ -16,7 +17,6 @@ use crate::store::db::Tombstone;
 use crate::store::rdb::Leniency;
 use crate::store::rdb::file::{Access, FileReader, Item, Key, tombstones};
 use crate::store::table::Keyed;
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
 use std::io::BufReader;
@@ -81,9 +81,9 @@ fn read(
     cluster: u64,
     path: &Path,
     numbers: &[u8],
-) -> Result<(Description, BTreeMap<u8, Dbs>), Box<dyn Error>> {
+) -> Result<(Description, VecMap<u8, Dbs>), Box<dyn Error>> {
     let (keyspace, limits, now_ms) = (&state.keyspace, crate::engine::encoding::limits(state), unix_ms());
-    let mut copies: BTreeMap<_, _> =
+    let mut copies: VecMap<_, _> =
         numbers.iter().map(|at| (*at, Dbs::new(keyspace.max_databases()))).collect();
     let mut description = Description::of_all(keyspace.sharding().unsharded);
     // The file that the cluster was founded with may have been loaded with these.

@@ -6,9 +6,9 @@
 
 use super::{RETRY_DELAY, propose};
 use crate::cluster::regions::Regions;
+use crate::ordered::VecSet;
 use crate::state::transaction::Ask;
 use crate::transaction::{Net, ask, join_all, within};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long flushes wait for a step, and a step for flushes.
@@ -22,7 +22,7 @@ const ASK_DELAY: Duration = Duration::from_millis(2);
 /// Has all running members hold flushes back for a step from the table with this `revision`; false if that takes too long.
 pub(super) async fn hold(net: &Net, revision: u64) -> bool {
     let asking = async {
-        let mut holding = BTreeSet::new();
+        let mut holding = VecSet::new();
         loop {
             let map = net.worker().state.cluster.map();
             let running = map.members.keys().copied().filter(|node| map.is_up(*node));

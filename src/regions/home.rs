@@ -2,7 +2,7 @@
 
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::regions::Regions;
-use crate::ordered::ColdSort;
+use crate::ordered::{ColdSort, VecMap};
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::cluster::load::Load;
@@ -10,7 +10,6 @@ use crate::state::keyspace::partition::Unsharded;
 use crate::state::transaction::regions::Space;
 use crate::state::transaction::{Answer, Ask};
 use crate::transaction::{Net, ask, join_all};
-use std::collections::BTreeMap;
 
 /// The node that a region's clients use gets it unless it has so many more regions than another node.
 const MAX_LEAD: usize = 4;
@@ -71,7 +70,7 @@ pub(super) async fn choose(
 }
 
 /// The space that the serving nodes have for database `db`, as far as they answer.
-async fn spaces(net: &Net, db: usize) -> BTreeMap<NodeId, Space> {
+async fn spaces(net: &Net, db: usize) -> VecMap<NodeId, Space> {
     let space = |node| async move {
         let Answer::Space(space) = ask(net, node, Ask::Space(db)).await else { return None };
         Some((node, space))

@@ -33,13 +33,14 @@ pub use pace::Pace;
 pub use promoting::positions;
 
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Period};
+use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::ReplicationStream;
 use crate::state::replication::recent::{EntryId, LogEntry};
 use promoting::Promotion;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -121,24 +122,24 @@ pub struct Reconciler {
     served_ns: Option<u64>,
     /// When the records of requests were last looked through.
     tidied_ns: u64,
-    streams: BTreeMap<NodeId, StreamProgress>,
+    streams: VecMap<NodeId, StreamProgress>,
     /// The partition that is being synced to each node: one at a time.
-    syncing: BTreeMap<NodeId, u8>,
+    syncing: VecMap<NodeId, u8>,
     /// Partitions that this node will serve once it knows what their replicas have.
-    promoting: BTreeMap<u8, Promotion>,
+    promoting: VecMap<u8, Promotion>,
     /// Partitions whose copies here come from disk, and have yet to be compared with the others.
     restoring: restoring::Restoring,
     /// Questions to send to each replica next.
-    questions: BTreeMap<NodeId, Vec<Question>>,
+    questions: VecMap<NodeId, Vec<Question>>,
     /// Replicas that have caught up, and so may count as in sync at any moment: replies wait for them even
     /// during another full sync.
-    reported: BTreeSet<(u8, Period, NodeId)>,
+    reported: VecSet<(u8, Period, NodeId)>,
     /// Those of them whose report is yet to be proposed.
     finished: Finished,
     /// Partitions that this node continues to lead, for which the new map has not been applied yet.
-    deferred: BTreeSet<u8>,
+    deferred: VecSet<u8>,
     /// Nodes that have been cut off, though the map does not say so yet.
-    cut: BTreeSet<NodeId>,
+    cut: VecSet<NodeId>,
     /// Changes to propose; the first of them is pending.
     wishes: VecDeque<Change>,
     /// Whether a map has arrived since that one was proposed, which may include it.
@@ -155,7 +156,7 @@ pub struct Reconciler {
 }
 
 /// Replicas that have caught up, and since when.
-type Finished = BTreeMap<(u8, Period, NodeId), u64>;
+type Finished = VecMap<(u8, Period, NodeId), u64>;
 
 /// A stream, and the progress of its lanes.
 struct StreamProgress {
@@ -214,15 +215,15 @@ impl Reconciler {
             calls: 0,
             served_ns: None,
             tidied_ns: 0,
-            streams: BTreeMap::new(),
-            syncing: BTreeMap::new(),
-            promoting: BTreeMap::new(),
+            streams: VecMap::new(),
+            syncing: VecMap::new(),
+            promoting: VecMap::new(),
             restoring: restoring::Restoring::default(),
-            questions: BTreeMap::new(),
-            reported: BTreeSet::new(),
-            finished: BTreeMap::new(),
-            deferred: BTreeSet::new(),
-            cut: BTreeSet::new(),
+            questions: VecMap::new(),
+            reported: VecSet::new(),
+            finished: VecMap::new(),
+            deferred: VecSet::new(),
+            cut: VecSet::new(),
             wishes: VecDeque::new(),
             is_overtaken: false,
             is_leaving: false,

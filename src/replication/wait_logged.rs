@@ -7,6 +7,7 @@ use crate::cluster::metadata::NodeId;
 use crate::cluster::saved::Saved;
 use crate::engine::client::job::WaitRequest;
 use crate::engine::place::forwarded::by_primary;
+use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::partition::PartitionSet;
@@ -14,7 +15,6 @@ use crate::state::log::Goal;
 use crate::state::replication::Role;
 use crate::transport::data::{kind, link};
 use crate::worker::{Worker, mail};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +84,7 @@ async fn count(worker: &Rc<Worker>, written: PartitionSet, is_local: &mut bool) 
         copies.extend(replicas);
     }
     *is_local |= are_synced;
-    let mut synced: BTreeMap<NodeId, bool> = copies.iter().flatten().map(|node| (*node, false)).collect();
+    let mut synced: VecMap<NodeId, bool> = copies.iter().flatten().map(|node| (*node, false)).collect();
     for (node, is_synced) in &mut synced {
         *is_synced = ask(worker, *node, &[]).await.is_some_and(|(is_synced, _)| is_synced);
     }

@@ -33,12 +33,12 @@ use super::transaction::queue::Queue;
 use crate::cluster::link::{Identity, Steering, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome};
 use crate::cluster::plan::Outlook;
+use crate::ordered::{VecMap, VecSet};
 use atomic_waker::AtomicWaker;
 use contact::Contact;
 use lease::Lease;
 use map::CurrentMap;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -71,7 +71,7 @@ pub struct Cluster {
     /// The number of workers: replication streams have a lane for each.
     pub workers: usize,
     /// The links to which other nodes may open further connections, by node and name.
-    pub accepted_links: Mutex<BTreeMap<(NodeId, u64), Steering>>,
+    pub accepted_links: Mutex<VecMap<(NodeId, u64), Steering>>,
     /// Settings that clients change, to be proposed in order.
     pub settings_proposals: Mailbox<Arc<SettingsProposal>>,
     /// The version of the map whose settings this node has applied.
@@ -249,7 +249,7 @@ impl Cluster {
     }
 
     /// How many records of this node each of its replicas has not acknowledged.
-    pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
+    pub(crate) fn lags(&self) -> VecMap<NodeId, u64> {
         let streams: Vec<_> = self.streams.lock().iter().filter_map(Weak::upgrade).collect();
         let open = streams.iter().filter(|stream| !stream.is_over() && !stream.is_broken());
         open.map(|stream| (stream.node, stream.in_all_lanes(ReplicationStream::behind))).collect()
@@ -404,7 +404,7 @@ impl Cluster {
 
     /// Members that may be gone although the map does not say so. Without a lease, a node receives no newer
     /// map; with one, it does within a second.
-    pub fn doubted(&self) -> BTreeSet<NodeId> {
+    pub fn doubted(&self) -> VecSet<NodeId> {
         let (now_ns, has_lease) = (self.now_ns(), self.has_lease());
         let mut unreached = self.contact.unreached(now_ns);
         unreached.retain(|_, failure| !has_lease || now_ns.saturating_sub(failure.seen_ns) < MAP_NS);
@@ -413,7 +413,7 @@ impl Cluster {
 
     /// Members that have just fallen silent: others are about to take their places. If the map still lists
     /// one of them after a second, only this node cannot reach it; without a lease, this node is cut off.
-    pub fn lost(&self) -> BTreeSet<NodeId> {
+    pub fn lost(&self) -> VecSet<NodeId> {
         let (now_ns, has_lease) = (self.now_ns(), self.has_lease());
         let mut unreached = self.contact.unreached(now_ns);
         unreached.retain(|_, failure| has_lease && now_ns.saturating_sub(failure.since_ns) < MAP_NS);

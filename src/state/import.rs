@@ -21,6 +21,7 @@ use crate::cluster::key::Key;
 use crate::cluster::metadata::{NodeId, Setting, Settings};
 use crate::config::features::{Features, Switches};
 use crate::config::{Config, id, to_bytes};
+use crate::ordered::CollectTree;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -100,7 +101,7 @@ impl Plan {
 
     /// What `changes` make of a `plan`.
     pub(crate) fn changed(plan: Option<&Plan>, changes: &Settings) -> Option<Plan> {
-        Plan::read(&plan.into_iter().flat_map(Plan::settings).chain(changes.iter().cloned()).collect())
+        Plan::read(&plan.into_iter().flat_map(Plan::settings).chain(changes.iter().cloned()).collect_tree())
     }
 
     /// All its settings.

@@ -6,7 +6,7 @@ pub(crate) mod tombstones;
 pub mod watchers;
 
 use super::stats::Counter;
-use crate::ordered::ColdSort;
+use crate::ordered::{ColdSort, VecMap};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -92,7 +92,7 @@ pub struct Memcache {
     /// Connections that watch events.
     pub watchers: watchers::Watchers,
     /// The sockets on which the node accepts connections of this protocol, by file descriptor.
-    pub listeners: Mutex<BTreeMap<i32, Listener>>,
+    pub listeners: Mutex<VecMap<i32, Listener>>,
     /// The verbosity that a client has set. It has no effect but to be reported.
     pub verbosity: AtomicU32,
     /// When the TLS files were last reloaded, as Unix time in ms; 0 if not since the node started.

@@ -6,6 +6,7 @@
 use crate::cluster::key::Key;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::cluster::search;
+use crate::ordered::CollectTree;
 use crate::state::sync::event_count::EventCount;
 use crate::store::index::Schemas;
 use crate::store::index::schema::Schema;
@@ -167,7 +168,7 @@ impl Definitions {
                 }
             }
         }
-        let schemas = by_db.into_iter().map(|(db, own)| (db, Schemas::new(own))).collect();
+        let schemas = by_db.into_iter().map(|(db, own)| (db, Schemas::new(own))).collect_tree();
         Definitions { version: self.version + 1, revision, all, schemas, aliases }
     }
 }

@@ -9,6 +9,7 @@ use super::types::listpack::Element;
 use super::types::set::Set;
 use super::types::zset::{AddOptions, ZSet};
 use super::value::Object;
+use crate::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -45,7 +46,7 @@ impl Part {
 
     /// One member of a set, which it may lack.
     pub(crate) fn member(name: &[u8]) -> Part {
-        Part { names: BTreeSet::from([name.to_vec()]), ..Part::default() }
+        Part { names: [name.to_vec()].into_iter().collect_tree(), ..Part::default() }
     }
 }
 

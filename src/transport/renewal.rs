@@ -7,10 +7,10 @@ use super::{CONNECT_TIMEOUT, relay, time_for_attempts};
 use crate::cluster::link::Route;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
+use crate::ordered::{VecMap, VecSet};
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::protection::{OpenLink, is_marked, mark, stale_marks};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ async fn renew_outdated(state: &State) {
         let links = state.cluster.protection.links();
         sleep(until_due(INTERVAL)).await;
         let wanted = state.wanted_terms();
-        let mut in_vain = BTreeSet::new();
+        let mut in_vain = VecSet::new();
         for link in links.into_iter().filter(|link| link.is_ours && !link.steering.has_ended()) {
             let present = (link.node(), link.steering.terms());
             // For a stalled link, `relay::steer` is looking for a new connection.
@@ -61,10 +61,10 @@ async fn renew(state: &State, mut link: OpenLink) -> Option<Route> {
 }
 
 async fn end_refused(state: &State) {
-    let mut ages: BTreeMap<(NodeId, u64), u32> = BTreeMap::new();
+    let mut ages: VecMap<(NodeId, u64), u32> = VecMap::new();
     loop {
         sleep(until_due(INTERVAL)).await;
-        let (before, mut ended) = (std::mem::take(&mut ages), BTreeMap::new());
+        let (before, mut ended) = (std::mem::take(&mut ages), VecMap::new());
         for link in state.cluster.protection.links() {
             let Some(why) = state.objection_to(&link) else { continue };
             let name = (link.node(), link.name);

@@ -11,10 +11,10 @@ use crate::client::Address;
 use crate::client::pipeline::{Dialect, Failure};
 use crate::client::redirection::Owners;
 use crate::client::topology::Shard;
+use crate::ordered::VecSet;
 use crate::worker::tasks::{erased, spawn_local};
 use shoal_protocol::resp::Reply;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(super) struct Slots {
     learned: Cell<usize>,
     /// Why a node has last given no map, and the nodes that have refused to give one.
     failure: RefCell<Failure>,
-    refusers: RefCell<BTreeSet<usize>>,
+    refusers: RefCell<VecSet<usize>>,
     /// Tells that a node has answered or failed.
     heard: Notify,
 }

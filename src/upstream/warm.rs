@@ -17,6 +17,7 @@ pub(crate) use drain::{before_import, drain};
 
 use super::{Pool, Target, pool};
 use crate::config::upstream::Kind;
+use crate::ordered::VecSet;
 use crate::state::keyspace::evict;
 use crate::state::transaction::Ask;
 use crate::state::warm::notes::{Backlog, is_abandoned};
@@ -171,7 +172,7 @@ fn warn(state: &State, backlog: &Backlog, logged: &mut BTreeSet<String>) {
         logged.clear();
     }
     let warm = (0..state.keyspace.databases()).filter(|db| state.upstreams.is_warm(*db));
-    let modes = BTreeSet::from_iter(warm.map(|db| state.warm.plans.of(db).copies)).into_iter().map(|copies| if copies {
+    let modes = VecSet::from_iter(warm.map(|db| state.warm.plans.of(db).copies)).into_iter().map(|copies| if copies {
         "warm mode: writes and flushes are copied to the upstream servers".into()
     } else {
         "warm mode: writes remove their keys from the upstream servers, and flushes empty them. To keep a way back, set upstream-writes copy".into()

@@ -17,12 +17,13 @@ use crate::node;
 use crate::world::{MS, World};
 use shoal::cluster::metadata::{Assignment, Change, NodeId, Standing};
 use shoal::cluster::plan::plan;
+use shoal::ordered::VecSet;
 use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication;
 use shoal::store::entry::ValueRef;
 use shoal::store::rdb;
 use shoal::store::table::Keyed;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub struct Checks {
@@ -152,7 +153,7 @@ pub fn can_lose(w: &World, at: usize, with_disk: bool) -> bool {
         |other: NodeId| w.group.last().is_draining(other) || w.nodes[consensus::place(other)].is_drained;
     let keeps = |other: NodeId| stays(other) && is_there(w, other) && !is_drained(other);
     let kept = |a: &Assignment| a.in_sync.iter().any(|other| keeps(*other));
-    let can_agree = |voters: &BTreeSet<NodeId>| {
+    let can_agree = |voters: &VecSet<NodeId>| {
         let left = voters.iter().filter(|voter| stays(**voter)).count();
         with_disk || !voters.contains(&id) || left * 2 > voters.len()
     };
@@ -208,7 +209,7 @@ pub fn is_unsettled(w: &World) -> Option<String> {
             return Some(format!("partition {number} is not served: {a:?}"));
         }
     }
-    let changes = plan(map, &BTreeSet::new());
+    let changes = plan(map, &VecSet::new());
     (!changes.is_empty()).then(|| format!("to be changed: {changes:?}"))
 }
 

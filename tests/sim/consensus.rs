@@ -11,7 +11,8 @@ use crate::planted::Fault;
 use crate::world::{MS, World};
 use shoal::cluster::metadata::{Change, Metadata, NodeId, Outcome};
 use shoal::cluster::returning::admission;
-use std::collections::{BTreeSet, VecDeque};
+use shoal::ordered::VecSet;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Interval between heartbeats in ns.
@@ -31,7 +32,7 @@ pub enum Entry {
     Change(Change),
     Return(crate::disks::Return),
     Learner(NodeId),
-    Voters(BTreeSet<NodeId>),
+    Voters(VecSet<NodeId>),
 }
 
 type Told = Box<dyn FnOnce(&mut World, Result<Outcome, ()>)>;
@@ -48,8 +49,8 @@ pub struct Group {
     /// The metadata after each entry.
     maps: Vec<Arc<Metadata>>,
     outcomes: Vec<Outcome>,
-    pub voters: BTreeSet<NodeId>,
-    pub learners: BTreeSet<NodeId>,
+    pub voters: VecSet<NodeId>,
+    pub learners: VecSet<NodeId>,
     /// Proposals of deposed leaders with their terms: they may still be committed, unless an entry of a later
     /// term is.
     limbo: Vec<(u64, Entry)>,
@@ -67,8 +68,8 @@ impl Group {
             term: 0,
             maps: vec![Arc::new(map)],
             outcomes: vec![Outcome::Unchanged],
-            voters: BTreeSet::new(),
-            learners: BTreeSet::new(),
+            voters: VecSet::new(),
+            learners: VecSet::new(),
             limbo: Vec::new(),
             planted,
             last_term: 0,
@@ -105,7 +106,7 @@ impl Group {
             }
             Entry::Voters(voters) => {
                 let mut all = std::mem::take(&mut self.learners);
-                all.append(&mut self.voters);
+                all.extend(std::mem::take(&mut self.voters));
                 self.voters = voters.clone();
                 self.learners = all.difference(voters).copied().collect();
                 Outcome::Changed
@@ -181,7 +182,7 @@ pub fn map_of(w: &World, at: usize) -> Arc<Metadata> {
 }
 
 /// The voters, and the future voters during a change of members: a majority of each is required.
-pub fn electorates(w: &World) -> Vec<BTreeSet<NodeId>> {
+pub fn electorates(w: &World) -> Vec<VecSet<NodeId>> {
     let pending = w.nodes.iter().filter(|node| node.alive).flat_map(|node| &node.raft.pending);
     let wanted = pending.filter_map(|proposal| match &proposal.entry {
         Entry::Voters(voters) => Some(voters.clone()),
@@ -221,7 +222,7 @@ fn election_timeout(w: &mut World, at: usize) -> u64 {
 
 /// How long after a leader is missed a node may start an election, in ns.
 fn turn(w: &World, at: usize) -> u64 {
-    5 * MS + w.group.voters.range(..w.nodes[at].id).count() as u64 * TURN
+    5 * MS + w.group.voters.iter().filter(|voter| **voter < w.nodes[at].id).count() as u64 * TURN
 }
 
 fn watch(w: &mut World, at: usize) {
@@ -364,9 +365,9 @@ fn judge(w: &mut World, (at, life): (usize, u64), term: u64, asked: u64) {
         (raft.term, raft.hint, raft.heard) = (term, Some(at as NodeId + 1), w.now);
         take.push(other);
     }
-    let heard: BTreeSet<NodeId> =
+    let heard: VecSet<NodeId> =
         take.iter().filter(|other| reaches(w, **other, at)).map(|other| w.nodes[*other].id).collect();
-    let most = |voters: &BTreeSet<NodeId>| voters.intersection(&heard).count() * 2 > voters.len();
+    let most = |voters: &VecSet<NodeId>| voters.intersection(&heard).count() * 2 > voters.len();
     let follows = most(&w.group.voters);
     if follows {
         commit(w, at, &most);
@@ -404,7 +405,7 @@ fn step_down(w: &mut World, at: usize, newer: u64) {
 }
 
 /// Commits, in order, the entries that a majority has accepted.
-fn commit(w: &mut World, at: usize, most: &impl Fn(&BTreeSet<NodeId>) -> bool) {
+fn commit(w: &mut World, at: usize, most: &impl Fn(&VecSet<NodeId>) -> bool) {
     while let Some(proposal) = w.nodes[at].raft.pending.front() {
         let allowed = match &proposal.entry {
             Entry::Voters(new) => most(new) && most(&w.group.voters),

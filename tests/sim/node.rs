@@ -12,6 +12,7 @@ use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::cluster::lease::LEASE_MS;
 use shoal::cluster::metadata::{Change, Member, NodeId, Outcome, Setting, Standing};
 use shoal::config::Config;
+use shoal::ordered::VecSet;
 use shoal::persistence::simulated;
 use shoal::replication::follower;
 use shoal::replication::reconciler::{self, Action, Pace, Position, Question, Reason, Reconciler};
@@ -19,7 +20,7 @@ use shoal::state::State;
 use shoal::state::cluster::Cluster;
 use shoal_testkit::TempDir;
 use shoal_testkit::operator::{Cache, Persistence};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -492,7 +493,7 @@ fn look_after_members(w: &mut World, at: usize) {
     let (map, now_ns) = (consensus::map_of(w, at), clock(w, at));
     let ended = map.members.keys().filter(|node| network::refuses(w, at, consensus::place(**node)));
     let ended = ended.copied().collect();
-    w.nodes[at].leader.note_processes(BTreeSet::new(), ended);
+    w.nodes[at].leader.note_processes(VecSet::new(), ended);
     let mut changes = w.nodes[at].leader.wants(&map, now_ns);
     let is_wiped = |node: &&NodeId| {
         let at = consensus::place(**node);

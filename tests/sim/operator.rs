@@ -7,12 +7,13 @@ use crate::data::Said;
 use crate::world::{Setting, Trace, World};
 use crate::{consensus, faults, leaving, node, snapshots};
 use shoal::cluster::metadata::{Change, Standing};
+use shoal::ordered::VecSet;
 use shoal::persistence::simulated;
 use shoal::state::keyspace::partition::partition_of;
 use shoal_testkit::operator::{self, Action, Cache, Outcome, Plan, Request, Site};
 use shoal_testkit::{Value, notation, value};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
@@ -128,7 +129,7 @@ impl Site for Simulated {
 
     fn settled(&mut self, machine: usize) -> Outcome {
         let map = self.w.nodes[self.places[&machine]].state.cluster.map();
-        let changes = shoal::cluster::plan::plan(&map, &BTreeSet::new());
+        let changes = shoal::cluster::plan::plan(&map, &VecSet::new());
         expect(changes.is_empty() && map.moving() == 0, &format!("to be changed: {changes:?}"))
     }
 

@@ -6,13 +6,12 @@ use crate::admin::session::{Session, bytes, items, pairs, text};
 use crate::cluster::metadata::{Assignment, Member, NodeId, PARTITIONS};
 use crate::command::cluster::health::Health;
 use crate::config::id;
-use crate::ordered::ColdSort;
+use crate::ordered::{ColdSort, VecSet};
 use crate::state::State;
 use axum::{Extension, Json};
 use serde::Serialize;
 use serde_json::{Value, json};
 use shoal_protocol::resp::Reply;
-use std::collections::BTreeSet;
 
 pub(super) const LIST_REGIONS: [&str; 3] = ["CLUSTER", "REGION", "LIST"];
 
@@ -90,7 +89,7 @@ fn of_cluster(state: &State) -> Value {
     })
 }
 
-fn node(state: &State, health: &Health, doubted: &BTreeSet<NodeId>, member: &Member) -> Value {
+fn node(state: &State, health: &Health, doubted: &VecSet<NodeId>, member: &Member) -> Value {
     let (map, id) = (&*health.map, member.id);
     let count = |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
     json!({

@@ -4,13 +4,13 @@ use super::Tone;
 use crate::admin::members::{self, Condition};
 use crate::cluster::metadata::NodeId;
 use crate::command::cluster::health::Health;
+use crate::ordered::VecMap;
 use crate::state::State;
-use std::collections::BTreeMap;
 
 /// What is compared. A node that is in no cluster has no members.
 #[derive(Default)]
 pub(super) struct Outline {
-    members: BTreeMap<NodeId, Seen>,
+    members: VecMap<NodeId, Seen>,
     leader: Option<NodeId>,
     failovers: u64,
     begun_empty: u64,

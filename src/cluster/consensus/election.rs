@@ -26,10 +26,10 @@ use super::timeouts::Timeouts;
 use super::wire::{PRE_VOTE, PROOF, PreVote, Types, decode, encode};
 use super::{Role, Status, log::Log};
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecSet;
 use openraft::error::Fatal;
 use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -268,9 +268,11 @@ impl<T: Transport> Electorate<T> {
     /// Whether a quorum of the voters, including this member, answers a question with yes.
     async fn agrees(&self, now: &RaftMetrics<NodeId, BasicNode>, kind: u8, question: Vec<u8>) -> bool {
         let configs = now.membership_config.membership().get_joint_config().clone();
-        let mut yes = BTreeSet::from([self.me]);
-        let quorum = |yes: &BTreeSet<NodeId>| {
-            configs.iter().all(|config| config.intersection(yes).count() > config.len() / 2)
+        let mut yes = VecSet::from([self.me]);
+        let quorum = |yes: &VecSet<NodeId>| {
+            configs
+                .iter()
+                .all(|config| yes.iter().filter(|node| config.contains(node)).count() > config.len() / 2)
         };
         let mut asked = JoinSet::new();
         for (id, node) in now.membership_config.nodes() {

@@ -7,6 +7,7 @@
 use super::Consensus;
 use super::wire::encode;
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::ordered::CollectTree;
 use openraft::{
     BasicNode, CommittedLeaderId, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote,
 };
@@ -58,10 +59,13 @@ impl Consensus {
             .members
             .values()
             .map(|member| (member.id, BasicNode::new(member.cluster_address())))
-            .collect();
+            .collect_tree();
         let meta = SnapshotMeta {
             last_log_id: last,
-            last_membership: StoredMembership::new(last, Membership::new(vec![BTreeSet::from([me])], nodes)),
+            last_membership: StoredMembership::new(
+                last,
+                Membership::new(vec![[me].into_iter().collect_tree()], nodes),
+            ),
             snapshot_id: format!("forced-{term}-{index}"),
         };
         let snapshot = Snapshot { meta, snapshot: Box::new(encode(map)?) };

@@ -1,6 +1,7 @@
 use super::*;
 use crate::cluster::metadata::tests::member;
 use crate::cluster::metadata::{Refusal, Setting};
+use crate::ordered::VecSet;
 use parking_lot::Mutex;
 use shoal_testkit::TempDir;
 use std::collections::{HashMap, HashSet};
@@ -213,7 +214,7 @@ fn three_nodes_agree_and_a_killed_leader_is_replaced_with_nothing_lost() {
         }
         let status = nodes[1].status().borrow().clone();
         assert_eq!((status.role, status.leader), (Role::Follower, Some(1)));
-        assert_eq!(status.voters, BTreeSet::from([1, 2, 3]));
+        assert_eq!(status.voters, VecSet::from([1, 2, 3]));
         let asked = nodes[1].propose(Change::Copies(9)).await;
         assert_eq!(asked, Err(ProposeError::NotLeader { leader: Some(1) }));
         for round in 0..2 {

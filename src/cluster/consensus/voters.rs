@@ -7,13 +7,13 @@
 use super::{Consensus, ProposeError};
 use crate::cluster::lead::{choose_voters, choose_voters_as};
 use crate::cluster::metadata::NodeId;
+use crate::ordered::{CollectTree, VecSet};
 use openraft::ChangeMembers;
-use std::collections::BTreeSet;
 
 /// The voters, as far as a member knows.
 #[derive(Clone, Default)]
 pub(crate) struct Voters {
-    pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) nodes: VecSet<NodeId>,
     /// Whether a change is under way, so that earlier voters may be needed as well.
     pub(crate) is_changing: bool,
 }
@@ -42,7 +42,7 @@ impl Consensus {
     pub(crate) async fn adjust_voters(
         &self,
         is_there: impl Fn(NodeId) -> bool,
-    ) -> Result<Option<BTreeSet<NodeId>>, ProposeError> {
+    ) -> Result<Option<VecSet<NodeId>>, ProposeError> {
         // A choice made before another change has ended might name members that have stopped since.
         let alone = self.inner.changing.lock().await;
         let stored = self.inner.raft.metrics().borrow().membership_config.clone();
@@ -51,9 +51,10 @@ impl Consensus {
         let chosen = choose_voters_as(Some(self.me()), &map, &voters, &learners, is_there);
         // The leader that started a change of voters may have died or given up halfway. Until the change is
         // completed, a quorum of the old voters is still needed.
-        let begun = group.get_joint_config().get(1).cloned();
+        let begun = group.get_joint_config().get(1).map(|voters| voters.iter().copied().collect());
         let Some(next) = chosen.or(begun) else { return Ok(None) };
-        self.change_alone(&alone, ChangeMembers::ReplaceAllVoters(next.clone())).await?;
+        self.change_alone(&alone, ChangeMembers::ReplaceAllVoters(next.iter().copied().collect_tree()))
+            .await?;
         Ok(Some(next))
     }
 

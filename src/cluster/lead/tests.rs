@@ -1,6 +1,7 @@
 use super::*;
 use crate::cluster::lease::{LEASE_MS, MARGIN_MS};
 use crate::cluster::metadata::{self, Outcome};
+use crate::ordered::VecSet;
 
 const MS: u64 = 1_000_000;
 /// When a lease granted at 0 has certainly expired, in ms.
@@ -108,7 +109,7 @@ fn replaced_member_at_the_same_address_is_removed() {
     leader.proved(1, 1000 * MS, &map, 1000 * MS);
     let mut look = |map: &Metadata, from_ms: u64, to_ms: u64| {
         let mut changes = Vec::new();
-        leader.note_processes(BTreeSet::new(), BTreeSet::from([2]));
+        leader.note_processes(VecSet::new(), VecSet::from([2]));
         for ms in (from_ms..to_ms).step_by(50) {
             leader.proved(1, ms * MS, map, ms * MS);
             for (node, member) in map.members.iter().filter(|(_, member)| member.standing != Standing::Down) {
@@ -135,12 +136,12 @@ fn replaced_member_at_the_same_address_is_removed() {
 #[test]
 fn a_learner_that_is_no_member_is_removed_after_a_while() {
     let (map, mut leader) = (cluster(2), Leader::default());
-    let learners = BTreeSet::from([2, 3]);
+    let learners = VecSet::from([2, 3]);
     assert_eq!(leader.stranger(&map, &learners, MS), None);
     assert_eq!(leader.stranger(&map, &learners, MS + STRANGER_TIMEOUT_NS), None);
     assert_eq!(leader.stranger(&map, &learners, 2 * MS + STRANGER_TIMEOUT_NS), Some(3));
     // Once it is gone, another attempt to join gets as much time.
-    assert_eq!(leader.stranger(&map, &BTreeSet::from([2]), 3 * MS + STRANGER_TIMEOUT_NS), None);
+    assert_eq!(leader.stranger(&map, &VecSet::from([2]), 3 * MS + STRANGER_TIMEOUT_NS), None);
     assert_eq!(leader.stranger(&map, &learners, 4 * MS + STRANGER_TIMEOUT_NS), None);
 }
 
@@ -264,7 +265,7 @@ fn a_leader_that_resigned_starts_over() {
 fn an_odd_number_votes_and_the_living_first() {
     let all = |_| true;
     let mut map = cluster(4);
-    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
+    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<VecSet<_>>();
     assert_eq!(choose_voters(&map, &set(&[1]), &set(&[2, 3, 4]), all), Some(set(&[1, 2, 3])));
     assert_eq!(choose_voters(&map, &set(&[1, 2, 3]), &set(&[4]), all), None);
     map.apply(Change::Down(2));
@@ -347,7 +348,7 @@ fn member_that_is_too_far_away_is_marked_down() {
 
 #[test]
 fn members_that_stay_have_a_majority_without_the_drained() {
-    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
+    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<VecSet<_>>();
     let after = |size, drained: &[NodeId], voters: &[NodeId]| {
         let mut map = cluster(size);
         for node in drained {
@@ -366,10 +367,10 @@ fn members_that_stay_have_a_majority_without_the_drained() {
 
 #[test]
 fn the_leader_keeps_the_last_vote_when_the_third_member_is_forgotten() {
-    let (mut map, voters) = (cluster(3), BTreeSet::from([1, 2, 3]));
-    let chosen = |map: &Metadata| choose_voters_as(Some(2), map, &voters, &BTreeSet::new(), |_| true);
+    let (mut map, voters) = (cluster(3), VecSet::from([1, 2, 3]));
+    let chosen = |map: &Metadata| choose_voters_as(Some(2), map, &voters, &VecSet::new(), |_| true);
     map.apply(Change::Down(3));
     assert_eq!(chosen(&map), None);
     map.apply(Change::Leave(3));
-    assert_eq!(chosen(&map), Some(BTreeSet::from([2])));
+    assert_eq!(chosen(&map), Some(VecSet::from([2])));
 }

@@ -6,8 +6,7 @@
 
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::zones;
-use crate::ordered::ColdSort;
-use std::collections::BTreeSet;
+use crate::ordered::{ColdSort, VecSet};
 
 /// The maximum number of voters in a cluster.
 const VOTERS: usize = 5;
@@ -21,10 +20,10 @@ const VOTERS: usize = 5;
 /// that was agreed on; only draining and forgetting members does.
 pub fn choose_voters(
     map: &Metadata,
-    voters: &BTreeSet<NodeId>,
-    learners: &BTreeSet<NodeId>,
+    voters: &VecSet<NodeId>,
+    learners: &VecSet<NodeId>,
     is_there: impl Fn(NodeId) -> bool,
-) -> Option<BTreeSet<NodeId>> {
+) -> Option<VecSet<NodeId>> {
     choose_voters_as(None, map, voters, learners, is_there)
 }
 
@@ -32,16 +31,17 @@ pub fn choose_voters(
 pub(crate) fn choose_voters_as(
     leader: Option<NodeId>,
     map: &Metadata,
-    voters: &BTreeSet<NodeId>,
-    learners: &BTreeSet<NodeId>,
+    voters: &VecSet<NodeId>,
+    learners: &VecSet<NodeId>,
     is_there: impl Fn(NodeId) -> bool,
-) -> Option<BTreeSet<NodeId>> {
+) -> Option<VecSet<NodeId>> {
     let mut wanted = wanted(map, voters)?;
-    let mut order: Vec<NodeId> = voters.union(learners).copied().filter(|node| map.is_up(*node)).collect();
+    let all = voters.iter().chain(learners.difference(voters));
+    let mut order: Vec<NodeId> = all.copied().filter(|node| map.is_up(*node)).collect();
     order.cold_sort_by_key(|node| {
         (map.is_draining(*node), !voters.contains(node), Some(*node) != leader, *node)
     });
-    let draining = |nodes: &BTreeSet<NodeId>| nodes.iter().filter(|node| map.is_draining(**node)).count();
+    let draining = |nodes: &VecSet<NodeId>| nodes.iter().filter(|node| map.is_draining(**node)).count();
     let spread = |order: &[NodeId], count| zones::spread(map, order, count, |node| map.is_draining(node));
     let (mut best, fewer) = (spread(&order, wanted), spread(&order, 3));
     // Three voters in three zones outlast the loss of a zone; five do not if three share one.
@@ -57,7 +57,7 @@ pub(crate) fn choose_voters_as(
 }
 
 /// How many members should vote; `None` if the voters must stay as they are.
-fn wanted(map: &Metadata, voters: &BTreeSet<NodeId>) -> Option<usize> {
+fn wanted(map: &Metadata, voters: &VecSet<NodeId>) -> Option<usize> {
     let living = || map.members.keys().filter(|node| map.is_up(**node));
     let staying = living().filter(|node| !map.is_draining(**node)).count();
     // Two members that stay are a majority of three, so a third may vote until it is stopped.

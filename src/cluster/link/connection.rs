@@ -2,7 +2,7 @@
 
 use super::handshake::{self, ANSWER, CREDENTIALS, HELLO, MAGIC, PROOF, Requirement, Verdict};
 use super::{Identity, LinkError, Peer, Tls, Wire, wire};
-use std::collections::BTreeSet;
+use crate::ordered::VecSet;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -40,7 +40,7 @@ pub(crate) struct Admission {
     /// For peers that want TLS, if the identity does not.
     pub(crate) optional_tls: Option<Tls>,
     /// The members that need no TLS, even if the identity wants it.
-    pub(crate) plain_members: BTreeSet<u64>,
+    pub(crate) plain_members: VecSet<u64>,
 }
 
 impl Connection {
@@ -72,7 +72,7 @@ impl Connection {
     /// used except what TLS needs.
     pub async fn accept(stream: TcpStream, me: &Identity, limit: Duration) -> Result<Connection, LinkError> {
         let admission =
-            Admission { identities: vec![me.clone()], optional_tls: None, plain_members: BTreeSet::new() };
+            Admission { identities: vec![me.clone()], optional_tls: None, plain_members: VecSet::new() };
         Connection::admit(stream, admission, limit).await
     }
 

@@ -3,10 +3,10 @@
 use super::{Assignment, Member, Metadata, NodeId, Period, Setting, Settings, Standing, raw};
 use crate::cluster::regions;
 use crate::cluster::search;
+use crate::ordered::VecSet;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::cell::Cell;
-use std::collections::BTreeSet;
 
 /// How many removed settings are remembered at most.
 const MAX_REMOVED: usize = 1000;
@@ -541,7 +541,7 @@ impl Metadata {
     }
 
     fn restart(&mut self, partition: u8, epoch: u64, node: NodeId) -> Outcome {
-        let down: BTreeSet<NodeId> = self.members.keys().copied().filter(|id| !self.serves(*id)).collect();
+        let down: VecSet<NodeId> = self.members.keys().copied().filter(|id| !self.serves(*id)).collect();
         if down.contains(&node) || !self.members.contains_key(&node) {
             return Outcome::Refused(Refusal::WrongRole);
         }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::ordered::VecSet;
 
 /// A member for tests in this and other modules.
 pub(crate) fn member(id: NodeId) -> Member {
@@ -261,7 +262,7 @@ fn invariants_hold_whatever_is_asked() {
 
 fn check(metadata: &Metadata, now: &Assignment, then: &Assignment, change: &Change, seed: u64) {
     let all: Vec<NodeId> = now.in_sync.iter().chain(&now.joining).copied().collect();
-    let distinct: BTreeSet<NodeId> = all.iter().copied().collect();
+    let distinct: VecSet<NodeId> = all.iter().copied().collect();
     assert_eq!(all.len(), distinct.len(), "seed {seed}: {change:?} made {now:?}");
     assert!(all.iter().all(|node| metadata.members.contains_key(node)), "seed {seed}: {change:?}: {now:?}");
     assert!(!now.in_sync.is_empty(), "seed {seed}: {change:?} left nobody");

@@ -1,5 +1,6 @@
 use super::*;
 use crate::cluster::metadata::{self, Member, PARTITIONS};
+use crate::ordered::VecSet;
 
 fn cluster(nodes: u64, copies: usize) -> Metadata {
     let mut metadata = Metadata::default();
@@ -17,7 +18,7 @@ fn member(id: NodeId, zone: &str) -> Member {
 /// Applies plans, and completes their copies and hand-overs, until nothing is left to do.
 fn settle(metadata: &mut Metadata) -> usize {
     for round in 0..2000 {
-        let changes = plan(metadata, &BTreeSet::new());
+        let changes = plan(metadata, &VecSet::new());
         for change in &changes {
             assert_eq!(metadata.apply(change.clone()), Outcome::Changed, "{change:?}");
         }
@@ -66,7 +67,7 @@ fn partitions_spread_over_those_who_join() {
 fn the_outlook_follows_progress_and_new_goals() {
     let (mut metadata, mut outlook) = (cluster(2, 1), Outlook::default());
     let begin = |metadata: &mut Metadata| {
-        plan(metadata, &BTreeSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
+        plan(metadata, &VecSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
     };
     let worked_out_at = |outlook: &Outlook| outlook.last.as_ref().map(|(_, at_ns)| *at_ns);
     begin(&mut metadata);
@@ -124,8 +125,8 @@ fn lost_partitions_restart_only_after_a_timeout() {
     let mut metadata = cluster(2, 1);
     settle(&mut metadata);
     metadata.apply(Change::Down(2));
-    assert_eq!(plan(&metadata, &BTreeSet::new()), []);
-    for change in plan(&metadata, &BTreeSet::from([2])) {
+    assert_eq!(plan(&metadata, &VecSet::new()), []);
+    for change in plan(&metadata, &VecSet::from([2])) {
         metadata.apply(change);
     }
     assert!(metadata.partitions.iter().all(|assignment| assignment.in_sync == [1]));
@@ -194,12 +195,12 @@ fn unavailable_partitions_do_not_block_other_copies() {
     settle(&mut metadata);
     metadata.apply(Change::Copies(3));
     // Node 3 is to send copies, and dies before it has sent any; node 2 comes back without its own.
-    for change in plan(&metadata, &BTreeSet::new()) {
+    for change in plan(&metadata, &VecSet::new()) {
         metadata.apply(change);
     }
     let reborn = Member { incarnation: 77, ..member(2, "") };
     metadata::tests::admit(&mut metadata, reborn);
-    for change in plan(&metadata, &BTreeSet::new()) {
+    for change in plan(&metadata, &VecSet::new()) {
         metadata.apply(change);
     }
     metadata.apply(Change::Down(3));
@@ -223,7 +224,7 @@ fn joining_node_takes_its_share_in_few_ranges() {
         let mut before = 0;
         while metadata.version != before {
             before = metadata.version;
-            for change in plan(&metadata, &BTreeSet::new()) {
+            for change in plan(&metadata, &VecSet::new()) {
                 copies += usize::from(matches!(change, Change::AddCopy { .. }));
                 hand_overs += usize::from(matches!(change, Change::HandOver { .. }));
                 metadata.apply(change);
@@ -252,7 +253,7 @@ fn plans_end_however_long_each_copy_takes() {
         }
         let mut rounds = 0;
         loop {
-            let changes = plan(&metadata, &BTreeSet::new());
+            let changes = plan(&metadata, &VecSet::new());
             let is_over = changes.is_empty()
                 && metadata.partitions.iter().all(|a| a.joining.is_empty() && a.hand_over.is_none());
             if is_over {
@@ -342,7 +343,7 @@ fn a_node_whose_disk_fails_hands_over_all_at_once_and_gets_its_share_back() {
     let mut metadata = cluster(3, 2);
     settle(&mut metadata);
     set_failing(&mut metadata, 1, true);
-    plan(&metadata, &BTreeSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
+    plan(&metadata, &VecSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
     assert!(metadata.partitions.iter().all(|a| a.hand_over.or(a.primary()) != Some(1)));
     settle(&mut metadata);
     assert_even(&metadata, &[2, 3]);

@@ -3,7 +3,7 @@
 use crate::cluster::declared::{Item, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::server::declared;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, VecMap, VecSet};
 use crate::state::State;
 use crate::state::acl::DEFAULT;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_NAMED: usize = 10;
 
 /// The records of all members that have one.
-struct Records(BTreeMap<NodeId, Record>);
+struct Records(VecMap<NodeId, Record>);
 
 /// The items in which files differ from what is in effect.
 #[derive(Default)]
 struct Differences<'a> {
     /// By member, those on which the members' files disagree.
-    disputed: BTreeMap<NodeId, Vec<&'a Item>>,
+    disputed: VecMap<NodeId, Vec<&'a Item>>,
     /// Those that all files have alike, as after a CONFIG SET.
     overridden: Vec<&'a Item>,
 }
@@ -69,7 +69,7 @@ impl Records {
 /// The number of members whose files disagree with others', or have an edit that was refused.
 pub(crate) fn disagreeing(state: &State, map: &Metadata) -> usize {
     let records = Records::of(map);
-    let mut nodes = BTreeSet::from_iter(records.lacking_databases(state, map).1);
+    let mut nodes = VecSet::from_iter(records.lacking_databases(state, map).1);
     nodes.extend(records.0.iter().filter(|(_, own)| !own.refused.is_empty()).map(|(node, _)| node));
     // This runs for each new map, and the files are usually equal.
     if records.0.values().zip(records.0.values().skip(1)).any(|(one, next)| one != next) {

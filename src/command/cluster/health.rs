@@ -5,9 +5,9 @@
 
 use crate::cluster::consensus::Voters;
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
+use crate::ordered::VecSet;
 use crate::state::cluster::Cluster;
 use crate::state::keyspace::partition::PartitionSet;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The map, corrected by this node's observations.
@@ -21,7 +21,7 @@ pub(crate) struct Health {
     /// Partitions whose primary is up, but is still restoring them or waits for the copies of other nodes.
     pub(crate) waiting: PartitionSet,
     /// Members that are up according to the map, but serve nothing through this node.
-    silent: BTreeSet<NodeId>,
+    silent: VecSet<NodeId>,
     /// This node, if it has been without a lease for longer than an election takes.
     unleased: Option<NodeId>,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Health {
 impl Health {
     pub(crate) fn of(cluster: &Cluster) -> Health {
         let (map, voters, unleased_ms) = (cluster.map(), cluster.contact.voters(), cluster.unleased_ms());
-        let silent = unleased_ms.map_or_else(BTreeSet::new, |_| cluster.doubted());
+        let silent = unleased_ms.map_or_else(VecSet::new, |_| cluster.doubted());
         let leader = cluster.leader().filter(|leader| !silent.contains(leader));
         let is_long = unleased_ms.is_some_and(|ms| u128::from(ms) > 2 * cluster.lease_time().as_millis());
         let lacks_majority = unleased_ms.is_some() && !voters.has_majority(|node| !silent.contains(&node));

@@ -16,11 +16,11 @@ use crate::cluster::zones;
 use crate::config::id;
 use crate::engine::error::CmdError;
 use crate::engine::table::command::Cx;
+use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::contact::Failure;
 use shoal_protocol::resp::Args;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// CLUSTER STATUS
 pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
@@ -81,7 +81,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 }
 
 /// Lists the reasons why this node does not serve, the nodes it cannot reach, and possible remedies.
-fn troubles(cluster: &Cluster, map: &Metadata, unreached: &BTreeMap<NodeId, Failure>, text: &mut String) {
+fn troubles(cluster: &Cluster, map: &Metadata, unreached: &VecMap<NodeId, Failure>, text: &mut String) {
     let since = |ns: u64| format!("{:.1} s", cluster.now_ns().saturating_sub(ns) as f64 / 1e9);
     if let Some(search) = cluster.contact.search() {
         *text += &format!(
@@ -250,7 +250,7 @@ fn partitions(health: &Health, text: &mut String) {
         health.waiting.contains(number)
     });
     let silent = || map.numbered().filter(|(number, _)| map.is_unserved(*number)).map(|(_, a)| &a.in_sync);
-    for holders in silent().collect::<BTreeSet<_>>() {
+    for holders in silent().collect::<VecSet<_>>() {
         let names: Vec<String> = holders.iter().map(|node| map.name(*node)).collect();
         let what = format!("served by nobody, as all copies are at {}", names.join(" and "));
         list(&what, &|number, a| map.is_unserved(number) && a.in_sync == *holders);
@@ -276,7 +276,7 @@ fn left(map: &Metadata, Movement { copies, hand_overs, drops }: Movement, text: 
 }
 
 /// Writes how many nodes can keep what a silent replica lacks, and how much this node keeps at present.
-fn hint_holders(map: &Metadata, sizes: &BTreeMap<NodeId, usize>, text: &mut String) {
+fn hint_holders(map: &Metadata, sizes: &VecMap<NodeId, usize>, text: &mut String) {
     *text += &format!(
         "hint holders: {} (nodes that keep writes for a replica while it does not answer)",
         map.keepers.len()

@@ -6,10 +6,10 @@ use crate::config::id;
 use crate::engine::error::CmdError;
 use crate::engine::place::redirect;
 use crate::engine::table::command::Cx;
+use crate::ordered::VecSet;
 use crate::state::clients::client_flag;
 use crate::state::cluster::announced::{Addresses, Approach, Preferred};
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
-use std::collections::BTreeSet;
 
 /// A node as clients see it.
 #[derive(Clone)]
@@ -221,7 +221,7 @@ pub fn slots_text(partitions: impl IntoIterator<Item = u8>) -> String {
     texts.join(" ")
 }
 
-fn ranges(map: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Range> {
+fn ranges(map: &Metadata, lost: &VecSet<NodeId>) -> Vec<Range> {
     let mut all: Vec<Range> = Vec::new();
     for (number, assignment) in map.numbered() {
         let (first, last) = slots_of(number);

@@ -16,6 +16,7 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::inspect::Redefinition;
 use crate::error::Error;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::limits;
 use shoal_protocol::resp::Args;
@@ -66,7 +67,7 @@ pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::c
 fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let patterns: Vec<&[u8]> = args.from(2).iter().collect();
     let mut found = cx.state.config.get(&patterns);
-    found.sort_unstable();
+    found.cold_sort();
     cx.out.map(found.len());
     for (name, mut value) in found {
         // The directive says how many this node can hold.

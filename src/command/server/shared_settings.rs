@@ -16,6 +16,7 @@ use crate::config::{self, Caller};
 use crate::engine::clock::Clock;
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::Cx;
+use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::acl::User;
 use crate::state::acl::edit::Edit;
@@ -229,5 +230,5 @@ pub fn adopt(
         Setting::Library(name) => Some((&**name, code.as_deref()?)),
         _ => None,
     });
-    function::adopt(state, &mut Clock::new(), libraries.collect())
+    function::adopt(state, &mut Clock::new(), libraries.collect_tree())
 }

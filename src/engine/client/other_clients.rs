@@ -9,10 +9,10 @@ use super::Client;
 use crate::cluster::metadata::NodeId;
 use crate::engine::place::redirect;
 use crate::engine::table::command::Cx;
+use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag, first_id};
 use shoal_protocol::resp::{Args, Proto};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -101,10 +101,10 @@ pub(crate) fn ask(cx: &mut Cx, request: Args, ids: Option<&[u64]>, total: Total)
 /// The other members that may have clients with these `ids`; all of them without `ids`.
 fn nodes_with(state: &State, ids: Option<&[u64]>) -> Vec<NodeId> {
     let (map, me) = (state.cluster.map(), state.cluster.me());
-    let firsts: BTreeSet<u64> = map.members.keys().chain([&me]).map(|node| first_id(*node)).collect();
+    let firsts: VecSet<u64> = map.members.keys().chain([&me]).map(|node| first_id(*node)).collect();
     // An id below all ranges says nothing about its node.
-    let range_of = |id: &u64| firsts.range(..=*id).next_back().copied();
-    let ranges: Option<BTreeSet<u64>> = ids.and_then(|ids| ids.iter().map(range_of).collect());
+    let range_of = |id: &u64| firsts.iter().rfind(|first| *first <= id).copied();
+    let ranges: Option<VecSet<u64>> = ids.and_then(|ids| ids.iter().map(range_of).collect());
     let may_have = |node: &NodeId| ranges.as_ref().is_none_or(|ranges| ranges.contains(&first_id(*node)));
     map.members.keys().copied().filter(|node| *node != me).filter(may_have).collect()
 }

@@ -6,12 +6,11 @@ use crate::engine::client::{Caller, Client};
 use crate::engine::context::RequestContext;
 use crate::engine::error::CmdError;
 use crate::engine::table::command::Command;
-use crate::ordered::ColdSort;
+use crate::ordered::{ColdSort, VecSet};
 use crate::state::State;
 use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::keyspace::partition::{partition_of, slot};
 use shoal_protocol::resp::Args;
-use std::collections::BTreeSet;
 
 /// Whether requests for other nodes' keys are answered with a redirection instead of being forwarded.
 pub fn redirects(state: &State) -> bool {
@@ -58,7 +57,7 @@ pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<
 
 /// The nodes with complete copies of a partition, in the order in which clients should ask them: the primary
 /// first, unless it is `lost`. One of the others will soon take its place, and holds requests until then.
-pub fn to_ask(assignment: &Assignment, lost: &BTreeSet<NodeId>) -> Vec<NodeId> {
+pub fn to_ask(assignment: &Assignment, lost: &VecSet<NodeId>) -> Vec<NodeId> {
     let mut nodes = assignment.in_sync.clone();
     nodes.cold_sort_by_key(|node| lost.contains(node));
     nodes
@@ -66,15 +65,15 @@ pub fn to_ask(assignment: &Assignment, lost: &BTreeSet<NodeId>) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::*;
+    use crate::ordered::VecSet;
 
     #[test]
     fn the_primary_is_asked_first_unless_it_is_lost() {
         let assignment = Assignment { in_sync: vec![3, 1, 2], ..Assignment::default() };
-        assert_eq!(to_ask(&assignment, &BTreeSet::from([1])), [3, 2, 1]);
-        assert_eq!(to_ask(&assignment, &BTreeSet::from([3])), [1, 2, 3]);
-        assert_eq!(to_ask(&assignment, &BTreeSet::from([1, 2, 3])), [3, 1, 2]);
+        assert_eq!(to_ask(&assignment, &VecSet::from([1])), [3, 2, 1]);
+        assert_eq!(to_ask(&assignment, &VecSet::from([3])), [1, 2, 3]);
+        assert_eq!(to_ask(&assignment, &VecSet::from([1, 2, 3])), [3, 1, 2]);
     }
 }

@@ -14,6 +14,7 @@ use crate::engine::place::forwarded::{Form, Forwarded, Part};
 use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::{self, Row};
 use crate::engine::{memcache, record};
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::memcache::Count;
 use crate::state::stats::{Counter, WorkerStats};
@@ -443,7 +444,7 @@ fn join(parts: &[Part]) -> OwnedArgs {
             part.places.iter().enumerate().map(|(at, place)| (*place, args.from(at * stride).first(stride))),
         );
     }
-    keys.sort_unstable_by_key(|(place, _)| *place);
+    keys.cold_sort_by_key(|(place, _)| *place);
     let (own, common) = parts[0].own_and_common();
     own.first(1).iter().chain(keys.iter().flat_map(|(_, args)| args.iter())).chain(common).collect()
 }
@@ -462,7 +463,7 @@ fn memcached_words(state: &State, request: &Forwarded) -> OwnedArgs {
             part.places.iter().copied().zip(words.from(words.len().saturating_sub(part.places.len()))),
         );
     }
-    keys.sort_unstable();
+    keys.cold_sort();
     let head = all[0].as_args();
     let head = head.first(head.len().saturating_sub(request.parts[0].places.len()));
     head.iter().chain(keys.into_iter().map(|(_, key)| key)).collect()

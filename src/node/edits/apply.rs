@@ -12,12 +12,13 @@ use crate::command::server::shared_settings;
 use crate::config::cache::Caches;
 use crate::config::table::Id;
 use crate::config::{id, to_bytes, upstream};
+use crate::ordered::{VecMap, VecSet};
 use crate::state::acl::DEFAULT;
 use crate::state::acl::edit::Edit;
 use crate::state::declared::Declaration;
 use crate::worker::Worker;
 use shoal_protocol::resp::Reply;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// The reason for an edit whose outcome is unknown.
@@ -160,7 +161,7 @@ impl Applier<'_> {
 
     async fn set_directives(&self, edits: &[&Item]) -> Result<(), String> {
         let (state, wanted) = (&*self.worker.state, &self.wanted.values);
-        let ids: BTreeSet<Id> = edits.iter().filter_map(|item| directive_of(item)).collect();
+        let ids: VecSet<Id> = edits.iter().filter_map(|item| directive_of(item)).collect();
         let base = state.config.text(id::CACHE);
         let caches = Caches::parse(&edited_caches(in_effect(state, &state.cluster.map()), wanted, edits))?;
         // CONFIG SET would take it, and leave the keys behind.
@@ -176,7 +177,7 @@ impl Applier<'_> {
             id::CACHE => to_bytes(&caches.to_string()).to_vec(),
             _ => to_bytes(&String::from_utf8_lossy(&wanted[&Item::Directive(id.name().into())])).to_vec(),
         };
-        let values = BTreeMap::from_iter(ids.iter().map(|id| (*id, value(*id))));
+        let values = VecMap::from_iter(ids.iter().map(|id| (*id, value(*id))));
         state.check_unattended(
             &state.config.upstreams_with(&caches, |id| values.get(&id).map(Vec::as_slice))?,
         )?;

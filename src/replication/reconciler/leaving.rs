@@ -5,10 +5,10 @@
 use super::Reconciler;
 use crate::cluster::disks;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
+use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::caches::members;
 use crate::state::keyspace::partition::Partition;
-use std::collections::BTreeMap;
 
 /// What a node that stops has yet to do.
 #[derive(Default)]
@@ -17,7 +17,7 @@ pub(crate) struct Duties {
     /// and may rely on this node at the same moment. Those that wait for a disk are safe on its own.
     pub(crate) partitions: usize,
     /// The partitions of which it is a replica, by their primaries. If one of these has just died, this copy is the last.
-    pub(crate) copies: BTreeMap<NodeId, Vec<u8>>,
+    pub(crate) copies: VecMap<NodeId, Vec<u8>>,
     /// See [`Reconciler::copied_bytes`].
     pub(crate) copied_bytes: u64,
 }

@@ -6,9 +6,9 @@ use super::room::{affordable_bytes, is_last_copy};
 use super::{ACK_TIMEOUT_NS, ACK_TIMEOUT_NS_PER_BYTE, Action, Finished, Reconciler, SERVING_TIMEOUT_NS};
 use crate::cluster::disks;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome};
+use crate::ordered::{ColdSort, VecSet};
 use crate::state::State;
 use crate::state::replication::{ReplicationStream, Role};
-use std::collections::BTreeSet;
 
 /// For how long at most a finished copy waits to be reported along with the next ones, in ns. Each change of the map
 /// makes every node write to its disk and look at all partitions; with one for each copy, these delayed clients more than
@@ -121,7 +121,7 @@ impl Reconciler {
             a.primary() == Some(self.me) && !self.deferred.contains(number) && !self.restoring.has(*number)
         };
         let mut led: Vec<_> = map.numbered().filter(is_led).map(|(number, a)| (urgency(a), number)).collect();
-        led.sort_unstable();
+        led.cold_sort();
         for (node, progress) in &mut self.streams {
             let all = led.iter().map(|(urgency, number)| (*urgency, &map.partitions[usize::from(*number)]));
             let mut moving = all.filter(|(_, a)| a.joining.contains(node) || a.hand_over == Some(*node));
@@ -199,7 +199,7 @@ impl Reconciler {
     fn cut_down(&self, map: &Metadata) -> Vec<Change> {
         let led =
             map.numbered().filter(|(number, a)| a.primary() == Some(self.me) && !self.restoring.has(*number));
-        let replicas: BTreeSet<NodeId> = led.flat_map(|(_, a)| a.replicas()).copied().collect();
+        let replicas: VecSet<NodeId> = led.flat_map(|(_, a)| a.replicas()).copied().collect();
         let is_down = |node: &NodeId| !map.serves(*node) && !self.cut.contains(node);
         let cut = |replica| Change::Cut { primary: self.me, incarnation: self.incarnation, replica };
         replicas.into_iter().filter(is_down).map(cut).collect()

@@ -5,11 +5,11 @@ use super::{ACK_TIMEOUT_NS, Action, Position, Question, Reason, Recall, Reconcil
 use crate::cluster::hint_holders;
 use crate::cluster::lead::patience_ns;
 use crate::cluster::metadata::{Change, Metadata, NodeId};
+use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Role;
 use crate::state::replication::recent::EntryId;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Approximate bytes of effects that a node includes in one answer.
@@ -26,11 +26,11 @@ pub(super) struct Promotion {
     last: EntryId,
     pub(super) since_ns: u64,
     /// The hint holders when the partition lost its primary.
-    hint_holders: BTreeSet<NodeId>,
+    hint_holders: VecSet<NodeId>,
     /// The nodes asked so far, and their answers.
-    told: BTreeMap<NodeId, Option<Told>>,
+    told: VecMap<NodeId, Option<Told>>,
     /// Hint holders whose processes are known to have ended.
-    pub(super) ended: BTreeSet<NodeId>,
+    pub(super) ended: VecSet<NodeId>,
     /// Held so that the hint holders stay the same meanwhile.
     pub(super) asking: Option<Arc<()>>,
 }
@@ -43,8 +43,8 @@ struct Told {
 }
 
 impl Promotion {
-    pub(super) fn new(epoch: u64, last: EntryId, since_ns: u64, hint_holders: BTreeSet<NodeId>) -> Promotion {
-        let (told, ended) = (BTreeMap::new(), BTreeSet::new());
+    pub(super) fn new(epoch: u64, last: EntryId, since_ns: u64, hint_holders: VecSet<NodeId>) -> Promotion {
+        let (told, ended) = (VecMap::new(), VecSet::new());
         Promotion { epoch, last, since_ns, hint_holders, told, ended, asking: None }
     }
 
@@ -53,7 +53,7 @@ impl Promotion {
         let recall = |node: &NodeId| self.told.get(node).copied().flatten().map(|told| told.recall);
         let untold =
             self.hint_holders.iter().copied().filter(|node| *node != me && recall(node) != Some(Recall::All));
-        let untold: BTreeSet<NodeId> = untold.collect();
+        let untold: VecSet<NodeId> = untold.collect();
         // What a hint holder has is given up when its copies would be.
         let may_tell = |node: &NodeId| {
             let silent_ns = now_ns - self.since_ns;

@@ -13,13 +13,13 @@ use super::inventory::{Copy, Inventory};
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
 use crate::cluster::saved::{Saved, Survey};
 use crate::cluster::{disks, returning};
+use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{Partition, PartitionSet, UNFILED};
 use crate::state::log::item::Item;
 use crate::state::replication::Replication;
 use crate::state::replication::restored::Source;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a node is asked, and how often the log says who is missing, in ns.
 const ASK_INTERVAL_NS: u64 = 20_000_000;
@@ -30,17 +30,17 @@ const LOG_INTERVAL_NS: u64 = 10_000_000_000;
 #[derive(Default)]
 pub(super) struct Restoring {
     /// Each with the time when it began.
-    pub(super) partitions: BTreeMap<u8, u64>,
+    pub(super) partitions: VecMap<u8, u64>,
     /// The partitions of which it has spare copies.
-    pub(super) spares: BTreeSet<u8>,
-    told: BTreeMap<NodeId, Inventory>,
+    pub(super) spares: VecSet<u8>,
+    told: VecMap<NodeId, Inventory>,
     /// When each node was last asked; `None` while the answer is due.
-    asked: BTreeMap<NodeId, Option<u64>>,
+    asked: VecMap<NodeId, Option<u64>>,
     to_ask: Vec<NodeId>,
     /// The partitions of which each node's files have a better copy than any that is known to be loaded.
-    wanted: BTreeMap<NodeId, PartitionSet>,
+    wanted: VecMap<NodeId, PartitionSet>,
     /// Nodes whose processes are known to have ended.
-    ended: BTreeSet<NodeId>,
+    ended: VecSet<NodeId>,
     logged_ns: Option<u64>,
 }
 
@@ -212,7 +212,7 @@ impl Reconciler {
             state.cluster.missing_disks.lock().clear();
             return None;
         }
-        let (mut changes, mut awaited) = (Vec::new(), BTreeMap::<NodeId, (usize, u64)>::new());
+        let (mut changes, mut awaited) = (Vec::new(), VecMap::<NodeId, (usize, u64)>::new());
         let (files, begun_empty) = (Survey::of(map), state.cluster.begun_empty());
         for (number, since_ns) in self.restoring.partitions.clone() {
             let mut partition = state.keyspace.enter(number);
@@ -246,7 +246,7 @@ impl Reconciler {
         &mut self,
         state: &State,
         map: &Metadata,
-        missing: &BTreeMap<NodeId, (usize, u64)>,
+        missing: &VecMap<NodeId, (usize, u64)>,
         now_ns: u64,
     ) {
         let line = |(node, (count, left_ns)): (&NodeId, &(usize, u64))| {
@@ -288,7 +288,7 @@ impl Reconciler {
             state.lazyfree.add(Garbage::Tables(vec![std::mem::take(&mut partition.dbs[db])]));
             own.note_cleared(number, db);
         }
-        self.begin_rise(&mut own, number, &map.partitions[usize::from(number)], BTreeSet::new(), now_ns);
+        self.begin_rise(&mut own, number, &map.partitions[usize::from(number)], VecSet::new(), now_ns);
         partition.replication = Some(own);
         if self.restoring.partitions.is_empty() && state.keeps_data() {
             tracing::info!("the partitions that this node leads are restored from disk");

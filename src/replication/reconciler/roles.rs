@@ -3,18 +3,18 @@
 use super::promoting::Promotion;
 use super::{Action, Reconciler, restoring};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
+use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::log::item::Item;
 use crate::state::replication::restored::{Restored, Source};
 use crate::state::replication::{ReplicaLink, Replication, Role, unreplicated};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Reconciler {
     /// Gives each partition its role under `map`, then publishes the map.
     pub fn adopt(&mut self, state: &State, map: Arc<Metadata>, now_ns: u64) -> Vec<Action> {
-        let (mut was_deposed, mut receivers) = (false, BTreeSet::new());
+        let (mut was_deposed, mut receivers) = (false, VecSet::new());
         let before = state.cluster.map();
         self.unreplicated = unreplicated::databases(&map);
         for (number, assignment) in map.numbered() {
@@ -231,7 +231,7 @@ impl Reconciler {
         own: &mut Replication,
         number: u8,
         assignment: &Assignment,
-        hint_holders: BTreeSet<NodeId>,
+        hint_holders: VecSet<NodeId>,
         now_ns: u64,
     ) {
         own.replicas.clear();
@@ -247,7 +247,7 @@ impl Reconciler {
 
     /// Ends the streams that are no longer needed: those to nodes without a copy, and broken ones that no
     /// partition uses.
-    fn keep_streams(&mut self, map: &Metadata, receivers: &BTreeSet<NodeId>) {
+    fn keep_streams(&mut self, map: &Metadata, receivers: &VecSet<NodeId>) {
         let me = self.me;
         self.streams.retain(|node, progress| {
             let involved = map.partitions.iter().any(|a| a.primary() == Some(me) && a.involves(*node));
@@ -287,7 +287,7 @@ impl Reconciler {
         if !is_done && own.replicas.iter().any(|replica| replica.stream.is_lost()) {
             self.keep_unacked(state, own, number, now_ns);
             let assignment = &map.partitions[usize::from(number)];
-            self.begin_rise(own, number, assignment, BTreeSet::new(), now_ns);
+            self.begin_rise(own, number, assignment, VecSet::new(), now_ns);
         }
     }
 }

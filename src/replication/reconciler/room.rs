@@ -13,12 +13,11 @@ use crate::cluster::capacity::{self, Capacity, Shortage};
 use crate::cluster::disks;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Settings};
 use crate::config::id;
-use crate::ordered::ColdSort;
+use crate::ordered::{ColdSort, VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::evict::copies::{CopyRoom, copies_to_shed};
 use crate::state::keyspace::partition::Partition;
 use crate::store::db::Db;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// How often shortages are reviewed, in ns.
@@ -44,9 +43,9 @@ pub(super) struct Room {
     refused: Vec<(u8, NodeId, u64)>,
     reviewed_ns: u64,
     /// Since when the partitions that are served here have had a shortage.
-    short_since_ns: BTreeMap<u8, u64>,
+    short_since_ns: VecMap<u8, u64>,
     /// The partitions whose shortages have been withdrawn since their last copy is about to go.
-    retried_as_last: BTreeSet<u8>,
+    retried_as_last: VecSet<u8>,
     /// The copies that this node held when the cluster was last complete, and the version of the map that was last counted.
     usual: Option<usize>,
     counted: u64,
@@ -200,13 +199,13 @@ impl Reconciler {
     }
 
     /// The partitions led here whose last copy is about to go, and of which that was not known before.
-    fn new_last_copies(&mut self, map: &Metadata) -> BTreeSet<u8> {
+    fn new_last_copies(&mut self, map: &Metadata) -> VecSet<u8> {
         let before = std::mem::take(&mut self.room.retried_as_last);
         if map.is_draining(self.me) {
             let last = map.numbered().filter(|(_, a)| a.primary() == Some(self.me) && is_last_copy(map, a));
             self.room.retried_as_last = last.map(|(number, _)| number).collect();
         }
-        &self.room.retried_as_last - &before
+        self.room.retried_as_last.difference(&before).copied().collect()
     }
 
     /// Forgets which copies the last look has found not to fit.
@@ -253,7 +252,7 @@ impl Reconciler {
         &mut self,
         state: &State,
         map: &Metadata,
-        shortages: &mut BTreeMap<u8, Shortage>,
+        shortages: &mut VecMap<u8, Shortage>,
         now_ns: u64,
     ) {
         let since_ns = std::mem::take(&mut self.room.short_since_ns);
@@ -270,7 +269,7 @@ impl Reconciler {
         }
     }
 
-    fn withdraw_as_replica(&self, state: &State, shortages: &mut BTreeMap<u8, Shortage>) {
+    fn withdraw_as_replica(&self, state: &State, shortages: &mut VecMap<u8, Shortage>) {
         let least = state.config.size(id::MAXMEMORY) as u64 / LEAST_ROOM_DIVISOR;
         let (room, mut surplus, mut taken) = (CopyRoom::of(state), self.room.surplus, least);
         for shortage in shortages.values_mut() {

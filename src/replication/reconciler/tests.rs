@@ -2,6 +2,7 @@ use super::*;
 use crate::cluster::lead::{CUT_OFF_TIMEOUT_NS, LOST_TIMEOUT_NS};
 use crate::cluster::metadata::{self, Member};
 use crate::config::Config;
+use crate::ordered::VecSet;
 use crate::state::acl::catalogue::Catalogue;
 use crate::state::replication::Role;
 use crate::state::transaction::TransactionId;
@@ -258,7 +259,7 @@ fn losing_a_partition_leaves_the_others_served() {
 /// A successor served without what hint holders had acknowledged once a network had been cut for 30 s.
 #[test]
 fn hint_holders_that_may_run_are_waited_for() {
-    let hint_holders = BTreeSet::from([1, 2, 3]);
+    let hint_holders = VecSet::from([1, 2, 3]);
     let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, hint_holders);
     assert!(promotion.may_lack(2, CUT_OFF_TIMEOUT_NS - 1) && !promotion.may_lack(2, CUT_OFF_TIMEOUT_NS));
     promotion.ended.insert(1);
@@ -399,7 +400,7 @@ fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
         own.replicas.clear();
     }
     let last = EntryId { epoch: 0, sequence: 12 };
-    one.copies.promoting.insert(3, Promotion::new(assignment.epoch, last, one.now_ns, BTreeSet::new()));
+    one.copies.promoting.insert(3, Promotion::new(assignment.epoch, last, one.now_ns, VecSet::new()));
     let asked = [Question { partition: 3, epoch: assignment.epoch, last }];
     let told =
         [Position { last: Some(EntryId { epoch: 0, sequence: 11 }), further: vec![], recall: Recall::All }];

@@ -10,6 +10,7 @@ use crate::engine::run;
 use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::{Concerned, Redefinition};
 use crate::engine::table::{self, Row};
+use crate::ordered::ColdSort;
 use crate::regions;
 use crate::routing::{PendingRequest, UNKNOWN, network};
 use crate::state::State;
@@ -94,7 +95,7 @@ impl PendingRequest<'_> {
             // Another change may have come first.
             if concerned().is_none_or(|now| must_be_empty(state, &now) == empty) {
                 gathered.extend(dbs.resharded.iter().filter(|db| !empty.contains(db)));
-                gathered.sort_unstable();
+                gathered.cold_sort();
                 gathered.dedup();
                 return Ok(Some(frozen));
             }

@@ -8,6 +8,7 @@
 //! Invariant: a number that is done stays done, also in what another node knows.
 
 use crate::cluster::metadata::{Member, Metadata, NodeId};
+use crate::ordered::VecMap;
 use crate::state::sync::event_count::EventCount;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -74,7 +75,7 @@ pub struct Awaited {
     incarnation: AtomicU64,
     lanes: Vec<Mutex<Lane>>,
     /// The latest windows of each node, with the process that they belong to.
-    told: Mutex<BTreeMap<NodeId, (u64, Windows)>>,
+    told: Mutex<VecMap<NodeId, (u64, Windows)>>,
     /// Grows when the members should be told without delay.
     pub(crate) urgent: EventCount,
 }

@@ -8,8 +8,9 @@
 use crate::cluster::consensus::Voters;
 use crate::cluster::link::LinkError;
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecMap;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::mem::{self, Discriminant};
 use std::net::IpAddr;
 
@@ -28,9 +29,9 @@ pub struct Contact(Mutex<Noticed>);
 #[derive(Default)]
 struct Noticed {
     refusal: String,
-    failures: BTreeMap<NodeId, Failure>,
+    failures: VecMap<NodeId, Failure>,
     /// Nodes to which a link leads through another one, and when that was last observed.
-    relayed: BTreeMap<NodeId, u64>,
+    relayed: VecMap<NodeId, u64>,
     voters: Voters,
     joining: Option<Joining>,
     /// From where links were refused, for which kind of reason, and when that was last logged.
@@ -98,7 +99,7 @@ impl Contact {
     }
 
     /// The nodes that cannot be reached.
-    pub fn unreached(&self, now_ns: u64) -> BTreeMap<NodeId, Failure> {
+    pub fn unreached(&self, now_ns: u64) -> VecMap<NodeId, Failure> {
         let mut failures = self.0.lock().failures.clone();
         failures.retain(|_, failure| now_ns.saturating_sub(failure.seen_ns) < FAILURE_TIMEOUT_NS);
         failures

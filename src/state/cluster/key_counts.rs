@@ -3,10 +3,10 @@
 //!
 //! Counts are kept by partition, so that one which moves is counted exactly once.
 
+use crate::ordered::VecMap;
 use crate::state::keyspace::partition::Partition;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The keys of one database in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl PartitionCount {
 }
 
 /// Counts by partition.
-pub(crate) type Counts = BTreeMap<u8, PartitionCount>;
+pub(crate) type Counts = VecMap<u8, PartitionCount>;
 
 /// The latest known counts.
 #[derive(Default)]

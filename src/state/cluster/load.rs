@@ -3,13 +3,13 @@
 use super::activity::Activity;
 use crate::cluster::metadata::NodeId;
 use crate::config::{Config, id};
+use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::Condition;
 use crate::state::sync::event_count::EventCount;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// For how long figures are shown, in ns.
 const LIFE_NS: u64 = 3_000_000_000;
@@ -103,7 +103,7 @@ struct Told {
 /// The figures of other nodes.
 #[derive(Default)]
 pub(crate) struct Loads {
-    told: Mutex<BTreeMap<NodeId, Told>>,
+    told: Mutex<VecMap<NodeId, Told>>,
     /// This node's own [`Storage::waiting`], and a count of its changes.
     waiting: Mutex<PartitionSet>,
     waiting_changes: EventCount,

@@ -8,9 +8,9 @@ use crate::cluster::key::{Family, Key};
 use crate::cluster::link::{Sender, Steering, Terms, Tls};
 use crate::cluster::metadata::{Metadata, NodeId, Setting, Settings};
 use crate::config::{Config, id};
+use crate::ordered::VecSet;
 use crate::state::State;
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeSet;
 
 /// The value of `cluster-secret-previous` in a cluster that has had no secret.
 const NO_SECRET: &str = "none";
@@ -21,7 +21,7 @@ pub(crate) struct Protection {
     /// The setup for peers that have `tls-cluster`, if this node has the files, whether or not it has that itself.
     pub(crate) optional_tls: RwLock<Option<Tls>>,
     /// The other members without a [`mark`].
-    unmarked: RwLock<BTreeSet<NodeId>>,
+    unmarked: RwLock<VecSet<NodeId>>,
     links: Mutex<Vec<OpenLink>>,
 }
 
@@ -60,7 +60,7 @@ impl Protection {
     }
 
     /// The members that may have plain links with this node in spite of `tls-cluster`.
-    pub(crate) fn unmarked(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn unmarked(&self) -> VecSet<NodeId> {
         self.unmarked.read().clone()
     }
 }

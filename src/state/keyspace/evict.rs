@@ -24,6 +24,7 @@ use super::access::{AccessClock, Recorder};
 use crate::cluster::metadata::NodeId;
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::{id, notify};
+use crate::ordered::VecMap;
 use crate::state::caches::bit;
 use crate::state::memcache::watchers::Topic;
 use crate::state::pubsub::tracking::NOBODY;
@@ -37,7 +38,6 @@ use model::Model;
 use parking_lot::Mutex;
 use sample::{Candidate, evictable, fill, score};
 use scope::{Order, Policy, node_bytes};
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
@@ -448,7 +448,7 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
         return Vec::new();
     }
     let (map, me) = (state.cluster.map(), state.cluster.me());
-    let (mut all, mut may_go, mut own, mut copies) = (0, 0, 0, BTreeMap::<NodeId, usize>::new());
+    let (mut all, mut may_go, mut own, mut copies) = (0, 0, 0, VecMap::<NodeId, usize>::new());
     let mut in_scope = 0;
     for number in 0..=u8::MAX {
         // A script may hold the partition for long, and one of many makes little difference.

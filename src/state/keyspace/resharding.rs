@@ -6,7 +6,7 @@
 use super::partition::{Partition, Sharding, Unsharded, partition_of};
 use super::{Held, Keyspace, SLEEP_INTERVAL};
 use crate::cluster::regions::Regions;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, VecMap};
 use crate::state::log::item::Item;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::{State, unix_ms};
@@ -162,7 +162,7 @@ impl Locked<'_> {
         let is_first = next.is_default() && next.version == 0;
         let even = if is_first { 0 } else { STAMPS.fetch_add(2, Ordering::Relaxed) + 2 };
         next.stamp = even | u64::from(!next.is_default());
-        let mut homes: BTreeMap<u8, Vec<_>> = BTreeMap::new();
+        let mut homes: VecMap<u8, Vec<_>> = VecMap::new();
         next.homes(databases)
             .for_each(|(home, db, prefix)| homes.entry(home).or_default().push((db, prefix)));
         for (number, partition) in &mut self.held {

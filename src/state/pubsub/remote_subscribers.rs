@@ -11,11 +11,11 @@
 
 use super::tracking::{Mode, Tracker, Tracking};
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecMap;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use atomic_waker::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -169,7 +169,7 @@ pub struct RemoteSubscribers {
     wanted: Mutex<(Interest, PartitionSet)>,
     version: AtomicU64,
     /// The version of this node's interest that each node it listens to knows.
-    told: Mutex<BTreeMap<NodeId, u64>>,
+    told: Mutex<VecMap<NodeId, u64>>,
     waiters: Mutex<Vec<Waker>>,
     /// About when a client of this node has last published a message.
     published_ns: AtomicU64,

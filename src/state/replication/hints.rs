@@ -20,6 +20,7 @@ pub use sending::{Hint, HintSender};
 use super::entries;
 use super::recent::{EntryId, LogEntry};
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::ordered::VecMap;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -37,7 +38,7 @@ pub struct Hints(Mutex<Inner>);
 struct Inner {
     periods: BTreeMap<PeriodId, Kept>,
     /// By partition, the highest epoch whose primary has asked what is kept. Entries of earlier ones are refused.
-    promised: BTreeMap<u8, u64>,
+    promised: VecMap<u8, u64>,
 }
 
 /// A time in which a replica did not answer: the node that sends the stream, the number of the stream there, and the
@@ -87,8 +88,8 @@ impl Hints {
     }
 
     /// The number of bytes kept, by the node that sent them.
-    pub fn sizes(&self) -> BTreeMap<NodeId, usize> {
-        let mut sizes = BTreeMap::new();
+    pub fn sizes(&self) -> VecMap<NodeId, usize> {
+        let mut sizes = VecMap::new();
         for ((from, ..), kept) in self.0.lock().periods.iter() {
             *sizes.entry(*from).or_default() += kept.size;
         }
@@ -130,6 +131,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ordered::VecMap;
     use crate::state::replication::{Head, Record, ReplicationStream};
 
     fn entry(epoch: u64, sequence: u64) -> (u8, LogEntry) {
@@ -179,7 +181,7 @@ mod tests {
         // Node 2 became primary without the eighth entry, and wrote its own.
         hints.add((2, 1), vec![entry(5, 8), entry(5, 9)], 0);
         assert_eq!(found(&hints, 4, 7), [(4, 8), (4, 9)]);
-        assert_eq!(hints.sizes(), BTreeMap::from([(1, 3), (2, 2)]));
+        assert_eq!(hints.sizes(), VecMap::from([(1, 3), (2, 2)]));
         // What belongs to the next period outlasts the end of the last one.
         let end = |period: u64| [1, period].map(u64::to_le_bytes).concat();
         assert!(hints.take(2, &end(1), &Metadata::default(), 0));

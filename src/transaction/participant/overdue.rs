@@ -2,6 +2,7 @@
 
 use super::{answer, settle};
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecMap;
 use crate::process::until_due_at;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{
@@ -118,7 +119,7 @@ async fn check_reservation(net: &Net, id: TransactionId, partitions: PartitionSe
 /// Tells the deciders of the transactions that were coordinated here, and that all participants know the outcome of.
 fn have_forgotten(net: &Net) {
     let cluster = &net.worker().state.cluster;
-    let (map, mut by_node) = (cluster.map(), BTreeMap::<NodeId, Vec<_>>::new());
+    let (map, mut by_node) = (cluster.map(), VecMap::<NodeId, Vec<_>>::new());
     for (id, decider) in cluster.coordinated.take_known() {
         map.primary(decider)
             .into_iter()

@@ -20,6 +20,7 @@ use crate::engine::client::subscriptions::{Changes, Topic};
 use crate::engine::place::upstream::Form;
 use crate::engine::table::command::{Command, Merge, Spread};
 use crate::engine::table::facts::InProxy;
+use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Mail};
 use crate::state::pubsub::{Kind, encode, hears_events};
@@ -84,7 +85,7 @@ pub(super) async fn count(
     let arrays: Vec<Vec<&[u8]>> =
         replies.iter().map(|reply| elements(reply).map(Vec::from_iter)).collect::<Result<_, _>>()?;
     let merged: Vec<&[u8]> = if matches!(command.spread, Spread::Nodes(Merge::Union)) {
-        BTreeSet::from_iter(arrays.concat()).into_iter().collect()
+        arrays.concat().into_iter().collect_tree::<BTreeSet<_>>().into_iter().collect()
     } else {
         let greatest = |at: usize| {
             arrays.iter().filter_map(|array| array.get(at).copied()).max_by_key(|it| int(it).ok())

@@ -1,6 +1,7 @@
 //! Takes payments from the partitions, sends them, and brings their outcomes back.
 
 use super::{Failed, Paid, identity, memcached, name, redis_writes, warm_pool};
+use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::Waits;
@@ -9,7 +10,6 @@ use crate::state::warm::payment::{Order, Payment};
 use crate::transaction::join_all;
 use crate::worker::tasks::spawn_local;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ struct Payer {
     state: Arc<State>,
     flying_bytes: Cell<usize>,
     /// The payments whose outcomes their partitions have yet to take in.
-    ended: RefCell<BTreeMap<u8, Vec<Payment>>>,
+    ended: RefCell<VecMap<u8, Vec<Payment>>>,
 }
 
 /// Pays the debts of all partitions as they become due.

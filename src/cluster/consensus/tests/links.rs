@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::link::{Identity, Limits, Link, Sender, VERSIONS};
+use crate::ordered::VecSet;
 use std::net::SocketAddr;
 
 /// A transport over real links, as in production.
@@ -93,7 +94,7 @@ fn three_nodes_agree_over_links_and_replace_a_leader() {
         for id in 2..=3 {
             first.add_learner(id, "other").await.unwrap();
         }
-        first.set_voters(BTreeSet::from([1, 2, 3])).await.unwrap();
+        first.set_voters(VecSet::from([1, 2, 3])).await.unwrap();
         let begun = Instant::now();
         for number in 3..=52 {
             assert_eq!(first.propose(Change::Copies(number)).await, Ok(Outcome::Changed));

@@ -1,6 +1,7 @@
 //! Who belongs to the group and who votes.
 
 use super::*;
+use crate::ordered::VecSet;
 
 /// Makes a membership change; repeats it if the outcome is unknown or another change is in progress.
 async fn made<F: Future<Output = Result<(), ProposeError>>>(change: impl Fn() -> F) {
@@ -29,16 +30,16 @@ fn a_learner_catches_up_by_a_snapshot_votes_and_is_removed() {
         copies(&nodes[2], 60).await;
         assert_eq!(nodes[2].status().borrow().role, Role::Learner);
         assert!(nodes[0].status().borrow().learners.contains(&3));
-        let unknown = nodes[0].set_voters(BTreeSet::from([1, 9])).await;
+        let unknown = nodes[0].set_voters(VecSet::from([1, 9])).await;
         assert!(matches!(unknown, Err(ProposeError::Refused(_))), "{unknown:?}");
-        let elsewhere = nodes[2].set_voters(BTreeSet::from([3])).await;
+        let elsewhere = nodes[2].set_voters(VecSet::from([3])).await;
         assert!(matches!(elsewhere, Err(ProposeError::NotLeader { .. })), "{elsewhere:?}");
-        made(|| nodes[0].set_voters(BTreeSet::from([1, 2, 3]))).await;
+        made(|| nodes[0].set_voters(VecSet::from([1, 2, 3]))).await;
         made(|| nodes[0].add_learner(3, "elsewhere")).await;
         made(|| nodes[0].remove(2)).await;
         made(|| nodes[0].remove(2)).await;
         let mut status = nodes[2].status();
-        status.wait_for(|status| status.voters == BTreeSet::from([1, 3])).await.unwrap();
+        status.wait_for(|status| status.voters == VecSet::from([1, 3])).await.unwrap();
         assert!(status.borrow().learners.is_empty());
         // The node restores a snapshot and later entries from the file.
         assert_eq!(nodes[0].propose(Change::Copies(61)).await, Ok(Outcome::Changed));
@@ -65,7 +66,7 @@ fn a_change_of_the_voters_that_was_left_half_done_is_ended() {
         let mut status = nodes[0].status();
         cluster.net.isolate(&[1]);
         tokio::select! {
-            changed = nodes[0].set_voters(BTreeSet::from([1, 2, 3])) => panic!("{changed:?} by one alone"),
+            changed = nodes[0].set_voters(VecSet::from([1, 2, 3])) => panic!("{changed:?} by one alone"),
             _ = status.wait_for(|status| status.is_joint) => {}
         }
         cluster.net.heal();
@@ -73,7 +74,7 @@ fn a_change_of_the_voters_that_was_left_half_done_is_ended() {
         made(|| nodes[0].settle_voters()).await;
         for node in &nodes {
             let mut status = node.status();
-            let is_done = |status: &Status| !status.is_joint && status.voters == BTreeSet::from([1, 2, 3]);
+            let is_done = |status: &Status| !status.is_joint && status.voters == VecSet::from([1, 2, 3]);
             status.wait_for(is_done).await.unwrap();
         }
         cluster.kill(1).await;
@@ -86,7 +87,7 @@ fn a_change_of_the_voters_that_was_left_half_done_is_ended() {
 fn a_leader_can_leave() {
     run(async {
         let (cluster, nodes) = Cluster::of(3).await;
-        nodes[0].set_voters(BTreeSet::from([2, 3])).await.unwrap();
+        nodes[0].set_voters(VecSet::from([2, 3])).await.unwrap();
         cluster.kill(1).await;
         let next = cluster.leader().await;
         next.remove(1).await.unwrap();

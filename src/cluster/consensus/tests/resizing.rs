@@ -2,12 +2,13 @@
 
 use super::*;
 use crate::cluster::metadata::Member;
+use crate::ordered::{VecMap, VecSet};
 use tokio::task::JoinSet;
 
 /// A cluster whose members do what their processes do for the group.
 struct Running {
     cluster: Cluster,
-    members: BTreeMap<NodeId, Consensus>,
+    members: VecMap<NodeId, Consensus>,
     tasks: JoinSet<()>,
     last: NodeId,
 }
@@ -26,7 +27,7 @@ impl Running {
         // The founder's identifier is neither the least nor the greatest.
         let first = cluster.open(500).await.unwrap();
         first.initialise("500").await.unwrap();
-        let mut running = Running { cluster, members: BTreeMap::new(), tasks: JoinSet::new(), last: 500 };
+        let mut running = Running { cluster, members: VecMap::new(), tasks: JoinSet::new(), last: 500 };
         // A witness has no partitions that would have to move before it is forgotten.
         let founder = Member { witness: true, ..member(500) };
         running.agree(Change::Found { cluster: CLUSTER, member: founder, copies: 2 }).await;
@@ -186,8 +187,8 @@ fn a_leader_that_dies_while_it_hands_over_the_only_vote_completes_that() {
         cluster.net.state.lock().last_index = nodes[0].inner.log.last().map(|last| last.index + 1);
         let mut status = nodes[0].status();
         tokio::select! {
-            changed = nodes[0].set_voters(BTreeSet::from([2])) => panic!("{changed:?} by one alone"),
-            _ = status.wait_for(|status| status.voters == BTreeSet::from([2])) => {}
+            changed = nodes[0].set_voters(VecSet::from([2])) => panic!("{changed:?} by one alone"),
+            _ = status.wait_for(|status| status.voters == VecSet::from([2])) => {}
         }
         cluster.kill(1).await;
         assert!(other.status().borrow().is_joint);

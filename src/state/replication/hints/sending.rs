@@ -3,9 +3,10 @@
 use super::MAX_BYTES;
 use crate::cluster::hint_holders::suffices;
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::ordered::{VecMap, VecSet};
 use crate::state::cluster::Cluster;
 use crate::state::replication::{ReplicationStream, append_entries};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Sends what a replica does not acknowledge to the hint holders.
@@ -17,7 +18,7 @@ pub struct HintSender {
     stream: Arc<ReplicationStream>,
     /// Where the stream ended at the last tick.
     end: u64,
-    hint_holders: BTreeMap<NodeId, Progress>,
+    hint_holders: VecMap<NodeId, Progress>,
     /// The number of the last message.
     last: u64,
     /// How often this was started.
@@ -50,7 +51,7 @@ pub struct Hint {
 impl HintSender {
     /// For a stream of node `me`.
     pub fn new(me: NodeId, stream: Arc<ReplicationStream>) -> HintSender {
-        HintSender { me, stream, end: 0, hint_holders: BTreeMap::new(), last: 0, period: 0, relying: None }
+        HintSender { me, stream, end: 0, hint_holders: VecMap::new(), last: 0, period: 0, relying: None }
     }
 
     /// What each message of the present period begins with.
@@ -128,9 +129,9 @@ impl HintSender {
             // What follows may have contained no entries, and was not sent.
             progress.kept = if progress.under_way.is_empty() { progress.sent } else { end };
         }
-        let living: BTreeSet<NodeId> = living_hint_holders(map).collect();
+        let living: VecSet<NodeId> = living_hint_holders(map).collect();
         let hint_holders = map.keepers.keys().copied().collect();
-        let reached: BTreeSet<u64> = self.hint_holders.values().map(|progress| progress.kept).collect();
+        let reached: VecSet<u64> = self.hint_holders.values().map(|progress| progress.kept).collect();
         let is_enough = |position: &&u64| {
             let have = self
                 .hint_holders

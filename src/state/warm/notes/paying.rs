@@ -5,7 +5,7 @@
 
 use super::{Doubt, Flushing, Notes, Owed, Resting, Standing, Tell, is_abandoned};
 use crate::cluster::metadata::NodeId;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, VecSet};
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::payment::{Change, Order, Payment};
 use crate::state::warm::plan::Phase;
@@ -204,7 +204,7 @@ impl Notes {
         &mut self,
         node: NodeId,
         has_failed: bool,
-        primaries: &BTreeSet<NodeId>,
+        primaries: &VecSet<NodeId>,
         now_ms: i64,
     ) {
         if !self.late_flushers.is_empty() {
