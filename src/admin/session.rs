@@ -15,6 +15,7 @@ use crate::state::acl::User;
 use crate::state::acl::selector::Access;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::{State, unix_ms};
+use crate::text::error_code::ErrorCode;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -290,10 +291,12 @@ impl Failure {
 
     pub(super) fn of_reply(error: &[u8]) -> Failure {
         let why = text(error);
-        let status = match why.split(' ').next() {
-            Some("NOAUTH") => StatusCode::UNAUTHORIZED,
-            Some("NOPERM") => StatusCode::FORBIDDEN,
-            Some("LOADING" | "BUSY" | "CLUSTERDOWN" | "UNKNOWN") => StatusCode::SERVICE_UNAVAILABLE,
+        let status = match ErrorCode::of(error) {
+            ErrorCode::NoAuth => StatusCode::UNAUTHORIZED,
+            ErrorCode::NoPerm => StatusCode::FORBIDDEN,
+            ErrorCode::Loading | ErrorCode::Busy | ErrorCode::ClusterDown | ErrorCode::Unknown => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             _ => StatusCode::CONFLICT,
         };
         Failure { status, why }

@@ -1,5 +1,7 @@
 //! Why a call to a cache fails, and which error replies mean what.
 
+use crate::state::keyspace::resharding::{SCRIPT_IS_RUNNING, UNSERVED};
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::Reply;
 use std::fmt;
 
@@ -43,17 +45,26 @@ pub enum Error {
 impl Error {
     /// The error that the node has answered with this `text`.
     pub(super) fn of_reply(text: &[u8]) -> Error {
+        let code = ErrorCode::of(text);
         let text = String::from_utf8_lossy(text).into_owned();
-        match text.split(' ').next().unwrap_or_default() {
-            "WRONGTYPE" => Error::WrongType,
-            "CONFLICT" => Error::Conflict,
-            "LOCKED" => Error::Locked,
-            "NOTLOCKED" => Error::LockLost,
-            "OOM" => Error::OutOfMemory(text),
-            "LOADING" => Error::Loading,
-            "MISCONF" if text.contains("may have run") => Error::UnknownOutcome(text),
-            "CLUSTERDOWN" | "BUSY" | "NOREPLICAS" | "MISCONF" | "TRYAGAIN" => Error::Unavailable(text),
-            "UNKNOWN" => Error::UnknownOutcome(text),
+        match code {
+            ErrorCode::WrongType => Error::WrongType,
+            ErrorCode::Conflict => Error::Conflict,
+            ErrorCode::Locked => Error::Locked,
+            ErrorCode::NotLocked => Error::LockLost,
+            ErrorCode::OutOfMemory => Error::OutOfMemory(text),
+            ErrorCode::Loading => Error::Loading,
+            ErrorCode::Misconf if text.contains("may have run") => Error::UnknownOutcome(text),
+            ErrorCode::ClusterDown
+            | ErrorCode::Busy
+            | ErrorCode::NoReplicas
+            | ErrorCode::Misconf
+            | ErrorCode::TryAgain => Error::Unavailable(text),
+            ErrorCode::Unknown => Error::UnknownOutcome(text),
+            // The nodes could not all be stopped for a change of the caches.
+            ErrorCode::Generic if text.ends_with(UNSERVED) || text.ends_with(SCRIPT_IS_RUNNING) => {
+                Error::Unavailable(text)
+            }
             // The rest names a command that the caller has never heard of.
             _ if text.starts_with("ERR invalid expire time") => {
                 Error::Refused("ERR invalid expire time: it must not be zero".into())

@@ -7,7 +7,6 @@ use super::{Cache, Error};
 use crate::config::cache::MAX_CACHES;
 use crate::config::id;
 use crate::state::caches::bit;
-use crate::state::keyspace::resharding::{SCRIPT_IS_RUNNING, UNSERVED};
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use shoal_protocol::resp::Reply;
 use std::collections::BTreeMap;
@@ -130,9 +129,6 @@ impl Cache {
             match call(named, 0, request).await {
                 // Another node may have taken that database, or have made this cache and written to it.
                 Err(Error::Refused(_)) if caches.version() != seen => {}
-                Err(Error::Refused(why)) if why.ends_with(UNSERVED) || why.ends_with(SCRIPT_IS_RUNNING) => {
-                    return Err(Error::Unavailable(why));
-                }
                 result => return result.map(drop),
             }
         }

@@ -6,6 +6,7 @@ use super::topology::{self, Shard};
 use super::{Address, Client, ClientError, Endpoint, mentions};
 use crate::state::keyspace::partition::slot;
 use crate::state::unix_ms;
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::{Reply, parse_u64};
 use std::collections::BTreeMap;
 
@@ -68,7 +69,9 @@ impl Deployment {
             info.is_cluster()
         };
         let tells_deadlines = match client.call(["PEXPIRETIME", ""]).await? {
-            Reply::Error(text) if text.starts_with(b"NOAUTH") => return Err(ClientError::Refused(text)),
+            Reply::Error(text) if ErrorCode::of(&text) == ErrorCode::NoAuth => {
+                return Err(ClientError::Refused(text));
+            }
             Reply::Error(text) => Redirection::is_like(&text),
             _ => true,
         };

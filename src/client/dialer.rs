@@ -10,6 +10,7 @@ use super::{Client, ClientError, Endpoint, within};
 use crate::config::to_path;
 use crate::state::unix_ms;
 use crate::state::upstream::ServerStats;
+use crate::text::error_code::ErrorCode;
 use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::Reply;
 use std::cell::Cell;
@@ -53,7 +54,7 @@ impl Dialer {
             let mut client = self.logged_in(&endpoint, dialect).await?;
             if dialect == Dialect::Resp3 {
                 match client.call(["HELLO", "3"]).await {
-                    Ok(Reply::Error(text)) if text.starts_with(NO_LOGIN) => {
+                    Ok(Reply::Error(text)) if ErrorCode::of(&text) == ErrorCode::NoAuth => {
                         return Err(ClientError::Refused(text));
                     }
                     Ok(Reply::Error(_)) => self.lacks_resp3.set(true),
@@ -160,7 +161,7 @@ impl Dialer {
         }
         client.send().await?;
         client.fill().await?;
-        Ok(!self.is_ejectable || !client.input().starts_with(b"-LOADING"))
+        Ok(!self.is_ejectable || ErrorCode::of_reply(client.input()) != Some(ErrorCode::Loading))
     }
 }
 

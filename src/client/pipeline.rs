@@ -8,6 +8,7 @@
 
 use super::dialer::{Dialer, NO_LOGIN, is_slow};
 use super::{Client, ClientError, MAX_IDLE_BUFFER_BYTES, READ_BYTES, memcached, mentions};
+use crate::text::error_code::ErrorCode;
 use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::FrameScanner;
 use std::cell::{Cell, RefCell};
@@ -281,7 +282,7 @@ impl Shared {
                 Err(error) => Err(error),
             };
             let Err(error) = ended else { continue };
-            if matches!(&error, ClientError::Refused(text) if text.starts_with(NO_LOGIN)) {
+            if matches!(&error, ClientError::Refused(text) if ErrorCode::of(text) == ErrorCode::NoAuth) {
                 // The server has run none of the requests.
                 self.queue.borrow_mut().sent = 0;
                 return self.fail("the server wants a login: set upstream-auth", FIRST_BACKOFF);

@@ -56,9 +56,40 @@ pub(crate) struct Record {
 /// Why an edit is not in effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refusal {
-    pub(crate) why: String,
+    pub(crate) why: Reason,
     /// The fingerprint of the value that it was to replace. Once that has changed, the later wish counts.
     pub(crate) replaces: Option<u64>,
+}
+
+/// The reason in a [`Refusal`]. It is stored as its text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum Reason {
+    /// The outcome of the edit is unknown.
+    Unanswered,
+    /// The edit has not been made.
+    Refused(String),
+}
+
+impl Reason {
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            Reason::Unanswered => "the cluster has not answered",
+            Reason::Refused(why) => why,
+        }
+    }
+}
+
+impl From<String> for Reason {
+    fn from(text: String) -> Reason {
+        if text == Reason::Unanswered.text() { Reason::Unanswered } else { Reason::Refused(text) }
+    }
+}
+
+impl From<Reason> for String {
+    fn from(reason: Reason) -> String {
+        reason.text().into()
+    }
 }
 
 impl Record {
@@ -102,7 +133,7 @@ mod tests {
             [(&user, "on"), (&Item::Password, "nopass"), (&ack, "copy"), (&quota, "1gb")]
                 .map(|(item, value)| (item.clone(), fingerprint(value.as_bytes()))),
         );
-        assert_eq!((record.databases, &*record.refused[&quota].why), (16, "no room"));
+        assert_eq!((record.databases, record.refused[&quota].why.text()), (16, "no room"));
         assert_eq!(record.edits(&now), [].into());
         let added = Item::User(b"new".to_vec());
         now.remove(&user);

@@ -129,7 +129,7 @@ pub const COMMANDS: &[Command] = &[
         ]),
 ];
 
-const NO_SCRIPT: CmdError = CmdError::new("NOSCRIPT No matching script. Please use EVAL.");
+pub(crate) const NO_SCRIPT: CmdError = CmdError::new("NOSCRIPT No matching script. Please use EVAL.");
 
 /// EVAL script numkeys [key [key ...]] [arg [arg ...]]
 fn eval(cx: &mut Cx, args: Args) -> Result<(), CmdError> {

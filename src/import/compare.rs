@@ -14,6 +14,7 @@ use crate::client::indexes::Described;
 use crate::client::{ClientError, mentions, shown};
 use crate::ordered::{ColdSort, CollectTree};
 use crate::persistence::outline::inert;
+use crate::text::error_code::ErrorCode;
 use indicatif::ProgressBar;
 use options::{Options, USAGE};
 use std::collections::{BTreeMap, BTreeSet};
@@ -155,7 +156,7 @@ impl Comparison<'_> {
                     }
                     Err(ClientError::Refused(text))
                         if both[0].is_empty()
-                            && (text.starts_with(b"ERR") || text.starts_with(b"NOPERM")) =>
+                            && matches!(ErrorCode::of(&text), ErrorCode::Generic | ErrorCode::NoPerm) =>
                     {
                         self.print(&format!(
                             "functions are not compared, as the {name} says: {}",
@@ -185,7 +186,7 @@ impl Comparison<'_> {
                     Ok(indexes) => indexes.unwrap_or_default(),
                     Err(ClientError::Refused(text))
                         if both[0].is_empty()
-                            && (text.starts_with(b"ERR") || text.starts_with(b"NOPERM")) =>
+                            && matches!(ErrorCode::of(&text), ErrorCode::Generic | ErrorCode::NoPerm) =>
                     {
                         self.print(&format!(
                             "indexes of db {db} are not compared, as the {name} says: {}",

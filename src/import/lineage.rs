@@ -11,6 +11,7 @@ use crate::client::{Address, Client, ClientError, Info};
 use crate::state::export::standby::{Offer, Site};
 use crate::state::import::{Data, Identity, Record};
 use crate::state::keyspace::partition::SLOTS;
+use crate::text::error_code::ErrorCode;
 use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::Reply;
 use std::rc::Rc;
@@ -212,7 +213,9 @@ async fn count_keys(client: &mut Client, databases: usize) -> Result<Option<u64>
         }
         match client.call(["DBSIZE"]).await? {
             Reply::Int(keys) => sum = sum.saturating_add(keys.unsigned_abs()),
-            Reply::Error(text) if text.starts_with(b"LOADING") => return Err(ClientError::Refused(text)),
+            Reply::Error(text) if ErrorCode::of(&text) == ErrorCode::Loading => {
+                return Err(ClientError::Refused(text));
+            }
             _ => return Ok(None),
         }
     }

@@ -12,6 +12,7 @@ use crate::config::id;
 use crate::persistence::spool::Spool;
 use crate::state::export::standby::TIME;
 use crate::state::import::Phase;
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::Reply;
 use shoal_protocol::resp::replication::{SyncEvent, SyncParser};
 use std::convert::Infallible;
@@ -137,7 +138,7 @@ async fn greet(
     client: &mut Client,
 ) -> Result<Primary, Break> {
     if let Reply::Error(text) = client.call(["PING"]).await?
-        && !text.starts_with(b"NOPERM")
+        && ErrorCode::of(&text) != ErrorCode::NoPerm
     {
         return Err(ClientError::Refused(text).into());
     }
@@ -258,5 +259,9 @@ impl Link<'_> {
 fn is_final(error: &[u8]) -> bool {
     let passes =
         ["BGSAVE", "failing over", "max number of clients"].iter().any(|words| mentions(error, words));
-    error.starts_with(b"NOPERM") || error.starts_with(b"ERR") && !passes
+    match ErrorCode::of(error) {
+        ErrorCode::NoPerm => true,
+        ErrorCode::Generic => !passes,
+        _ => false,
+    }
 }

@@ -13,6 +13,7 @@ use crate::client::redirection::Redirection;
 use crate::client::{Client, ClientError, shown};
 use crate::state::import::Phase;
 use crate::store::rdb;
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -150,7 +151,7 @@ impl Repairs {
                         writer.commit(session).await?;
                     }
                     Err(ClientError::Refused(text))
-                        if text.starts_with(b"NOPERM") || text.starts_with(b"ERR") =>
+                        if matches!(ErrorCode::of(&text), ErrorCode::Generic | ErrorCode::NoPerm) =>
                     {
                         return Ok(give_up(session, shard, &shown(&text)).await?);
                     }

@@ -11,6 +11,7 @@ use crate::client::deployment::{Cursor, Deployment};
 use crate::client::{Address, Client, ClientError, mentions, shown};
 use crate::ordered::CollectTree;
 use crate::state::import::{Phase, ShardProgress};
+use crate::text::error_code::ErrorCode;
 use crate::worker::tasks::erased;
 use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::cell::RefCell;
@@ -315,7 +316,7 @@ impl Copier<'_> {
         let source = writer.source.as_mut().expect("it is opened before anything is copied");
         let described = match source.indexes(0).await {
             Err(ClientError::Refused(text)) => {
-                self.shows_indexes = !text.starts_with(b"NOPERM");
+                self.shows_indexes = ErrorCode::of(&text) != ErrorCode::NoPerm;
                 Err(shown(&text))
             }
             answer => {

@@ -10,6 +10,7 @@ use crate::config::id;
 use crate::server::tls;
 use crate::state::State;
 use crate::state::import::{Phase, Plan, Progress};
+use crate::text::error_code::ErrorCode;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::worker::tasks::erased;
 use std::cell::RefCell;
@@ -59,7 +60,8 @@ pub(super) enum Break {
 
 impl From<ClientError> for Break {
     fn from(error: ClientError) -> Break {
-        let needs_password = matches!(&error, ClientError::Refused(text) if text.starts_with(b"NOAUTH"));
+        let needs_password =
+            matches!(&error, ClientError::Refused(text) if ErrorCode::of(text) == ErrorCode::NoAuth);
         Break::Link(if needs_password { format!("{error} Set masterauth.") } else { error.to_string() })
     }
 }
@@ -232,7 +234,7 @@ impl Session {
             (endpoint(&self.state, address).map_err(Break::Link)?, self.state.own_import_login().words);
         match connect(latest.clone()).await {
             Err(ClientError::Refused(why))
-                if why.starts_with(b"WRONGPASS") && !own.is_empty() && own != latest.login =>
+                if ErrorCode::of(&why) == ErrorCode::WrongPass && !own.is_empty() && own != latest.login =>
             {
                 Ok(connect(Endpoint { login: own, ..latest }).await?)
             }

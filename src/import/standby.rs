@@ -8,6 +8,7 @@ use crate::state::cluster::announced::Approach;
 use crate::state::export::standby::{HELLO, OFFER, Offer, Site};
 use crate::state::import::{Phase, Record};
 use crate::state::{State, unix_ms};
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::Reply;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -43,7 +44,9 @@ pub(super) async fn greet(state: &State, client: &mut Client, info: &Info) -> Re
             Ok(Some(site))
         }
         _ if !info.is_shoal() => Ok(None),
-        Reply::Error(text) if !text.starts_with(b"ERR") => Err(ClientError::Refused(text).into()),
+        Reply::Error(text) if ErrorCode::of(&text) != ErrorCode::Generic => {
+            Err(ClientError::Refused(text).into())
+        }
         _ => Err(End::Unfit(
             "the source is a Shoal node that must be upgraded before it can be followed".into(),
         )

@@ -26,6 +26,7 @@ use crate::state::State;
 use crate::state::keyspace::partition::{SLOTS, slot};
 use crate::store::rdb;
 use crate::store::rdb::file::{SKIP_ADVICE, Unknown};
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::{Args, OwnedArgs, Reply};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,9 +36,6 @@ use std::time::{Duration, Instant};
 /// The commands without the flag `write` that a primary sends.
 const OTHERS: [&str; 7] =
     ["publish", "spublish", "pfcount", "eval", "evalsha", "script|load", "script|flush"];
-/// The errors after which it is unknown what has been applied, but which pass.
-const PASSING: [&str; 8] =
-    ["CLUSTERDOWN", "UNKNOWN", "NOREPLICAS", "BUSY ", "LOADING", "MISCONF", "TRYAGAIN", "READONLY"];
 /// Words of the errors that a command may get because its key is missing.
 const OF_MISSING_KEY: &[&str] = &[
     "no such key",
@@ -326,7 +324,7 @@ impl Writer {
             if let Reply::Error(text) = self.call(&request).await? {
                 let what =
                     format!("{} \"{}\" fails here: {}", shown(request[0]), shown(request[1]), shown(&text));
-                if PASSING.iter().any(|code| text.starts_with(code.as_bytes())) {
+                if passes(ErrorCode::of(&text)) {
                     return Err(End::Restart(what));
                 }
                 self.indexes.warn(session, [what]);
@@ -411,14 +409,14 @@ impl Writer {
             if sent.key.is_empty() { String::new() } else { format!(" of the key \"{}\"", shown(&sent.key)) };
         let what = format!("{}{key} fails here: {}", sent.name.to_uppercase().replace('|', " "), shown(text));
         let lacks_key = OF_MISSING_KEY.iter().any(|words| mentions(text, words));
-        if mentions(text, "OOM ") {
+        if quoted_codes(text).any(|code| code == ErrorCode::OutOfMemory) {
             Err(End::Stop(format!(
                 "the data does not fit into maxmemory: raise it, add nodes, or allow eviction with a maxmemory-policy and \
                  'replica-ignore-maxmemory no'. {what}"
             )))
-        } else if PASSING.iter().any(|code| mentions(text, code)) {
+        } else if quoted_codes(text).any(passes) {
             Err(End::Restart(what))
-        } else if HAS_LUA && sent.name.starts_with("eval") && !text.starts_with(b"NOSCRIPT")
+        } else if HAS_LUA && sent.name.starts_with("eval") && ErrorCode::of(text) != ErrorCode::NoScript
             || !HAS_LUA && sent.name == "script|load"
             || sent.name == "function|delete"
             || lacks_key && !self.state.forbids_eviction()
@@ -549,4 +547,14 @@ fn cannot_follow(args: Args) -> String {
 
 fn lost(error: ClientError) -> End {
     End::Restart(format!("writing to this node has failed: {error}"))
+}
+
+/// Whether an error with this `code` passes. It is unknown what has been applied before it.
+fn passes(code: ErrorCode) -> bool {
+    code.is_transient() || matches!(code, ErrorCode::Misconf | ErrorCode::ReadOnly)
+}
+
+/// The code of an `error`, and those that it quotes, as the error of a transaction or a script does.
+fn quoted_codes(error: &[u8]) -> impl Iterator<Item = ErrorCode> {
+    error.split(|byte| !byte.is_ascii_alphabetic()).map(ErrorCode::of)
 }

@@ -9,6 +9,7 @@ use crate::cluster::recovery;
 use crate::config::id;
 use crate::ordered::ColdSort;
 use crate::persistence::origin;
+use crate::text::error_code::ErrorCode;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -213,9 +214,12 @@ impl Membership {
         let tls = self.state.cluster.identity().and_then(|identity| identity.tls);
         let limit = self.state.cluster.stretched(transport::HANDSHAKE_TIMEOUT);
         let nodes = timeout(limit, control::nodes(seed, &password, tls.as_ref()));
+        let refuses_login = |line: &str| {
+            matches!(ErrorCode::of_reply(line.as_bytes()), Some(ErrorCode::NoAuth | ErrorCode::WrongPass))
+        };
         let hint = match nodes.await {
             Ok(Ok(answer)) if let Some(address) = told(seed, &answer) => return Ok((address, String::new())),
-            Ok(Ok(answer)) if answer.contains("-NOAUTH") || answer.contains("-WRONGPASS") => {
+            Ok(Ok(answer)) if answer.lines().any(refuses_login) => {
                 format!(" ({seed} wants another password: is requirepass the same here?)")
             }
             Ok(Ok(_)) => format!(" (and the server at {seed} is no Shoal node that others can join)"),

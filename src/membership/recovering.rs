@@ -173,7 +173,7 @@ impl Membership {
         let began = Instant::now();
         match timeout(SURVEY_TIMEOUT.max(self.state.cluster.lease_time()), asked).await {
             Ok(Ok(answer)) => return Ok(Some(decode::<Result<Report, String>>(&answer)??)),
-            Ok(Err(error)) if error.to_string().contains(EXPELLED) => return Err(EXPELLED.into()),
+            Ok(Err(error)) if control::Expelled::is_cause_of(&error) => return Err(EXPELLED.into()),
             Ok(Err(_)) if began.elapsed() < PROBE_TIMEOUT => return Ok(None),
             _ => {}
         }

@@ -7,7 +7,7 @@ mod apply;
 
 use crate::broadcast::settings;
 use crate::cache::host::Host;
-use crate::cluster::declared::{Item, Record, Refusal, fingerprint};
+use crate::cluster::declared::{Item, Reason, Record, Refusal, fingerprint};
 use crate::cluster::metadata::Setting;
 use crate::command::cluster::files;
 use crate::command::server::declared::{edits, in_effect, is_agreed};
@@ -15,7 +15,7 @@ use crate::config::{id, to_bytes};
 use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::worker::Worker;
-use apply::{Applier, UNANSWERED, is_of_upstream};
+use apply::{Applier, is_of_upstream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ async fn attempt(worker: &Rc<Worker>, host: &Host, mut edits: BTreeSet<Item>, pe
         };
         let earlier = earlier.get(&item);
         if earlier.is_none_or(|earlier| earlier.why != why) {
-            tracing::warn!("{item} {how} this node's files, but that is not in effect yet: {why}");
+            tracing::warn!("{item} {how} this node's files, but that is not in effect yet: {}", why.text());
         }
         let replaces =
             earlier.map_or(present.get(&item).map(|value| fingerprint(value)), |earlier| earlier.replaces);
@@ -133,7 +133,7 @@ fn drop_superseded(state: &State, pending: &mut Pending) {
     pending.retain(|item, refusal| {
         if present.get(item) == wanted.get(item) {
             // Without an answer from the cluster, this node alone may have the new value.
-            return refusal.why == UNANSWERED;
+            return refusal.why == Reason::Unanswered;
         }
         let is_open = present.get(item).map(|value| fingerprint(value)) == refusal.replaces;
         has_other_upstream |= !is_open && is_of_upstream(item);

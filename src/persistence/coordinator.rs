@@ -4,17 +4,17 @@
 //! cut, and releases them. No transaction is half done while all partitions are reserved, and no client changes
 //! anything, so the snapshots together are one state of the cluster. Clients wait for a few round trips.
 
-use super::session::{self, BUSY, NO_PART, Start};
+use super::session::{self, Start};
 use crate::cluster::link::CallError;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
 use crate::ordered::ColdSort;
 use crate::routing::network;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
-use crate::state::snapshots::{Ask, Purpose};
+use crate::state::snapshots::{Ask, Purpose, SnapshotError};
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::join_all;
-use crate::transport::data::{NOT_UNDERSTOOD, kind, link};
+use crate::transport::data::{Refusal, kind, link};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use crate::worker::tasks::spawn_local;
@@ -45,12 +45,12 @@ pub(super) struct Sessions {
 
 impl Sessions {
     /// Opens the sessions and has them cut. It tries for as long as a request waits for its keys, and if it `waits`, also
-    /// for as long as a node takes another snapshot; the error is [`BUSY`] otherwise.
+    /// for as long as a node takes another snapshot; the error is [`SnapshotError::Busy`] otherwise.
     pub(super) async fn begin(
         worker: &Rc<Worker>,
         purpose: Purpose,
         waits: bool,
-    ) -> Result<Sessions, String> {
+    ) -> Result<Sessions, SnapshotError> {
         let mut until = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let (number, nodes) = (fastrand::u64(..), Vec::new());
@@ -63,16 +63,17 @@ impl Sessions {
             };
             match sessions.open_and_cut(purpose).await {
                 Ok(()) => return Ok(sessions),
-                Err(why) if why == BUSY && waits => until = Instant::now() + REQUEST_TIMEOUT,
-                Err(why) if why == BUSY || Instant::now() > until => return Err(why),
-                Err(_) => {}
+                Err(SnapshotError::Busy) if waits => until = Instant::now() + REQUEST_TIMEOUT,
+                Err(error @ SnapshotError::Busy) => return Err(error),
+                Err(error) if Instant::now() > until => return Err(error),
+                Err(error) => tracing::debug!("the snapshot is tried again: {}", error.text()),
             }
             drop(sessions);
             sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn open_and_cut(&mut self, purpose: Purpose) -> Result<(), String> {
+    async fn open_and_cut(&mut self, purpose: Purpose) -> Result<(), SnapshotError> {
         let cluster = &self.worker.state.cluster;
         let (is_alone, mut is_complete) = (!cluster.is_on(), true);
         // All coordinators ask in the same order, so one of them gets all turns.
@@ -84,7 +85,10 @@ impl Sessions {
             self.nodes.push(node);
             let opened = timeout(REQUEST_TIMEOUT, self.ask(node, Ask::Open(purpose))).await;
             match opened.unwrap_or_else(|_| Err(self.blame(node, "it does not answer"))) {
-                Err(why) if why == NO_PART => (_, is_complete) = (self.nodes.pop(), false),
+                Err(SnapshotError::NoPart) => {
+                    self.nodes.pop();
+                    is_complete = false;
+                }
                 opened => drop(opened?),
             }
         }
@@ -123,27 +127,28 @@ impl Sessions {
     }
 
     /// Asks the session of `node`. Errors that the caller does not act on name the node.
-    pub(super) async fn ask(&self, node: Option<NodeId>, ask: Ask) -> Result<Bytes, String> {
-        let answer = ask_node(&self.worker, node, self.number, ask).await;
-        let is_plain = |why: &str| [BUSY, NO_PART, session::CANCELLED].contains(&why);
-        answer.map_err(|why| if is_plain(&why) { why } else { self.blame(node, &why) })
+    pub(super) async fn ask(&self, node: Option<NodeId>, ask: Ask) -> Result<Bytes, SnapshotError> {
+        ask_node(&self.worker, node, self.number, ask).await.map_err(|error| match error {
+            SnapshotError::Failed(why) => self.blame(node, &why),
+            error => error,
+        })
     }
 
-    fn blame(&self, node: Option<NodeId>, why: &str) -> String {
-        node.map_or_else(
-            || why.into(),
-            |node| format!("node {}: {why}", self.worker.state.cluster.map().name(node)),
-        )
+    fn blame(&self, node: Option<NodeId>, why: &str) -> SnapshotError {
+        SnapshotError::Failed(match node {
+            Some(node) => format!("node {}: {why}", self.worker.state.cluster.map().name(node)),
+            None => why.into(),
+        })
     }
 
     /// Waits until all nodes have saved their files, or one has cancelled that.
-    pub(super) async fn finish(mut self) -> Result<(), String> {
+    pub(super) async fn finish(mut self) -> Result<(), SnapshotError> {
         let this = &self;
         let finish = |node: &Option<NodeId>| {
             let node = *node;
             async move {
                 let outcome = this.ask(node, Ask::Finish).await;
-                if outcome.as_ref().is_err_and(|why| why == session::CANCELLED) {
+                if outcome == Err(SnapshotError::Cancelled) {
                     this.close();
                 }
                 outcome.map(drop)
@@ -176,13 +181,18 @@ impl Drop for Sessions {
     }
 }
 
-async fn ask_node(worker: &Rc<Worker>, node: Option<NodeId>, number: u64, ask: Ask) -> Result<Bytes, String> {
+async fn ask_node(
+    worker: &Rc<Worker>,
+    node: Option<NodeId>,
+    number: u64,
+    ask: Ask,
+) -> Result<Bytes, SnapshotError> {
     let Some(node) = node else { return session::ask(&worker.state, number, ask).await };
     let sender = link(worker, node).await.ok_or("it cannot be reached")?;
     let question = postcard::to_stdvec(&(number, ask)).map_err(|error| error.to_string())?;
     sender.request(kind::SNAPSHOT, &question).await.map_err(|error| match error {
-        CallError::Refused(why) if why == NOT_UNDERSTOOD => "it must be upgraded first".into(),
-        CallError::Refused(why) => String::from_utf8_lossy(&why).into_owned(),
+        _ if Refusal::of(&error) == Some(Refusal::NotUnderstood) => "it must be upgraded first".into(),
+        CallError::Refused(why) => SnapshotError::of_refusal(&why),
         _ => "the link to it has ended".into(),
     })
 }

@@ -1,14 +1,13 @@
 //! When snapshots are saved: as clients' commands ask, as the rules of `save` do, and after partitions have moved.
 
 use super::coordinator::Sessions;
-use super::session::{BUSY, CANCELLED};
 use super::{kept, reload, stop};
 use crate::command::cluster::health::Health;
 use crate::config::id;
 use crate::process::until_due;
 use crate::state::clients::waiting::Waiter;
 use crate::state::import::Phase;
-use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
+use crate::state::snapshots::{Condition, Job, Purpose, SnapshotError, has_rules};
 use crate::state::{State, saved, unix_ms};
 use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, mail};
@@ -27,8 +26,6 @@ const CALM_DELAY: Duration = Duration::from_millis(500);
 /// How many failures each make that four times as long: up to two minutes.
 const MAX_BACKOFFS: u32 = 4;
 
-const IN_PROGRESS: &str = "Background save already in progress";
-
 /// Does the `job` of a command that waits, and answers it.
 pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
     let state = &worker.state;
@@ -39,7 +36,7 @@ pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
                 spawn_local(saving);
                 Ok("Background saving started")
             }
-            Err(why) if why == BUSY => {
+            Err(SnapshotError::Busy) => {
                 state.snapshots.status().scheduled = Some(Purpose::Background);
                 Ok("Background saving scheduled")
             }
@@ -52,22 +49,24 @@ pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
             let _ = save_next(&worker, Purpose::Rules).await;
             Ok("OK")
         }
-        Job::Reload(options) => reload::reload(&worker, options).await.map(|()| "OK"),
+        Job::Reload(options) => {
+            reload::reload(&worker, options).await.map(|()| "OK").map_err(SnapshotError::Failed)
+        }
         // There is no reply: the connection is closed when the node stops.
         Job::Stop(how) if stop::stop(state, how).await => return,
         Job::Stop(_) => Err("Errors trying to SHUTDOWN. Check logs.".into()),
     };
     mail::answer(&worker, &waiter, Duration::ZERO, |out| match outcome {
         Ok(status) => out.simple(status),
-        Err(why) => out.error(format!("ERR {}", why.replace(['\r', '\n'], " "))),
+        Err(why) => out.error(format!("ERR {}", why.text().replace(['\r', '\n'], " "))),
     });
 }
 
-async fn save(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), String> {
+async fn save(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), SnapshotError> {
     loop {
         match begin(worker, purpose, true).await {
             // In Redis, clients that send SAVE take turns.
-            Err(why) if why == IN_PROGRESS && worker.state.snapshots.status().is_foreground => {
+            Err(SnapshotError::InProgress) if worker.state.snapshots.status().is_foreground => {
                 sleep(POLL_INTERVAL).await
             }
             begun => return begun?.await,
@@ -76,10 +75,10 @@ async fn save(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), String> {
 }
 
 /// Saves a snapshot that begins after all that are in progress.
-async fn save_next(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), String> {
+async fn save_next(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), SnapshotError> {
     loop {
         match save(worker, purpose).await {
-            Err(why) if why == IN_PROGRESS || why == CANCELLED => sleep(POLL_INTERVAL).await,
+            Err(SnapshotError::InProgress | SnapshotError::Cancelled) => sleep(POLL_INTERVAL).await,
             outcome => return outcome,
         }
     }
@@ -90,12 +89,12 @@ async fn begin(
     worker: &Rc<Worker>,
     purpose: Purpose,
     waits: bool,
-) -> Result<impl Future<Output = Result<(), String>> + use<>, String> {
+) -> Result<impl Future<Output = Result<(), SnapshotError>> + use<>, SnapshotError> {
     let state = Arc::clone(&worker.state);
     {
         let mut status = state.snapshots.status();
         if status.is_in_progress() {
-            return Err(IN_PROGRESS.into());
+            return Err(SnapshotError::InProgress);
         }
         (status.is_coordinating, status.is_foreground) = (true, purpose == Purpose::Foreground);
     }
@@ -113,10 +112,12 @@ async fn begin(
 }
 
 /// Records how a saving that this node has coordinated has ended.
-fn conclude(state: &State, error: Option<&String>) {
-    let failure = error.filter(|why| *why != BUSY && *why != CANCELLED);
+fn conclude(state: &State, error: Option<&SnapshotError>) {
+    let failure = error.filter(|why| !matches!(why, SnapshotError::Busy | SnapshotError::Cancelled));
     match failure {
-        Some(why) if state.cluster.is_on() => tracing::warn!("the cluster's snapshot is not complete: {why}"),
+        Some(why) if state.cluster.is_on() => {
+            tracing::warn!("the cluster's snapshot is not complete: {}", why.text())
+        }
         _ if error.is_none() => state.note_save_time(),
         _ => {}
     }
@@ -128,7 +129,7 @@ fn conclude(state: &State, error: Option<&String>) {
     }
 }
 
-async fn cancel(state: &State) -> Result<&'static str, String> {
+async fn cancel(state: &State) -> Result<&'static str, SnapshotError> {
     let (reply, answer) = tokio::sync::oneshot::channel();
     state.snapshots.cancel(|answer| drop(reply.send(answer)));
     if answer.await.is_ok() {
@@ -145,7 +146,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let (state, mut calm) = (&worker.state, Calm::default());
     loop {
         if let Ok(requests) = timeout(until_due(RULES_INTERVAL), state.snapshots.requests.receive()).await {
-            let outcome = save_next(&worker, state.own_purpose()).await;
+            let outcome = save_next(&worker, state.own_purpose()).await.map_err(String::from);
             requests.into_iter().for_each(|answer| answer(outcome.clone()));
         }
         if kept::can_prune(state) {
@@ -161,7 +162,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         match begin(&worker, purpose, false).await {
             Ok(saving) => calm.failures += u32::from(saving.await.is_err()),
             // The snapshot that keeps a node busy may be the one that the rules ask for.
-            Err(why) if why == BUSY || why == IN_PROGRESS => {
+            Err(SnapshotError::Busy | SnapshotError::InProgress) => {
                 let mut status = worker.state.snapshots.status();
                 status.scheduled = status.scheduled.or(scheduled);
             }

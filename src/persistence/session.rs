@@ -16,7 +16,7 @@ use crate::config::{ClientClass, id};
 use crate::state::export::Positions;
 use crate::state::export::standby::Offer;
 use crate::state::replication::restored;
-use crate::state::snapshots::{Ask, Condition, Order, Purpose, Turn, has_rules};
+use crate::state::snapshots::{Ask, Condition, Order, Purpose, SnapshotError, Turn, has_rules};
 use crate::state::{State, saved, unix_ms};
 use crate::store::rdb::file::Version;
 use crate::transport::data::NOT_UNDERSTOOD;
@@ -29,11 +29,6 @@ use std::time::{Duration, Instant};
 
 /// The last byte of a chunk of keys if the next chunk has to follow it directly.
 pub(super) const WITHIN_RECORD: u8 = 2;
-/// The answers to [`Ask::Open`] of a node that takes another snapshot, and of one that has no part in this one.
-pub(super) const BUSY: &str = "another snapshot is being taken";
-pub(super) const NO_PART: &str = "it has no rules for saving";
-/// The answer to [`Ask::Finish`] after [`Ask::Close`].
-pub(super) const CANCELLED: &str = "the snapshot was cancelled";
 const ENDED: &str = "it has given the snapshot up";
 
 /// How long a session waits for the next question.
@@ -50,7 +45,7 @@ pub(super) struct Start {
     pub(super) offer: Offer,
 }
 
-type Answer = Result<Bytes, String>;
+type Answer = Result<Bytes, SnapshotError>;
 type Reply = Box<dyn FnOnce(Answer) + Send>;
 
 /// Asks this node's session `number`.
@@ -71,20 +66,20 @@ pub(crate) async fn answer(state: Arc<State>, sender: Sender, frame: Frame) {
     };
     match ask(&state, number, question).await {
         Ok(answer) => sender.reply_from(frame.id, answer),
-        Err(why) => sender.refuse(frame.id, &why),
+        Err(why) => sender.refuse(frame.id, why.text()),
     }
 }
 
-fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Result<(), String> {
+fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Result<(), SnapshotError> {
     if purpose == Purpose::Rules && !has_rules(&state.config) {
-        return Err(NO_PART.into());
+        return Err(SnapshotError::NoPart);
     }
     if state.snapshots.keep_keys() {
-        return Err(BUSY.into());
+        return Err(SnapshotError::Busy);
     }
     let (state, (sender, orders)) = (Arc::clone(state), unbounded());
     let run = move || {
-        let Some(turn) = state.snapshots.try_turn() else { return reply(Err(BUSY.into())) };
+        let Some(turn) = state.snapshots.try_turn() else { return reply(Err(SnapshotError::Busy)) };
         state.snapshots.sessions.lock().insert(number, sender);
         let session = Session { state: &state, number, orders };
         reply(Ok(Bytes::new()));
@@ -97,7 +92,7 @@ fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Resu
         };
     };
     let thread = std::thread::Builder::new().name("snapshot".into()).spawn(run);
-    thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+    thread.map(drop).map_err(|error| format!("cannot start a thread: {error}").into())
 }
 
 struct Session<'a> {
@@ -214,7 +209,7 @@ pub(super) fn save(
     mut snapshot: Snapshot<'_>,
     purpose: Purpose,
     gives_up: &mut dyn FnMut() -> bool,
-) -> Result<(), String> {
+) -> Result<(), SnapshotError> {
     let (path, began) = (super::start::path(&state.config), Instant::now());
     let copies = snapshot.head.fields.iter().find(|(name, _)| name == restored::FIELD).cloned();
     let saved = kept::replace(state, &path, copies.as_ref().map(|(_, field)| &field[..]), |file| {
@@ -249,14 +244,14 @@ pub(super) fn save(
         }
         Err(error) if error.kind() == ErrorKind::Interrupted => {
             tracing::info!("the snapshot is cancelled, and {path} stays as it was");
-            Err(CANCELLED.into())
+            Err(SnapshotError::Cancelled)
         }
         Err(error) => {
             if purpose != Purpose::Foreground {
                 state.snapshots.set(Condition::Failed, true);
             }
             tracing::error!("cannot save {path}: {error}");
-            Err(format!("cannot save {path}: {error}"))
+            Err(format!("cannot save {path}: {error}").into())
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::command::cluster::safety;
 use crate::ordered::{VecMap, VecSet};
 use crate::replication::reconciler::{Reconciler, has_heirs};
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::snapshots::{Purpose, Stop, has_rules};
+use crate::state::snapshots::{Purpose, SnapshotError, Stop, has_rules};
 use crate::state::{State, saved};
 
 /// Makes a process a member of `cluster`. If it `loads`, it does so from its snapshots.
@@ -46,7 +46,7 @@ pub fn note_voters(state: &State, nodes: VecSet<NodeId>, is_changing: bool) {
 /// Saves this node's file of a snapshot of the cluster.
 pub fn save(state: &State) -> Result<(), String> {
     let snapshot = Snapshot::take(state, Scope::Copies, |held| Some(copies_of_member(state, held)));
-    session::save(state, snapshot.ok_or(session::CANCELLED)?, Purpose::Foreground, &mut || false)?;
+    session::save(state, snapshot.ok_or(SnapshotError::Cancelled)?, Purpose::Foreground, &mut || false)?;
     state.note_saved_under(saved::placement(&state.cluster.map()), Purpose::Foreground);
     Ok(())
 }

@@ -8,7 +8,7 @@ use super::snapshot::{self, Scope, Snapshot, await_turn};
 use crate::config::Config;
 use crate::config::table::Id;
 use crate::state::State;
-use crate::state::snapshots::{Ask, Condition, Purpose, Stop, has_rules};
+use crate::state::snapshots::{Ask, Condition, Purpose, SnapshotError, Stop, has_rules};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -62,7 +62,7 @@ pub(crate) async fn stop(state: &Arc<State>, how: Stop) -> bool {
 pub(super) fn hold(state: &State) -> Result<(), String> {
     while state.snapshots.set(Condition::Held, true) {
         if state.is_stopping() {
-            return Err(session::CANCELLED.into());
+            return Err(SnapshotError::Cancelled.into());
         }
         std::thread::sleep(super::snapshot::LONG_DELAY);
     }
@@ -78,7 +78,7 @@ pub(super) fn save_all(state: &State) -> Result<(), String> {
         }
         let snapshot =
             Snapshot::take(state, Scope::Copies, |held| Some(snapshot::copies_of_member(state, held)))
-                .ok_or(session::CANCELLED)?;
+                .ok_or(SnapshotError::Cancelled)?;
         session::save(state, snapshot, Purpose::Foreground, &mut || state.is_stopping())?;
         if state.changes_since_save() == 0 {
             return Ok(());
@@ -99,10 +99,10 @@ pub(crate) fn exit(state: &State) {
             Some(snapshot::copies_of_member(state, held))
         })
     });
-    let snapshot = snapshot.ok_or_else(|| "a script or another snapshot has not ended".to_string());
+    let snapshot = snapshot.ok_or_else(|| SnapshotError::from("a script or another snapshot has not ended"));
     if let Err(why) =
         snapshot.and_then(|snapshot| session::save(state, snapshot, Purpose::Foreground, &mut || false))
     {
-        state.fail(format!("the node has stopped without saving its data: {why}"));
+        state.fail(format!("the node has stopped without saving its data: {}", why.text()));
     }
 }

@@ -73,8 +73,10 @@ impl PendingRequest<'_> {
             };
             let request = self.request_of(shares.map(part).collect());
             let (asked, _numbers) = super::ask_all(self.worker, std::slice::from_ref(&request), map.version);
-            let mut pending = self.with(&request);
+            // A failure is dropped together with its answer.
             answers.clear();
+            *self.failure = None;
+            let mut pending = self.with(&request);
             for (part, asked) in request.parts.iter().zip(asked) {
                 answers.push(pending.resolve(part, asked).await);
             }
@@ -105,6 +107,7 @@ impl PendingRequest<'_> {
             until,
             shares: Vec::new(),
             given_up: PartitionSet::default(),
+            failure: self.failure,
         }
     }
 }

@@ -8,6 +8,7 @@ mod watch;
 pub(crate) use keys::{cancel, wait_here};
 
 use super::network;
+use super::outcome::Failure;
 use super::{PendingRequest, UNKNOWN, unserved_error};
 use crate::command::script;
 use crate::engine::client::WouldWait;
@@ -18,6 +19,7 @@ use crate::engine::table::command::Command;
 use crate::engine::table::spec::Find;
 use crate::engine::{context, record};
 use crate::state::clients::Unblock;
+use crate::text::error_code::ErrorCode;
 use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
@@ -99,14 +101,24 @@ impl PendingRequest<'_> {
         }
     }
 
-    fn reply_of(&self, outcome: Outcome) -> Vec<u8> {
+    fn reply_of(&mut self, outcome: Outcome) -> Vec<u8> {
         match outcome {
             Outcome::Answered(reply) => reply,
-            Outcome::Unserved(partitions) => {
-                self.counted(unserved_error(self.worker, &partitions.iter().collect::<Vec<_>>()))
-            }
-            Outcome::Unknown | Outcome::Waits { .. } => self.counted(UNKNOWN.to_vec()),
+            Outcome::Unserved(partitions) => self.counted_unserved(&partitions.iter().collect::<Vec<_>>()),
+            Outcome::Unknown | Outcome::Waits { .. } => self.counted_unknown(),
         }
+    }
+
+    /// Counts and returns the error for a request whose `partitions` no node has served.
+    fn counted_unserved(&mut self, partitions: &[u8]) -> Vec<u8> {
+        self.note_failure(Failure::Unserved);
+        self.counted(unserved_error(self.worker, partitions))
+    }
+
+    /// Counts and returns the error for a request that may have run.
+    fn counted_unknown(&mut self) -> Vec<u8> {
+        self.note_failure(Failure::Unknown);
+        self.counted(UNKNOWN.to_vec())
     }
 
     /// Counts and returns an `error` that no command has made.
@@ -130,7 +142,8 @@ impl PendingRequest<'_> {
         let reply = answer.strip_prefix(b"*1\r\n").unwrap_or(&answer);
         let is_nothing = [&b"*-1\r\n"[..], b"_\r\n"].contains(&reply);
         // The command itself has to word its errors, and ignores keys of another type once it has waited.
-        if is_nothing || answer.starts_with(b"-EXECABORT") || answer.starts_with(b"*1\r\n-") {
+        let is_refused = ErrorCode::of_reply(&answer) == Some(ErrorCode::ExecAbort);
+        if is_nothing || is_refused || answer.starts_with(b"*1\r\n-") {
             return None;
         }
         self.client.written.insert(partition);

@@ -7,10 +7,9 @@
 
 use super::here::{Patience, run_here};
 use super::merge::merge;
+use super::outcome::may_lack_script;
 use super::run::{self, Numbers};
-use super::{
-    Asked, Asks, Inserts, account, ask_all, into_vec, is_final, keep_room, large, note_sizes, without_report,
-};
+use super::{Asked, Asks, Inserts, account, ask_all, into_vec, keep_room, large, note_sizes, without_report};
 use crate::command::script;
 use crate::config::{id, notify};
 use crate::engine::client::Client;
@@ -95,7 +94,7 @@ impl Flight {
         }
         for asked in &mut self.asked[self.arrived..] {
             if let Some(Asked { reply, .. }) = asked
-                && !ready!(reply.poll_ref(task)).as_ref().is_ok_and(|answer| is_final(answer))
+                && !ready!(reply.poll_ref(task)).as_ref().is_ok_and(|answer| !may_lack_script(answer))
             {
                 return Poll::Ready(false);
             }

@@ -18,12 +18,21 @@ pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>
         Merge::Items => return memory::aside(|| multiget::merge(&request.parts, &answers)),
         _ => {}
     }
-    // Nodes that are gone give empty answers, and so do memcached requests without a reply.
+    if is_unserved(request, &answers) {
+        return [UNSERVED, b"\r\n"].concat();
+    }
     answers.retain(|answer| !answer.is_empty());
     if answers.is_empty() {
-        let wants_one = request.parts.first().is_none_or(|part| part.form != Form::Memcached);
-        return if wants_one { [UNSERVED, b"\r\n"].concat() } else { Vec::new() };
+        return Vec::new();
     }
     let places: SmallVec<[&[usize]; 8]> = request.parts.iter().map(|part| &*part.places).collect();
     merge::merge(request.merge, &places, proto, answers)
+}
+
+/// Whether `request` needs some node's answer, and has none. Nodes that are gone give empty `answers`, and so do memcached
+/// requests without a reply.
+pub(super) fn is_unserved(request: &Forwarded, answers: &[Vec<u8>]) -> bool {
+    !matches!(request.merge, Merge::Only | Merge::Scan(_))
+        && request.parts.first().is_none_or(|part| part.form != Form::Memcached)
+        && answers.iter().all(Vec::is_empty)
 }

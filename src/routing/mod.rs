@@ -17,6 +17,7 @@ mod large;
 mod merge;
 mod multiget;
 pub(crate) mod network;
+mod outcome;
 mod pending;
 mod rounds;
 mod run;
@@ -42,11 +43,11 @@ use crate::state::clients::{ClientShared, Unblock};
 use crate::state::cluster::LocalMap;
 use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
 use crate::worker::Worker;
-use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use flight::Flight;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
+use outcome::{Failure, may_lack_script};
 use run::{Numbers, Run};
 use shoal_protocol::resp::{Limits, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
@@ -139,6 +140,7 @@ pub(crate) async fn answer(
         Flight { asked, numbers, .. } = *flight;
         unsent = 0;
     }
+    let mut has_unknown = false;
     for place in places.iter().copied() {
         if unsent == rest.len() {
             let wave = &rest[..rest.partition_point(|request| request.wave == rest[0].wave)];
@@ -160,6 +162,7 @@ pub(crate) async fn answer(
                 }
                 // Nothing is sent to a node behind a request that was not.
                 let on_their_way = if own.iter().any(Option::is_some) { rest.len() - unsent } else { 0 };
+                let mut failure = None;
                 let mut pending = PendingRequest {
                     worker,
                     client,
@@ -168,6 +171,7 @@ pub(crate) async fn answer(
                     until: *until,
                     shares: Vec::new(),
                     given_up: Default::default(),
+                    failure: &mut failure,
                 };
                 let answer = match distributed {
                     Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
@@ -179,7 +183,14 @@ pub(crate) async fn answer(
                     answered.has_lapsed |= has_lapsed;
                     answered.unconfirmed.push(place);
                 }
-                extend_deadline(until, began, &answer);
+                has_unknown |= failure == Some(Failure::Unknown) && !request.is_silent;
+                if failure != Some(Failure::Unserved) {
+                    // The deadline limits only the time during which no node serves the keys.
+                    *until += began.elapsed();
+                } else if !request.is_counted && !request.is_silent {
+                    // A read that is sent again was counted when it first ran, but did not fail in this way then.
+                    count_error(worker, request, &answer);
+                }
                 answer.into()
             }
         };
@@ -193,7 +204,7 @@ pub(crate) async fn answer(
         answered.unconfirmed.sort_unstable();
     }
     note_sizes(client, bytes, inserts.len());
-    if inserts.iter().any(|(_, answer)| is_error(answer, b"-UNKNOWN ")) && closes_unknown(worker) {
+    if has_unknown && closes_unknown(worker) {
         client.ending = Ending::Now;
     }
     (answered.requests, answered.answers) = (forwarded, inserts);
@@ -253,10 +264,6 @@ fn account(
         request.parts.first().filter(|part| part.form == Form::Transaction).map(|part| &*part.requests);
     let queue = queue.or(sent).unwrap_or_default();
     report::answered(&worker.state, worker.stats(), client, request, queue, &answer);
-    // A read that is sent again was counted when it first ran, but did not fail in this way then.
-    if !request.is_counted && !request.is_silent && is_error(&answer, UNSERVED) {
-        count_error(worker, request, &answer);
-    }
     // A script that has failed may have stopped before it reached an undeclared key.
     if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
         worker.state.scripts.note_wandering(called, false);
@@ -315,20 +322,6 @@ pub(crate) fn closes_unknown(worker: &Worker) -> bool {
     worker.state.config.choice(id::UNKNOWN_OUTCOME) == "close"
 }
 
-/// Extends the deadline by the time since `began`, unless no node served the keys.
-fn extend_deadline(until: &mut Instant, began: Instant, answer: &[u8]) {
-    if !is_error(answer, UNSERVED) {
-        *until += began.elapsed();
-    }
-}
-
-/// Whether an answer begins with `error`, in RESP or in memcached's text protocol.
-#[inline]
-fn is_error(answer: &[u8], error: &[u8]) -> bool {
-    answer.starts_with(error)
-        || answer.strip_prefix(MEMCACHED_ERROR).is_some_and(|rest| rest.starts_with(&error[1..]))
-}
-
 /// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
 /// of a batch, that is nearly always so.
 fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
@@ -339,15 +332,9 @@ fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut R
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(Ok(answer)) if is_final(&answer) => Some(without_report(answer, report)),
+        Poll::Ready(Ok(answer)) if !may_lack_script(&answer) => Some(without_report(answer, report)),
         _ => None,
     }
-}
-
-/// Whether the answer of a node goes to the client as it is, and calls for nothing else.
-#[inline]
-fn is_final(answer: &[u8]) -> bool {
-    !answer.starts_with(b"-NOSCRIPT ") && !is_error(answer, b"-UNKNOWN ")
 }
 
 /// Moves the report at the end of an answer into `report`.

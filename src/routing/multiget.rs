@@ -23,17 +23,37 @@ pub(super) fn split_by_key(part: &Part, partition_of: impl Fn(&[u8]) -> u8) -> V
     keys.iter().zip(&part.places).map(of_key).collect()
 }
 
+/// A node's answer to a part.
+enum Answer<'a> {
+    /// The items that it has found.
+    Items(&'a [u8]),
+    /// An error that counts as a miss among several keys.
+    Miss,
+    /// An error for the whole request.
+    Error,
+}
+
+impl Answer<'_> {
+    fn of(answer: &[u8]) -> Answer<'_> {
+        match answer.strip_suffix(END) {
+            Some(items) => Answer::Items(items),
+            // A key that is not a string is a miss, as if one node served all keys.
+            None if *answer == *Fault::WrongType.line() => Answer::Miss,
+            // So is one that warm mode cannot fetch.
+            None if answer.starts_with(b"SERVER_ERROR upstream: ") => Answer::Miss,
+            None => Answer::Error,
+        }
+    }
+}
+
 /// Merges the answers to all parts in the order of their keys, or returns the first error.
 pub(super) fn merge(parts: &[Part], answers: &[Vec<u8>]) -> Vec<u8> {
     let mut found: Vec<(usize, &[u8])> = Vec::new();
     for (part, answer) in parts.iter().zip(answers) {
-        let mut rest = match answer.strip_suffix(END) {
-            Some(items) => items,
-            // A key that is not a string is a miss, as if one node served all keys.
-            None if *answer == Fault::WrongType.line() => continue,
-            // So is one that warm mode cannot fetch.
-            None if answer.starts_with(b"SERVER_ERROR upstream: ") => continue,
-            None => return answer.clone(),
+        let mut rest = match Answer::of(answer) {
+            Answer::Items(items) => items,
+            Answer::Miss => continue,
+            Answer::Error => return answer.clone(),
         };
         let args = part.requests[0].as_args();
         let words = words(&args[0]);

@@ -2,7 +2,8 @@
 //! answered.
 
 use super::here::{Patience, run_here};
-use super::merge::merge;
+use super::merge::{is_unserved, merge};
+use super::outcome::{Failure, ScriptCall};
 use super::run::Numbers;
 use super::{
     ANSWERED, Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, SENT_ON, UNKNOWN, into_vec, is_overdue, large,
@@ -26,7 +27,7 @@ use crate::state::State;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::transport::CONNECT_TIMEOUT;
-use crate::transport::data::{FORGOTTEN, MISROUTED, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, link};
+use crate::transport::data::{Refusal, link};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
@@ -39,7 +40,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The client's reply to a request that was refused as [`NOT_UNDERSTOOD`].
+/// The client's reply to a request that was refused as [`Refusal::NotUnderstood`].
 const UNREADABLE: &[u8] = b"-ERR the node that serves these keys cannot read the request\r\n";
 
 /// The push that invalidates all keys.
@@ -61,6 +62,8 @@ pub(crate) struct PendingRequest<'a> {
     pub shares: Vec<PartitionSet>,
     /// The partitions in which a request on all keys has not run, as keys have changed their partitions.
     pub(super) given_up: PartitionSet,
+    /// The first failure of any of its parts, whose error becomes the reply.
+    pub(super) failure: &'a mut Option<Failure>,
 }
 
 /// What to do after a part got no answer.
@@ -93,6 +96,9 @@ impl PendingRequest<'_> {
             return self.scan_on(answers.pop().unwrap_or_default()).await;
         }
         let mut answer = if self.given_up.is_empty() {
+            if is_unserved(request, &answers) {
+                self.note_failure(Failure::Unserved);
+            }
             merge(request, request.proto, answers)
         } else {
             Box::pin(self.ask_all_anew(&request.parts[0].requests[0], answers)).await
@@ -127,9 +133,10 @@ impl PendingRequest<'_> {
         if let Target::Partitions(partitions) = part.target {
             return Box::pin(self.resolve_shares(part, partitions, answer)).await;
         }
-        let digest =
-            answer.starts_with(b"-NOSCRIPT ").then(|| script::digest(part.requests[0].as_args())).flatten();
-        let Some(digest) = digest else { return answer };
+        if ScriptCall::of(&answer, &self.client.report) == ScriptCall::Answered {
+            return answer;
+        }
+        let Some(digest) = script::digest(part.requests[0].as_args()) else { return answer };
         let Some(source) = self.find_script(digest).await else {
             return answer;
         };
@@ -154,8 +161,11 @@ impl PendingRequest<'_> {
                 places: Vec::new(),
             };
             // The node may be gone, so the wait is short.
-            let asked = self.resolve_unmodified(&part, None);
-            let Ok(answer) = tokio::time::timeout(CONNECT_TIMEOUT, asked).await else { continue };
+            let earlier = *self.failure;
+            let answer = tokio::time::timeout(CONNECT_TIMEOUT, self.resolve_unmodified(&part, None)).await;
+            // The client's request does not fail with this one.
+            *self.failure = earlier;
+            let Ok(answer) = answer else { continue };
             if let Ok(Some((OwnedFrame::BulkString(source), _))) = decode_reply(&answer) {
                 return Some(source);
             }
@@ -226,13 +236,14 @@ impl PendingRequest<'_> {
                 Ok(bytes) => return into_vec(bytes),
                 Err(error) => error,
             };
-            if matches!(&error, CallError::Refused(why) if why == STRAYS)
+            let refusal = Refusal::of(&error);
+            if refusal == Some(Refusal::Strays)
                 && let Some(distributed) = as_distributed(part)
             {
                 return self.distribute_instead(distributed).await;
             }
-            has_not_run = matches!(&error, CallError::Refused(why) if why == MISROUTED);
-            match self.after(part, run, &error) {
+            has_not_run = refusal == Some(Refusal::Misrouted);
+            match self.after(part, run, &error, refusal) {
                 After::Again => {}
                 After::Now => continue,
                 After::Each => return Box::pin(self.resolve_each(part)).await,
@@ -252,6 +263,7 @@ impl PendingRequest<'_> {
                 if run.attempt.before > 0 {
                     return self.unknown(part, Cause::Unserved);
                 }
+                self.note_failure(Failure::Unserved);
                 return self.fail(part, &unserved_error(worker, &part.target.partitions()));
             }
             let newer = cluster.newer(seen);
@@ -268,7 +280,7 @@ impl PendingRequest<'_> {
     }
 
     /// Decides what to do after a part got no answer.
-    fn after(&self, part: &Part, run: Run, error: &CallError) -> After {
+    fn after(&self, part: &Part, run: Run, error: &CallError, refusal: Option<Refusal>) -> After {
         let may_have_run = run.attempt.before > 0;
         match error {
             // A request to all nodes needs no answer from one that no longer serves anything.
@@ -278,9 +290,9 @@ impl PendingRequest<'_> {
             CallError::TooLarge(_) => {
                 After::Answer(b"-ERR the request is too large to be passed on to another node\r\n".to_vec())
             }
-            CallError::Refused(why) if why == NOT_UNDERSTOOD => After::Fail(UNREADABLE),
-            CallError::Refused(why) if why == FORGOTTEN => After::Unknown(Cause::Forgotten),
-            CallError::Refused(why) if why == NOT_BEFORE => After::Now,
+            _ if refusal == Some(Refusal::NotUnderstood) => After::Fail(UNREADABLE),
+            _ if refusal == Some(Refusal::Forgotten) => After::Unknown(Cause::Forgotten),
+            _ if refusal == Some(Refusal::NotBefore) => After::Now,
             // Its keys may now be served by several nodes.
             CallError::Refused(_) if part.places.len() > 1 && !may_have_run => After::Each,
             error if error.is_harmless() => After::Again,
@@ -390,9 +402,11 @@ impl PendingRequest<'_> {
         };
         let mut answers = Vec::new();
         for one in &parts {
+            let earlier = self.failure.take();
             let answer = self.resolve_run(one, run, None).await;
+            let is_unknown = self.failure_since(earlier) == Some(Failure::Unknown);
             // The merge would put the values of a read at the places of the whole request.
-            if parts.len() == 1 || answer == UNKNOWN {
+            if parts.len() == 1 || is_unknown {
                 return answer;
             }
             answers.push(answer);
@@ -423,8 +437,9 @@ impl PendingRequest<'_> {
 
     /// Runs a distributed transaction, and counts it if its outcome stays unknown.
     pub(super) async fn distribute_counting(&mut self, distributed: Distributed) -> Vec<u8> {
+        let earlier = self.failure.take();
         let answer = self.distribute(distributed).await;
-        if answer.starts_with(b"-UNKNOWN ") {
+        if self.failure_since(earlier) == Some(Failure::Unknown) {
             self.worker.state.cluster.unknown.note(Cause::Undecided);
         }
         answer
@@ -433,7 +448,20 @@ impl PendingRequest<'_> {
     /// The answer to a part that may have run.
     pub(super) fn unknown(&mut self, part: &Part, cause: Cause) -> Vec<u8> {
         self.worker.state.cluster.unknown.note(cause);
+        self.note_failure(Failure::Unknown);
         self.fail(part, UNKNOWN)
+    }
+
+    /// Notes the `failure` of a part, unless an earlier one has failed.
+    pub(super) fn note_failure(&mut self, failure: Failure) {
+        self.failure.get_or_insert(failure);
+    }
+
+    /// Returns the failure that has been noted since the `earlier` one was taken out, and puts that back.
+    fn failure_since(&mut self, earlier: Option<Failure>) -> Option<Failure> {
+        let latest = *self.failure;
+        *self.failure = earlier.or(latest);
+        latest
     }
 
     /// Splits a part of several keys into one part per key.

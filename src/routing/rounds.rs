@@ -1,6 +1,7 @@
 //! Leads the rounds of a request that is concluded at its client's node (`engine/place/rounds.rs`).
 
 use super::PendingRequest;
+use super::outcome::Failure;
 use crate::engine::place::forwarded::{Form, Forwarded, Target};
 use crate::engine::place::rounds::{Changes, Conclude, DELAY, Nodes, Rounds};
 use crate::engine::table;
@@ -21,6 +22,9 @@ impl PendingRequest<'_> {
         let (state, request, mut changes) = (&*self.worker.state, self.request, Changes::default());
         let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
         let Ok(reply) = rounds.lead(self, request.parts[0].requests[0].as_args(), answer).await;
+        if changes.is_unconfirmed {
+            self.note_failure(Failure::Unknown);
+        }
         self.client.conditions.append(changes.conditions);
         reply
     }

@@ -17,6 +17,7 @@ use crate::memory::aside;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::stats::requests::Service;
 use crate::state::{State, unix_ms};
+use crate::text::error_code::ErrorCode;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use shoal_protocol::resp::{self, FrameScanner, Output, Proto};
@@ -234,7 +235,7 @@ impl Gateway {
         };
         // No release follows a PUT, so the user's next pages would hang until ASP.NET breaks the lock.
         if let (Action::Put { cookie: Some(cookie), is_uninitialized: false, .. }, true) =
-            (*action, why.starts_with("OOM"))
+            (*action, ErrorCode::of(why.as_bytes()) == ErrorCode::OutOfMemory)
         {
             self.call(id, Action::Release(cookie), 0).await?;
         }

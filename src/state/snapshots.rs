@@ -110,8 +110,62 @@ pub(crate) enum Ask {
     Close,
 }
 
+/// Why a snapshot, or one node's part in it, has not been taken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SnapshotError {
+    /// A node takes another snapshot.
+    Busy,
+    /// A node has no part in this snapshot.
+    NoPart,
+    /// The snapshot was closed before it was saved.
+    Cancelled,
+    /// This node is saving already.
+    InProgress,
+    /// Any other cause, which is only shown.
+    Failed(String),
+}
+
+impl SnapshotError {
+    /// Its text, which is also what a node refuses a question with.
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            SnapshotError::Busy => "another snapshot is being taken",
+            SnapshotError::NoPart => "it has no rules for saving",
+            SnapshotError::Cancelled => "the snapshot was cancelled",
+            SnapshotError::InProgress => "Background save already in progress",
+            SnapshotError::Failed(why) => why,
+        }
+    }
+
+    /// Decodes the `text` with which another node has refused a question.
+    pub(crate) fn of_refusal(text: &[u8]) -> SnapshotError {
+        [SnapshotError::Busy, SnapshotError::NoPart, SnapshotError::Cancelled]
+            .into_iter()
+            .find(|known| known.text().as_bytes() == text)
+            .unwrap_or_else(|| SnapshotError::Failed(String::from_utf8_lossy(text).into_owned()))
+    }
+}
+
+impl From<&str> for SnapshotError {
+    fn from(why: &str) -> SnapshotError {
+        SnapshotError::Failed(why.into())
+    }
+}
+
+impl From<String> for SnapshotError {
+    fn from(why: String) -> SnapshotError {
+        SnapshotError::Failed(why)
+    }
+}
+
+impl From<SnapshotError> for String {
+    fn from(error: SnapshotError) -> String {
+        error.text().into()
+    }
+}
+
 /// A question to the thread that takes a snapshot, and what to do with its answer.
-pub(crate) type Order = (Ask, Box<dyn FnOnce(Result<Bytes, String>) + Send>);
+pub(crate) type Order = (Ask, Box<dyn FnOnce(Result<Bytes, SnapshotError>) + Send>);
 
 /// What to do once the cluster has saved, or has failed to.
 pub(crate) type Request = Box<dyn FnOnce(Result<(), String>) + Send>;
@@ -242,7 +296,7 @@ impl Snapshots {
     }
 
     /// Has the saving that is in progress given up, if there is one; `then` learns whether it was.
-    pub(crate) fn cancel(&self, then: impl FnOnce(Result<Bytes, String>) + Send + 'static) {
+    pub(crate) fn cancel(&self, then: impl FnOnce(Result<Bytes, SnapshotError>) + Send + 'static) {
         let saving = self.status().saving;
         if let Some(orders) = saving.and_then(|(_, number)| self.sessions.lock().get(&number).cloned()) {
             let _ = orders.send((Ask::Close, Box::new(then)));

@@ -6,7 +6,7 @@ mod paced;
 
 use super::{HANDSHAKE_TIMEOUT, Purpose, connect, time_for_attempts};
 use crate::cluster::consensus;
-use crate::cluster::link::{Frame, Link, LinkError, Peer, Sender, Tls, Wire};
+use crate::cluster::link::{CallError, Frame, Link, LinkError, Peer, Sender, Tls, Wire};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::cluster::recovery::EXPELLED;
 use crate::config::id;
@@ -182,7 +182,7 @@ impl ControlLinks {
     /// Stops this node if a member's refusal says that the cluster has expelled it. It might otherwise serve old data, together
     /// with others that were expelled.
     fn stop_if_expelled(&self, refusal: &io::Error) {
-        if refusal.to_string().contains(EXPELLED) && !self.state.is_stopping() {
+        if Expelled::is_cause_of(refusal) && !self.state.is_stopping() {
             let file = consensus::file_in(Path::new(&*self.state.config.text(id::DIR)));
             self.state.fail(format!(
                 "{EXPELLED}. To add it as a new node, remove {} and start it with `join`; its old data is set aside then",
@@ -226,8 +226,30 @@ impl ControlLinks {
 async fn request(sender: &Sender, kind: u8, payload: &[u8], limit: Duration) -> io::Result<Vec<u8>> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
     let answer = timeout(limit, sender.request(kind, payload)).await.map_err(late)?;
-    answer.map(|bytes| bytes.to_vec()).map_err(|error| io::Error::other(error.to_string()))
+    answer.map(|bytes| bytes.to_vec()).map_err(|error| match &error {
+        CallError::Refused(why) if why == EXPELLED => io::Error::other(Expelled),
+        _ => io::Error::other(error),
+    })
 }
+
+/// The refusal of a member whose cluster has expelled this node.
+#[derive(Debug)]
+pub(crate) struct Expelled;
+
+impl Expelled {
+    /// Whether an `error` of [`ControlLinks::ask`] is this refusal.
+    pub(crate) fn is_cause_of(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Expelled>())
+    }
+}
+
+impl std::fmt::Display for Expelled {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "refused: {EXPELLED}")
+    }
+}
+
+impl std::error::Error for Expelled {}
 
 impl consensus::Transport for ControlLinks {
     async fn call(&self, to: NodeId, address: &str, kind: u8, payload: Vec<u8>) -> io::Result<Vec<u8>> {

@@ -10,7 +10,7 @@
 
 use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Purpose, relay, time_for_attempts};
 use crate::cluster::joining::address_of;
-use crate::cluster::link::{Connection, Link, LinkError, Sender};
+use crate::cluster::link::{CallError, Connection, Link, LinkError, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::state::State;
 use crate::transport;
@@ -92,6 +92,33 @@ pub(crate) const STRAYS: &str = "a script that strays";
 /// The reason a node gives for refusing a request that is sent again, and was placed by another table of regions than it has.
 /// No earlier attempt has run.
 pub(crate) const MISROUTED: &str = "other regions";
+
+/// The reason for which a node has refused a request, decoded from the texts above.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    NotUnderstood,
+    Forgotten,
+    NotBefore,
+    Strays,
+    Misrouted,
+    /// Any other reason, such as that its keys have moved.
+    Other,
+}
+
+impl Refusal {
+    /// The refusal that `error` is, if it is one.
+    pub(crate) fn of(error: &CallError) -> Option<Refusal> {
+        let CallError::Refused(why) = error else { return None };
+        Some(match str::from_utf8(why) {
+            Ok(NOT_UNDERSTOOD) => Refusal::NotUnderstood,
+            Ok(FORGOTTEN) => Refusal::Forgotten,
+            Ok(NOT_BEFORE) => Refusal::NotBefore,
+            Ok(STRAYS) => Refusal::Strays,
+            Ok(MISROUTED) => Refusal::Misrouted,
+            _ => Refusal::Other,
+        })
+    }
+}
 
 /// The link to `node`; opened if there is none.
 pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {

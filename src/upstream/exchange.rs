@@ -11,6 +11,7 @@ use super::{discovery, replicas};
 use crate::client::Info;
 use crate::client::pipeline::{Dialect, Expect, Failure, Pipeline, Replies, Ticket};
 use crate::client::redirection::{ASKING, Redirection};
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::{Reply, frame_len};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -434,7 +435,8 @@ impl Exchange {
                 _ => return Next::Nothing,
             }
         }
-        let is_demoted = request.effect != Effect::Script && rest.starts_with(b"-READONLY ");
+        let is_demoted =
+            request.effect != Effect::Script && ErrorCode::of_reply(rest) == Some(ErrorCode::ReadOnly);
         if is_demoted || PASSING_ERRORS.iter().any(|error| rest.starts_with(error)) {
             return Next::Retry;
         }

@@ -12,6 +12,7 @@ use crate::client::pipeline::{Dialect, Failure};
 use crate::client::redirection::Owners;
 use crate::client::topology::Shard;
 use crate::ordered::VecSet;
+use crate::text::error_code::ErrorCode;
 use crate::worker::tasks::{erased, spawn_local};
 use shoal_protocol::resp::Reply;
 use std::cell::{Cell, RefCell};
@@ -179,7 +180,8 @@ impl Slots {
     /// The view in the `replies` of a `node`. A node that tells none counts as failing.
     fn view(&self, pool: &Pool, node: usize, replies: [Reply; 2]) -> Result<View, Failure> {
         let server = pool.server(node);
-        let is_loading = matches!(&replies[0], Reply::Error(text) if text.starts_with(b"LOADING"));
+        let is_loading =
+            matches!(&replies[0], Reply::Error(text) if ErrorCode::of(text) == ErrorCode::Loading);
         discovery::view(pool.settings(), &server.address, replies).map_err(|why| {
             if !is_loading {
                 self.refusers.borrow_mut().insert(node);

@@ -55,6 +55,7 @@ mod restart;
 mod restore;
 mod room;
 mod sandbox;
+mod script_errors;
 mod scripts;
 mod search;
 mod security;

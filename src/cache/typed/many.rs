@@ -105,8 +105,8 @@ impl<K: Key, V, C> Keys<'_, K, V, C> {
                 || Request::new("SCAN").arg(cursor).args(&["TYPE", "string", "COUNT"]).number(BATCH_KEYS);
             let named = &self.cache.untyped.named;
             let [cursor, keys] = pair(match named.read(scan().arg("KEEPSTALE")).await {
-                // In proxy mode the upstream servers answer, which lack that option.
-                Err(Error::Refused(why)) if why == "ERR syntax error" => named.read(scan()).await?,
+                // In proxy mode the upstream servers answer, which lack that option. Any other refusal just comes again.
+                Err(Error::Refused(_)) => named.read(scan()).await?,
                 reply => reply?,
             })?;
             for key in array(keys)? {

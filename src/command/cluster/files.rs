@@ -94,7 +94,7 @@ pub(super) fn describe(state: &State, map: &Metadata, text: &mut String) {
         record
             .refused
             .iter()
-            .for_each(|(item, refusal)| by_reason.entry(&refusal.why).or_default().push(item));
+            .for_each(|(item, refusal)| by_reason.entry(refusal.why.text()).or_default().push(item));
         for (why, items) in by_reason {
             let (node, items) = (map.name(*node), listed(&items));
             *text +=

@@ -5,6 +5,7 @@ use crate::engine::scan;
 use crate::engine::table::command::Merge;
 use crate::memory;
 use crate::state::keyspace::partition::PARTITIONS;
+use crate::text::error_code::ErrorCode;
 use crate::text::number::parse_i64;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
@@ -150,7 +151,9 @@ pub(crate) fn line(bytes: &[u8]) -> Option<(Option<usize>, usize)> {
 /// The first answer that is no error; else the first error other than NOTBUSY and NOSCRIPT.
 fn success(mut answers: Vec<Vec<u8>>) -> Vec<u8> {
     let is_error = |answer: &Vec<u8>| answer.first() == Some(&b'-');
-    let says_little = |answer: &Vec<u8>| answer.starts_with(b"-NOTBUSY") || answer.starts_with(b"-NOSCRIPT");
+    let says_little = |answer: &Vec<u8>| {
+        matches!(ErrorCode::of_reply(answer), Some(ErrorCode::NotBusy | ErrorCode::NoScript))
+    };
     let best = answers.iter().position(|answer| !is_error(answer));
     let best = best.or_else(|| answers.iter().position(|answer| !says_little(answer)));
     answers.swap_remove(best.unwrap_or(0))

@@ -137,6 +137,8 @@ impl Rounds<'_> {
 pub(crate) struct Changes {
     /// The reply waits until all nodes have them.
     pub(crate) conditions: Conditions,
+    /// True if the cluster may or may not have made a change.
+    pub(crate) is_unconfirmed: bool,
     /// The settings before and after each change.
     made: Vec<(Settings, Settings)>,
 }
@@ -156,8 +158,8 @@ impl Changes {
         let proposal = state
             .cluster
             .propose_settings(changes.iter().cloned().chain([search::after(definitions.revision)]).collect());
-        let is_made =
-            matches!(poll_fn(|task| proposal.poll(task)).await.ok_or(UNCONFIRMED)?, Outcome::Set(_));
+        let Some(outcome) = poll_fn(|task| proposal.poll(task)).await else { return Err(self.unconfirmed()) };
+        let is_made = matches!(outcome, Outcome::Set(_));
         if is_made {
             self.conditions.asked.push(proposal);
             self.made.push((definitions.values_of(&changes), changes));
@@ -165,11 +167,17 @@ impl Changes {
         let until_ns = state.cluster.now_ns() + TIMEOUT_NS;
         while state.search.now().revision == definitions.revision {
             if state.cluster.now_ns() > until_ns {
-                return Err(UNCONFIRMED);
+                return Err(self.unconfirmed());
             }
             pause().await;
         }
         Ok(is_made)
+    }
+
+    /// Notes that the outcome of a change is unknown, and returns the error for that.
+    fn unconfirmed(&mut self) -> CmdError {
+        self.is_unconfirmed = true;
+        UNCONFIRMED
     }
 
     /// Takes them back, for a transaction that begins again or fails; false if that is not confirmed. What others have changed

@@ -165,6 +165,18 @@ impl Report {
         start
     }
 
+    /// Whether a script has run any command for the request.
+    pub(crate) fn has_scripted_commands(&self) -> bool {
+        let mut events = &self.events[..];
+        while let Ok((event, rest)) = postcard::take_from_bytes(events) {
+            if matches!(event, Event::Scripted { .. }) {
+                return true;
+            }
+            events = rest;
+        }
+        false
+    }
+
     fn add(&mut self, event: &Event) {
         postcard::to_io(event, &mut self.events)
             .expect("a vector takes all bytes, and the lengths are known");

@@ -10,6 +10,7 @@ use crate::config::cache::{Cache, Caches};
 use crate::config::{id, passwords};
 use crate::ordered::ColdSort;
 use crate::persistence::outline::Outline;
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::Reply;
 
 const QUERY_BUFFER_LIMIT: &str = "client-query-buffer-limit";
@@ -66,11 +67,10 @@ async fn apply_indexes(target: &mut Target, shares: &[Share]) -> Result<(), Stri
         let step = step.as_args();
         let kind = if &step[0] == b"FT.CREATE" { "index" } else { "alias" };
         let what = format!("the {kind} \"{}\" of database {db}", shown(&step[1]));
-        let is_taken = |text: &[u8]| {
-            text.starts_with(b"SEARCH_INDEX_EXISTS") || text.starts_with(b"SEARCH_ALIAS_CONFLICT")
-        };
         match &target.run(db, &[&step[1]], |client, _| client.queue(step)).await?[0] {
-            Reply::Error(text) if is_taken(text) => say(&format!("{what} is kept as the target has it")),
+            Reply::Error(text) if ErrorCode::of(text) == ErrorCode::IndexNameTaken => {
+                say(&format!("{what} is kept as the target has it"))
+            }
             Reply::Error(text) => return Err(format!("{what} cannot be created: {}", shown(text))),
             Reply::Null => {
                 return Err(format!("{what} cannot be created: `databases` is too low at the target"));
@@ -156,7 +156,7 @@ async fn apply_library(target: &mut Target, source: &[u8], keeps_existing: bool)
     };
     match refusal {
         None => {}
-        Some(why) if keeps_existing && why.starts_with("ERR Library") && why.ends_with("already exists") => {
+        Some(why) if keeps_existing && is_library_taken(&why) => {
             say(&format!("the library \"{head}\" is kept as the target has it"));
         }
         Some(why) => return Err(format!("the library \"{head}\" cannot be loaded: {why}")),
@@ -247,4 +247,9 @@ async fn set(target: &mut Target, name: &str, value: &str) -> Result<(), String>
     refusal.map_or(Ok(()), |why| {
         Err(format!("{name} must be {value:?} at the target, which refuses that: {why}"))
     })
+}
+
+/// Whether this refusal of FUNCTION LOAD means that the target has a library of that name. It has no code of its own.
+fn is_library_taken(refusal: &str) -> bool {
+    refusal.starts_with("ERR Library") && refusal.ends_with("already exists")
 }

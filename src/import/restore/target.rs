@@ -2,12 +2,11 @@
 
 use crate::client::deployment::Deployment;
 use crate::client::{Address, Client, ClientError, Endpoint, mentions, shown};
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::{Reply, parse_u64};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The errors that pass by themselves.
-const PASSING: [&str; 6] = ["CLUSTERDOWN", "UNKNOWN", "NOREPLICAS", "BUSY ", "LOADING", "TRYAGAIN"];
 /// The pause before another attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -151,7 +150,7 @@ impl Target {
 }
 
 fn passes(error: &[u8]) -> bool {
-    PASSING.iter().any(|code| error.starts_with(code.as_bytes()))
+    ErrorCode::of(error).is_transient()
 }
 
 fn describe(address: &Address, error: &ClientError) -> String {

@@ -9,6 +9,7 @@ use crate::client::{Client, mentions, shown};
 use crate::state::skipped::Skipped;
 use crate::state::unix_ms;
 use crate::store::rdb::file::{Item, Parcel, tombstones};
+use crate::text::error_code::ErrorCode;
 use crate::transaction::join_all;
 use indicatif::ProgressBar;
 use shoal_protocol::resp::Reply;
@@ -224,7 +225,7 @@ async fn write(
 
 fn refused(db: usize, key: &[u8], reply: &Reply) -> String {
     let Reply::Error(text) = reply else { return format!("the target has no database {db}") };
-    let advice = if text.starts_with(b"OOM") {
+    let advice = if ErrorCode::of(text) == ErrorCode::OutOfMemory {
         " Raise maxmemory or the cache's quota, or add nodes"
     } else if mentions(text, "unknown command") {
         " All nodes must be upgraded first"

@@ -5,7 +5,7 @@ use crate::broadcast::settings;
 use crate::cache::connection::Connection;
 use crate::cache::host::Host;
 use crate::cache::request::Request;
-use crate::cluster::declared::{Item, Record, Values, fingerprint};
+use crate::cluster::declared::{Item, Reason, Record, Values, fingerprint};
 use crate::cluster::metadata::{Setting, Settings};
 use crate::command::server::declared::{directive_of, in_effect, is_of_default_user};
 use crate::command::server::shared_settings;
@@ -16,13 +16,11 @@ use crate::ordered::{VecMap, VecSet};
 use crate::state::acl::DEFAULT;
 use crate::state::acl::edit::Edit;
 use crate::state::declared::Declaration;
+use crate::text::error_code::ErrorCode;
 use crate::worker::Worker;
 use shoal_protocol::resp::Reply;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-
-/// The reason for an edit whose outcome is unknown.
-pub(super) const UNANSWERED: &str = "the cluster has not answered";
 
 /// Edits that take effect together or not at all.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +51,7 @@ pub(super) struct Applier<'a> {
 
 impl Applier<'_> {
     /// Applies as many of the `edits` as possible, and returns the others with the reasons.
-    pub(super) async fn apply(&self, edits: &[Item]) -> BTreeMap<Item, String> {
+    pub(super) async fn apply(&self, edits: &[Item]) -> BTreeMap<Item, Reason> {
         let mut groups: BTreeMap<Group, Vec<&Item>> = BTreeMap::new();
         for (group, item) in edits.iter().filter_map(|item| Some((self.group_of(item)?, item))) {
             groups.entry(group).or_default().push(item);
@@ -72,7 +70,7 @@ impl Applier<'_> {
             if let Err(why) = self.check_default_user(&users) {
                 // The users that are gone were probably in the same missing file.
                 let waits = |item: &mut &Item| is_of_default_user(item) || !self.wanted.named.contains(item);
-                outcomes.push((Err(why), users.extract_if(.., waits).collect()));
+                outcomes.push((Err(Reason::Refused(why)), users.extract_if(.., waits).collect()));
             }
             outcomes.push((self.set_users(&users).await, users));
         }
@@ -135,7 +133,7 @@ impl Applier<'_> {
         }
     }
 
-    async fn set_users(&self, edits: &[&Item]) -> Result<(), String> {
+    async fn set_users(&self, edits: &[&Item]) -> Result<(), Reason> {
         let (state, values) = (&*self.worker.state, &self.wanted.values);
         let mut users = BTreeMap::new();
         for &item in edits {
@@ -159,7 +157,7 @@ impl Applier<'_> {
         .await
     }
 
-    async fn set_directives(&self, edits: &[&Item]) -> Result<(), String> {
+    async fn set_directives(&self, edits: &[&Item]) -> Result<(), Reason> {
         let (state, wanted) = (&*self.worker.state, &self.wanted.values);
         let ids: VecSet<Id> = edits.iter().filter_map(|item| directive_of(item)).collect();
         let base = state.config.text(id::CACHE);
@@ -171,7 +169,8 @@ impl Applier<'_> {
             .iter()
             .find(|old| caches.iter().any(|new| new.name == old.name && new.db != old.db))
         {
-            return Err(format!("cache '{}' has database {}, and cannot move to another", old.name, old.db));
+            let why = format!("cache '{}' has database {}, and cannot move to another", old.name, old.db);
+            return Err(Reason::Refused(why));
         }
         let value = |id: Id| match id {
             id::CACHE => to_bytes(&caches.to_string()).to_vec(),
@@ -197,22 +196,24 @@ impl Applier<'_> {
         self.propose(own.into_iter().map(|one| (vec![one], None))).await
     }
 
-    async fn propose(&self, changes: impl Iterator<Item = (Settings, Option<Edit>)>) -> Result<(), String> {
+    async fn propose(&self, changes: impl Iterator<Item = (Settings, Option<Edit>)>) -> Result<(), Reason> {
         // The member's thread combines them into changes of a size that the others take.
         let each = changes.map(|(settings, edit)| self.worker.state.cluster.propose(settings, edit));
-        settings::agreed(self.worker, each.collect()).await.then_some(()).ok_or_else(|| UNANSWERED.into())
+        settings::agreed(self.worker, each.collect()).await.then_some(()).ok_or(Reason::Unanswered)
     }
 
-    async fn call(&self, request: Request) -> Result<(), String> {
+    async fn call(&self, request: Request) -> Result<(), Reason> {
         match Connection::call_once(self.host, 0, request).await {
-            Ok(Some(Reply::Error(error))) if error.starts_with(b"UNKNOWN") => Err(UNANSWERED.into()),
+            Ok(Some(Reply::Error(error))) if ErrorCode::of(&error) == ErrorCode::Unknown => {
+                Err(Reason::Unanswered)
+            }
             Ok(Some(Reply::Error(error))) => {
                 let error = String::from_utf8_lossy(&error);
                 // Before the reason stands the name of a command that the operator has not typed.
-                Err(error.split_once("') - ").map_or(&*error, |(_, why)| why).into())
+                Err(Reason::Refused(error.split_once("') - ").map_or(&*error, |(_, why)| why).into()))
             }
             Ok(Some(_)) => Ok(()),
-            Ok(None) | Err(_) => Err(UNANSWERED.into()),
+            Ok(None) | Err(_) => Err(Reason::Unanswered),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::engine::table::inspect::{Concerned, Redefinition};
 use crate::engine::table::{self, Row};
 use crate::ordered::ColdSort;
 use crate::regions;
-use crate::routing::{PendingRequest, UNKNOWN, network};
+use crate::routing::{PendingRequest, network};
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::resharding::not_empty;
@@ -46,7 +46,7 @@ impl PendingRequest<'_> {
         });
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if !settings::agreed(worker, asked).await {
-            return self.counted(UNKNOWN.to_vec());
+            return self.counted_unknown();
         }
         let is_done = frozen.map(drop).is_ok();
         for db in gathered {

@@ -2,7 +2,7 @@
 
 use crate::engine::place::distributed::Distributed;
 use crate::routing::network;
-use crate::routing::{PendingRequest, is_overdue, unserved_error};
+use crate::routing::{PendingRequest, is_overdue};
 use crate::state::transaction::{Answer, Ask, WatchedKey};
 use crate::transaction::ask_primary;
 use std::collections::{BTreeMap, HashSet};
@@ -38,7 +38,7 @@ impl PendingRequest<'_> {
                         // A transaction holds the partition, for as long as it needs.
                         Answer::Busy => self.until += asked.elapsed(),
                         _ if is_overdue(worker, self.until) => {
-                            return self.counted(unserved_error(worker, &[partition]));
+                            return self.counted_unserved(&[partition]);
                         }
                         _ => tokio::time::sleep(RETRY_DELAY).await,
                     }

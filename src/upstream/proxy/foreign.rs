@@ -11,6 +11,7 @@ use crate::engine::client::Client;
 use crate::engine::table::command::Command;
 use crate::engine::table::facts::Fact;
 use crate::engine::{error, record, table};
+use crate::text::error_code::ErrorCode;
 use crate::upstream::discovery::{items, text};
 use crate::upstream::{Effect, Exchange, Expect, Pool};
 use shoal_protocol::resp::{Args, OwnedArgs, Reply, parse_u64};
@@ -123,11 +124,15 @@ async fn ask(shared: &Exchange, words: &[&[u8]]) -> Result<Reply, Fault> {
     exchange.finish().await;
     match exchange.decoded(0).map_err(Fault::new)? {
         // ERR says that the server lacks COMMAND or finds no keys. Other errors say nothing about the command.
-        Reply::Error(text) if !text.starts_with(b"ERR ") => {
-            let code =
-                ["NOPERM", "BUSY", "LOADING"].into_iter().find(|code| text.starts_with(code.as_bytes()));
+        Reply::Error(text) if ErrorCode::of(&text) != ErrorCode::Generic => {
+            let code = match ErrorCode::of(&text) {
+                ErrorCode::NoPerm => "NOPERM",
+                ErrorCode::Busy => "BUSY",
+                ErrorCode::Loading => "LOADING",
+                _ => "ERR",
+            };
             Err(Fault {
-                code: code.unwrap_or("ERR"),
+                code,
                 text: format!("the upstream server refuses to look up this command: {}", shown(&text)),
             })
         }

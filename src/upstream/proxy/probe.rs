@@ -2,6 +2,7 @@
 //! unknown command is passed on: twemproxy would close the connection that all clients share.
 
 use crate::state::{State, unix_ms};
+use crate::text::error_code::ErrorCode;
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Target, pool, write_request};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,8 +30,10 @@ pub(super) async fn run(state: &Arc<State>, db: usize) {
         exchange.finish().await;
     }
     let is_well = [0, 2].into_iter().all(|number| matches!(exchange.reply(number), Ok(b"+PONG\r\n")));
-    let is_refused =
-        exchange.reply(1).map_or_else(|failure| failure.may_have_run, |reply| reply.starts_with(b"-ERR"));
+    let is_refused = exchange.reply(1).map_or_else(
+        |failure| failure.may_have_run,
+        |reply| ErrorCode::of_reply(reply) == Some(ErrorCode::Generic),
+    );
     if is_well && is_refused {
         tracing::warn!("the upstream servers of database {db} lack pub/sub, so messages stay within Shoal");
         state.upstreams.note_limited(&pool.upstream);

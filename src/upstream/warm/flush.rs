@@ -11,6 +11,7 @@ use crate::state::transaction::Ask;
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::payment::Flush;
 use crate::state::warm::plan::layout;
+use crate::text::error_code::ErrorCode;
 use crate::upstream::{Dialect, Effect, Exchange, Expect};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -47,7 +48,9 @@ async fn send(state: &Arc<State>, flush: &Flush) -> Vec<String> {
         for (at, target) in std::mem::take(&mut targets).into_iter().enumerate() {
             match exchange.reply(at) {
                 Ok(b"OK\r\n" | b"+OK\r\n") => {}
-                Ok(reply) if request.len() > 1 && reply.starts_with(b"-ERR") => targets.push(target),
+                Ok(reply) if request.len() > 1 && ErrorCode::of_reply(reply) == Some(ErrorCode::Generic) => {
+                    targets.push(target)
+                }
                 _ => failed.push(name(&pool, &target)),
             }
         }

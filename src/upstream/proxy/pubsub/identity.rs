@@ -3,6 +3,7 @@
 
 use crate::client::{Client, ClientError, Info};
 use crate::ordered::CollectTree;
+use crate::text::error_code::ErrorCode;
 use crate::upstream::discovery::text;
 use shoal_protocol::resp::Reply;
 use std::collections::BTreeSet;
@@ -28,7 +29,7 @@ impl Identity {
         }
         let replies = client.replies().await?;
         let info = Info(replies[..2].iter().filter_map(text).collect());
-        let is_provisional = matches!(replies.get(2), Some(Reply::Error(why)) if why.starts_with(b"BUSY") || why.starts_with(b"LOADING"));
+        let is_provisional = matches!(replies.get(2), Some(Reply::Error(why)) if matches!(ErrorCode::of(why), ErrorCode::Busy | ErrorCode::Loading));
         let lines = replies.get(2).and_then(text).unwrap_or_default().lines();
         Ok(Identity {
             process: info.field("run_id").map(String::from),
