@@ -128,7 +128,7 @@ impl Cache {
             let request = Request::new("CACHE").arg("SET").arg(&named.name).args(&words).args(db.as_slice());
             match call(named, 0, request).await {
                 // Another node may have taken that database, or have made this cache and written to it.
-                Err(Error::Refused(_)) if caches.version() != seen => {}
+                Err(Error::Refused(_) | Error::Unavailable(_)) if caches.version() != seen => {}
                 result => return result.map(drop),
             }
         }

@@ -58,6 +58,8 @@ impl PendingRequest<'_> {
         loop {
             // A step waits for flushes, but not for those of a node that counts as down (`regions/flushes.rs`).
             if self.request.flush.is_some() && self.given_up != PartitionSet::ALL {
+                // This error replaces the answers of all parts.
+                *self.failure = None;
                 return self.unknown(first, Cause::Unconfirmed);
             }
             if self.request.merge == Merge::Sum && part_changes(first) {

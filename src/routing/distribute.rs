@@ -75,6 +75,10 @@ impl PendingRequest<'_> {
                 Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
             let (id, reserved, blocked) = match coordinator.run(distributed, has_waited).await {
                 Outcome::Waits { id, reserved, request } => (id, reserved, request),
+                Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
+                    self.note_failure(Failure::Unknown);
+                    return reply;
+                }
                 outcome => return self.reply_of(outcome),
             };
             let WouldWait { request: again, timeout, nothing } = blocked;

@@ -86,6 +86,8 @@ pub struct Coordinator<'a> {
     shown: usize,
     /// The messages to publish if the present attempt is committed.
     messages: Vec<Message>,
+    /// True if the last attempt may or may not have changed a search index.
+    pub(crate) is_unconfirmed: bool,
 }
 
 impl<'a> Coordinator<'a> {
@@ -108,6 +110,7 @@ impl<'a> Coordinator<'a> {
             kept: BTreeMap::new(),
             shown: 0,
             messages: Vec::new(),
+            is_unconfirmed: false,
         }
     }
 
@@ -132,6 +135,7 @@ impl<'a> Coordinator<'a> {
                 return Outcome::Unknown;
             }
             self.client.conditions.append(changes.conditions);
+            self.is_unconfirmed = changes.is_unconfirmed;
             let abort = match ended {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,

@@ -9,7 +9,7 @@ use super::{EXPECTED_STRING, NO_ARRAY, NO_KEY, NO_PATH, path_at, read, reading};
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::{Command, Cx};
 use crate::engine::table::spec;
-use crate::store::types::json::{Budget, Kind, Node, Path, Style};
+use crate::store::types::json::{Budget, Json, Kind, Node, Path, Style};
 use shoal_protocol::resp::{Args, Output, Proto};
 
 const NO_OBJECT: CmdError = CmdError::new("ERR Path does not exist or not an object");
@@ -84,28 +84,39 @@ impl Query {
         write: impl Fn(&mut Output, Node, &mut Budget) -> Result<(), CmdError>,
     ) -> Result<(), CmdError> {
         let text = path_at(args, 2);
-        let is_legacy = Path::is_legacy_text(text);
         let Some(document) = read(cx.keys, &args[1])? else {
-            return if is_legacy { self.legacy_no_key } else { self.no_key }
+            return if Path::is_legacy_text(text) { self.legacy_no_key } else { self.no_key }
                 .map_or_else(|| reply::null(cx.out), Err);
         };
+        self.run_on(document, text, cx.out, write)
+    }
+
+    /// Has `write` reply for each match in `document` of the path with this `text`.
+    fn run_on(
+        self,
+        document: &Json,
+        text: &[u8],
+        out: &mut Output,
+        write: impl Fn(&mut Output, Node, &mut Budget) -> Result<(), CmdError>,
+    ) -> Result<(), CmdError> {
+        let is_legacy = Path::is_legacy_text(text);
         let path = if is_legacy && self.legacy_no_match.is_none() {
             lenient_path(text)?
         } else {
             Some(Path::parse(text)?)
         };
-        let Some(path) = path else { return reply::null(cx.out) };
+        let Some(path) = path else { return reply::null(out) };
         let budget = &mut Budget::of(document);
         let nodes = select(document, &path, if is_legacy { 1 } else { usize::MAX }, budget)?;
         if !is_legacy {
             let fits = |node: &Node| self.only.as_ref().is_none_or(|(kind, _)| node.kind() == *kind);
             let fitting = nodes.into_iter().map(|node| Some(node).filter(fits));
-            return reply::each(cx.out, fitting, |out, node| write(out, node, budget));
+            return reply::each(out, fitting, |out, node| write(out, node, budget));
         }
         match (nodes.first(), self.only) {
-            (None, _) => self.legacy_no_match.map_or_else(|| reply::null(cx.out), Err),
+            (None, _) => self.legacy_no_match.map_or_else(|| reply::null(out), Err),
             (Some(node), Some((kind, error))) if node.kind() != kind => Err(error),
-            (Some(node), _) => write(cx.out, *node, budget),
+            (Some(node), _) => write(out, *node, budget),
         }
     }
 }
@@ -170,11 +181,13 @@ fn json_resp(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// JSON.DEBUG MEMORY key [path]
 fn debug_memory(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let query = Query { legacy_no_key: Some(NO_KEY), ..Query::USUAL };
-    match query.run(cx, args.from(1), |out, node, _| reply::count(out, node.weight())) {
-        Err(error) if error == NO_KEY && Path::is_legacy_text(path_at(args, 3)) => cx.out.int(0),
-        Err(error) if error == NO_KEY => cx.out.array(0),
-        result => return result,
+    let text = path_at(args, 3);
+    match read(cx.keys, &args[2])? {
+        Some(document) => {
+            Query::USUAL.run_on(document, text, cx.out, |out, node, _| reply::count(out, node.weight()))?
+        }
+        None if Path::is_legacy_text(text) => cx.out.int(0),
+        None => cx.out.array(0),
     }
     Ok(())
 }
