@@ -304,6 +304,12 @@ def recorded():
     return compiler, {name: int(count) for count, name in (row.split(maxsplit=1) for row in rows)}
 
 
+def inlined(shoal: Path) -> list[str]:
+    """The functions that callgrind is told of, but would not find."""
+    symbols = subprocess.check_output(["nm", "--demangle", "--format=just-symbols", shoal], text=True)
+    return sorted({*COUNTED, *CLOCK, MARK} - set(symbols.splitlines()))
+
+
 def measure(group, shoal, expected):
     """The counts of a group of paths, and whether they are as `expected`. Prints both."""
     counts, agree = {}, True
@@ -333,6 +339,8 @@ def main():
         if then != compiler:
             print(f"instructions: left out, as the counts are those of {then}, and this is {compiler}")
             return
+    if not options.print and (lost := inlined(options.shoal)):
+        sys.exit(f"instructions: these functions are inlined or gone, and would not count: {', '.join(lost)}")
     counts, agree = {}, True
     for group in [on_one_node, on_two_nodes]:
         # Another program may take a port, or a node may lose its lease on a starved machine.
@@ -350,7 +358,7 @@ def main():
         counts, agree = counts | own, agree and is_as_expected
     if options.write:
         rows = "".join(f"{count:8}  {name}\n" for name, count in counts.items())
-        head = "# Instructions per request without optimisation. `make record-instructions` writes this file."
+        head = "# Instructions per request in the tests' build. `make record-instructions` writes this file."
         FILE.write_text(f"{head}\n{compiler}\n{rows}")
     if not agree or expected is not None and expected.keys() != counts.keys():
         sys.exit("instructions: the counts have changed; if that is intended, run `make record-instructions`")

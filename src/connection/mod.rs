@@ -38,7 +38,7 @@ use crate::worker::Worker;
 use crate::worker::codec::{Codec, Protocol, Turn};
 use crate::worker::mail;
 use crate::worker::on_stack;
-use crate::worker::tasks::spawn_local;
+use crate::worker::tasks::{erased, spawn_local};
 use shoal_protocol::resp::{Mark, Output};
 use socket::Stream;
 use std::cell::RefCell;
@@ -281,7 +281,7 @@ impl Connection {
                 Turn::Reserved => Box::pin(network::released(&self.worker.state)).await,
                 Turn::AwaitNodes => {
                     let after = self.after;
-                    turn = Box::pin(self.await_nodes()).await;
+                    turn = erased(self.await_nodes()).await;
                     // The clients of other nodes come last: a distributed transaction has run only now.
                     if let Some(work) = self.client.request.other_clients.take() {
                         Box::pin(self.reach_other_clients(*work)).await;

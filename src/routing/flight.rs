@@ -66,7 +66,8 @@ impl Flight {
     }
 
     /// Sends what `client` has forwarded, all of which a flight [takes](Flight::takes).
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
+    #[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
     pub(crate) fn begin(worker: &Rc<Worker>, client: &Client) -> Flight {
         let (asked, numbers) = ask_all(worker, &client.pipeline.forwarded, client.pipeline.routed_under);
         let is_own = |(request, part): (&Forwarded, &Part)| {
@@ -134,6 +135,7 @@ impl Flight {
     }
 
     /// Counts the requests, and puts their answers into `out`, after [`Flight::poll`] has said true.
+    #[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
     pub(crate) fn end(&mut self, worker: &Worker, client: &mut Client, out: &mut Output) {
         let (mut forwarded, mut inserts, mut bytes) = (client.pipeline.take(), Inserts::new(), 0);
         inserts.reserve(forwarded.len());

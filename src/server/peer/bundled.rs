@@ -16,6 +16,7 @@ const MAX_REQUESTS: usize = 64;
 const MAX_ANSWERED_BYTES: usize = 64 << 10;
 
 /// Runs the first requests of `bundle`, or queues them behind earlier ones of their connections.
+#[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
 pub(super) fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &mut Bundle) {
     let end = take_some(this, sender, bundle);
     bundle.pass(end);
