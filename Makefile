@@ -1,12 +1,11 @@
-# What people do with this repository. `make test` is the whole test suite.
+# What people do with this repository. `make test` and `make test-long` together are the whole test suite.
 
-.PHONY: run cluster deb check test build-tests host test-host features lowest-versions test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
+.PHONY: run cluster deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
+	lowest-versions test-upgrade sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick \
+	bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
 
-# The same packages and features everywhere, so that each crate is built once.
-ALL := --workspace --all-features
-# Optimised nodes take a third of the processor time. That repays their longer build in the whole suite, but not in the unit tests.
-OPTIMISED := $(ALL) --config profile.dev.package.shoal.opt-level=1 --config profile.dev.package.shoal.incremental=false
-INTEGRATION := $(OPTIMISED) --test '*' --bins --examples
+# Where `.ci/run` and this file install tools.
+export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
 run:
 	cargo run --release
@@ -21,54 +20,80 @@ deb:
 	cargo deb --locked --package shoal --profile dist
 
 # The lints, and the tests that need no other program and start no cluster.
-check: lint
-	cargo test $(ALL) --lib --test tidy --test old_paths --test loom
-	cargo test $(ALL) --doc
+check: lint test-docs
+	cargo test --workspace --lib --test tidy --test old_paths --test loom
 
-# Rust first, then real clients against a node. The differential tests and the transcripts' oracle want
-# redis-server and memcached, the clients' suites python3, node, php, ruby, perl and gcc: what is missing is skipped and said so.
+# For every change. Tests whose tools are missing are skipped and listed. A failure does not keep the other parts from running.
 test:
-	failed=0; \
-	cargo test $(ALL) --lib --no-fail-fast || failed=1; \
-	cargo test $(OPTIMISED) --doc --no-fail-fast || failed=1; \
-	cargo test $(INTEGRATION) --no-fail-fast && exit $$failed
-	tests/clients/run
+	SHOAL_SIM_SEEDS=4 SHOAL_DIFF_SECONDS=2 $(MAKE) --jobs 1 --keep-going test-docs test-rust test-clients \
+		SUITES='c/hiredis@3 perl/memcached@3 ruby/dalli@3'
 
-# What `test` and `instructions` run.
+# All that `test` leaves out or cuts short. The upgrade has a step of its own.
+LONG := (not default() or binary(sim) or binary(diff)) and not test(/^upgrade::/)
+
+test-long:
+	$(MAKE) --jobs 1 --keep-going test-rust test-clients test-upgrade test-sessions test-host fuzz-if-possible \
+		POOL="--profile long --ignore-default-filter --filterset '$(LONG)'"
+
+# Plain `cargo test` has the same profile and features, so it shares this build.
 build-tests:
-	cargo test $(ALL) --lib --test tidy --no-run --quiet
-	cargo test $(INTEGRATION) --no-run --quiet
+	cargo test --workspace --no-run
 
-# A rolling upgrade from the previous release, which is built from the history with the same dependencies. Its own crates
-# get another profile and its binary another name, or cargo would take them for those of this tree.
-PREVIOUS ?= 199ca145
+nextest:
+	command -v cargo-nextest >/dev/null || cargo install --locked --debug --root target/tools cargo-nextest@0.9.132
 
-test-upgrade: target/previous/$(PREVIOUS)/shoal
-	SHOAL_PREVIOUS=$< cargo test $(OPTIMISED) --test it upgrade::
+# The tests of all binaries in one pool. .config/nextest.toml says which of them are long. Many wait for time to pass, so three run
+# for every two cores.
+export NEXTEST_TEST_THREADS ?= $(shell echo $$((($$(nproc) * 3 + 1) / 2)))
 
-previous: target/previous/$(PREVIOUS)/shoal
+test-rust: build-tests nextest
+	rm -f target/tmp/skipped
+	SHOAL_TEST_SKIPPED=$(CURDIR)/target/tmp/skipped \
+		target/debug/examples/with_cluster target/debug/shoal cargo nextest run --workspace $(POOL)
+	@[ ! -e target/tmp/skipped ] || sort -u target/tmp/skipped
 
-has-previous:
-	git cat-file -e $(PREVIOUS)^{commit}
+test-docs:
+	cargo test --workspace --doc
 
-target/previous/%/shoal: | has-previous
+# Real clients: the SUITES, or all.
+test-clients: build-tests
+	tests/clients/run $(SUITES)
+
+# The example and the documentation of the one feature that is not a default, which needs a build of its own.
+UNOPTIMISED := --config profile.dev.package.shoal.opt-level=0
+
+test-sessions:
+	cargo test --features tower-sessions $(UNOPTIMISED) --example sessions
+	cargo test --features tower-sessions $(UNOPTIMISED) --doc SessionStore
+
+# A rolling upgrade from the previous release, if this clone has its commit.
+PREVIOUS ?= 0effc3c7
+
+test-upgrade:
+	if git cat-file -e $(PREVIOUS)^{commit}; then \
+		$(MAKE) target/previous/$(PREVIOUS)/shoal && \
+		SHOAL_PREVIOUS=$(CURDIR)/target/previous/$(PREVIOUS)/shoal cargo test --test it -- upgrade:: by_restarts_in_turn; \
+	else echo "not tested: the upgrade, as this clone lacks the previous release"; fi
+
+# It gets this tree's profiles, and so shares the dependencies. Its own crates are unoptimised and its binary has another name,
+# or cargo would take them for those of this tree.
+target/previous/%/shoal:
 	mkdir -p $(@D)/source
 	git archive $* | tar -x -m -C $(@D)/source
-	sed -i '/^\[\[bin\]\]/,/^path/s/^name = .*/name = "shoal-previous"/' $(@D)/source/Cargo.toml
-	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal-previous \
-		--config profile.dev.package.shoal.debug=false --config profile.dev.package.shoal-protocol.debug=false
+	sed -i '/^\[\[bin\]\]/,/^path/s/^name = .*/name = "shoal-previous"/; /^\[profile\./,$$d' $(@D)/source/Cargo.toml
+	sed -n '/^\[profile\./,$$p' Cargo.toml >>$(@D)/source/Cargo.toml
+	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal-previous $(UNOPTIMISED) \
+		--config profile.dev.package.shoal-protocol.opt-level=0 --config profile.dev.package.shoal-commit.debug=true
 	mv target/debug/shoal-previous $@
 
 # A program that embeds Shoal without its default features, beside another mimalloc, Lua and TLS provider. Its tests also put
 # such a node into a cluster with a full one. When Shoal's version or dependencies change, cargo updates its lock file.
 HOST := --manifest-path tests/host/Cargo.toml --target-dir target/host
 
-host:
+test-host: build-tests
+	cargo clippy --no-default-features --lib -- -D warnings
 	CARGO_INCREMENTAL=0 cargo build $(HOST) --all-targets
-
-test-host: host
 	target/host/debug/shoal-host
-	cargo test $(ALL) --no-run --test tidy
 	CARGO_INCREMENTAL=0 SHOAL_BINARY=$(CURDIR)/target/debug/shoal cargo test $(HOST)
 
 # Whether the library compiles with each of its features alone.
@@ -93,32 +118,31 @@ SEEDS ?= 1000
 FIRST ?= 1
 
 sim:
-	SHOAL_SIM_SEEDS=$(SEEDS) SHOAL_SIM_FIRST=$(FIRST) cargo test $(ALL) --test sim -- --nocapture
+	SHOAL_SIM_SEEDS=$(SEEDS) SHOAL_SIM_FIRST=$(FIRST) cargo test --test sim -- --nocapture
 
 # The model of an operator on real processes: about half a minute for each seed. SHOAL_BINARY names another binary to test.
 test-operator: SEEDS = 30
 test-operator:
-	SHOAL_OPERATOR_SEEDS=$(SEEDS) SHOAL_OPERATOR_FIRST=$(FIRST) cargo test $(ALL) --test it operator:: -- --nocapture
+	SHOAL_OPERATOR_SEEDS=$(SEEDS) SHOAL_OPERATOR_FIRST=$(FIRST) cargo test --test it operator:: -- --nocapture
 
 # The checker of histories on real processes: four minutes for each seed.
 test-history: SEEDS = 5
 test-history:
 	for seed in $$(seq $(FIRST) $$(($(FIRST) + $(SEEDS) - 1))); do \
-		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test $(ALL) --test it histories::serializable -- --nocapture || exit; \
+		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test --test it histories::serializable -- --nocapture || exit; \
 	done
 
 # The pods of the Helm chart also turn TLS on, get another authority, and return with old volumes; needs helm, and root for network namespaces.
 test-pods:
-	cargo test $(ALL) --test it packages::kubernetes -- --include-ignored
+	cargo test --test it packages::kubernetes -- --include-ignored
 
 # The check with optimisation finds what only stops a release build, such as the cycle between an async closure and the
 # table of directives.
 lint:
 	cargo fmt --all --check
 	cargo fmt --check --manifest-path tests/host/Cargo.toml
-	cargo clippy $(ALL) --all-targets -- -D warnings
-	cargo clippy --no-default-features --lib -- -D warnings
-	cargo check $(ALL) --lib --config profile.dev.package.shoal.opt-level=3 --config profile.dev.package.shoal.incremental=false
+	cargo clippy --workspace --all-features --all-targets -- -D warnings
+	cargo check --workspace --all-features --lib --config profile.dev.package.shoal.opt-level=3 --config profile.dev.package.shoal.incremental=false
 	python3 .ci/licences
 	if command -v cargo-deny >/dev/null; then .ci/deny; else echo "cargo-deny is not installed: advisories were not looked up"; fi
 
@@ -137,7 +161,7 @@ target/tools/python/bin/ruff:
 
 # Full: about two hours, or half that with OPTIONS='--rounds 3'. Wants the servers that the tests compare with, and nothing else running. It draws charts in CHARTS.
 CHARTS ?= target/charts
-COMPARE := PATH="$$PATH:$(CURDIR)/target/tools/bin" cargo run --release --package shoal-compare --
+COMPARE := cargo run --release --package shoal-compare --
 
 bench-compare:
 	cargo build --profile dist
@@ -161,10 +185,11 @@ bench-counts:
 	cargo build --release
 	benches/cluster_counts.py target/release/shoal
 
-# The instructions that a node takes per request, against benches/instructions.txt; needs valgrind. This counts in the unoptimised
-# build, so it shows work that was added, but not what the optimiser makes of it.
-instructions record-instructions:
-	cargo test $(ALL) --no-run --test tidy
+# The instructions that a node takes per request, against benches/instructions.txt; needs valgrind. What is inlined depends on the
+# codegen units, so this counts in the tests' build as `.ci/run` makes it.
+instructions record-instructions: export CARGO_INCREMENTAL = 0
+instructions record-instructions: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 16
+instructions record-instructions: build-tests
 	benches/instructions.py target/debug/shoal $(if $(filter record-%,$@),--write)
 
 # Whether GET and SET store to a cache line that all workers write; needs valgrind, pkg-config and gcc.
@@ -178,6 +203,10 @@ FUZZ_SECONDS ?= 60
 FUZZ_TARGETS := $(basename $(notdir $(wildcard protocol/fuzz/fuzz_targets/*.rs)))
 
 fuzz: $(FUZZ_TARGETS:%=fuzz-%)
+
+fuzz-if-possible:
+	if cargo +nightly fuzz --version; then $(MAKE) --jobs fuzz; \
+	else echo "not tested: fuzzing, as a nightly compiler or cargo-fuzz is missing"; fi
 
 fuzz-%:
 	mkdir -p target/fuzz/$*
@@ -197,8 +226,9 @@ fuzz-json:
 		cargo +nightly fuzz run --fuzz-dir tests/fuzz $$name target/fuzz/$$name -- -max_total_time=$(FUZZ_SECONDS) || exit; \
 	done
 
-# The unsafe code of the store under Miri, which knows what the compiler may assume of it; needs a nightly compiler with miri.
+# The unsafe code of the store under Miri, which knows what the compiler may assume of it; needs a nightly compiler with miri,
+# which works with no other wrapper of the compiler.
 miri:
-	MIRIFLAGS="-Zmiri-disable-isolation" cargo +nightly miri test --lib -- $(MIRI_TESTS)
+	CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER= MIRIFLAGS="-Zmiri-disable-isolation" cargo +nightly miri test --lib -- $(MIRI_TESTS)
 
 MIRI_TESTS ?= store::entry

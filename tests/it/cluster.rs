@@ -99,7 +99,7 @@ fn every_key_is_seen_once_while_partitions_move() {
 
 #[test]
 fn transactions_scripts_and_waits_run_where_their_keys_are() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
     for i in 0..12 {
         for client in &mut clients {

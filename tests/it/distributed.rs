@@ -43,7 +43,7 @@ pub fn texts(value: &Value) -> Vec<String> {
 /// node before, however large they were.
 #[test]
 fn elements_move_between_partitions_without_their_keys() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut client = cluster.nodes[0].connect();
     let mut check = |line: &str, reply: &str| {
         assert_eq!(client.line(line).expect("a reply").to_string(), reply, "{line}{}", cluster.logs());
@@ -84,7 +84,7 @@ fn elements_move_between_partitions_without_their_keys() {
 /// Clients that wait for several queues had all of them copied to their node for every job.
 #[test]
 fn one_of_several_keys_gives_its_element_wherever_it_is() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut talk = Talk::new(&cluster);
     let mut check = |line: &str, reply: &str| talk.check(line, reply);
     let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -350,7 +350,7 @@ fn a_pipeline_is_run_in_its_order_whichever_nodes_have_parts_in_it() {
 /// client received no messages, and all further requests between the two nodes were rejected.
 #[test]
 fn shard_channels_are_heard_at_any_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut talk = Talk::new(&cluster);
     for node in &cluster.nodes {
         let mut client = node.connect();
@@ -371,7 +371,7 @@ fn shard_channels_are_heard_at_any_node() {
 
 #[test]
 fn commands_span_nodes() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut talk = Talk::new(&cluster);
     // Twelve sets of names, so that the keys are distributed over the nodes in every possible way.
     for i in 0..12 {

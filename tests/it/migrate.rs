@@ -131,7 +131,7 @@ fn nothing_is_lost_that_is_written_meanwhile() {
 /// Any node can migrate the keys of all nodes.
 #[test]
 fn keys_of_several_nodes_go_together() {
-    let (cluster, to) = (Cluster::start(3), harness::node(&[]));
+    let (cluster, to) = (Cluster::shared(), harness::node(&[]));
     let names: Vec<String> = (0..60).map(|n| format!("k{n}")).collect();
     names.iter().for_each(|name| drop(say(&cluster.nodes[0], &format!("SET {name} {name}"))));
     let keys = format!("0 5000 KEYS {}", names.join(" "));

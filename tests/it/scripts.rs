@@ -29,7 +29,7 @@ pub fn pipeline<S: AsRef<str>>(client: &mut Client, lines: impl IntoIterator<Ite
 
 #[test]
 fn a_poller_that_first_meets_an_undeclared_key_keeps_its_job() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     for (turn, node) in cluster.nodes.iter().cycle().take(12).enumerate() {
         let (mut client, job) = (node.connect(), format!("job{turn}"));
         // No node has seen this text.
@@ -55,10 +55,10 @@ fn a_poller_that_first_meets_an_undeclared_key_keeps_its_job() {
 
 #[test]
 fn a_script_ends_at_a_failing_command_whose_reply_it_drops() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut talk = Talk::new(&cluster);
     for turn in 0..6 {
-        talk.check("FLUSHALL", "+OK");
+        talk.check("FLUSHDB", "+OK");
         talk.check(&format!("SET text{turn} x"), "+OK");
         let script = "for i = 1, 9 do redis.call('incr', 'before' .. i) end \
                       redis.pcall('lpush', ARGV[1], 1) redis.call('incr', 'between') redis.call('sadd', ARGV[1], 1) \
@@ -73,7 +73,7 @@ fn a_script_ends_at_a_failing_command_whose_reply_it_drops() {
 #[test]
 fn a_script_may_use_any_number_of_keys() {
     const COUNT: i64 = 3000;
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut client = cluster.nodes[0].connect();
     // Each key names the next, so none can be fetched ahead.
     pipeline(&mut client, (0..COUNT).map(|i| format!("SET link{i} link{}", i + 1)));
@@ -90,7 +90,7 @@ fn a_script_may_use_any_number_of_keys() {
 
 #[test]
 fn a_reply_that_differs_from_hundreds_before_it_is_seen() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     for (node, missing) in cluster.nodes.iter().zip([0, 200, 300]) {
         let mut client = node.connect();
         pipeline(&mut client, (1..=300).filter(|i| *i != missing).map(|i| format!("SET entry{i} x")));
@@ -128,7 +128,7 @@ fn commands_on_the_whole_keyspace_are_part_of_scripts_and_transactions() {
 
 #[test]
 fn keys_are_listed_without_their_values() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut client = cluster.nodes[0].connect();
     pipeline(&mut client, (0..120).map(|i| format!("SETRANGE page{i} 1000000 x")));
     let script = "return {redis.call('dbsize'), #redis.call('keys', 'page*'), #redis.call('scan', 0, 'count', 1000)[2]}";
@@ -168,7 +168,7 @@ fn monitors_see_a_script_that_strays_once() {
 
 #[test]
 fn a_blocked_client_gets_what_a_script_pushes_to_an_undeclared_key() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     for (turn, node) in cluster.nodes.iter().enumerate() {
         let mut worker = cluster.nodes[(turn + 1) % 3].connect();
         worker.send(&["BLPOP", "low", "high", "mail", "0"]).expect("sent");

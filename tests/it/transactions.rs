@@ -49,7 +49,7 @@ fn connection_commands_in_transactions_run_on_the_clients_node() {
 /// clients were answered with QUEUED and never executed.
 #[test]
 fn a_transaction_that_waits_elsewhere_queues_nothing_of_others() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let tag_at = |node: usize| format!("{{{}}}", key_at(&cluster.nodes[node], "t"));
     let (there, other) = (tag_at(1), tag_at(2));
     let exec = |client: &mut Client, keys: [String; 2]| {
@@ -87,7 +87,7 @@ fn a_transaction_that_waits_elsewhere_queues_nothing_of_others() {
 /// A transaction that watched an absent key of another node failed if any key of its partition was removed.
 #[test]
 fn a_removed_neighbour_is_no_change_of_an_absent_key() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let [mut client, mut other] = [0, 1].map(|at: usize| cluster.nodes[at].connect());
     let mut done = 0;
     for i in 0..30 {
@@ -110,11 +110,11 @@ fn a_removed_neighbour_is_no_change_of_an_absent_key() {
 /// missed some, and frameworks that delete the keys they find left these behind.
 #[test]
 fn keys_lists_the_changes_of_acknowledged_transactions() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     for at in 0..45 {
         let mut client = cluster.nodes[at % 3].connect();
         let mut say = |line: &str| client.line(line).expect("a reply").to_string();
-        say("FLUSHALL");
+        say("FLUSHDB");
         say("MULTI");
         (0..20).for_each(|i| drop(say(&format!("SET k{i} 1"))));
         say("EXEC");
@@ -252,7 +252,7 @@ fn scripts_span_nodes() {
 /// A script runs again from the start if it strays, or meets an older transaction.
 #[test]
 fn a_message_of_a_script_is_sent_once() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut listener = cluster.nodes[0].connect();
     listener.line("SUBSCRIBE news").expect("a reply");
     let script = "redis.call('publish', 'news', ARGV[1]) \
@@ -297,7 +297,7 @@ fn transactions_longer_than_a_lease_change_several_nodes() {
 /// when it was run again.
 #[test]
 fn transactions_and_scripts_find_keys_by_pattern_wherever_they_are() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let mut client = cluster.nodes[0].connect();
     let mut ask = |line: &str| client.line(line).expect("a reply").to_string();
     for n in 0..100 {
@@ -355,7 +355,7 @@ fn transactions_and_scripts_find_keys_by_pattern_wherever_they_are() {
 /// A script that only sometimes uses an undeclared key is undone where it was sent, and runs again across nodes.
 #[test]
 fn a_script_that_strays_only_sometimes_never_fails() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let (declared, stray) = (key_at(&cluster.nodes[1], "k"), key_at(&cluster.nodes[2], "k"));
     let mut client = cluster.nodes[0].connect();
     let script = format!(

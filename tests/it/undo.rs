@@ -154,7 +154,7 @@ fn contents(client: &mut Client, tag: &str) -> Vec<String> {
 
 #[test]
 fn transactions_use_large_values_of_several_nodes() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     for node in &cluster.nodes {
         let mut client = node.connect();
         let watched = key_at(node, "watched");
@@ -174,7 +174,7 @@ fn transactions_use_large_values_of_several_nodes() {
         }
         let expected = "[:3001 :3001 :3000 \"job number 1\" :1 [\"value 2000\"] :3000]";
         assert_eq!(call(&mut client, &["EXEC"]), expected, "{}", cluster.logs());
-        client.line("FLUSHALL").expect("a reply");
+        client.line("FLUSHDB").expect("a reply");
     }
 }
 
@@ -189,7 +189,7 @@ fn scripts_that_stray_are_undone_completely() {
 }
 
 fn scripts_do_what_they_do_on_one_node(tag: &str) {
-    let (cluster, alone) = (Cluster::start(3), node(&[]));
+    let (cluster, alone) = (Cluster::shared(), node(&[]));
     let mut spread: Vec<Client> = cluster.nodes.iter().map(|node| node.connect()).collect();
     let mut alone = alone.connect();
     let mut rng = fastrand::Rng::with_seed(7);
@@ -197,11 +197,12 @@ fn scripts_do_what_they_do_on_one_node(tag: &str) {
     for turn in 0..240 {
         if turn % 40 == 0 {
             for client in [&mut spread[0], &mut alone] {
-                call(client, &["FLUSHALL"]);
+                call(client, &["FLUSHDB"]);
                 fill(client, tag);
             }
         }
-        let script = script(&mut rng);
+        // Nodes remember by its text that a script strays, and other tests share them.
+        let script = format!("-- {tag}\n{}", script(&mut rng));
         let args: Vec<&str> =
             ["EVAL", &script, "8"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         let (one, other) = (call(&mut spread[turn % 3], &args), call(&mut alone, &args));
@@ -238,7 +239,7 @@ fn what_is_undone_is_no_change_to_watch() {
 /// A transaction that only read pending entries again seemed to have changed nothing, and was undone.
 #[test]
 fn a_transaction_counts_the_deliveries_of_pending_entries() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared();
     let (stream, other) = (key_at(&cluster.nodes[0], "stream"), key_at(&cluster.nodes[1], "other"));
     let mut client = cluster.nodes[2].connect();
     for line in [

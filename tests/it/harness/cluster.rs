@@ -39,6 +39,17 @@ impl Cluster {
         Cluster::start_with(size, &[])
     }
 
+    /// Three nodes that other tests use meanwhile, with an empty database for this one. The test must reach them only by
+    /// [`Server::connect`], and leave settings, functions and statistics alone. Its channels and the texts of its scripts must
+    /// be its own. In a run without a shared cluster, the test gets its own.
+    pub fn shared() -> Cluster {
+        let nodes = shoal_testkit::shared::borrow().expect("the shared cluster runs");
+        let Some(nodes) = nodes else { return Cluster::start(3) };
+        let cluster = Cluster { nodes };
+        cluster.settle(3);
+        cluster
+    }
+
     /// Starts a cluster like [`Cluster::start`], with additional directives for each node.
     pub fn start_with(size: usize, directives: &[&str]) -> Cluster {
         let mut cluster = Cluster { nodes: vec![member_with(None, directives)] };
@@ -128,8 +139,7 @@ pub fn cluster_port(node: &Server) -> u16 {
 
 fn joined(seed: Option<String>, directives: &[&str]) -> Server {
     let cluster_port = free_port().expect("a free port").to_string();
-    // A test that has chosen keys of several nodes must keep them there.
-    let mut args = vec!["--cluster-port", &cluster_port, "--region-auto", "no"];
+    let mut args = vec!["--cluster-port", &cluster_port];
     if let Some(seed) = &seed {
         args.extend(["--join", seed]);
     }

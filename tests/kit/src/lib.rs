@@ -11,6 +11,7 @@ pub mod operator;
 mod ports;
 pub mod resp;
 pub mod server;
+pub mod shared;
 mod temp_dir;
 pub mod transcript;
 pub mod value;
@@ -19,14 +20,23 @@ pub use server::Server;
 pub use temp_dir::TempDir;
 pub use value::Value;
 
+use std::fs::File;
 use std::io::Write;
 
-/// Reports that a test is skipped, and why. Writes directly to the standard error, because the output of a
-/// test is shown only if it fails.
+/// Reports that a test is skipped, and why. The output of a test is shown only if it fails, so this writes directly to the
+/// standard error, or to the file that `SHOAL_TEST_SKIPPED` names.
 pub fn skip(why: &str) {
     let test = std::thread::current().name().unwrap_or("a test").to_string();
-    // A failure to write the message does not fail the test.
-    let _ = std::io::stderr().write_all(format!("not tested: {test}: {why}\n").as_bytes());
+    let line = format!("not tested: {test}: {why}\n");
+    let written = match std::env::var_os("SHOAL_TEST_SKIPPED") {
+        Some(list) => File::options()
+            .create(true)
+            .append(true)
+            .open(list)
+            .and_then(|mut list| list.write_all(line.as_bytes())),
+        None => std::io::stderr().write_all(line.as_bytes()),
+    };
+    written.expect("a skipped test is reported");
 }
 
 /// [`skip`] because a program is not installed. If `SHOAL_TEST_ALL` is set, this is a failure, unless

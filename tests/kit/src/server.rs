@@ -1,7 +1,7 @@
 //! Runs servers under test, and the servers they are compared with, as child processes.
 //!
 //! Invariant: a [`Server`] accepts requests when its constructor returns; when it is dropped, its process has
-//! ended and its directory is removed. Well-known ports are never used.
+//! ended and its directory is removed, unless it was [borrowed](crate::shared::borrow). Well-known ports are never used.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,10 +21,16 @@ const LOG: &str = "log";
 
 /// A running server.
 pub struct Server {
-    child: Child,
-    dir: TempDir,
+    owner: Owner,
     resp: Option<SocketAddr>,
     memcached: Option<SocketAddr>,
+}
+
+enum Owner {
+    /// This test has started the server.
+    Test { child: Child, dir: TempDir },
+    /// Other tests use the server too, and this one stays in its own database.
+    Run { dir: PathBuf, database: i64 },
 }
 
 impl Server {
@@ -88,6 +94,11 @@ impl Server {
         Server::spawn(command, dir, resp, memcached)?.ready()
     }
 
+    /// A node of the shared cluster.
+    pub(crate) fn borrowed(addr: SocketAddr, dir: &Path, database: i64) -> Server {
+        Server { owner: Owner::Run { dir: dir.into(), database }, resp: Some(addr), memcached: None }
+    }
+
     /// The address for RESP.
     pub fn resp_addr(&self) -> SocketAddr {
         self.resp.expect("this server speaks RESP")
@@ -100,7 +111,12 @@ impl Server {
 
     /// Opens a RESP2 connection.
     pub fn connect(&self) -> resp::Client {
-        resp::Client::connect(self.resp_addr()).expect("a running server accepts connections")
+        let mut client =
+            resp::Client::connect(self.resp_addr()).expect("a running server accepts connections");
+        if let Owner::Run { database, .. } = self.owner {
+            assert_eq!(client.line(&format!("SELECT {database}")).expect("a reply").to_string(), "+OK");
+        }
+        client
     }
 
     /// Opens a memcached connection.
@@ -117,19 +133,25 @@ impl Server {
 
     /// The process id.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        match &self.owner {
+            Owner::Test { child, .. } => child.id(),
+            Owner::Run { .. } => panic!("a test that needs the process of a node must start its own cluster"),
+        }
     }
 
     /// The working directory.
     pub fn dir(&self) -> &Path {
-        &self.dir
+        match &self.owner {
+            Owner::Test { dir, .. } => dir,
+            Owner::Run { dir, .. } => dir,
+        }
     }
 
     /// How often the log says that this or another node of its cluster did not get enough CPU time to serve,
     /// on an overloaded machine.
     pub fn lapses(&self) -> usize {
         const SIGNS: [&str; 3] = ["serves no keys", "served nothing for a moment", "is marked down"];
-        let log = fs::read_to_string(self.dir.join(LOG)).unwrap_or_default();
+        let log = fs::read_to_string(self.dir().join(LOG)).unwrap_or_default();
         log.lines().filter(|line| SIGNS.iter().any(|sign| line.contains(sign))).count()
     }
 
@@ -137,13 +159,21 @@ impl Server {
     pub fn wait(&mut self, timeout: Duration) -> io::Result<std::process::ExitStatus> {
         let deadline = Instant::now() + timeout;
         loop {
-            if let Some(status) = self.child.try_wait()? {
+            if let Some(status) = self.exit_status()? {
                 return Ok(status);
             }
             if Instant::now() > deadline {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the server is still running"));
             }
             std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// `None` while the server runs.
+    fn exit_status(&mut self) -> io::Result<Option<std::process::ExitStatus>> {
+        match &mut self.owner {
+            Owner::Test { child, .. } => child.try_wait(),
+            Owner::Run { .. } => Err(io::Error::other("a shared node outlives the test")),
         }
     }
 
@@ -157,14 +187,14 @@ impl Server {
         let child = command.spawn().map_err(|e| {
             io::Error::new(e.kind(), format!("{}: {e}", command.get_program().to_string_lossy()))
         })?;
-        Ok(Server { child, dir, resp, memcached })
+        Ok(Server { owner: Owner::Test { child, dir }, resp, memcached })
     }
 
     fn ready(mut self) -> io::Result<Server> {
         let deadline = Instant::now() + START;
         loop {
-            if let Some(status) = self.child.try_wait()? {
-                let log = fs::read_to_string(self.dir.join(LOG)).unwrap_or_default();
+            if let Some(status) = self.exit_status()? {
+                let log = fs::read_to_string(self.dir().join(LOG)).unwrap_or_default();
                 return Err(io::Error::other(format!("the server ended at once: {status}\n{log}")));
             }
             // A server listens on all its ports before it accepts connections on any.
@@ -181,9 +211,11 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // This fails only if the process has ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        if let Owner::Test { child, .. } = &mut self.owner {
+            // This fails only if the process has ended.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
     }
 }
 

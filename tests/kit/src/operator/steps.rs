@@ -18,7 +18,7 @@ impl Operator<'_> {
             Action::Write | Action::Delete | Action::Pause | Action::BackUp => true,
             Action::StopAll | Action::StopEach | Action::KillAll | Action::KillAllTwice => true,
             Action::Settle => !has(Full),
-            // The first region needs all members, and a change of sharding may have to save.
+            // A change of sharding may have to save.
             Action::Reshard => !has(Full) && !has(Down),
             Action::Region => self.members().len() > 1 && !has(Down),
             Action::Save => persistence != Persistence::None,

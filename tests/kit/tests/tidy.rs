@@ -161,7 +161,7 @@ fn every_module_has_its_place() {
     let known = |name: &String| LAYERS.contains(&name.as_str()) || EVERYWHERE.contains(&name.as_str());
     let strangers: Vec<String> =
         sources("src").iter().filter_map(|f| f.module().first().cloned()).filter(|m| !known(m)).collect();
-    assert!(strangers.is_empty(), "name them in the tables of tests/tidy.rs: {strangers:?}");
+    assert!(strangers.is_empty(), "name them in the tables of tests/kit/tests/tidy.rs: {strangers:?}");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn files_open_with_what_they_are_for() {
             if !file.text.starts_with("//!") && !file.name.ends_with("/tests.rs") {
                 wrong.push(format!("{} does not open with //!", file.name));
             }
-            let this = file.name == "tests/tidy.rs";
+            let this = file.name == "tests/kit/tests/tidy.rs";
             for (at, text) in file.text.lines().enumerate().filter(|_| !this) {
                 if let Some(word) = LEFTOVERS.iter().find(|word| text.contains(**word)) {
                     wrong.push(format!("{}:{}: {word}", file.name, at + 1));
@@ -254,6 +254,25 @@ fn files_open_with_what_they_are_for() {
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+/// A long test that is renamed would return to `make test` unnoticed.
+#[test]
+fn the_long_tests_exist() {
+    let list = fs::read_to_string(root().join(".config/nextest.toml")).expect("the list is there");
+    let names: Vec<&str> = list
+        .lines()
+        .filter_map(|line| line.strip_suffix(')')?.split_once("test(="))
+        .map(|(_, name)| name)
+        .collect();
+    let files = sources("tests");
+    let exists = |name: &str| {
+        let (module, function) = name.rsplit_once("::").expect("a test in a module");
+        let (path, head) = (format!("/{}.rs", module.replace("::", "/")), format!("fn {function}("));
+        files.iter().any(|file| file.name.ends_with(&path) && file.text.contains(&head))
+    };
+    let gone: Vec<_> = names.iter().filter(|name| !exists(name)).collect();
+    assert!(!names.is_empty() && gone.is_empty(), "rename or remove them in .config/nextest.toml: {gone:?}");
 }
 
 #[test]
@@ -347,9 +366,14 @@ fn names(text: &str) -> Vec<String> {
     names
 }
 
+/// The root of the repository.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is tests/kit")
+}
+
 /// The Rust sources under `directory`, including the packages of benchmarks and tests.
 fn sources(directory: &str) -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut left = vec![root.join(directory)];
     let mut files = Vec::new();
     while let Some(directory) = left.pop() {
