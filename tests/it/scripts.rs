@@ -73,7 +73,7 @@ fn a_script_ends_at_a_failing_command_whose_reply_it_drops() {
 #[test]
 fn a_script_may_use_any_number_of_keys() {
     const COUNT: i64 = 3000;
-    let cluster = Cluster::shared();
+    let cluster = Cluster::start(3);
     let mut client = cluster.nodes[0].connect();
     // Each key names the next, so none can be fetched ahead.
     pipeline(&mut client, (0..COUNT).map(|i| format!("SET link{i} link{}", i + 1)));
@@ -128,7 +128,7 @@ fn commands_on_the_whole_keyspace_are_part_of_scripts_and_transactions() {
 
 #[test]
 fn keys_are_listed_without_their_values() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::start(3);
     let mut client = cluster.nodes[0].connect();
     pipeline(&mut client, (0..120).map(|i| format!("SETRANGE page{i} 1000000 x")));
     let script = "return {redis.call('dbsize'), #redis.call('keys', 'page*'), #redis.call('scan', 0, 'count', 1000)[2]}";

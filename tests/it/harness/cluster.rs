@@ -40,8 +40,8 @@ impl Cluster {
     }
 
     /// Three nodes that other tests use meanwhile, with an empty database for this one. The test must reach them only by
-    /// [`Server::connect`], and leave settings, functions and statistics alone. Its channels and the texts of its scripts must
-    /// be its own. In a run without a shared cluster, the test gets its own.
+    /// [`Server::connect`], leave settings, functions and statistics alone, and hold no partition for long. Its channels and the
+    /// texts of its scripts must be its own. In a run without a shared cluster, the test gets its own.
     pub fn shared() -> Cluster {
         let nodes = shoal_testkit::shared::borrow().expect("the shared cluster runs");
         let Some(nodes) = nodes else { return Cluster::start(3) };
