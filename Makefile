@@ -1,4 +1,4 @@
-# What people do with this repository. `make test` and `make test-long` together are the whole test suite.
+# What people do with this repository. `make test` is for every change, and `make test-long` has the long tests.
 
 .PHONY: run cluster deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
 	lowest-versions test-upgrade sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick \
