@@ -103,10 +103,6 @@ impl PendingRequest<'_> {
         } else {
             Box::pin(self.ask_all_anew(&request.parts[0].requests[0], answers)).await
         };
-        // One node's success hides the failures of others.
-        if request.merge == Merge::Success && !answer.starts_with(b"-") {
-            *self.failure = None;
-        }
         if let Some(conclude) = super::rounds::conclusion(request) {
             answer = Box::pin(self.conclude(conclude, answer)).await;
         }

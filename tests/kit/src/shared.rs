@@ -46,7 +46,9 @@ fn lend(listener: TcpListener, binary: &Path, is_over: &AtomicBool) -> io::Resul
         }
         if database < DATABASES {
             let line = |node: &Server| format!("{} {}\n", node.resp_addr(), node.dir().display());
-            write!(test?, "{database}\n{}", nodes.iter().map(line).collect::<String>())?;
+            let lines: String = nodes.iter().map(line).collect();
+            // A test that has been killed meanwhile must not take the cluster from the others.
+            let _ = test.and_then(|mut test| write!(test, "{database}\n{lines}"));
         }
     }
     Ok(())
