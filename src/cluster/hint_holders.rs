@@ -13,7 +13,7 @@
 //! process.
 
 use super::metadata::{Change, Metadata, NodeId, Standing};
-use super::zones;
+use super::{returning, zones};
 use crate::ordered::{ColdSort, VecSet};
 
 /// The number of hint holders in a cluster that has so many members, unless more are [`needed`].
@@ -47,6 +47,17 @@ fn too_many_silent(count: usize) -> usize {
     quorum(count).min(quorum(count.saturating_sub(1)))
 }
 
+/// Whether the process of a hint holder has certainly ended, and with it all that it kept.
+pub(crate) fn is_gone(map: &Metadata, node: NodeId) -> bool {
+    !map.members.contains_key(&node) || returning::has_successor(map, node)
+}
+
+/// The hint holders that are down or have restarted. With one of these, a single further death may make successors wait.
+pub(crate) fn silent(map: &Metadata) -> VecSet<NodeId> {
+    let runs = |node: &NodeId, process: &u64| map.is_up(*node) && map.members[node].incarnation == *process;
+    map.keepers.iter().filter(|(node, process)| !runs(node, process)).map(|(node, _)| *node).collect()
+}
+
 /// The members that should be hint holders: the present ones if possible, spread over the zones.
 fn wanted(map: &Metadata) -> VecSet<NodeId> {
     let mut living: Vec<NodeId> = map.members.keys().copied().filter(|node| map.is_up(*node)).collect();
@@ -61,8 +72,50 @@ fn wanted(map: &Metadata) -> VecSet<NodeId> {
     if map.copies > 2 && chosen.len() < needed(map.copies) { VecSet::new() } else { chosen }
 }
 
+/// What a leader keeps track of to change the hint holders.
+#[derive(Default)]
+pub(super) struct Steps {
+    /// The members' processes and standings, the hint holders, the partitions' epochs and the number of copies, and the
+    /// version since which they are so.
+    order: (Vec<u64>, u64),
+    /// The members that have known that version while no answer of theirs rested on hint holders. In a busy cluster this
+    /// may never be true of all at once.
+    informed: VecSet<NodeId>,
+    /// Since when a hint holder has been [`silent`].
+    silent_since_ns: Option<u64>,
+}
+
+impl Steps {
+    /// The next [`step`]. `unreliant` gives the version that a member last knew, unless it relied on hint holders then.
+    pub(super) fn next(
+        &mut self,
+        map: &Metadata,
+        unreliant: impl Fn(NodeId) -> Option<u64>,
+    ) -> Option<Change> {
+        let processes =
+            map.members.values().flat_map(|member| [member.incarnation, map.is_up(member.id).into()]);
+        let epochs = map.partitions.iter().map(|assignment| assignment.epoch);
+        let order =
+            processes.chain(map.keepers.values().copied()).chain(epochs).chain([map.copies as u64]).collect();
+        if self.order.0 != order {
+            (self.order, self.informed) = ((order, map.version), VecSet::new());
+        }
+        let since = self.order.1;
+        self.informed.extend(map.members.keys().copied().filter(|node| unreliant(*node) >= Some(since)));
+        step(map, |node| self.informed.contains(&node))
+    }
+
+    /// Whether the plan should wait, which it does for `patience_ns` at most. Each of its hand-overs would put off the next
+    /// step, and once it has made all copies, operators take the cluster to be ready for the next failure.
+    pub(super) fn come_first(&mut self, map: &Metadata, patience_ns: u64, now_ns: u64) -> bool {
+        let is_due = !silent(map).is_empty() && map.partitions.iter().all(|a| map.is_served(a));
+        self.silent_since_ns = is_due.then(|| self.silent_since_ns.unwrap_or(now_ns));
+        self.silent_since_ns.is_some_and(|since_ns| now_ns - since_ns < patience_ns)
+    }
+}
+
 /// The next change towards living hint holders, if one is needed. `is_informed` tells of each member whether it knows of
-/// the last change of hint holders, primaries and the number of copies, and has no client's answer resting on hint holders.
+/// the last change of hint holders, primaries and the number of copies, and has had no answer resting on hint holders since.
 pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Change> {
     let living = || map.members.values().filter(|member| member.standing == Standing::Up);
     let wanted = wanted(map);
@@ -151,6 +204,26 @@ mod tests {
                 assert_eq!(may_lack(&hint_holders, &some), some.len() >= copies);
             }
         }
+    }
+
+    /// In a busy cluster there was no moment at which no member relied on hint holders, so a dead one stayed.
+    #[test]
+    fn a_dead_hint_holder_goes_before_the_plan_goes_on_although_members_rely_on_the_others_in_turns() {
+        let (mut map, mut steps) = (Metadata::default(), Steps::default());
+        map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
+        for node in 2..=3 {
+            map.apply(Change::Admit { member: member(node), replaces: 0 });
+        }
+        while let Some(change) = steps.next(&map, |_| Some(map.version)) {
+            map.apply(change);
+        }
+        assert!(map.keepers.len() == 3 && !steps.come_first(&map, 10, 0));
+        map.apply(Change::Down(3));
+        assert_eq!(steps.next(&map, |_| Some(map.version - 1)), None);
+        assert_eq!(steps.next(&map, |node| (node == 1).then_some(map.version)), None);
+        assert_eq!([5, 14, 15].map(|now_ns| steps.come_first(&map, 10, now_ns)), [true, true, false]);
+        let step = steps.next(&map, |node| (node == 2).then_some(map.version));
+        assert_eq!(step, Some(Change::Keeper { node: 3, keeps: false }));
     }
 
     #[test]

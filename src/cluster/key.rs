@@ -45,6 +45,8 @@ pub(crate) enum Key<'a> {
     Capacity(NodeId),
     /// The nodes that had no room for a partition: `capacity.rs`.
     Shortage(u8),
+    /// Set while a node is away and not expected back: `absence.rs`.
+    WrittenOff(NodeId),
     /// The shared settings that a node's files declare: `declared.rs`.
     Declared(NodeId),
     /// Set while a node cannot store changes: `disks.rs`.
@@ -70,6 +72,7 @@ pub(crate) enum Key<'a> {
 pub(crate) enum Family {
     Capacity,
     Shortage,
+    WrittenOff,
     Declared,
     FailingDisk,
     Disk,
@@ -126,6 +129,7 @@ impl<'a> Key<'a> {
     pub(crate) fn node(self) -> Option<NodeId> {
         match self {
             Key::Capacity(node)
+            | Key::WrittenOff(node)
             | Key::Declared(node)
             | Key::FailingDisk(node)
             | Key::Disk(node)
@@ -155,6 +159,7 @@ impl fmt::Display for Key<'_> {
             Key::ImportRecord => f.write_str("import-record"),
             Key::Capacity(node) => write!(f, "{}{node}", Family::Capacity.prefix()),
             Key::Shortage(partition) => write!(f, "{}{partition}", Family::Shortage.prefix()),
+            Key::WrittenOff(node) => write!(f, "{}{node}", Family::WrittenOff.prefix()),
             Key::Declared(node) => write!(f, "{}{node}", Family::Declared.prefix()),
             Key::FailingDisk(node) => write!(f, "{}{node}", Family::FailingDisk.prefix()),
             Key::Disk(node) => write!(f, "{}{node}", Family::Disk.prefix()),
@@ -175,9 +180,10 @@ impl fmt::Display for Key<'_> {
 }
 
 impl Family {
-    const ALL: [Family; 9] = [
+    const ALL: [Family; 10] = [
         Family::Capacity,
         Family::Shortage,
+        Family::WrittenOff,
         Family::Declared,
         Family::FailingDisk,
         Family::Disk,
@@ -196,6 +202,7 @@ impl Family {
         match self {
             Family::Capacity => "memory of ",
             Family::Shortage => "no room for ",
+            Family::WrittenOff => "written off ",
             Family::Declared => "configuration of ",
             Family::FailingDisk => "failing disk of ",
             Family::Disk => "disk of ",
@@ -211,6 +218,7 @@ impl Family {
         Some(match self {
             Family::Capacity => Key::Capacity(rest.parse().ok()?),
             Family::Shortage => Key::Shortage(rest.parse().ok()?),
+            Family::WrittenOff => Key::WrittenOff(rest.parse().ok()?),
             Family::Declared => Key::Declared(rest.parse().ok()?),
             Family::FailingDisk => Key::FailingDisk(rest.parse().ok()?),
             Family::Disk => Key::Disk(rest.parse().ok()?),
@@ -273,7 +281,7 @@ mod tests {
     use crate::state::cluster::announced::TOLD;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 23] = [
+    const STORED: [(Key, &str); 24] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -288,6 +296,7 @@ mod tests {
         (Key::ImportRecord, "import-record"),
         (Key::Capacity(26), "memory of 26"),
         (Key::Shortage(255), "no room for 255"),
+        (Key::WrittenOff(26), "written off 26"),
         (Key::Declared(26), "configuration of 26"),
         (Key::FailingDisk(26), "failing disk of 26"),
         (Key::Disk(26), "disk of 26"),

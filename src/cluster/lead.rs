@@ -42,6 +42,8 @@ pub const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
 const BEHIND_TIMEOUT_NS: u64 = 2_000_000_000;
 /// How long a node may take from entering the Raft group to becoming a member, in ns.
 const STRANGER_TIMEOUT_NS: u64 = 60_000_000_000;
+/// How long the plan waits for a silent hint holder to be replaced, in ns.
+const HINT_HOLDERS_TIMEOUT_NS: u64 = 1_000_000_000;
 /// A leader that has not answered so many requests in a row in time is too far away. The member has no lease by then.
 const TOO_FAR: u32 = 3;
 
@@ -73,9 +75,7 @@ pub struct Leader {
     heard: VecMap<NodeId, Asker>,
     /// Members that are too far away to get a lease.
     far: VecSet<NodeId>,
-    /// The members' processes, the hint holders, the partitions' epochs and the number of copies, and the version since which
-    /// they are so.
-    order: (Vec<u64>, u64),
+    hint_holders: hint_holders::Steps,
     /// The version of the metadata for which the plan had nothing to do, with no member lost.
     settled: Option<u64>,
     /// See [`Leader::note_processes`].
@@ -321,29 +321,21 @@ impl Leader {
             Some(node) => vec![Change::Leave(*node)],
             None if let changes @ [_, ..] = &rescues(map, &lost)[..] => changes.to_vec(),
             None => {
+                let heard = |node| self.heard.get(&node).filter(|heard| !heard.relies_on_keepers);
+                let step = self.hint_holders.next(map, |node| heard(node).map(|heard| heard.version));
+                let patience_ns = self.stretched(HINT_HOLDERS_TIMEOUT_NS);
+                if self.hint_holders.come_first(map, patience_ns, now_ns) {
+                    return step.into_iter().collect();
+                }
                 // Planning copies the metadata, which is most of what an idle leader would do.
                 let inputs = Some(map.version).filter(|_| lost.is_empty());
                 let mut changes =
                     if inputs.is_some() && inputs == self.settled { Vec::new() } else { plan(map, &lost) };
                 self.settled = inputs.filter(|_| changes.is_empty());
-                changes.extend(self.next_hint_holder(map));
+                changes.extend(step);
                 changes
             }
         }
-    }
-
-    fn next_hint_holder(&mut self, map: &Metadata) -> Option<Change> {
-        let processes = map.members.values().map(|member| member.incarnation);
-        let epochs = map.partitions.iter().map(|assignment| assignment.epoch);
-        let order =
-            processes.chain(map.keepers.values().copied()).chain(epochs).chain([map.copies as u64]).collect();
-        if self.order.0 != order {
-            self.order = (order, map.version);
-        }
-        hint_holders::step(map, |node| {
-            let heard = self.heard.get(&node);
-            heard.is_some_and(|heard| heard.version >= self.order.1 && !heard.relies_on_keepers)
-        })
     }
 }
 
@@ -359,9 +351,7 @@ fn rescues(map: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
 /// Whether another member has the address of `node`, which does not hold the last copy of any partition: a
 /// new process was started there without the old one's disk contents.
 fn is_replaced(map: &Metadata, node: NodeId) -> bool {
-    let Some(place) = map.members.get(&node).map(Member::cluster_address) else { return false };
-    let mut living = map.members.values().filter(|other| other.standing != Standing::Down);
-    living.any(|other| other.cluster_address() == place)
+    returning::has_successor(map, node)
         && !map.partitions.iter().any(|a| a.in_sync == [node])
         // Pods are given each other's addresses, and keep their disks.
         && Survey::of(map).only_at(node) == 0

@@ -5,6 +5,7 @@
 //! [`lead`] is how a leader treats its members. Only [`link`] and [`consensus`] use sockets, files and
 //! clocks; `membership/` drives it all.
 
+pub(crate) mod absence;
 pub(crate) mod capacity;
 pub mod consensus;
 pub(crate) mod declared;

@@ -102,6 +102,13 @@ pub(crate) fn is_wiped(map: &Metadata, node: NodeId) -> bool {
     map.value(Key::Disk(node)).is_some_and(<[u8]>::is_empty)
 }
 
+/// Whether `node` is down while another member runs at its address, so that its process has certainly ended.
+pub(crate) fn has_successor(map: &Metadata, node: NodeId) -> bool {
+    let Some(member) = map.members.get(&node).filter(|_| !map.is_up(node)) else { return false };
+    let is_there = |other: &Member| (&other.host, other.cluster_port) == (&member.host, member.cluster_port);
+    map.members.values().any(|other| map.is_up(other.id) && is_there(other))
+}
+
 /// The changes that give `heir` the partitions whose only in-sync node has come back without its disk. Unlike a
 /// [`Change::Restart`], they leave the logs of other members valid, which may have all but the last writes.
 pub(crate) fn rescue(map: &Metadata, node: NodeId, heir: NodeId) -> Vec<Change> {

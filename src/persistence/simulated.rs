@@ -12,16 +12,18 @@ use crate::command::cluster::health::Health;
 use crate::command::cluster::safety;
 use crate::ordered::{VecMap, VecSet};
 use crate::replication::reconciler::{Reconciler, has_heirs};
+use crate::state::keyspace::evict;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::{Purpose, SnapshotError, Stop, has_rules};
-use crate::state::{State, saved};
+use crate::state::{State, saved, unix_ms};
 
 /// Makes a process a member of `cluster`. If it `loads`, it does so from its snapshots.
 pub fn start(state: &State, cluster: u64, loads: bool) -> Result<(), String> {
     state.cluster.identify(Identity {
         cluster,
         node: state.cluster.me(),
-        incarnation: 0,
+        // Its requests are numbered from this.
+        incarnation: state.cluster.awaited.own().0,
         secret: Vec::new(),
         key: 0,
         is_open: false,
@@ -36,6 +38,35 @@ pub fn start(state: &State, cluster: u64, loads: bool) -> Result<(), String> {
         origin::note(state, cluster, false)?;
     }
     outcome(state)
+}
+
+/// Has a node count the memory of its own databases, as all nodes share one allocator.
+pub fn count_databases(state: &State) {
+    state.usage.embed();
+}
+
+/// Counts a node's memory, and returns it in bytes.
+pub fn memory(state: &State) -> usize {
+    state.keyspace.each(|_, partition| state.count_memory(partition));
+    state.usage.total().unwrap_or(0)
+}
+
+/// Evicts what a node's housekeeping would, and what it would ask of the primaries of its copies, whose states `of` gives.
+pub fn evict<'a>(state: &State, of: impl Fn(NodeId) -> Option<&'a State>) {
+    memory(state);
+    for scope in evict::Scope::all(state) {
+        evict::make_room_in(state, state.stats.worker(0), unix_ms(), scope);
+        for (primary, bytes) in evict::shares_in(state, scope) {
+            if let Some(primary) = of(primary) {
+                evict::relieve(primary, primary.stats.worker(0), unix_ms(), scope, state.cluster.me(), bytes);
+            }
+        }
+    }
+}
+
+/// The number of partitions of which CLUSTER STATUS would say that they have fewer copies.
+pub fn with_fewer_copies(state: &State) -> usize {
+    Health::of(&state.cluster).degraded()
 }
 
 /// Tells a node what its part of the consensus would.

@@ -13,7 +13,7 @@ use crate::state::keyspace::Guard;
 use crate::state::log::item::Item;
 use crate::state::replication::effect::staged;
 use crate::state::replication::recent::{EntryId, LogEntry, Recent};
-use crate::state::replication::{Record, Replication, Role};
+use crate::state::replication::{Head, Record, Replication, Role};
 use crate::state::stats::Stats;
 
 /// The result of applying a record.
@@ -23,7 +23,8 @@ pub enum Verdict {
     Applied,
     /// This node does not have the record's map yet.
     Early,
-    /// The sender is not this partition's primary, or the record does not follow the present state.
+    /// The sender is not this partition's primary, or the record does not follow the present state. It must not count
+    /// as arrived. Other partitions are not concerned.
     Wrong,
 }
 
@@ -174,14 +175,11 @@ impl Follower {
     }
 }
 
-/// Why a record was [wrong](Verdict::Wrong), for the log. Late records are usual after a stall, and no sign of damage.
-pub(crate) fn why_wrong(state: &State, record: Record) -> &'static str {
-    let head = record.head();
-    match state.keyspace.enter(head.partition).replication.as_deref() {
-        Some(own) if own.epoch > head.epoch => "is from before its partition got a new primary",
-        Some(own) if own.stream > head.stream => "is from a stream that has been replaced",
-        _ => "does not fit this node's copy of its partition",
-    }
+/// Whether a [wrong](Verdict::Wrong) record is of an epoch or a stream that has ended. That is usual after a stall, and
+/// no sign of damage.
+pub(crate) fn is_late(state: &State, head: Head) -> bool {
+    let partition = state.keyspace.enter(head.partition);
+    partition.replication.as_ref().is_some_and(|own| own.epoch > head.epoch || own.stream > head.stream)
 }
 
 /// Applies the entries that replicas on `node` have and this new primary lacks, before it serves the

@@ -3,15 +3,15 @@
 //! They are acknowledged in order, once the append-only log has them as far as `appendfsync` asks. If the log cannot be
 //! written, the node first has to tell the cluster: from then on its copies count as copies in memory only. A frame that
 //! ends a full sync is acknowledged once it is synced, and later ones do not wait for that.
+//!
+//! A record that does not fit its partition is left out, and the acknowledgement says so.
 
-use super::follower::{Follower, Verdict, why_wrong};
+use super::follower::{Follower, Verdict, is_late};
 use crate::cluster::disks;
 use crate::cluster::link::{Frame, Sender};
 use crate::engine::admit::disk::saves_key;
-use crate::state::keyspace::evict::copies::CopyRoom;
 use crate::state::log::{Goal, Log};
-use crate::state::replication::Record;
-use crate::state::replication::effect;
+use crate::state::replication::{Acknowledgement, Head, REFUSALS_SINCE, Record, Refused, effect};
 use crate::store::hasher::hash;
 use crate::worker::prefetch::Expected;
 use crate::worker::tasks::spawn_local;
@@ -41,17 +41,27 @@ async fn has_room(log: &Log) -> bool {
     false
 }
 
+/// A frame that has been applied, and is yet to be acknowledged.
+#[derive(Clone)]
+struct Applied {
+    sender: Sender,
+    id: u64,
+    refused: Vec<Refused>,
+}
+
 /// Applies the stream of one peer.
 pub(crate) struct Applier {
     worker: Rc<Worker>,
     node: u64,
     queue: RefCell<VecDeque<(Sender, Frame)>>,
     /// Frames that are applied, and wait for the log.
-    unlogged: RefCell<VecDeque<(Sender, u64, Goal)>>,
-    /// The stream of the last frame that had records, and the latest one of which a record was refused. Its later records
-    /// would leave a gap. A link outlasts its streams.
+    unlogged: RefCell<VecDeque<(Applied, Goal)>>,
+    /// The stream of the last frame that had records, and the latest one of which a whole frame was refused. Its later
+    /// records would leave a gap. A link outlasts its streams.
     stream: Cell<u64>,
-    refused: Cell<u64>,
+    broken: Cell<u64>,
+    /// What was left out of that frame. An empty frame that follows it is answered in its place.
+    refused: RefCell<Vec<Refused>>,
     /// When others have their next turn.
     slice_ends: Cell<Instant>,
     follower: RefCell<Follower>,
@@ -60,14 +70,15 @@ pub(crate) struct Applier {
 impl Applier {
     pub(crate) fn new(worker: Rc<Worker>, node: u64) -> Applier {
         let follower = RefCell::new(Follower::new(&worker.state, node));
-        let (queue, unlogged) = Default::default();
+        let (queue, unlogged, refused) = Default::default();
         Applier {
             worker,
             node,
             queue,
             unlogged,
             stream: Cell::new(0),
-            refused: Cell::new(0),
+            broken: Cell::new(0),
+            refused,
             slice_ends: Cell::new(Instant::now()),
             follower,
         }
@@ -87,14 +98,17 @@ impl Applier {
             let Some((sender, frame)) = this.queue.borrow().front().cloned() else { return };
             if let Some((first, _)) = Record::read(&mut &frame.payload[..]) {
                 this.stream.set(first.head().stream);
+                this.refused.borrow_mut().clear();
             }
-            if this.stream.get() > this.refused.get()
+            if this.stream.get() > this.broken.get()
                 && has_room(log).await
                 && let Some(ends_sync) = this.apply(&frame.payload).await
+                && (this.refused.borrow().is_empty() || sender.peer().version >= REFUSALS_SINCE)
             {
-                Applier::acknowledge_logged(&this, sender, frame.id, ends_sync);
+                let applied = Applied { sender, id: frame.id, refused: this.refused.borrow().clone() };
+                Applier::acknowledge_logged(&this, applied, ends_sync);
             } else {
-                this.refused.set(this.stream.get().max(this.refused.get()));
+                this.broken.set(this.stream.get().max(this.broken.get()));
                 sender.refuse(frame.id, "a record that does not follow what is here");
             }
             let mut queue = this.queue.borrow_mut();
@@ -105,21 +119,21 @@ impl Applier {
         }
     }
 
-    /// Acknowledges the frame `id`, which has just been applied, once the log has it.
-    fn acknowledge_logged(this: &Rc<Applier>, sender: Sender, id: u64, ends_sync: bool) {
+    /// Acknowledges a `frame` that has just been applied, once the log has it.
+    fn acknowledge_logged(this: &Rc<Applier>, frame: Applied, ends_sync: bool) {
         let log = &this.worker.state.log;
         if log.is_on() && ends_sync {
             // Other nodes may give up their copies, and with them all of the partition that is on any disk.
             let (this, goal) = (Rc::clone(this), log.strict_goal(log.end()));
-            spawn_local(async move { this.acknowledge_at(&sender, id, goal).await });
+            spawn_local(async move { this.acknowledge_at(frame, goal).await });
             return;
         }
         let goal = if log.is_on() { log.usual_goal(log.end()) } else { Goal::default() };
         let mut unlogged = this.unlogged.borrow_mut();
         if unlogged.is_empty() && log.has_reached(goal) {
-            return this.acknowledge(&sender, id);
+            return this.acknowledge(frame);
         }
-        unlogged.push_back((sender, id, goal));
+        unlogged.push_back((frame, goal));
         if unlogged.len() == 1 {
             tasks::spawn(Applier::await_log(Rc::clone(this)));
         }
@@ -127,27 +141,45 @@ impl Applier {
 
     async fn await_log(this: Rc<Applier>) {
         loop {
-            let Some((sender, id, goal)) = this.unlogged.borrow().front().cloned() else { return };
-            this.acknowledge_at(&sender, id, goal).await;
+            let Some((frame, goal)) = this.unlogged.borrow().front().cloned() else { return };
+            this.acknowledge_at(frame, goal).await;
             this.unlogged.borrow_mut().pop_front();
         }
     }
 
-    /// Acknowledges the frame `id` once the log has reached `goal`, or the cluster knows that it cannot.
-    async fn acknowledge_at(&self, sender: &Sender, id: u64, goal: Goal) {
+    /// Acknowledges a `frame` once the log has reached `goal`, or the cluster knows that it cannot.
+    async fn acknowledge_at(&self, frame: Applied, goal: Goal) {
         let (log, cluster) = (&self.worker.state.log, &self.worker.state.cluster);
         while !log.reach(goal).await && !disks::is_failing(&cluster.map(), cluster.me()) {
-            if sender.closed().is_some() {
+            if frame.sender.closed().is_some() {
                 return;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        self.acknowledge(sender, id);
+        self.acknowledge(frame);
     }
 
-    fn acknowledge(&self, sender: &Sender, id: u64) {
-        let room = Some(CopyRoom::at_present(&self.worker.state)).filter(|room| *room != [u64::MAX; 2]);
-        sender.reply_with(id, |out| out.extend(room.into_iter().flatten().flat_map(u64::to_le_bytes)));
+    fn acknowledge(&self, frame: Applied) {
+        let answer = Acknowledgement::of(&self.worker.state, frame.refused);
+        frame.sender.reply_with(frame.id, |out| answer.write(out));
+    }
+
+    /// Notes that a record is left out.
+    fn refuse(&self, head: Head) {
+        let (state, Head { partition, epoch, .. }) = (&self.worker.state, head);
+        let mut refused = self.refused.borrow_mut();
+        if refused.contains(&Refused { partition, epoch }) {
+            return;
+        }
+        refused.push(Refused { partition, epoch });
+        let name = state.cluster.map().name(self.node);
+        if is_late(state, head) {
+            tracing::debug!("a change of partition {partition} from node {name} has come too late: refused");
+        } else {
+            tracing::warn!(
+                "node {name} sent a change that does not fit this node's copy of partition {partition}: refused"
+            );
+        }
     }
 
     /// Lets others run between the parts of a full sync. The next slice is as long as their turn was, so that a busy worker
@@ -161,7 +193,7 @@ impl Applier {
         }
     }
 
-    /// Applies all records, and returns whether they end a full sync; `None` at the first invalid one.
+    /// Applies all records that fit, and returns whether they end a full sync; `None` at one that cannot be read.
     async fn apply(&self, mut records: &[u8]) -> Option<bool> {
         let mut ends_sync = false;
         let (state, mut expected, mut rest) = (&self.worker.state, Expected::default(), records);
@@ -189,9 +221,8 @@ impl Applier {
                     }
                     Verdict::Applied => break,
                     Verdict::Wrong => {
-                        let (name, why) = (state.cluster.map().name(self.node), why_wrong(state, record));
-                        tracing::warn!("node {name} sent a change that {why}: refused");
-                        return None;
+                        self.refuse(record.head());
+                        break;
                     }
                     Verdict::Early => state.cluster.newer(seen).await,
                 }

@@ -12,11 +12,13 @@
 
 mod disk;
 mod files;
+mod holding;
 mod inventory;
 mod leaving;
 mod maintenance;
 mod pace;
 mod promoting;
+mod refused;
 mod restoring;
 mod roles;
 mod room;
@@ -150,6 +152,7 @@ pub struct Reconciler {
     pub(crate) copied_bytes: u64,
     /// The databases without replicas, by the latest map.
     unreplicated: u64,
+    holding: holding::Holding,
     room: room::Room,
     disk: disk::Watch,
     actions: Vec<Action>,
@@ -229,6 +232,7 @@ impl Reconciler {
             is_leaving: false,
             copied_bytes: 0,
             unreplicated: 0,
+            holding: holding::Holding::default(),
             room: room::Room::default(),
             disk: disk::Watch::default(),
             actions: Vec::new(),

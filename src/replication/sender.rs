@@ -1,7 +1,7 @@
 //! Sends a lane of a replication stream to its node and records what that node has acknowledged. While the node does not
 //! answer, also sends the stream's entries to hint holders (`state/replication/hints.rs`).
 //!
-//! Each lane has one task on its worker, and uses that worker's link. When the link ends or the other node refuses a record, the
+//! Each lane has one task on its worker, and uses that worker's link. When the link ends or the other node refuses a whole frame, the
 //! stream is broken for good, and the control thread has that node removed from the in-sync replicas. A new
 //! stream starts with a full sync.
 //!
@@ -10,8 +10,8 @@
 
 use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, WorkerTurn};
 use crate::cluster::metadata::NodeId;
-use crate::state::replication::ReplicationStream;
 use crate::state::replication::hints::{Hint, HintSender};
+use crate::state::replication::{Acknowledgement, ReplicationStream};
 use crate::transport::data::{kind, link, open_link};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
@@ -107,12 +107,15 @@ impl Sending {
             while let Some((position, reply)) = self.under_way.front_mut() {
                 match Pin::new(reply).poll(task) {
                     Poll::Pending => break,
-                    Poll::Ready(Ok(room)) => {
-                        // A node without a limit tells nothing.
-                        let mut told = room.as_chunks().0.iter().copied().map(u64::from_le_bytes);
-                        let any = told.next().unwrap_or(u64::MAX);
-                        self.stream.note_room(any, told.next().unwrap_or(any));
-                        self.stream.ack(*position);
+                    Poll::Ready(Ok(answer)) => {
+                        let Some(answer) = Acknowledgement::read(&answer) else {
+                            tracing::warn!("node {} does not follow: its answer cannot be read", self.to);
+                            return Poll::Ready(());
+                        };
+                        self.stream.take_answer(*position, &answer);
+                        if !answer.refused.is_empty() {
+                            self.worker.state.cluster.note_broken();
+                        }
                     }
                     Poll::Ready(Err(error)) => {
                         tracing::warn!("node {} does not follow: {error}", self.to);

@@ -337,7 +337,7 @@ impl Cluster {
         self.coordinated.is_idle()
     }
 
-    /// Reports that a stream has broken: the node that receives it must be cut off.
+    /// Reports that a stream has broken, or that its node has refused records: the reconciler has to act.
     pub fn note_broken(&self) {
         self.broken.store(true, Ordering::Release);
         self.breaking.wake();

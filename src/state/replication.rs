@@ -10,6 +10,7 @@
 //! Sockets are unknown here; `replication/sender.rs` sends what a stream holds and reports what was
 //! acknowledged.
 
+mod acknowledgement;
 pub mod completions;
 pub mod effect;
 pub(crate) mod exported;
@@ -26,6 +27,8 @@ pub(crate) mod tail;
 pub(crate) mod unreplicated;
 mod waits;
 
+pub(crate) use acknowledgement::REFUSALS_SINCE;
+pub use acknowledgement::{Acknowledgement, Refused};
 pub use link::ReplicaLink;
 pub use record::{Head, Record, append_entries, entries};
 pub(crate) use stream::Haste;
@@ -482,7 +485,8 @@ impl Replication {
             .collect()
     }
 
-    /// Whether every replica that is not in a full sync has acknowledged every entry.
+    /// Whether every replica that is not in a full sync has acknowledged every entry. One that is begins again under the
+    /// next primary, and refuses what reaches it late.
     pub fn has_all_arrived(&self) -> bool {
         // Nothing rests on the disk of a joining node yet, so a hand-over does not wait for its sync.
         let has_all = |it: &ReplicaLink| if it.in_sync { it.has_caught_up() } else { it.lane().has(it.last) };

@@ -1,13 +1,19 @@
 //! Copies and `maxmemory`.
 
-use crate::harness::cluster::{Cluster, member_with, signal};
+use crate::harness::cluster::{Cluster, SETTLES, member_with, signal};
 use crate::scripts::pipeline;
 use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
+use std::ops::Range;
+
+fn figure(node: &Server, name: &str) -> usize {
+    let info = node.connect().line("INFO memory stats").unwrap();
+    let text = String::from_utf8_lossy(info.text().unwrap()).into_owned();
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().parse().unwrap()
+}
 
 fn used_memory(node: &Server) -> usize {
-    let info = node.connect().line("INFO memory").unwrap();
-    let text = String::from_utf8_lossy(info.text().unwrap()).into_owned();
-    text.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap().parse().unwrap()
+    figure(node, "used_memory")
 }
 
 /// Copies were made whatever the limit of their node, which then refused all writes.
@@ -80,7 +86,12 @@ fn rebuilt_copies_leave_headroom_and_give_way_to_writes_that_fitted_before() {
     ] {
         let (mut cluster, keys) = filled(directives, 73);
         cluster.nodes.truncate(2);
-        await_no_room(&cluster);
+        // A quota grows with the copies.
+        if directives[0] == "--cache" {
+            cluster.settle(2)
+        } else {
+            await_no_room(&cluster)
+        }
         let more = keys + keys / 5;
         let replies = pipeline(&mut cluster.nodes[0].connect(), (0..more).map(write));
         let refused: Vec<_> = replies.iter().filter(|reply| *reply != ":60001").collect();
@@ -100,6 +111,161 @@ fn the_last_copy_of_a_node_that_stops_may_use_the_headroom() {
     let (mut cluster, keys) = filled(&["--maxmemory", &format!("{LIMIT_MB}mb"), "--copies", "1"], 62);
     let mut third = cluster.nodes.remove(2);
     signal(&third, "TERM");
-    third.wait(crate::harness::cluster::SETTLES).expect("it stops");
+    third.wait(SETTLES).expect("it stops");
     assert_eq!(cluster.nodes[0].connect().line("DBSIZE").unwrap().int(), Some(keys as i64));
+}
+
+/// Three nodes with these directives, and with keys that expire in a day until one has used so many `percent` of its limit.
+fn filled_with_sessions(directives: &[&str], percent: usize) -> (Cluster, i64) {
+    let limit = format!("{LIMIT_MB}mb");
+    let cluster = Cluster::start_with(
+        3,
+        &[&["--cluster-lease-time", "2000", "--maxmemory", &limit], directives].concat(),
+    );
+    let (mut client, mut keys) = (cluster.nodes[0].connect(), 0);
+    while cluster.nodes.iter().map(used_memory).max() < Some((LIMIT_MB << 20) * percent / 100) {
+        write_sessions(&mut client, keys..keys + 100);
+        keys += 100;
+    }
+    (cluster, keys)
+}
+
+fn write_sessions(client: &mut Client, numbers: Range<i64>) {
+    let value = "x".repeat(4000);
+    let replies = pipeline(client, numbers.map(|n| format!("SET session{n} {value} EX 86400")));
+    assert!(replies.iter().all(|reply| reply == "+OK"), "{replies:?}");
+}
+
+fn assert_keys(cluster: &Cluster, keys: i64) {
+    let found = cluster.nodes[0].connect().line("DBSIZE").unwrap().int();
+    assert_eq!(found, Some(keys), "{}{}", cluster.status(), cluster.logs());
+}
+
+/// Ends the first node by a signal, and starts it again as the last one once `meanwhile` has returned.
+fn restart(cluster: &mut Cluster, how: &str, meanwhile: impl FnOnce(&Cluster)) {
+    let mut node = cluster.nodes.remove(0);
+    signal(&node, how);
+    node.wait(SETTLES).expect("it ends");
+    meanwhile(cluster);
+    cluster.nodes.push(node.start_again().expect("it starts"));
+    cluster.settle(3);
+}
+
+/// Waits until the cluster says that the copies of a missing node are not made.
+fn await_sparing(cluster: &Cluster) {
+    cluster.await_that("copies wait for the node", || {
+        let status = cluster.status();
+        status.contains("is expected back") && status.contains("left to do: nothing")
+    });
+}
+
+/// The other two evicted up to a third of the keys to make room for its copies.
+#[test]
+fn a_full_cache_keeps_its_keys_while_each_node_restarts_or_hangs() {
+    for directives in [
+        &["--maxmemory-policy", "allkeys-lru"][..],
+        &["--maxmemory-policy", "volatile-lfu", "--appendonly", "yes"],
+    ] {
+        let (mut cluster, keys) = filled_with_sessions(directives, 97);
+        for how in ["TERM", "KILL"] {
+            restart(&mut cluster, how, await_sparing);
+            assert_keys(&cluster, keys);
+        }
+        let hung = cluster.nodes.remove(0);
+        signal(&hung, "STOP");
+        await_sparing(&cluster);
+        signal(&hung, "CONT");
+        cluster.nodes.push(hung);
+        cluster.settle(3);
+        assert_keys(&cluster, keys);
+    }
+}
+
+#[test]
+fn copies_that_stand_in_for_a_node_give_way_to_new_keys() {
+    let (mut cluster, keys) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 65);
+    cluster.nodes.truncate(2);
+    await_sparing(&cluster);
+    let more = keys + keys / 4;
+    write_sessions(&mut cluster.nodes[0].connect(), keys..more);
+    cluster.await_that("copies are given up", || {
+        cluster.nodes.iter().all(|node| used_memory(node) < LIMIT_MB << 20)
+    });
+    assert_keys(&cluster, more);
+}
+
+#[test]
+fn keys_are_evicted_for_the_copies_of_a_node_that_stays_away_or_is_drained() {
+    for is_drained in [false, true] {
+        let (mut cluster, _) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 95);
+        let order = if is_drained {
+            format!("CLUSTER DRAIN {}", cluster.nodes[2].resp_addr())
+        } else {
+            cluster.nodes.truncate(2);
+            await_sparing(&cluster);
+            "CONFIG SET cluster-evict-delay 1".into()
+        };
+        assert_eq!(cluster.nodes[0].connect().line(&order).unwrap().to_string(), "+OK");
+        cluster.settle(2);
+        cluster.await_that("keys are evicted", || figure(&cluster.nodes[0], "evicted_keys") > 0);
+    }
+}
+
+/// A node that came back left a thirty-second of its memory free, so the cluster had fewer copies after each restart.
+#[test]
+fn a_node_that_evicts_nothing_takes_back_all_that_it_held() {
+    let (mut cluster, mut keys) = filled_with_sessions(&[], 90);
+    let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(4000));
+    for round in 0.. {
+        let replies = pipeline(&mut client, (0..50).map(|n| format!("SET job{round}:{n} {value}")));
+        match replies.iter().filter(|reply| *reply == "+OK").count() {
+            0 => break,
+            accepted => keys += accepted as i64,
+        }
+    }
+    for how in ["TERM", "KILL", "TERM"] {
+        restart(&mut cluster, how, await_sparing);
+        assert!(!cluster.status().contains("no room"), "{}", cluster.status());
+    }
+    assert_keys(&cluster, keys);
+}
+
+/// A full cache of 1 MB kept a hundred partitions, with the keys of all other caches, at one copy.
+#[test]
+fn full_quotas_keep_no_partition_from_being_copied_and_lose_no_key() {
+    let caches = [("jobs", "db=1", "policy=noeviction"), ("pages", "db=2", "policy=allkeys-lru")];
+    let caches = caches.map(|(name, db, policy)| ["--cache", name, db, "maxmemory=2mb", policy]).concat();
+    let mut cluster = Cluster::start_with(
+        3,
+        &[&["--cluster-lease-time", "2000", "--maxmemory", "200mb"], &caches[..]].concat(),
+    );
+    let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(1000));
+    for (db, count) in [(1, 5000), (2, 2300)] {
+        client.line(&format!("SELECT {db}")).unwrap();
+        pipeline(&mut client, (0..count).map(|n| format!("SET key{n} {value}")));
+    }
+    let sizes = |cluster: &Cluster| {
+        pipeline(&mut cluster.nodes[0].connect(), ["SELECT 1", "DBSIZE", "SELECT 2", "DBSIZE"])
+    };
+    let before = sizes(&cluster);
+    assert!(before[1] != ":5000" && before[3] == ":2300", "{before:?}");
+    restart(&mut cluster, "KILL", |others| others.settle(2));
+    assert_eq!(sizes(&cluster), before);
+}
+
+#[test]
+fn a_node_whose_limit_is_lowered_gives_away_partitions_instead_of_evicting() {
+    let (cluster, keys) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 50);
+    let lower = |node: &Server, mb: usize| {
+        assert_eq!(node.connect().line(&format!("CONFIG SET maxmemory {mb}mb")).unwrap().to_string(), "+OK");
+    };
+    let fits =
+        |node: &Server, mb: usize| used_memory(node) < (mb << 20) + figure(node, "mem_not_counted_for_evict");
+    lower(&cluster.nodes[2], 16);
+    cluster.await_that("it is within its limit", || fits(&cluster.nodes[2], 16));
+    cluster.settle(3);
+    assert_keys(&cluster, keys);
+    // Nothing fits elsewhere any more.
+    cluster.nodes.iter().for_each(|node| lower(node, 12));
+    cluster.await_that("all are within their limits", || cluster.nodes.iter().all(|node| fits(node, 13)));
 }

@@ -12,8 +12,8 @@ use shoal::cluster::lead::Asker;
 use shoal::cluster::metadata::{Change, Member, Outcome};
 use shoal::replication::reconciler::{Position, Question};
 use shoal::routing::dedup::Again;
-use shoal::state::replication::Record;
 use shoal::state::replication::completions::Attempt;
+use shoal::state::replication::{Acknowledgement, Record};
 use shoal::state::transaction;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -58,6 +58,8 @@ pub enum Body {
 #[derive(Clone, Debug)]
 pub enum Answer {
     Done,
+    /// Records of a replication stream are done with.
+    Applied(Acknowledgement),
     Lease(u64),
     Outcome(Outcome),
     Positions(Vec<Position>),

@@ -4,6 +4,7 @@
 use crate::consensus::{self, Entry, Raft, Role};
 use crate::data::DataPlane;
 use crate::executor::{self, Executor};
+use crate::full::Memory;
 use crate::network::{self, Answer, Body, ConnId, Heard, Kind, Waiting};
 use crate::planted::Fault;
 use crate::streams::{self, Streams};
@@ -83,7 +84,7 @@ fn member(node: &Node) -> Member {
     }
 }
 
-fn new_state(operated: Option<(Persistence, &TempDir)>) -> Arc<State> {
+fn new_state(operated: Option<(Persistence, &TempDir)>, memory: Option<Memory>) -> Arc<State> {
     let mut directives = vec![("appendfsync", "always"), ("databases", "1")];
     if let Some((persistence, dir)) = operated {
         directives = vec![("dir", dir.to_str().expect("a plain path")), ("workers", "1")];
@@ -94,7 +95,11 @@ fn new_state(operated: Option<(Persistence, &TempDir)>) -> Arc<State> {
     for (name, value) in directives {
         config.set(name, value).expect("a directive");
     }
+    memory.inspect(|memory| memory.limit(&mut config));
     let mut state = State::new(config, 1, shoal::command::server::acl::catalogue());
+    if memory.is_some() {
+        simulated::count_databases(&state);
+    }
     let awaited = std::mem::take(&mut state.cluster.awaited);
     state.cluster = Cluster::with_clock_by_hand();
     (state.cluster.awaited, state.cluster.workers) = (awaited, WORKERS);
@@ -120,7 +125,7 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
         || persistence.map(|_| Rc::new(TempDir::new().expect("a directory"))),
         |old| old.dir.clone(),
     );
-    let state = new_state(persistence.zip(dir.as_deref()));
+    let state = new_state(persistence.zip(dir.as_deref()), w.setting.memory);
     state.cluster.awaited.set_incarnation(incarnation);
     let disk =
         w.nodes.get_mut(consensus::place(id)).map(|old| std::mem::take(&mut old.disk)).unwrap_or_default();
@@ -273,6 +278,9 @@ fn begin(w: &mut World, at: usize) {
     }
     if w.setting.persistence.is_some() {
         crate::snapshots::begin(w, at);
+    }
+    if w.setting.memory.is_some() {
+        crate::full::evict_regularly(w, at);
     }
     crate::routing::tell_awaited(w, at);
     w.on_node(at, 0, move |w| beat(w, at));
@@ -554,7 +562,8 @@ fn care(w: &mut World, at: usize) {
     w.on_node(at, if is_busy { 10 * MS } else { 100 * MS }, move |w| care(w, at));
 }
 
-fn care_once(w: &mut World, at: usize) {
+/// Has the reconciler of a node look at its partitions.
+pub fn care_once(w: &mut World, at: usize) {
     let node = &mut w.nodes[at];
     let now_ns = node.state.cluster.now_ns();
     let actions = node.copies.look(&node.state, now_ns);

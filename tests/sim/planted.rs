@@ -69,6 +69,10 @@ pub enum Fault {
     RepeatsFollowedReads,
     /// A replica skips the entries of flushes.
     MissesFlushes,
+    /// A primary takes entries for arrived that its replica has refused.
+    OverlooksRefusals,
+    /// A replica refuses the whole stream for one record. `refusals.rs` looks for this one.
+    RefusesWholeStreams,
 }
 
 /// Within how many seeds each bug must be found. Its [`setting`] should let at least one seed in ten find it: then no change

@@ -11,12 +11,12 @@ const PATIENCE: u64 = 2500 * MS;
 
 /// A key, and the nodes that hold it when a story begins.
 #[derive(Clone, Copy)]
-struct Cast {
+pub struct Cast {
     key: usize,
-    partition: u8,
-    primary: usize,
+    pub partition: u8,
+    pub primary: usize,
     /// The replica that takes over first, and the last one. With two copies they are the same.
-    heir: usize,
+    pub heir: usize,
     last: usize,
     /// Whether the cluster must outlive any two deaths.
     is_sturdy: bool,
@@ -41,13 +41,15 @@ pub fn tell(w: &mut World) -> bool {
     let Some(cast) = w.rng.choice(&casts).copied() else { return false };
     match exposed {
         Some(cast) if w.chance(60) => change_copies(w, cast),
+        _ if !w.setting.tells_only_stories && w.chance(25) && hand_over_during_copy(w, cast) => {}
         _ if cast.heir == cast.last && w.chance(50) => hand_over(w, cast),
         _ => lose_primary(w, cast),
     }
     true
 }
 
-fn cast(w: &World, key: usize) -> Option<Cast> {
+/// The nodes that hold a key, unless it has no replica.
+pub fn cast(w: &World, key: usize) -> Option<Cast> {
     let partition = w.clients.keys[key].partition;
     let assignment = assignment(w, partition);
     let [heir, last] =
@@ -90,6 +92,33 @@ fn hand_over(w: &mut World, cast: Cast) {
     lose_heir(w, cast, cast.primary, false);
 }
 
+/// A partition is handed over while a node that is being given a copy receives nothing, so that an entry reaches that node
+/// under the next primary. False if all nodes have a copy.
+pub fn hand_over_during_copy(w: &mut World, cast: Cast) -> bool {
+    let (partition, before) = (cast.partition, assignment(w, cast.partition).clone());
+    let Some(node) = w.group.last().serving_nodes().find(|node| !before.involves(*node)) else {
+        return false;
+    };
+    w.note(|| format!("n{} is to get an entry of n{} too late", place(node), cast.primary));
+    // Enough for the full sync to take several round trips.
+    for nth in 0..20 {
+        let key = format!("{{{}}}:ballast{nth}", w.clients.keys[cast.key].name);
+        let request = ["SET", &key, &"x".repeat(100)].into_iter().collect();
+        w.on_node(cast.primary, 0, move |w| connection::execute(w, cast.primary, request, |_, _| {}));
+    }
+    network::hold(w, cast.primary, place(node), partition, 1);
+    faults::propose(w, &Change::AddCopy { partition, epoch: before.epoch, node });
+    w.after(100 * MS, move |w| {
+        write(w, cast, cast.primary);
+        let to = Some(w.nodes[cast.heir].id);
+        w.after(20 * MS, move |w| {
+            faults::propose(w, &Change::HandOver { partition, epoch: before.epoch, to })
+        });
+    });
+    w.after(400 * MS, end);
+    true
+}
+
 /// The next primary dies when only its first few records have reached the replica `behind`. If that `is_sudden`,
 /// it has sent the hint holders nothing by then.
 fn lose_heir(w: &mut World, cast: Cast, behind: usize, is_sudden: bool) {
@@ -126,8 +155,8 @@ fn change_copies(w: &mut World, cast: Cast) {
     });
 }
 
-/// Has clients of node `at` change the key, and ends that node when hint holders have had time to stand in.
-fn write_and_die(w: &mut World, cast: Cast, at: usize, then: impl FnOnce(&mut World) + 'static) {
+/// Has clients of node `at` change the key.
+pub fn write(w: &mut World, cast: Cast, at: usize) {
     for nth in 0..4 {
         w.after(nth * 3 * MS, move |w| {
             if w.nodes[at].alive {
@@ -135,6 +164,11 @@ fn write_and_die(w: &mut World, cast: Cast, at: usize, then: impl FnOnce(&mut Wo
             }
         });
     }
+}
+
+/// [Writes](write), and ends that node when hint holders have had time to stand in.
+fn write_and_die(w: &mut World, cast: Cast, at: usize, then: impl FnOnce(&mut World) + 'static) {
+    write(w, cast, at);
     let wait = w.between_ms(50, 200);
     w.after(wait, move |w| {
         if w.trouble {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use shoal::cluster::metadata::NodeId;
 use shoal::replication::follower::{Follower, Verdict};
 use shoal::state::replication::hints::{Hint, HintSender};
-use shoal::state::replication::{Record, ReplicationStream, effect};
+use shoal::state::replication::{Acknowledgement, Record, Refused, ReplicationStream, effect};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -34,6 +34,8 @@ struct Applier {
     /// The offset in the first frame, and the version of the map under which no more could be applied.
     offset: usize,
     waits_since: Option<u64>,
+    /// What has been left out of the first frame.
+    refused: Vec<Refused>,
 }
 
 /// The streams that a process sends and receives.
@@ -41,6 +43,10 @@ struct Applier {
 pub struct Streams {
     senders: Vec<StreamSender>,
     appliers: BTreeMap<ConnId, Applier>,
+    /// How many records this process has refused.
+    pub refusals: usize,
+    /// The partition whose next entry does not fit the copy here.
+    pub misfit: Option<u8>,
 }
 
 /// Starts sending a stream.
@@ -94,7 +100,14 @@ pub fn send_streams(w: &mut World, at: usize) {
             while w.net.is_held(at, crate::consensus::place(sender.stream.node))
                 && let Some(first) = split_first(&mut records)
             {
-                network::request(w, conn, Body::Replication(first), Waiting::new(|_, _| {}));
+                let (stream, position) = (Arc::clone(&sender.stream), sender.sent);
+                let waiting = Waiting::new(move |_, heard| match heard {
+                    Heard::Answer(Answer::Applied(answer)) => {
+                        answer.refused.into_iter().for_each(|refused| stream.note_refused(position, refused));
+                    }
+                    _ => stream.break_off(),
+                });
+                network::request(w, conn, Body::Replication(first), waiting);
             }
             let (stream, position) = (Arc::clone(&sender.stream), sender.sent);
             let waiting = Waiting::new(move |w, heard| acknowledged(w, at, &stream, position, &heard));
@@ -161,7 +174,13 @@ fn acknowledged(w: &mut World, at: usize, stream: &Arc<ReplicationStream>, posit
         sender.under_way -= 1;
     }
     match heard {
-        Heard::Answer(_) => stream.ack(position),
+        Heard::Answer(_) if w.errs(Fault::OverlooksRefusals, 100) => stream.ack(position),
+        Heard::Answer(Answer::Applied(answer)) => {
+            stream.take_answer(position, answer);
+            if !answer.refused.is_empty() {
+                w.on_node(at, 0, move |w| node::care_once(w, at));
+            }
+        }
         _ if !stream.is_over() && !stream.is_broken() => {
             w.note(|| format!("n{at}'s stream {} to {} breaks: {heard:?}", stream.number, stream.node));
             stream.break_off();
@@ -179,6 +198,7 @@ pub fn take_records(w: &mut World, at: usize, conn: ConnId, id: u64, records: By
         queue: VecDeque::new(),
         offset: 0,
         waits_since: None,
+        refused: Vec::new(),
     });
     applier.queue.push_back((id, records));
 }
@@ -197,11 +217,22 @@ pub fn apply_records(w: &mut World, at: usize) {
             applier.waits_since = None;
             let mut rest = &records[applier.offset..];
             if rest.is_empty() {
-                network::reply(w, conn, id, Some(Answer::Done));
+                let refused = std::mem::take(&mut applier.refused);
+                let is_whole = !refused.is_empty() && w.errs(Fault::RefusesWholeStreams, 100);
+                network::reply(
+                    w,
+                    conn,
+                    id,
+                    (!is_whole).then(|| Answer::Applied(Acknowledgement::of(&state, refused))),
+                );
             } else {
                 let (mut record, effects) = Record::read(&mut rest).expect("a record as it was written");
                 let mut effects = effects.to_vec();
                 if let Record::Entry(head) = &mut record {
+                    if w.nodes[at].streams.misfit.take_if(|partition| *partition == head.partition).is_some()
+                    {
+                        head.sequence += 1;
+                    }
                     if w.errs(Fault::RelabelsEntries, 100) {
                         head.origin = 0;
                     }
@@ -214,19 +245,23 @@ pub fn apply_records(w: &mut World, at: usize) {
                     }
                 }
                 match applier.follower.apply(&state, record, &effects) {
-                    Verdict::Applied => {
-                        applier.offset = records.len() - rest.len();
-                        continue;
-                    }
+                    Verdict::Applied => {}
                     Verdict::Early => {
                         applier.waits_since = Some(state.cluster.version());
                         break;
                     }
                     Verdict::Wrong => {
                         w.note(|| format!("n{at} refuses {record:?}"));
-                        network::reply(w, conn, id, None);
+                        w.nodes[at].streams.refusals += 1;
+                        let (Record::Entry(head)
+                        | Record::Begin(head)
+                        | Record::Part(head)
+                        | Record::Last(head)) = record;
+                        applier.refused.push(Refused { partition: head.partition, epoch: head.epoch });
                     }
                 }
+                applier.offset = records.len() - rest.len();
+                continue;
             }
             applier.queue.pop_front();
             applier.offset = 0;

@@ -7,6 +7,7 @@
 use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::consensus::Group;
+use crate::full::Memory;
 use crate::lists::Lists;
 use crate::network::Network;
 use crate::node::Node;
@@ -59,6 +60,8 @@ pub struct Setting {
     pub has_disks: bool,
     /// How they do that in a run with an operator, where they also have all kinds of cache: see `operator.rs`.
     pub persistence: Option<Persistence>,
+    /// The limit of each node's memory: see `full.rs`.
+    pub memory: Option<Memory>,
     /// A bug planted on purpose.
     pub planted: Option<Fault>,
 }
@@ -84,6 +87,7 @@ impl Setting {
             tells_only_stories: false,
             has_disks: false,
             persistence: None,
+            memory: None,
             planted: None,
         }
     }
@@ -240,6 +244,18 @@ impl World {
     fn put(&mut self, at: u64, owner: Option<(usize, u64)>, task: Task) {
         self.seq += 1;
         self.queue.push(Reverse(Scheduled { at, seq: self.seq, owner, task }));
+    }
+
+    /// Pauses a node until further notice, or lets it go on.
+    pub fn set_paused(&mut self, at: usize, is_paused: bool) {
+        self.nodes[at].paused_until = if is_paused { u64::MAX } else { 0 };
+        let mut tasks = std::mem::take(&mut self.queue).into_vec();
+        for Reverse(task) in &mut tasks {
+            if task.at == u64::MAX && task.owner.is_some_and(|(place, _)| place == at) {
+                task.at = self.now;
+            }
+        }
+        self.queue = tasks.into();
     }
 
     /// Advances the time by `ms`.

@@ -10,6 +10,7 @@
 
 use super::naming::Address;
 use super::view::{find_one, name_of, slots_text};
+use crate::cluster::absence;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Refusal, Standing};
 use crate::cluster::plan::{Movement, forecast};
 use crate::engine::client::job::{BackgroundJob, Lookup, Resolved};
@@ -46,9 +47,11 @@ fn order_drain(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<
         Some(word) if args.len() == 4 && parse::is(word, "cancel") => (false, true),
         Some(_) => return Err(error::SYNTAX),
     };
-    let change = Change::Drain { node, drain: !cancel };
+    let mut change = Change::Drain { node, drain: !cancel };
     let member = &map.members[&node];
     if !cancel {
+        // Unlike a node that stops, it is not expected back.
+        change = Change::Several(vec![Change::Set(vec![absence::write_off(member)]), change]);
         must_hold_data(member)?;
         if member.standing == Standing::Down {
             return Err(CmdError::new(

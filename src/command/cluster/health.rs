@@ -22,6 +22,8 @@ pub(crate) struct Health {
     pub(crate) waiting: PartitionSet,
     /// Members that are up according to the map, but serve nothing through this node.
     silent: VecSet<NodeId>,
+    /// Members that this node has just failed to reach.
+    doubted: VecSet<NodeId>,
     /// This node, if it has been without a lease for longer than an election takes.
     unleased: Option<NodeId>,
 }
@@ -29,7 +31,8 @@ pub(crate) struct Health {
 impl Health {
     pub(crate) fn of(cluster: &Cluster) -> Health {
         let (map, voters, unleased_ms) = (cluster.map(), cluster.contact.voters(), cluster.unleased_ms());
-        let silent = unleased_ms.map_or_else(VecSet::new, |_| cluster.doubted());
+        let doubted = cluster.doubted();
+        let silent = unleased_ms.map_or_else(VecSet::new, |_| doubted.clone());
         let leader = cluster.leader().filter(|leader| !silent.contains(leader));
         let is_long = unleased_ms.is_some_and(|ms| u128::from(ms) > 2 * cluster.lease_time().as_millis());
         let lacks_majority = unleased_ms.is_some() && !voters.has_majority(|node| !silent.contains(&node));
@@ -41,6 +44,7 @@ impl Health {
             voters,
             leader,
             silent,
+            doubted,
         }
     }
 
@@ -64,7 +68,9 @@ impl Health {
 
     /// The number of partitions that have fewer copies than they should.
     pub(crate) fn degraded(&self) -> usize {
-        let copies = |a: &Assignment| a.in_sync.iter().filter(|node| !self.silent.contains(node)).count();
+        // The map goes on listing the copies of a dead node until its lease has ended and their primaries have cut it off.
+        let runs = |node: &&NodeId| self.map.is_up(**node) && !self.doubted.contains(node);
+        let copies = |a: &Assignment| a.in_sync.iter().filter(runs).count();
         self.map.partitions.iter().filter(|assignment| copies(assignment) < self.map.copies).count()
     }
 

@@ -1,7 +1,8 @@
 //! The lines of CLUSTER STATUS about memory.
 
+use crate::cluster::absence;
 use crate::cluster::capacity::{Capacity, Shortage};
-use crate::cluster::metadata::Metadata;
+use crate::cluster::metadata::{Metadata, NodeId};
 
 /// Tells how much memory the nodes have if that differs, and which of them have no room for copies.
 pub(super) fn describe(map: &Metadata, text: &mut String) {
@@ -20,14 +21,31 @@ pub(super) fn describe(map: &Metadata, text: &mut String) {
         );
     }
     let shortages = Shortage::all(map);
+    let advice = match absence::awaited(map).first() {
+        Some(node) => format!(
+            "Node {} is expected back: until it has been away for cluster-evict-delay, copies take only free memory",
+            map.name(*node)
+        ),
+        None => "Raise the limit, remove keys, or add a node".into(),
+    };
     for member in serving() {
-        let count = shortages.values().filter(|shortage| shortage.nodes.contains_key(&member.id)).count();
+        let lacks = |(number, shortage): &(&u8, &Shortage)| {
+            shortage.nodes.contains_key(&member.id) && !is_placed(map, **number, member.id)
+        };
+        let count = shortages.iter().filter(lacks).count();
         if count > 0 {
             *text += &format!(
-                "no room: copies of {count} partitions do not fit under the maxmemory of {}:{}, or a quota, or on its disk, \
-                 and are not made there. Raise the limit, remove keys, or add a node\n",
+                "no room: copies of {count} partitions do not fit under the maxmemory of {}:{}, or on its disk, \
+                 and are not made there. {advice}\n",
                 member.host, member.port
             );
         }
     }
+}
+
+/// Whether other nodes than `node` have taken all copies of a partition, so that its lack of room does not matter.
+fn is_placed(map: &Metadata, partition: u8, node: NodeId) -> bool {
+    let in_sync = &map.partitions[usize::from(partition)].in_sync;
+    let copies = in_sync.iter().filter(|holder| map.takes_partitions(**holder)).count();
+    copies >= map.copies && map.pins.get(&partition) != Some(&node)
 }

@@ -4,8 +4,8 @@
 //! next node may stop. Caches with `replicated=no` do not count, or no node would ever be safe. It takes no partition's lock.
 
 use super::health::Health;
-use crate::cluster::disks;
-use crate::cluster::metadata::{Assignment, NodeId};
+use crate::cluster::metadata::Assignment;
+use crate::cluster::{disks, hint_holders};
 use crate::state::State;
 
 /// Ok, or the reason why not. Its numbers change while the cluster works on it.
@@ -34,11 +34,11 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     if let count @ 1.. = map.partitions.iter().filter(|a| a.in_sync.len() < wanted).count() {
         return Err(format!("no room: {count} partitions lack copies"));
     }
-    // A hint holder that has restarted counts as silent until the map names its new process. Promotions would wait for this one.
-    let is_named =
-        |(node, process): (&NodeId, &u64)| map.members.get(node).is_none_or(|it| it.incarnation == *process);
-    if !map.keepers.iter().all(is_named) {
-        return Err("hint holders: one has restarted, and is yet to be counted".into());
+    // Promotions would wait for this node if other hint holders were silent too.
+    if !hint_holders::silent(map).is_empty() || map.keepers.keys().any(|node| *node != me && !stays(*node)) {
+        return Err(
+            "hint holders: one is down or has restarted, and the cluster is yet to allow for that".into()
+        );
     }
     if health.voters.is_changing || !health.voters.has_majority(stays) {
         return Err("majority: the other running nodes are not most of the voters".into());

@@ -51,6 +51,14 @@ pub(super) const CLUSTER: Group = Group {
              has what is on its disk. Then they go on with their own copies, or empty.",
         ),
         row(
+            "cluster-evict-delay",
+            COUNT31,
+            "300",
+            "Seconds for which a member may be away before the others evict keys to make room for its copies. Until \
+             then they use only free memory.",
+        )
+        .shared(),
+        row(
             "cluster-forget-timeout",
             COUNT31,
             "3600",

@@ -512,12 +512,10 @@ fn a_late_record_is_told_from_one_that_does_not_fit() {
     if let Some(own) = &mut replica.keyspace.enter(7).replication {
         (own.stream, own.is_whole) = (2, true);
     }
-    for (epoch, stream, sequence, why) in
-        [(0, 2, 1, "new primary"), (1, 1, 1, "replaced"), (1, 2, 9, "does not fit")]
-    {
-        let entry = Record::Entry(Head { partition: 7, epoch, sequence, stream, origin: 0 });
-        assert_eq!(Follower::new(&replica, 1).apply(&replica, entry, b""), Verdict::Wrong);
-        assert!(crate::replication::follower::why_wrong(&replica, entry).contains(why), "{why}");
+    for (epoch, stream, sequence, is_late) in [(0, 2, 1, true), (1, 1, 1, true), (1, 2, 9, false)] {
+        let head = Head { partition: 7, epoch, sequence, stream, origin: 0 };
+        assert_eq!(Follower::new(&replica, 1).apply(&replica, Record::Entry(head), b""), Verdict::Wrong);
+        assert_eq!(crate::replication::follower::is_late(&replica, head), is_late);
     }
 }
 

@@ -52,6 +52,7 @@ impl Reconciler {
             let mut wishes = if map.serves(self.me) { self.cut_down(&map) } else { Vec::new() };
             let stuck = self.cut_stuck(state, &map, now_ns);
             wishes.extend(stuck.into_iter().filter(|cut| !wishes.contains(cut)).collect::<Vec<_>>());
+            wishes.extend(self.drop_refused(state));
             wishes.extend(self.restore(state, &map, now_ns));
             let (mut handed_over, finished) = (Vec::new(), std::mem::take(&mut self.finished));
             self.forget_refused();
@@ -60,7 +61,8 @@ impl Reconciler {
                 let replica = partition.replication.as_mut().and_then(|own| own.replica(*node));
                 replica.is_some_and(|replica| replica.is_syncing())
             });
-            self.count_copies(state, &map);
+            self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
+            self.set_backlog_aside(state);
             let led = self.by_urgency(state, &map);
             for (_, number) in led.iter().copied() {
                 let assignment = &map.partitions[usize::from(number)];
@@ -164,7 +166,8 @@ impl Reconciler {
             let (timeout_ns, heard_ns) =
                 (timeout_ns * if is_heard { LANE_PATIENCE } else { 1 }, &mut progress.heard_ns);
             for (lane, progress) in progress.stream.lanes().zip(&mut progress.lanes) {
-                let acked = lane.acked();
+                // A node that refuses the records of one partition is not stuck.
+                let acked = lane.answered();
                 // Whoever was to wait for records in no hurry may be gone.
                 lane.hurry(std::mem::replace(&mut progress.end, lane.end()));
                 progress.pace.arrived(acked, now_ns, serves);

@@ -29,8 +29,10 @@ pub(super) struct Promotion {
     hint_holders: VecSet<NodeId>,
     /// The nodes asked so far, and their answers.
     told: VecMap<NodeId, Option<Told>>,
-    /// Hint holders whose processes are known to have ended.
+    /// Hint holders whose processes seem to have ended, as their ports refuse connections. A firewall may do that too.
     pub(super) ended: VecSet<NodeId>,
+    /// Hint holders that [are gone](hint_holders::is_gone).
+    pub(super) gone: VecSet<NodeId>,
     /// Held so that the hint holders stay the same meanwhile.
     pub(super) asking: Option<Arc<()>>,
 }
@@ -44,8 +46,8 @@ struct Told {
 
 impl Promotion {
     pub(super) fn new(epoch: u64, last: EntryId, since_ns: u64, hint_holders: VecSet<NodeId>) -> Promotion {
-        let (told, ended) = (VecMap::new(), VecSet::new());
-        Promotion { epoch, last, since_ns, hint_holders, told, ended, asking: None }
+        let (told, ended, gone) = Default::default();
+        Promotion { epoch, last, since_ns, hint_holders, told, ended, gone, asking: None }
     }
 
     /// Whether clients may have been told of entries that are known only to hint holders that have yet to answer.
@@ -54,12 +56,17 @@ impl Promotion {
         let untold =
             self.hint_holders.iter().copied().filter(|node| *node != me && recall(node) != Some(Recall::All));
         let untold: VecSet<NodeId> = untold.collect();
+        let may_tell = |node: &NodeId| recall(node) != Some(Recall::Lost) && !self.gone.contains(node);
+        let open: VecSet<NodeId> = untold.iter().copied().filter(may_tell).collect();
+        // Those that seem to have ended are waited for in case the network is split. If entries can only be missing
+        // because others have died as well, that would be one failure too many to wait for.
+        let may_be_split = hint_holders::may_lack(&self.hint_holders, &open);
         // What a hint holder has is given up when its copies would be.
-        let may_tell = |node: &NodeId| {
-            let silent_ns = now_ns - self.since_ns;
-            recall(node) != Some(Recall::Lost) && silent_ns < patience_ns(self.ended.contains(node))
+        let is_awaited = |node: &NodeId| {
+            let has_ended = self.ended.contains(node);
+            (may_be_split || !has_ended) && now_ns - self.since_ns < patience_ns(has_ended)
         };
-        untold.iter().any(may_tell) && hint_holders::may_lack(&self.hint_holders, &untold)
+        open.iter().any(is_awaited) && hint_holders::may_lack(&self.hint_holders, &untold)
     }
 
     /// Asks `node` again if it has not answered.
@@ -80,12 +87,10 @@ impl Reconciler {
         else {
             return;
         };
-        let (members, others): (Vec<NodeId>, Vec<NodeId>) = promotion
-            .hint_holders
-            .iter()
-            .filter(|node| **node != self.me)
-            .partition(|node| map.members.contains_key(node));
-        promotion.ended.extend(others);
+        let others = promotion.hint_holders.iter().filter(|node| **node != self.me);
+        let (gone, members): (Vec<NodeId>, Vec<NodeId>) =
+            others.partition(|node| hint_holders::is_gone(map, **node));
+        promotion.gone = gone.into_iter().collect();
         for node in assignment.replicas().iter().chain(&members) {
             promotion.told.entry(*node).or_insert_with(|| {
                 let question = Question { partition: number, epoch, last: promotion.last };

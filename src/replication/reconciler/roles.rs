@@ -50,6 +50,8 @@ impl Reconciler {
         for promotion in self.promoting.values_mut() {
             promotion.asking.get_or_insert_with(|| state.cluster.rely_on_keepers());
         }
+        // Parts of new copies are applied as soon as the map is published.
+        self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
         state.cluster.publish(map);
         std::mem::take(&mut self.actions)
     }
@@ -152,6 +154,8 @@ impl Reconciler {
             (own.role, own.epoch) = (Role::None, assignment.epoch);
             own.completions.restart(now_ns);
             partition.empty(&state.lazyfree);
+            // Quotas shrink with the number of copies.
+            state.count_memory(partition);
         }
         if assignment.in_sync.contains(&self.me) {
             own.completions.count_from(map.version);

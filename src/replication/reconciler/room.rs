@@ -5,20 +5,20 @@
 //! avoids that node. The node withdraws it when it has clearly more room than before, and the primary when the partition
 //! has clearly shrunk, or after a long time.
 //!
-//! A node remembers how many copies it held when the cluster was last complete. Those beyond are *extra*: they leave
-//! headroom, and the node gives them up again when clients need the memory (`state/keyspace/evict/copies.rs`).
+//! How much room there is depends on why the node is to hold the copy: see `holding.rs`. It gives up those that stand in
+//! for another node's when clients need the memory.
 
 use super::Reconciler;
-use crate::cluster::capacity::{self, Capacity, Shortage};
-use crate::cluster::disks;
+use crate::cluster::capacity::{Capacity, Shortage};
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Settings};
 use crate::config::id;
+use crate::memory::Aside;
 use crate::ordered::{ColdSort, VecMap, VecSet};
 use crate::state::State;
-use crate::state::keyspace::evict::copies::{CopyRoom, copies_to_shed};
+use crate::state::keyspace::evict::copies::{self, copies_to_shed};
 use crate::state::keyspace::partition::Partition;
+use crate::state::replication::ReplicationStream;
 use crate::store::db::Db;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// How often shortages are reviewed, in ns.
 const REVIEW_INTERVAL_NS: u64 = 1_000_000_000;
@@ -26,8 +26,6 @@ const REVIEW_INTERVAL_NS: u64 = 1_000_000_000;
 const RETRY_NS: u64 = 600_000_000_000;
 /// Room for a further attempt is one part in this many of `maxmemory`, at least.
 const LEAST_ROOM_DIVISOR: u64 = 32;
-/// The plan may give a node this many copies more than its share.
-const UNEVEN_COPIES: isize = 2;
 /// How long the memory of copies that were given up may take to be freed, in ns.
 const SHED_INTERVAL_NS: u64 = 200_000_000;
 /// Parts in flight take at most one part in this many of the replica's room, and of this node's `maxmemory`. Keys take
@@ -46,13 +44,8 @@ pub(super) struct Room {
     short_since_ns: VecMap<u8, u64>,
     /// The partitions whose shortages have been withdrawn since their last copy is about to go.
     retried_as_last: VecSet<u8>,
-    /// The copies that this node held when the cluster was last complete, and the version of the map that was last counted.
-    usual: Option<usize>,
-    counted: u64,
-    /// By how many its copies, also unfinished ones, exceed the usual number; negative if they are fewer.
-    surplus: isize,
-    /// The partitions of which it may give up its copy, and how many of them are extra.
-    spare: (Vec<u8>, usize),
+    /// The records that wait for a replica, here or as hints for other primaries.
+    backlog: Aside,
     shed_ns: u64,
 }
 
@@ -108,6 +101,7 @@ impl Reconciler {
         let is_due = now_ns.saturating_sub(self.room.reviewed_ns) >= REVIEW_INTERVAL_NS;
         let mut settings = self.tell_capacity(state, map);
         settings.extend(state.cluster.untold_loss(map));
+        settings.extend(self.holding.write_offs(state, map, now_ns));
         let (shed, last) = (self.shed(state, map, now_ns), self.new_last_copies(map));
         if is_due || !self.room.refused.is_empty() || !shed.is_empty() || !last.is_empty() {
             let before = Shortage::all(map);
@@ -138,45 +132,20 @@ impl Reconciler {
         (!changes.is_empty()).then_some(Change::Several(changes))
     }
 
-    /// Works out which of this node's copies are extra ones, if the map has changed.
-    pub(super) fn count_copies(&mut self, state: &State, map: &Metadata) {
-        if std::mem::replace(&mut self.room.counted, map.version) == map.version {
-            return;
-        }
-        let count =
-            |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
-        let holders: Vec<NodeId> = map.members.values().filter(|it| !it.witness).map(|it| it.id).collect();
-        let (held, wanted) = (count(&|a| a.in_sync.contains(&self.me)), map.copies.min(holders.len()));
-        let writers: Vec<NodeId> = disks::writers(map).collect();
-        if writers == holders && count(&|a| a.is_moving() || a.in_sync.len() != wanted) == 0 {
-            self.room.usual = Some(held);
-        }
-        let share = || {
-            let partitions = map.partitions.len();
-            capacity::shares(map, &holders, partitions * wanted, partitions).get(&self.me).copied()
-        };
-        // A node that has just come holds nothing, although no copy is missing.
-        let usual = self.room.usual.max(share()).unwrap_or(0);
-        self.room.surplus = count(&|a| a.involves(self.me)) as isize - usual as isize;
-        // The primary must have the partition, and be going to keep it.
-        let may_go = |(_, a): &(u8, &Assignment)| {
-            a.replicas().contains(&self.me) && a.hand_over.is_none() && writers.contains(&a.in_sync[0])
-        };
-        let spare: Vec<u8> = map.numbered().filter(may_go).map(|(number, _)| number).collect();
-        let extra = held.saturating_sub(usual);
-        state.eviction.copies.are_extra.store(self.room.surplus > UNEVEN_COPIES, Relaxed);
-        state.eviction.copies.can_give_way.store(extra.min(spare.len()) > 0, Relaxed);
-        self.room.spare = (spare, extra);
+    /// Keeps what a silent replica has not acknowledged from counting against `maxmemory`: evicting keys frees none of it.
+    pub(super) fn set_backlog_aside(&self, state: &State) {
+        let unacked = |lane: &ReplicationStream| lane.unacked_bytes() as u64;
+        let own: u64 = self.streams.values().map(|progress| progress.stream.in_all_lanes(unacked)).sum();
+        self.room.backlog.set(own as usize + state.hints.sizes().values().sum::<usize>());
     }
 
     /// The extra copies that this node gives up because clients need their memory, in the form of refused ones.
     fn shed(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<(u8, NodeId, u64)> {
-        let (spare, extra) = &self.room.spare;
-        if *extra == 0 || now_ns.saturating_sub(self.room.shed_ns) < SHED_INTERVAL_NS {
+        if now_ns.saturating_sub(self.room.shed_ns) < SHED_INTERVAL_NS {
             return Vec::new();
         }
-        let held = map.partitions.iter().filter(|a| a.in_sync.contains(&self.me)).count();
-        let count = copies_to_shed(state, held).min(*extra);
+        let needed = |(claim, most)| copies_to_shed(state, self.holding.held, claim).min(most);
+        let count = self.holding.giving_way().map(needed).max().unwrap_or(0);
         if count == 0 {
             return Vec::new();
         }
@@ -188,7 +157,7 @@ impl Reconciler {
             partition.replication.as_ref().filter(|own| own.restored.is_none())?;
             Some((*number, self.me, partition.about_bytes()))
         };
-        let mut shed: Vec<_> = spare.iter().filter_map(sized).collect();
+        let mut shed: Vec<_> = self.holding.spare.iter().filter_map(sized).collect();
         shed.cold_sort_by_key(|(.., bytes)| std::cmp::Reverse(*bytes));
         shed.truncate(count);
         if !shed.is_empty() {
@@ -271,13 +240,13 @@ impl Reconciler {
 
     fn withdraw_as_replica(&self, state: &State, shortages: &mut VecMap<u8, Shortage>) {
         let least = state.config.size(id::MAXMEMORY) as u64 / LEAST_ROOM_DIVISOR;
-        let (room, mut surplus, mut taken) = (CopyRoom::of(state), self.room.surplus, least);
+        let (mut count, mut taken) = (self.holding.involved, least);
         for shortage in shortages.values_mut() {
             let Some(too_little) = shortage.nodes.get(&self.me).copied() else { continue };
-            let room = if surplus < 0 { room.usual } else { room.extra };
+            let room = copies::room(state, self.holding.claim(count + 1));
             if too_little.saturating_add(too_little / 4) < room.saturating_sub(taken) {
                 shortage.nodes.remove(&self.me);
-                (surplus, taken) = (surplus + 1, taken.saturating_add(shortage.size));
+                (count, taken) = (count + 1, taken.saturating_add(shortage.size));
             }
         }
     }

@@ -4,7 +4,7 @@ use crate::cluster::metadata::{self, Member};
 use crate::config::Config;
 use crate::ordered::VecSet;
 use crate::state::acl::catalogue::Catalogue;
-use crate::state::replication::Role;
+use crate::state::replication::{Acknowledgement, Refused, Role, Waits};
 use crate::state::transaction::TransactionId;
 use crate::store::entry::{Entry, Extras, Payload};
 
@@ -104,6 +104,24 @@ impl Fixture {
             }
         }
         (streams, changes)
+    }
+
+    /// Writes an entry; returns what a reply waits for.
+    fn write(&self, number: u8) -> Waits {
+        let (mut partition, mut waits) = (self.state.keyspace.enter(number), Waits::default());
+        let own = partition.replication.as_mut().expect("it is a member");
+        own.effects().push(1);
+        own.commit(number);
+        own.add_waits(&mut waits, false);
+        waits
+    }
+
+    /// Has node 2 apply all that it has been sent, but for the entries of one partition.
+    fn refuse(&mut self, partition: u8, epoch: u64) -> Arc<ReplicationStream> {
+        let stream = self.copies.stream(&self.state, 2, self.now_ns);
+        stream
+            .take_answer(stream.end(), &Acknowledgement::of(&self.state, vec![Refused { partition, epoch }]));
+        stream
     }
 
     fn role(&self, number: u8) -> Option<Role> {
@@ -218,6 +236,43 @@ fn replica_is_cut_off_again_after_a_late_answer() {
     }
 }
 
+/// One entry that did not fit had the replica cut off from all partitions of its primary.
+#[test]
+fn a_refused_entry_is_not_confirmed_and_costs_only_its_own_copy() {
+    let mut one = Fixture::new();
+    [3, 4].into_iter().for_each(|partition| one.copy(partition));
+    let epoch = one.map.partitions[3].epoch;
+    let (refused, other) = (one.write(3), one.write(4));
+    let stream = one.refuse(3, epoch);
+    // Hint holders are of no use to a copy that lacks an entry.
+    stream.keep(stream.end());
+    one.now_ns += 10 * ACK_TIMEOUT_NS;
+    let drop = Change::Several(vec![Change::DropCopy { partition: 3, epoch, node: 2 }]);
+    assert_eq!(one.look().1, std::slice::from_ref(&drop));
+    one.copies.proposed(Reason::Care, &drop, Some(Outcome::Changed));
+    one.now_ns += 10 * ACK_TIMEOUT_NS;
+    one.look();
+    assert!(
+        refused.is_pending() && !stream.is_broken(),
+        "only the map tells that this node is still the primary"
+    );
+    one.apply(drop);
+    one.look();
+    assert!(!refused.is_pending() && !other.is_pending() && !stream.is_broken() && !stream.is_over());
+    assert_eq!(one.map.partitions[4].in_sync, [1, 2]);
+}
+
+#[test]
+fn an_entry_that_is_refused_as_its_primary_is_deposed_is_never_confirmed() {
+    let mut one = Fixture::new();
+    let epoch = one.copy_first(3);
+    let mut waits = one.write(3);
+    one.refuse(3, epoch);
+    one.apply(Change::Down(1));
+    one.look();
+    assert_eq!(waits.poll(&mut Context::from_waker(std::task::Waker::noop())), Poll::Ready(false));
+}
+
 #[test]
 fn stopping_node_hands_over_copied_partitions() {
     let mut one = Fixture::new();
@@ -266,6 +321,16 @@ fn hint_holders_that_may_run_are_waited_for() {
     assert!(promotion.may_lack(2, LOST_TIMEOUT_NS));
     promotion.ended.insert(3);
     assert!(promotion.may_lack(2, LOST_TIMEOUT_NS - 1) && !promotion.may_lack(2, LOST_TIMEOUT_NS));
+}
+
+/// After one hint holder had been replaced, the death of another stopped its partitions for 30 s.
+#[test]
+fn hint_holders_that_can_never_answer_are_not_waited_for() {
+    let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, VecSet::from([1, 2, 3]));
+    promotion.gone.insert(3);
+    assert!(promotion.may_lack(2, 0), "the first may only be cut off");
+    promotion.ended.insert(1);
+    assert!(!promotion.may_lack(2, 0));
 }
 
 /// The member's thread freed the memory of partitions it gave up, and renewed no lease in the meantime: this
@@ -414,7 +479,7 @@ fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
         turns += 1;
     }
     assert_eq!((one.role(3), turns), (Some(Role::Primary), 3));
-    let mut waits = crate::state::replication::Waits::default();
+    let mut waits = Waits::default();
     one.state.keyspace.enter(3).replication.iter().for_each(|own| own.add_waits(&mut waits, false));
     assert!(!waits.is_empty(), "answers wait for the last part");
 }
@@ -448,7 +513,7 @@ fn replies_wait_for_a_reported_replica_during_its_resync() {
         own.detach(2);
     }
     drop(one.look());
-    let mut waits = crate::state::replication::Waits::default();
+    let mut waits = Waits::default();
     if let Some(own) = &one.state.keyspace.enter(3).replication {
         own.add_waits(&mut waits, false);
     }

@@ -51,8 +51,7 @@ const PASSES: usize = 20;
 const OVERHEAD_TIMEOUT_MS: i64 = 1000;
 /// How long memory may exceed the limit while other nodes are to evict their share, in ms.
 const OWED_TIMEOUT_MS: i64 = 500;
-/// While only entries served by other nodes are left to evict, or copies are being given up, memory may exceed its limit
-/// by one part in this many.
+/// While only entries served by other nodes are left to evict, memory may exceed its limit by one part in this many.
 const OWED_DIVISOR: usize = 4;
 /// A standby may exceed `maxmemory` by this share of it.
 const STANDBY_DIVISOR: usize = 4;
@@ -191,7 +190,7 @@ fn is_tolerated(state: &State, scope: Scope, excess: usize) -> bool {
         let max = Scope::Shared.limit(state);
         return max == 0 || node_bytes(state).saturating_sub(max) < max / STANDBY_DIVISOR;
     }
-    state.eviction.copies.can_give_way.load(Relaxed) && excess < scope.limit(state) / OWED_DIVISOR
+    copies::give_way_to(state, scope, excess)
 }
 
 /// A number above 0 that changes with the policies.
@@ -244,6 +243,8 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     let Some(mut pool) = eviction.pool.try_lock() else {
         return if eviction.stuck_under.load(Relaxed) == policy { Room::None } else { Room::Wanted };
     };
+    let spared = if scope.evicts(state) { copies::spared(state, scope) } else { 0 };
+    let excess = || excess().saturating_sub(spared);
     // The previous eviction may have left an excess that is tolerated.
     let is_borne = now_ms < eviction.borne_until_ms.load(Relaxed);
     let borne = if is_borne { eviction.excess.load(Relaxed) } else { 0 };
@@ -450,7 +451,7 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
     let (map, me) = (state.cluster.map(), state.cluster.me());
     let (mut all, mut may_go, mut own, mut copies) = (0, 0, 0, VecMap::<NodeId, usize>::new());
     let mut in_scope = 0;
-    for number in 0..=u8::MAX {
+    for (number, assignment) in map.numbered() {
         // A script may hold the partition for long, and one of many makes little difference.
         let Some(partition) = state.keyspace.try_enter(number) else { continue };
         let mut entries = 0;
@@ -461,7 +462,10 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
             in_scope += if Scope::of(state, db) == scope { len } else { 0 };
             entries += if scope.policy(state, db).is_some() { count } else { 0 };
         }
-        match map.primary(number).filter(|node| *node != me) {
+        match assignment.primary().filter(|node| *node != me) {
+            // What its primary evicts does not reach a copy that is left over from before a restart or a pause.
+            Some(_) if partition.replication.as_ref().is_none_or(|own| own.restored.is_some()) => {}
+            Some(_) if !assignment.involves(me) => {}
             Some(node) if !partition.is_led() => *copies.entry(node).or_default() += entries,
             _ => own += entries,
         }
@@ -490,7 +494,7 @@ fn take_owed(state: &State, scope: Scope) -> usize {
             .filter(|max| *max != 0)
             .map_or(0, |max| node_bytes(state).saturating_sub(max))
     };
-    let excess = scope.excess(state).max(of_node());
+    let excess = scope.excess(state).max(of_node()).saturating_sub(copies::spared(state, scope));
     let part = (excess / (state.config.size(id::COPIES) + 1)).max(scope.limit(state) / SMALL_EXCESS_DIVISOR);
     let all = all.min(excess);
     if all > part {

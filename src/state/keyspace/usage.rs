@@ -75,6 +75,13 @@ impl Usage {
     }
 }
 
+impl Partition {
+    /// The bytes of database `db` that have been counted for this partition.
+    pub(crate) fn counted_bytes(&self, db: usize) -> usize {
+        self.added.as_ref().and_then(|added| added.bytes.get(db)).copied().unwrap_or(0)
+    }
+}
+
 impl State {
     /// The databases whose memory is counted.
     #[inline(always)]

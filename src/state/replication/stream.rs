@@ -1,5 +1,6 @@
 //! The stream of records from one node to another, and what has been acknowledged of it.
 
+use super::acknowledgement::{Acknowledgement, Refused};
 use super::effect::staged;
 use super::recent::LogEntry;
 use super::record::{Record, entries};
@@ -7,7 +8,7 @@ use crate::cluster::metadata::NodeId;
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,7 +26,8 @@ pub(crate) enum Haste {
 /// The stream of replication records to one node, which is also its first lane; or one of its further lanes. Each lane is
 /// sent by another worker: see [`ReplicaLink`](super::ReplicaLink).
 ///
-/// Invariant: positions count the records ever appended to a lane; the node has applied the first `acked` of them.
+/// Invariant: positions count the records ever appended to a lane; the node has applied the first `acked` of them, apart from
+/// those that it has refused and on which nothing rests any more.
 #[repr(C)]
 pub struct ReplicationStream {
     /// The node that receives the stream.
@@ -81,6 +83,17 @@ struct Queue {
     large: VecDeque<(u64, usize)>,
     /// The size of the arguments that are being staged.
     staging: usize,
+    /// The position up to which the node has answered, and what it has refused of that, the earliest first.
+    answered: u64,
+    refusals: Vec<Refusal>,
+}
+
+/// Records of one partition and epoch that the node has refused. They lie after position `after`, and up to `end`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub(crate) of: Refused,
+    after: u64,
+    pub(crate) end: u64,
 }
 
 /// Consecutive records of a stream.
@@ -222,8 +235,8 @@ impl ReplicationStream {
     }
 
     /// Records how many bytes the node has left: for any copy, and for the last one of a partition.
-    pub(crate) fn note_room(&self, any: u64, last: u64) {
-        for (known, room) in self.common.room.iter().zip([any, last]) {
+    fn note_room(&self, rooms: [u64; 2]) {
+        for (known, room) in self.common.room.iter().zip(rooms) {
             // All workers share this, and it rarely changes by much.
             if known.load(Ordering::Acquire).abs_diff(room) > room / ROOM_PRECISION {
                 known.store(room, Ordering::Release);
@@ -380,11 +393,54 @@ impl ReplicationStream {
         self.acked.load(Ordering::Acquire) >= position
     }
 
-    /// Records that the node has applied everything up to `position`.
+    /// Takes the node's `answer` to the frame that ends at `position`.
+    pub fn take_answer(&self, position: u64, answer: &Acknowledgement) {
+        self.note_room(answer.room);
+        answer.refused.iter().for_each(|refused| self.note_refused(position, *refused));
+        self.ack(position);
+    }
+
+    /// Keeps the frame that ends at `position`, and all later ones, from counting as arrived.
+    pub fn note_refused(&self, position: u64, of: Refused) {
+        // What hint holders keep would not fit that copy either.
+        self.require(position);
+        let mut queue = self.queue.lock();
+        let after = queue.answered;
+        match queue.refusals.iter_mut().find(|refusal| refusal.of == of) {
+            Some(refusal) => refusal.end = position,
+            None => queue.refusals.push(Refusal { of, after, end: position }),
+        }
+    }
+
+    /// The refusals that hold up this lane.
+    pub(crate) fn refusals(&self) -> Vec<Refusal> {
+        self.queue.lock().refusals.clone()
+    }
+
+    /// Records that nothing rests on the records of a `refusal` any more, unless further ones have been added to it.
+    pub(crate) fn dismiss(&self, refusal: Refusal) {
+        let mut queue = self.queue.lock();
+        queue.refusals.retain(|other| *other != refusal);
+        self.advance(queue);
+    }
+
+    /// The position up to which the node has applied or refused all records.
+    pub(crate) fn answered(&self) -> u64 {
+        self.queue.lock().answered
+    }
+
+    /// Records that the node has applied everything up to `position` that it has not refused.
     pub fn ack(&self, position: u64) {
-        self.acked.fetch_max(position, Ordering::AcqRel);
         let mut queue = self.queue.lock();
         debug_assert!(position <= self.end() || position == u64::MAX, "more is acknowledged than was sent");
+        queue.answered = queue.answered.max(position);
+        self.advance(queue);
+    }
+
+    fn advance(&self, mut queue: MutexGuard<'_, Queue>) {
+        let first = queue.refusals.first().filter(|_| queue.answered != u64::MAX);
+        let position = first.map_or(queue.answered, |refusal| refusal.after);
+        self.acked.fetch_max(position, Ordering::AcqRel);
         while queue.frames.pop_front_if(|frame| frame.end <= position).is_some() {}
         drop(queue);
         self.wake(|at| self.is_safe(at));

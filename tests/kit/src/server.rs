@@ -28,7 +28,7 @@ pub struct Server {
 
 enum Owner {
     /// This test has started the server.
-    Test { child: Child, dir: TempDir },
+    Test { child: Child, dir: TempDir, command: Box<Command> },
     /// Other tests use the server too, and this one stays in its own database.
     Run { dir: PathBuf, database: i64 },
 }
@@ -169,6 +169,16 @@ impl Server {
         }
     }
 
+    /// Starts a server that has ended once more, with the same ports and directory.
+    pub fn start_again(mut self) -> io::Result<Server> {
+        let Owner::Test { child, command, .. } = &mut self.owner else {
+            return Err(io::Error::other("a shared node outlives the test"));
+        };
+        assert!(child.try_wait()?.is_some(), "the server is still running");
+        *child = command.spawn()?;
+        self.ready()
+    }
+
     /// `None` while the server runs.
     fn exit_status(&mut self) -> io::Result<Option<std::process::ExitStatus>> {
         match &mut self.owner {
@@ -187,7 +197,7 @@ impl Server {
         let child = command.spawn().map_err(|e| {
             io::Error::new(e.kind(), format!("{}: {e}", command.get_program().to_string_lossy()))
         })?;
-        Ok(Server { owner: Owner::Test { child, dir }, resp, memcached })
+        Ok(Server { owner: Owner::Test { child, dir, command: Box::new(command) }, resp, memcached })
     }
 
     fn ready(mut self) -> io::Result<Server> {

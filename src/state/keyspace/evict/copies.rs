@@ -1,65 +1,143 @@
-//! How much memory new copies may take, so that they never make the node refuse writes.
+//! How much memory copies may take: they make no node refuse writes, and keys are worth more than a second copy.
 //!
-//! The copies that a node usually holds may fill it. *Extra* copies, which it holds in place of a missing node, leave
-//! headroom under `maxmemory`, under every quota and on the disk, and give way when clients need their memory
-//! (`replication/reconciler/room.rs`). The last copy of a node that leaves may take all there is.
-//!
-//! Entries that can be evicted count as free memory.
+//! The reconciler knows why this node holds each copy (`replication/reconciler/holding.rs`), and says here what follows
+//! from that: the [`Claim`] of new ones, how far quotas grow, and when eviction should wait as memory is about to be freed.
 
 use super::scope::{Scope, beside_quotas, node_bytes};
+use crate::config::cache::MAX_CACHES;
 use crate::config::id;
 use crate::state::State;
 use crate::state::caches::members;
 use crate::state::snapshots::has_rules;
-use std::sync::atomic::AtomicBool;
+use crossbeam::atomic::AtomicCell;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-/// Usual copies leave one part in this many of `maxmemory` free, and extra ones of each limit.
+/// Usual copies leave one part in this many of `maxmemory` free, and those that stand in for another node's.
 const USUAL_HEADROOM_DIVISOR: u64 = 32;
 const EXTRA_HEADROOM_DIVISOR: u64 = 8;
-/// Extra copies are given up when less than one part in this many is free.
+/// The latter are given up when less than one part in this many is free.
 const SHED_DIVISOR: u64 = 16;
+/// A node that takes back its copies, or is about to give some up, may exceed `maxmemory` by one part in this many.
+const EXCESS_DIVISOR: usize = 4;
+/// While partitions move, a limit may be exceeded by one part in this many before keys are evicted. A copy that is being
+/// replaced is there twice, and one that turns out not to fit has partly arrived.
+const MOVING_DIVISOR: usize = 16;
+
+/// Which memory a new copy may take. Unless said otherwise, keys that can be evicted count as free memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// The node had it before it was away. Writes may have filled it a little beyond `maxmemory` by then.
+    Returned,
+    /// It is a part of the node's share.
+    #[default]
+    Usual,
+    /// It stands in for a copy of another node, and leaves headroom in memory and on the disk.
+    Extra,
+    /// The same, while that node is expected back: no key is evicted for it.
+    Free,
+    /// It is the last copy of a node that leaves, and may take all there is.
+    Last,
+}
 
 /// What the reconciler says about the copies of this node.
-#[derive(Default)]
 pub(crate) struct Copies {
-    /// Whether those that it is being given are extra ones.
-    pub(crate) are_extra: AtomicBool,
-    /// Whether it has extra ones that it can give up.
-    pub(crate) can_give_way: AtomicBool,
+    /// The claim of those that it is being given.
+    pub(crate) claim: AtomicCell<Claim>,
+    /// The claim of those that it gives up when clients need the memory, if it has any.
+    pub(crate) giving_way: AtomicCell<Option<Claim>>,
+    /// Whether partitions move, or are about to.
+    pub(crate) are_moving: AtomicBool,
+    /// By database, the bytes beyond its quota that a cache may take for the copies of other nodes.
+    pub(crate) allowances: [AtomicUsize; MAX_CACHES + 1],
+    /// The `maxmemory` for which partitions are placed; 0 if no others could take them.
+    placed_for: AtomicUsize,
+    /// The memory that the node used when it first exceeded a lower `maxmemory` than that; 0 before.
+    lowered_at: AtomicUsize,
 }
 
-/// The bytes that new copies may take, by their kind; the greatest number if there is no limit.
-#[derive(Clone, Copy)]
-pub(crate) struct CopyRoom {
-    pub(crate) usual: u64,
-    pub(crate) extra: u64,
-    pub(crate) last: u64,
+impl Default for Copies {
+    fn default() -> Copies {
+        let (claim, giving_way, are_moving, placed_for, lowered_at) = Default::default();
+        let allowances = std::array::from_fn(|_| AtomicUsize::new(0));
+        Copies { claim, giving_way, are_moving, allowances, placed_for, lowered_at }
+    }
 }
 
-/// How full a scope is, in bytes.
+impl Copies {
+    /// See [`Copies::place_for`].
+    pub(crate) fn placed_for(&self) -> usize {
+        self.placed_for.load(Relaxed)
+    }
+
+    /// Records that partitions are placed for this `limit`. Under a lower one, they move before keys are evicted.
+    pub(crate) fn place_for(&self, limit: usize) {
+        self.placed_for.store(limit, Relaxed);
+        self.lowered_at.store(0, Relaxed);
+    }
+}
+
+/// By how many bytes `scope` may exceed its limit without evicting, as copies are about to free that much.
+pub(super) fn spared(state: &State, scope: Scope) -> usize {
+    let (copies, limit) = (&state.eviction.copies, scope.limit(state));
+    let moving = if copies.are_moving.load(Relaxed) { limit / MOVING_DIVISOR } else { 0 };
+    if scope != Scope::Shared {
+        return moving;
+    }
+    let giving_way = if copies.giving_way.load() == Some(Claim::Free) { limit / EXCESS_DIVISOR } else { 0 };
+    let mut lowered = 0;
+    if limit != 0 && limit < copies.placed_for() {
+        // The node must not grow meanwhile: the limit may have been lowered because its machine is short of memory.
+        let used = scope.used(state);
+        let at = copies.lowered_at.compare_exchange(0, used, Relaxed, Relaxed).err().unwrap_or(used);
+        lowered = (at + at / MOVING_DIVISOR).saturating_sub(limit);
+    }
+    moving.max(giving_way).max(lowered)
+}
+
+/// Whether writes go on although `scope` has this `excess` and nothing to evict, as copies are about to give way.
+pub(super) fn give_way_to(state: &State, scope: Scope, excess: usize) -> bool {
+    scope == Scope::Shared
+        && state.eviction.copies.giving_way.load().is_some()
+        && excess < scope.limit(state) / EXCESS_DIVISOR
+}
+
+/// The bytes of the cache with database `db` that cannot be evicted, if it takes so many `bytes`.
+pub(crate) fn kept_in_cache(state: &State, db: usize, bytes: u64) -> u64 {
+    kept(bytes, &state.eviction.of(Scope::Cache(db)).evictable, Claim::Extra)
+}
+
+/// What stays of `bytes` for a copy with this `claim`, if so many thousandths are `evictable`.
+fn kept(bytes: u64, evictable: &AtomicUsize, claim: Claim) -> u64 {
+    if claim == Claim::Free { bytes } else { bytes * (1000 - evictable.load(Relaxed) as u64) / 1000 }
+}
+
+/// How full some memory is, in bytes. Quotas are no such memory: they grow with the copies.
 struct Fill {
     limit: u64,
     used: u64,
-    /// What cannot be evicted.
+    /// What is not evicted for a copy.
     kept: u64,
 }
 
 impl Fill {
-    /// The scopes that have a limit, at a node that uses so many `bytes`.
-    fn all(state: &State, bytes: usize) -> impl Iterator<Item = Fill> {
-        Scope::all(state).map(move |scope| {
-            let (reserved, used) = match scope {
-                Scope::Cache(db) => (0, state.usage.of(db)),
-                Scope::Shared => {
-                    let in_caches: usize = members(state.caches.limited()).map(|db| state.usage.of(db)).sum();
-                    let used = bytes.saturating_sub(in_caches);
-                    (beside_quotas(state, bytes).saturating_sub(used), used)
-                }
-            };
-            let kept = kept(used as u64, state.eviction.of(scope).evictable.load(Relaxed));
-            Fill { limit: scope.limit(state).saturating_sub(reserved) as u64, used: used as u64, kept }
-        })
+    /// The memory of a node that uses so many `bytes`, and the part of it that quotas leave to the other databases.
+    fn all(state: &State, bytes: usize, claim: Claim) -> impl Iterator<Item = Fill> + use<> {
+        let fill = |limit: usize, used: usize, evictable| Fill {
+            limit: limit as u64,
+            used: used as u64,
+            kept: kept(used as u64, evictable, claim),
+        };
+        let (max, quotas) = (state.config.size(id::MAXMEMORY), state.caches.limited());
+        // Whoever sets only quotas relies on them to keep the node within its machine.
+        let limit = if max == 0 && quotas != 0 { crate::memory::system_limit() / 4 * 3 } else { max };
+        let node = (limit != 0).then(|| fill(limit, bytes, &state.eviction.evictable));
+        let shared = (max != 0 && quotas != 0).then(|| {
+            let used = bytes.saturating_sub(members(quotas).map(|db| state.usage.of(db)).sum());
+            let reserved = beside_quotas(state, bytes).saturating_sub(used);
+            fill(max.saturating_sub(reserved), used, &state.eviction.of(Scope::Shared).evictable)
+        });
+        node.into_iter().chain(shared)
     }
 
     /// What extra copies may fill it to.
@@ -68,53 +146,54 @@ impl Fill {
     }
 }
 
-/// What stays of `bytes` if so many thousandths are `evictable`.
-fn kept(bytes: u64, evictable: usize) -> u64 {
-    bytes * (1000 - evictable as u64) / 1000
+/// The bytes that copies with this `claim` may take; the greatest number if there is no limit.
+pub(crate) fn room(state: &State, claim: Claim) -> u64 {
+    let max = state.config.size(id::MAXMEMORY) as u64;
+    let mark = match claim {
+        Claim::Extra | Claim::Free => return room_with_headroom(state, claim),
+        _ if max == 0 => return u64::MAX,
+        Claim::Returned => max.saturating_add(max / EXCESS_DIVISOR as u64),
+        Claim::Usual => max - max / USUAL_HEADROOM_DIVISOR,
+        Claim::Last => max,
+    };
+    mark.saturating_sub(kept(node_bytes(state) as u64, &state.eviction.evictable, claim))
 }
 
-impl CopyRoom {
-    /// The room at this node.
-    pub(crate) fn of(state: &State) -> CopyRoom {
-        let mut room = CopyRoom { usual: u64::MAX, extra: u64::MAX, last: u64::MAX };
-        let on_disk =
-            state.cluster.disk.free_bytes().filter(|_| state.log.is_on() || has_rules(&state.config));
-        if on_disk.is_none() && Scope::all(state).next().is_none() {
-            return room;
-        }
-        let (max, bytes) = (state.config.size(id::MAXMEMORY) as u64, node_bytes(state));
-        if max != 0 {
-            let kept = kept(bytes as u64, state.eviction.evictable.load(Relaxed));
-            room.usual = (max - max / USUAL_HEADROOM_DIVISOR).saturating_sub(kept);
-            room.last = max.saturating_sub(kept);
-        }
-        // A copy holds keys of all scopes, and probably in the proportion that the node does.
-        let in_scopes = Fill::all(state, bytes).map(|fill| {
-            let all = u128::from(fill.mark().saturating_sub(fill.kept)) * bytes as u128;
-            all.checked_div(fill.used.into()).and_then(|all| u64::try_from(all).ok()).unwrap_or(u64::MAX)
-        });
-        // The next snapshot is written beside the last one, and takes about half as much as the memory.
-        let on_disk = on_disk.map(|free| free.saturating_sub(bytes as u64 / 2));
-        room.extra = in_scopes.chain(on_disk).fold(room.usual, u64::min);
-        room
+fn room_with_headroom(state: &State, claim: Claim) -> u64 {
+    let on_disk = state.cluster.disk.free_bytes().filter(|_| state.log.is_on() || has_rules(&state.config));
+    if on_disk.is_none() && Scope::all(state).next().is_none() {
+        return u64::MAX;
     }
-
-    /// The room for the copies that this node is being given, and for a last copy.
-    pub(crate) fn at_present(state: &State) -> [u64; 2] {
-        let are_extra = state.eviction.copies.are_extra.load(Relaxed);
-        if !are_extra && state.config.size(id::MAXMEMORY) == 0 {
-            return [u64::MAX; 2];
-        }
-        let room = CopyRoom::of(state);
-        [if are_extra { room.extra } else { room.usual }, room.last]
-    }
+    let bytes = node_bytes(state);
+    // A copy holds keys of all caches, and probably in the proportion that the node does.
+    let in_memory = Fill::all(state, bytes, claim).map(|fill| {
+        let free = fill.mark().saturating_sub(fill.kept);
+        let all = (u128::from(free) * bytes as u128).checked_div(fill.used.into());
+        all.map_or(free, |all| u64::try_from(all).unwrap_or(u64::MAX))
+    });
+    // The next snapshot is written beside the last one, and takes about half as much as the memory.
+    let on_disk = on_disk.map(|free| free.saturating_sub(bytes as u64 / 2));
+    in_memory.chain(on_disk).min().unwrap_or(u64::MAX)
 }
 
-/// How many of the `held` copies have to go for the headroom to be free again, if it is nearly used up.
-pub(crate) fn copies_to_shed(state: &State, held: usize) -> usize {
-    let tight =
-        Fill::all(state, node_bytes(state)).filter(|fill| fill.kept > fill.limit - fill.limit / SHED_DIVISOR);
-    tight
+/// The room for the copies that this node is being given, and for a last copy.
+pub(crate) fn room_at_present(state: &State) -> [u64; 2] {
+    [state.eviction.copies.claim.load(), Claim::Last].map(|claim| room(state, claim))
+}
+
+/// Whether `count` copies would be [`Claim::Returned`] to a node that has so many `whole` ones now. If they would not all
+/// fit, filling the node would only make it refuse writes.
+pub(crate) fn would_fit(state: &State, count: usize, whole: usize) -> bool {
+    let max = state.config.size(id::MAXMEMORY);
+    let kept = kept(node_bytes(state) as u64, &state.eviction.evictable, Claim::Returned);
+    let all = (u128::from(kept) * count as u128).checked_div(whole as u128);
+    all.is_some_and(|all| all <= max as u128 + (max / EXCESS_DIVISOR) as u128)
+}
+
+/// How many of the `held` copies have to go for the headroom of this `claim` to be free again, if it is nearly used up.
+pub(crate) fn copies_to_shed(state: &State, held: usize, claim: Claim) -> usize {
+    let all = Fill::all(state, node_bytes(state), claim);
+    all.filter(|fill| fill.kept > fill.limit - fill.limit / SHED_DIVISOR)
         .map(|fill| ((fill.kept - fill.mark()) * held as u64).div_ceil(fill.kept) as usize)
         .max()
         .unwrap_or(0)

@@ -8,6 +8,7 @@ use crate::config::id;
 use crate::state::State;
 use crate::state::caches::members;
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Unused quotas leave the other databases one part in this many of `maxmemory`, at least.
 const SHARED_DIVISOR: usize = 8;
@@ -94,12 +95,15 @@ impl Scope {
         members(state.caches.named()).chain([usize::MAX]).any(|db| self.policy(state, db).is_some())
     }
 
-    /// Its limit in bytes.
+    /// Its limit in bytes. A quota grows while the node holds the copies of another.
     #[inline(always)]
     pub(crate) fn limit(self, state: &State) -> usize {
         match self {
             Scope::Shared => state.config.size(id::MAXMEMORY),
-            Scope::Cache(db) => state.caches.quota(db),
+            Scope::Cache(db) => match state.caches.quota(db) {
+                0 => 0,
+                quota => quota.saturating_add(state.eviction.copies.allowances[self.place()].load(Relaxed)),
+            },
         }
     }
 
@@ -162,7 +166,7 @@ pub(super) fn beside_quotas(state: &State, bytes: usize) -> usize {
         let (quota, own) = (state.caches.quota(db), state.usage.of(db));
         // A cache that is over its quota is about to evict, if it can.
         staying += if own > quota && Policy::of(state, db).is_some() && !super::is_used_up(state, db) {
-            quota
+            own.min(Scope::Cache(db).limit(state))
         } else {
             own
         };
