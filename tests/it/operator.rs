@@ -5,7 +5,7 @@
 
 use crate::harness::disk::Host;
 use crate::harness::{self, text};
-use shoal_testkit::operator::{self, Action, Cache, Outcome, Persistence, Plan, Request, Site};
+use shoal_testkit::operator::{self, Action, Cache, Copies, Outcome, Persistence, Plan, Request, Site};
 use shoal_testkit::resp::{Client, PATIENCE, encode};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{TempDir, Value, notation};
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 /// The number of steps that are drawn for a plan.
 const STEPS: usize = 12;
 const KEYS_PER_CACHE: usize = 100;
+const LEASE_MS: u64 = 2000;
 
 struct Machine {
     host: Host,
@@ -143,6 +144,10 @@ impl Site for Processes {
         300_000
     }
 
+    fn lease_ms(&self) -> u64 {
+        LEASE_MS
+    }
+
     fn can(&self, _: Action) -> bool {
         true
     }
@@ -170,7 +175,13 @@ impl Site for Processes {
     fn start(&mut self, node: usize, others: &[usize]) {
         let seeds: Vec<String> = others.iter().map(|other| self.addr(*other).to_string()).collect();
         let (seeds, admin_port) = (seeds.join(" "), self.machine(node).admin_port.to_string());
-        let mut directives = vec![("cluster-lease-time", "2000"), ("admin-port", &admin_port)];
+        let lease_ms = LEASE_MS.to_string();
+        // A node may stay down for several steps.
+        let mut directives = vec![
+            ("cluster-lease-time", &lease_ms[..]),
+            ("cluster-evict-delay", "3000"),
+            ("admin-port", &admin_port),
+        ];
         directives.extend(self.persistence.directives());
         directives.extend(Cache::ALL.into_iter().filter_map(|cache| Some(("cache", cache.directive()?))));
         directives.extend((!others.is_empty()).then_some(("join", &seeds[..])));
@@ -210,6 +221,14 @@ impl Site for Processes {
         }
     }
 
+    fn set_paused(&mut self, node: usize, is_paused: bool) {
+        harness::cluster::signal(self.machines[node].host.server(), if is_paused { "STOP" } else { "CONT" });
+    }
+
+    fn shift_clock(&mut self, node: usize, seconds: i64) {
+        let _ = (node, seconds); // CLOCK
+    }
+
     fn ready(&mut self, node: usize) -> Outcome {
         self.health(node, "ready")
     }
@@ -220,6 +239,16 @@ impl Site for Processes {
 
     fn settled(&mut self, node: usize) -> Outcome {
         self.status_has(node, &["left to do: nothing", "; 0 with fewer", " 0 that nobody serves"])
+    }
+
+    fn copies(&mut self, node: usize) -> Outcome<Copies> {
+        let (info, status) = (self.order(node, "INFO cluster")?, self.order(node, "CLUSTER STATUS")?);
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<usize>().ok());
+        let held = field("shoal_partitions_served:").zip(field("shoal_partitions_copied:"));
+        let with_fewer =
+            status.split_once(" with fewer").and_then(|(text, _)| text.rsplit(' ').next()?.parse().ok());
+        let ((served, copied), with_fewer) = held.zip(with_fewer).ok_or(status)?;
+        Ok(Copies { partitions: 256, held: served + copied, with_fewer })
     }
 
     fn send(&mut self, node: usize, requests: &[Request]) -> Vec<Value> {
@@ -291,6 +320,10 @@ fn play(plans: impl IntoIterator<Item = Plan>) {
     assert!(failures.is_empty(), "{failures}");
 }
 
+fn play_written(plans: &[&str]) {
+    play(plans.iter().map(|plan| plan.parse().unwrap_or_else(|why| panic!("{why}"))));
+}
+
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
@@ -298,9 +331,8 @@ fn number(name: &str) -> Option<u64> {
 #[test]
 fn drawn_plans_lose_no_data() {
     if let Ok(plans) = std::env::var("SHOAL_OPERATOR_PLAN") {
-        return play(plans.split(';').map(|plan| plan.parse().unwrap_or_else(|why| panic!("{why}"))));
+        return play_written(&Vec::from_iter(plans.split(';')));
     }
-    // Seed 3 once lost saved keys that had moved, and seed 4 got older values of keys without replicas from a log.
     let first = number("SHOAL_OPERATOR_FIRST").unwrap_or(3);
     let seeds = first..first + number("SHOAL_OPERATOR_SEEDS").unwrap_or(2);
     play(seeds.inspect(|seed| println!("seed {seed}")).map(|seed| Plan::draw(seed, STEPS)));
@@ -314,5 +346,24 @@ fn regions_lose_no_data() {
         "everysec 3 busy: write, region 2, region 3, delete, rewrite, crash, join, reshard, kill-all, region 2, reshard, \
          write, kill-all",
     ];
-    play(plans.into_iter().map(|plan| plan.parse().unwrap_or_else(|why| panic!("{why}"))));
+    play_written(&plans);
+}
+
+/// The first once lost saved keys that had moved, and the second got older values of keys without replicas from a log.
+#[test]
+fn files_lose_no_data() {
+    play_written(&[
+        "often 4 busy: write, save, stop-all 9, kill-all 57, start 19, restore-new 23, wipe 56, region 27, wipe \
+         39, back-up 28, start 55, start 28, stop-all 26, kill-all 33, kill-all",
+        "everysec 4: write, save, back-up 10, settle 25, reshard 17, kill-all-and-wipe 36, stop-all 34, write 57, \
+         restore-file 33, region 1, write 4, kill-all 48, settle 40, free 23, kill-all",
+    ]);
+}
+
+#[test]
+fn one_nodes_trouble_costs_no_keys() {
+    play_written(&[
+        "none 3 busy: write, cram 1, clock 1, roll, hang 2, stall 3, wipe-and-kill, flap 1, clock, kill 2, start",
+        "everysec 4: write, cram, clock 2, crash 2, wipe-and-kill 1, stall, roll, forget 1, cram 2, hang",
+    ]);
 }

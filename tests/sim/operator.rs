@@ -1,6 +1,7 @@
 //! The [model of an operator](shoal_testkit::operator) on a simulated cluster. A plan that fails is shortened.
 //!
-//! Steps that need the log's thread, a transaction over all partitions or a program are left to `tests/it/operator.rs`.
+//! Steps that need the log's thread, a transaction over all partitions or a program are left to `tests/it/operator.rs`,
+//! and full caches to `full.rs`.
 
 use crate::connection;
 use crate::data::Said;
@@ -10,7 +11,8 @@ use shoal::cluster::metadata::{Change, Standing};
 use shoal::ordered::VecSet;
 use shoal::persistence::simulated;
 use shoal::state::keyspace::partition::partition_of;
-use shoal_testkit::operator::{self, Action, Cache, Outcome, Plan, Request, Site};
+use shoal::state::replication::Role;
+use shoal_testkit::operator::{self, Action, Cache, Copies, Outcome, Plan, Request, Site};
 use shoal_testkit::{Value, notation, value};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -51,9 +53,13 @@ impl Site for Simulated {
         PATIENCE_MS
     }
 
+    fn lease_ms(&self) -> u64 {
+        shoal::cluster::lease::LEASE_MS
+    }
+
     fn can(&self, action: Action) -> bool {
-        use Action::{BackUp, Fill, Region, Reshard, Rewrite};
-        !matches!(action, BackUp | Fill | Region | Reshard | Rewrite)
+        use Action::{BackUp, Cram, Fill, Region, Reshard, Rewrite};
+        !matches!(action, BackUp | Cram | Fill | Region | Reshard | Rewrite)
     }
 
     fn keys(&self) -> Vec<(Cache, String)> {
@@ -110,6 +116,15 @@ impl Site for Simulated {
         assert!(!is_full, "the step is skipped");
     }
 
+    fn set_paused(&mut self, machine: usize, is_paused: bool) {
+        let at = self.places[&machine];
+        self.w.set_paused(at, is_paused);
+    }
+
+    fn shift_clock(&mut self, machine: usize, seconds: i64) {
+        let _ = (machine, seconds); // CLOCK
+    }
+
     fn ready(&mut self, machine: usize) -> Outcome {
         let cluster = &self.w.nodes[self.visit(machine)].state.cluster;
         expect(cluster.has_lease() && cluster.map().is_founded(), "it has no lease")
@@ -128,9 +143,24 @@ impl Site for Simulated {
     }
 
     fn settled(&mut self, machine: usize) -> Outcome {
-        let map = self.w.nodes[self.places[&machine]].state.cluster.map();
+        let state = &self.w.nodes[self.visit(machine)].state;
+        expect(
+            state.cluster.map().members.len() < 2 || simulated::with_fewer_copies(state) == 0,
+            "copies are missing",
+        )?;
+        let map = state.cluster.map();
         let changes = shoal::cluster::plan::plan(&map, &VecSet::new());
         expect(changes.is_empty() && map.moving() == 0, &format!("to be changed: {changes:?}"))
+    }
+
+    fn copies(&mut self, machine: usize) -> Outcome<Copies> {
+        let state = &self.w.nodes[self.visit(machine)].state;
+        let has = |number: &u8| {
+            let partition = state.keyspace.enter(*number);
+            partition.replication.as_ref().is_some_and(|own| own.is_whole && own.role != Role::None)
+        };
+        let held = (0..PARTITIONS as u8).filter(has).count();
+        Ok(Copies { partitions: PARTITIONS, held, with_fewer: simulated::with_fewer_copies(state) })
     }
 
     fn send(&mut self, machine: usize, requests: &[Request]) -> Vec<Value> {
@@ -150,6 +180,9 @@ impl Site for Simulated {
             self.w.run_ms(1);
         }
         let replies = replies.borrow();
+        if let ([(_, line)], [Some(reply)]) = (requests, &replies[..]) {
+            self.w.note(|| format!("n{at} has answered {line} with {reply}"));
+        }
         replies.iter().map(|reply| reply.clone().unwrap_or(Value::Error(b"no reply".into()))).collect()
     }
 

@@ -8,11 +8,14 @@
 //!   rules, or what was read after an earlier restart.
 //! - Keys without replicas may vanish when a node is killed or all end, but in a cluster they never get older.
 //! - A restored backup has exactly the keys of its instant.
+//! - A node that is away, or whose clock is wrong, costs a full cache no key, and the others serve all keys within seconds.
+//! - No node says that all copies are there unless they are.
 
 mod client;
 mod oracle;
 mod plan;
 mod steps;
+mod trouble;
 
 pub use oracle::Cache;
 pub use plan::{Action, Persistence, Plan, Step};
@@ -31,11 +34,23 @@ pub type Outcome<T = ()> = Result<T, String>;
 /// A request with the number of its database.
 pub type Request = (u8, String);
 
+/// What a node has and says of the partitions.
+pub struct Copies {
+    /// The number of all partitions.
+    pub partitions: usize,
+    /// Of how many it has a copy.
+    pub held: usize,
+    /// How many it says to have fewer than two copies.
+    pub with_fewer: usize,
+}
+
 /// The machines of a cluster, which are numbered from 0 in the order of their first start. A method that returns an error is
 /// tried again, unless it says otherwise.
 pub trait Site {
     /// How long the operator waits for anything, in ms.
     fn patience_ms(&self) -> u64;
+    /// How long a lease lasts, in ms.
+    fn lease_ms(&self) -> u64;
     /// Whether it can do this. Other steps are skipped.
     fn can(&self, action: Action) -> bool;
     /// The keys to use.
@@ -59,6 +74,10 @@ pub trait Site {
     fn wipe(&mut self, node: usize);
     /// Fills a disk, or makes room on it.
     fn set_full(&mut self, node: usize, is_full: bool);
+    /// Pauses a process, or lets it go on.
+    fn set_paused(&mut self, node: usize, is_paused: bool);
+    /// Sets by how many seconds the clock of a machine is wrong.
+    fn shift_clock(&mut self, node: usize, seconds: i64);
 
     /// Succeeds if the node serves.
     fn ready(&mut self, node: usize) -> Outcome;
@@ -66,6 +85,8 @@ pub trait Site {
     fn safe(&mut self, node: usize) -> Outcome;
     /// Succeeds if the node says that no partition is left to move.
     fn settled(&mut self, node: usize) -> Outcome;
+    /// How many partitions the node says to have fewer copies than they should, and how many it has itself.
+    fn copies(&mut self, node: usize) -> Outcome<Copies>;
 
     /// Sends requests in a pipeline. Those without a reply get an error.
     fn send(&mut self, node: usize, requests: &[Request]) -> Vec<Value>;
@@ -122,6 +143,10 @@ struct Operator<'a> {
     value: u64,
     /// Whether the voters may be other than the nodes that run, so that a stop could cost the majority.
     doubts_voters: bool,
+    /// The node whose clock is wrong.
+    wrong_clock: Option<usize>,
+    /// The number of keys in the crammed cache, for as long as none of them may be evicted.
+    crammed: usize,
 }
 
 /// Carries out the plan on a site without nodes. The error names the step after which a promise was broken.
@@ -136,13 +161,20 @@ pub fn play(plan: &Plan, site: &mut dyn Site) -> Outcome {
         backup: None,
         value: 0,
         doubts_voters: false,
+        wrong_clock: None,
+        crammed: 0,
     };
     operator.found(plan.nodes).and_then(|()| operator.settle()).map_err(|why| format!("at first: {why}"))?;
     for (nth, step) in plan.steps.iter().enumerate() {
         if operator.site.can(step.action) && operator.may(step.action) {
             operator.site.note(&format!("step {}: {step}", nth + 1));
             operator.dice = Dice(u64::from(step.number));
-            let outcome = operator.take(*step).and_then(|()| operator.check());
+            let outcome = operator
+                .prepare_for(step.action)
+                .and_then(|()| operator.take(*step))
+                .and_then(|()| operator.check())
+                .and_then(|()| operator.check_crammed())
+                .and_then(|()| operator.check_status());
             outcome.map_err(|why| format!("step {} ({step}): {why}", nth + 1))?;
         }
     }

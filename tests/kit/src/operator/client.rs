@@ -132,12 +132,12 @@ impl Operator<'_> {
     }
 
     /// Sends a request until it succeeds.
-    fn order(&mut self, db: u8, line: &str) -> Outcome<Value> {
+    pub(super) fn order(&mut self, db: u8, line: &str) -> Outcome<Value> {
         self.until(line, |this| Ok(this.ask(&[(db, line.into())])?.remove(0)))
     }
 
     /// Sends requests to any node, and fails if one does.
-    fn ask(&mut self, requests: &[Request]) -> Outcome<Vec<Value>> {
+    pub(super) fn ask(&mut self, requests: &[Request]) -> Outcome<Vec<Value>> {
         let node = self.any();
         let replies = self.site.send(node, requests);
         match replies.iter().position(Value::is_error) {
@@ -155,6 +155,8 @@ fn is_document(key: &Key) -> bool {
 fn request(key: &Key, write: Write) -> Request {
     let line = match write {
         Write::Set(value) if is_document(key) => format!("JSON.SET {} $ {value}", key.name),
+        // No plan takes that long, but a wrong clock is further off.
+        Write::Set(value) if key.name.ends_with(['1', '6']) => format!("SET {} {value} EX 3000", key.name),
         Write::Set(value) => format!("SET {} {value}", key.name),
         Write::Add(value) => format!("SET {} {value} NX", key.name),
         Write::Delete | Write::Flush => format!("DEL {}", key.name),

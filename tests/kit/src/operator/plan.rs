@@ -100,6 +100,18 @@ pub enum Action {
     Wipe,
     /// Kills all nodes once one may be lost, and starts them, one with an empty disk.
     KillAllAndWipe,
+    /// Wipes a node, and kills another as soon as the status says that nothing is missing.
+    WipeAndKill,
+    /// Has partitions move, and meanwhile pauses a node again and again for less than its lease.
+    Stall,
+    /// Pauses a node until the others have taken over.
+    Hang,
+    /// The same several times in a row.
+    Flap,
+    /// Sets the clock of a node an hour ahead or back, or right again.
+    Clock,
+    /// Fills a cache to nine tenths of its quota. The step's number picks the policy.
+    Cram,
     /// Fills a node's disk.
     Fill,
     /// Makes room on the full disk.
@@ -119,7 +131,7 @@ pub enum Action {
 }
 
 /// Each action with its name, and its weight in a draw.
-const ACTIONS: [(Action, &str, u64); 29] = [
+const ACTIONS: [(Action, &str, u64); 35] = [
     (Action::Write, "write", 12),
     (Action::Delete, "delete", 9),
     (Action::Save, "save", 7),
@@ -141,6 +153,12 @@ const ACTIONS: [(Action, &str, u64); 29] = [
     (Action::Forget, "forget", 4),
     (Action::Wipe, "wipe", 3),
     (Action::KillAllAndWipe, "kill-all-and-wipe", 2),
+    (Action::WipeAndKill, "wipe-and-kill", 3),
+    (Action::Stall, "stall", 4),
+    (Action::Hang, "hang", 3),
+    (Action::Flap, "flap", 2),
+    (Action::Clock, "clock", 4),
+    (Action::Cram, "cram", 6),
     (Action::Fill, "fill", 3),
     (Action::Free, "free", 4),
     (Action::Reshard, "reshard", 3),

@@ -5,7 +5,7 @@ use super::oracle::Key;
 use super::{Action, Operator, Outcome, POLL_MS, Persistence, Step};
 
 /// The most members of a cluster.
-const MAX_MEMBERS: usize = 5;
+pub(super) const MAX_MEMBERS: usize = 5;
 
 impl Operator<'_> {
     /// Whether the manual allows this now, and it has something to act on.
@@ -14,6 +14,7 @@ impl Operator<'_> {
         let has = |standing| self.nodes.contains(&standing);
         // Two sound nodes must stay, for the copies and for the majority.
         let can_spare_one = self.with(&[Up]).len() >= 3;
+        let is_sound = can_spare_one && self.members() == self.with(&[Up]);
         match action {
             Action::Write | Action::Delete | Action::Pause | Action::BackUp => true,
             Action::StopAll | Action::StopEach | Action::KillAll | Action::KillAllTwice => true,
@@ -25,6 +26,8 @@ impl Operator<'_> {
             Action::Rewrite => persistence.has_log(),
             Action::Stop | Action::Kill | Action::Restart | Action::Crash | Action::Roll => can_spare_one,
             Action::Wipe | Action::KillAllAndWipe => can_spare_one && !has(Down) && !has(Full),
+            Action::WipeAndKill | Action::Stall | Action::Hang | Action::Flap => is_sound,
+            Action::Clock | Action::Cram => is_sound,
             Action::Drain => can_spare_one && !has(Down),
             Action::Forget => (can_spare_one || has(Draining)) && !has(Down) && !has(Full),
             Action::Fill => can_spare_one && !has(Full) && persistence != Persistence::None,
@@ -53,7 +56,7 @@ impl Operator<'_> {
             }),
             Action::Settle => self.settle(),
             Action::Stop => self.stop(node),
-            Action::Kill => self.kill(node),
+            Action::Kill => self.kill(node).and_then(|()| self.check_failover()),
             Action::Start => self.start(pick(self.with(&[Down]))),
             Action::Restart => self.restart(node),
             Action::Crash => self.kill(node).and_then(|()| self.start(node)),
@@ -85,6 +88,15 @@ impl Operator<'_> {
                 self.wipe(node);
                 self.start_all()
             }
+            Action::WipeAndKill => self.wipe_and_kill(node),
+            Action::Stall => self.stall(node),
+            Action::Hang => self.hang(node, 1),
+            Action::Flap => self.hang(node, 4),
+            Action::Clock => {
+                self.set_clock(self.wrong_clock.is_none().then_some(node));
+                Ok(())
+            }
+            Action::Cram => self.cram(step.number),
             Action::Fill => {
                 self.set_full(pick(self.with(&[Up])), true);
                 Ok(())
@@ -126,7 +138,7 @@ impl Operator<'_> {
         })
     }
 
-    fn await_safety(&mut self) -> Outcome {
+    pub(super) fn await_safety(&mut self) -> Outcome {
         self.until_serving("all nodes are safe", |this| {
             let running = this.running();
             running
@@ -149,7 +161,7 @@ impl Operator<'_> {
         self.site.start(node, &others);
     }
 
-    fn start(&mut self, node: usize) -> Outcome {
+    pub(super) fn start(&mut self, node: usize) -> Outcome {
         self.spawn(node);
         let what = format!("n{node} serves");
         if self.running().is_empty() {
@@ -162,7 +174,7 @@ impl Operator<'_> {
     }
 
     /// Notes that the process of a node ends. A drain ends with it, so the cluster may choose other voters.
-    fn take_down(&mut self, node: usize, how: &str) {
+    pub(super) fn take_down(&mut self, node: usize, how: &str) {
         self.site.note(&format!("n{node} is {how}"));
         self.doubts_voters |= self.nodes[node] == Draining;
         self.nodes[node] = Down;
@@ -187,11 +199,11 @@ impl Operator<'_> {
         self.site.exit(node).ok_or_else(|| "it runs".into())
     }
 
-    fn restart(&mut self, node: usize) -> Outcome {
+    pub(super) fn restart(&mut self, node: usize) -> Outcome {
         self.stop(node).and_then(|()| self.start(node))
     }
 
-    fn kill(&mut self, node: usize) -> Outcome {
+    pub(super) fn kill(&mut self, node: usize) -> Outcome {
         self.await_safety()?;
         self.take_down(node, "killed");
         self.site.kill(&[node]);
@@ -199,7 +211,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    fn wipe(&mut self, node: usize) {
+    pub(super) fn wipe(&mut self, node: usize) {
         self.site.note(&format!("n{node} loses its disk"));
         self.site.wipe(node);
         self.doubts_voters = true;
@@ -218,7 +230,7 @@ impl Operator<'_> {
         (0..size).try_for_each(|_| self.join())
     }
 
-    fn join(&mut self) -> Outcome {
+    pub(super) fn join(&mut self) -> Outcome {
         self.doubts_voters |= self.with(&[Up]).len() < 3;
         self.start(self.nodes.len())
     }
