@@ -23,6 +23,8 @@ pub(crate) enum Key<'a> {
     ExpelledNodes,
     /// The table of regions: `regions.rs`.
     Regions,
+    /// The change of databases that is under way: `unfinished.rs`.
+    Unfinished,
     /// The seed of the hash function, once the secret no longer gives it: `membership/hash_seed.rs`.
     HashSeed,
     /// A mark that a cluster has used JSON, Bloom filters or search. Nothing reads it, but stored metadata have the name.
@@ -91,6 +93,7 @@ impl<'a> Key<'a> {
             "cluster-lease-bound" => Key::LeaseBound,
             "expelled nodes" => Key::ExpelledNodes,
             "table of regions" => Key::Regions,
+            "unfinished change" => Key::Unfinished,
             "hash seed" => Key::HashSeed,
             "has used modules" => Key::UsedModules,
             "partition-last-loss" => Key::LastLoss,
@@ -148,6 +151,7 @@ impl fmt::Display for Key<'_> {
             Key::LeaseBound => f.write_str("cluster-lease-bound"),
             Key::ExpelledNodes => f.write_str("expelled nodes"),
             Key::Regions => f.write_str("table of regions"),
+            Key::Unfinished => f.write_str("unfinished change"),
             Key::HashSeed => f.write_str("hash seed"),
             Key::UsedModules => f.write_str("has used modules"),
             Key::LastLoss => f.write_str("partition-last-loss"),
@@ -285,6 +289,7 @@ mod tests {
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
+        (Key::Unfinished, "unfinished change"),
         (Key::HashSeed, "hash seed"),
         (Key::UsedModules, "has used modules"),
         (Key::LastLoss, "partition-last-loss"),

@@ -25,6 +25,7 @@ pub(crate) mod regions;
 pub mod returning;
 pub(crate) mod saved;
 pub(crate) mod search;
+pub(crate) mod unfinished;
 pub(crate) mod zones;
 
 // Released paths.

@@ -7,7 +7,7 @@
 //!
 //! This module only decides. Invariant: a change counts only if it follows the present table.
 
-use super::key::Key;
+use super::key::{Entry, Key};
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};
 use crate::ordered::VecSet;
 use serde::{Deserialize, Serialize};
@@ -107,8 +107,18 @@ impl Regions {
 
     /// The change that puts this in place of the table that it was made from.
     pub(crate) fn change(&self) -> Change {
+        Change::Set(vec![Key::Regions.entry(self.next_value())])
+    }
+
+    /// The same as an entry that only the `task` proposes. Equal tables would pass for one proposal that is repeated, so its
+    /// number follows the table, where readers ignore it.
+    pub(crate) fn entry_by(&self, task: u64) -> Entry {
+        Key::Regions.entry(self.next_value().and_then(|value| postcard::to_extend(&task, value).ok()))
+    }
+
+    fn next_value(&self) -> Option<Vec<u8>> {
         let next = Regions { revision: self.revision + 1, ..self.clone() };
-        Change::Set(vec![Key::Regions.entry(postcard::to_extend(&next, vec![FORMAT]).ok())])
+        postcard::to_extend(&next, vec![FORMAT]).ok()
     }
 
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, Region> {

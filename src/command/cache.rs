@@ -267,8 +267,16 @@ const OF_SET: Inspect = Inspect {
 const OF_DROP: Inspect = redefining(|state, args| concerned(state, &after_drop(state, args), |_| None));
 
 const fn redefining(concerned: fn(&State, Args) -> Option<Concerned>) -> Inspect {
-    let refusal = |_: Args, why: &str| CmdError::with(format!("ERR {why}"));
-    Inspect { redefinition: Some(Redefinition { applies: |_| true, concerned, refusal }), ..Inspect::NONE }
+    let redefinition = Redefinition {
+        applies: |_| true,
+        concerned,
+        names_sharding: |args| {
+            args.iter().skip(3).any(|word| word.to_ascii_lowercase().starts_with(b"sharded="))
+        },
+        is_same_everywhere: |_| true,
+        refusal: |_, why| CmdError::with(format!("ERR {why}")),
+    };
+    Inspect { redefinition: Some(redefinition), ..Inspect::NONE }
 }
 
 /// The databases whose keys are concerned by the caches `after` a change, and the values that are `given` for directives.

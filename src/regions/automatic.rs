@@ -57,12 +57,14 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
         return Err("most requests for its keys are no transactions".into());
     }
     let most_bytes = state.region_max_bytes(db) / 2;
-    let usage = measure(net, PartitionSet::ALL, db, prefix, most_bytes).await.ok_or(super::UNSERVED)?;
+    let usage = measure(net, PartitionSet::ALL, db, prefix, most_bytes).await?;
     if usage.bytes > most_bytes || usage.keys > FEW_KEYS + KEYS_PER_FRESH_KEY * totals.fresh {
         return Err(format!("it has at least {} keys of {} bytes", usage.keys, usage.bytes));
     }
     // The node that counts enough transactions first is the one that most of them come to.
-    let home = home::choose(net, (db, prefix), usage.bytes, Some(state.cluster.me())).await?;
+    let home = home::choose(net, (db, prefix), usage.bytes, Some(state.cluster.me()))
+        .await?
+        .ok_or(super::UNSERVED)?;
     if is_rescanned(net, db).await {
         return Err("a scan would have to begin once more".into());
     }

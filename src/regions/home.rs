@@ -20,12 +20,13 @@ const FULLNESS_STEPS: u64 = 4;
 
 /// The home for the region with `prefix` in database `db`, whose keys take so many `bytes`. Most of its clients use the node
 /// that is `preferred`. Otherwise it goes to the emptiest nodes, then to the one with the fewest regions, and the fewest requests.
+/// `None` if the node that would be needed does not answer.
 pub(super) async fn choose(
     net: &Net,
     (db, prefix): (usize, &[u8]),
     bytes: u64,
     preferred: Option<NodeId>,
-) -> Result<u8, String> {
+) -> Result<Option<u8>, String> {
     let state = &*net.worker().state;
     let spaces = spaces(net, db).await;
     let (map, sharding) = (state.cluster.map(), state.keyspace.sharding());
@@ -55,10 +56,11 @@ pub(super) async fn choose(
     let mut ranked: Vec<(u8, NodeId)> = possible.collect();
     ranked.cold_sort_by_cached_key(rank);
     if let Some((number, _)) = ranked.iter().find(|(number, _)| cramped(*number).is_none()) {
-        return Ok(*number);
+        return Ok(Some(*number));
     }
-    let node = ranked.first().and_then(|(number, _)| cramped(*number)).ok_or(super::UNSERVED)?;
-    let (name, space) = (map.name(node), spaces.get(&node).ok_or(super::UNSERVED)?);
+    let Some(node) = ranked.first().and_then(|(number, _)| cramped(*number)) else { return Ok(None) };
+    let Some(space) = spaces.get(&node) else { return Ok(None) };
+    let name = map.name(node);
     let limit = if state.caches.quota(db) == 0 { "maxmemory" } else { "the cache's quota" };
     Err(format!(
         "no node and its replicas have room for these {bytes} bytes of keys: node {name} would get {} more, and uses {} of \

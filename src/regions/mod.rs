@@ -7,8 +7,9 @@ mod automatic;
 mod flushes;
 mod home;
 mod moving;
+pub(crate) mod turn;
 
-use crate::cluster::metadata::Outcome;
+use crate::cluster::metadata::{Change, Metadata, Outcome};
 use crate::cluster::regions::{MAX_REGIONS, Region, Regions};
 use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
@@ -24,9 +25,10 @@ use std::time::Duration;
 
 /// How long an order waits for the next step of its region, or for the nodes that have its keys.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Delay before another attempt while partitions change their nodes, and how many are made.
+/// Delay before another attempt while partitions change their nodes.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-const RETRIES: usize = 40;
+/// For how long such attempts are made. As for any request, that outlasts a failover.
+const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Looks after regions, as long as the node runs.
 pub(crate) async fn keep(net: Net) {
@@ -50,31 +52,41 @@ pub(crate) async fn keep(net: Net) {
 
 /// Makes a region by hand, and waits until it has all its keys. An automatic one with that prefix stays for good.
 pub(crate) async fn add(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
+    let home = home_for(net, db, prefix).await?;
+    edit(net, |table| enter(table, db, prefix, home)).await?;
+    await_keys(net, db, prefix, false).await
+}
+
+/// The home that a region by hand has, or is to get.
+async fn home_for(net: &Net, db: usize, prefix: &[u8]) -> Result<u8, String> {
     let state = &*net.worker().state;
     may_move(state, db)?;
     let is_unsharded = state.keyspace.sharding().unsharded.home(db).is_some();
     if is_unsharded && !prefix.is_empty() {
         return Err(format!("database {db} is unsharded: all its keys lie in one partition already"));
     }
-    let home = match Regions::of(&state.cluster.map()).get(db, prefix) {
-        Some(region) => region.home(),
-        None if is_unsharded => Unsharded::home_for(db),
+    match Regions::of(&state.cluster.map()).get(db, prefix) {
+        Some(region) => Ok(region.home()),
+        None if is_unsharded => Ok(Unsharded::home_for(db)),
         None => {
-            let usage = measure(net, PartitionSet::ALL, db, prefix, u64::MAX).await.ok_or(UNSERVED)?;
-            home::choose(net, (db, prefix), usage.bytes, None).await?
+            let usage = measure(net, PartitionSet::ALL, db, prefix, u64::MAX).await?;
+            when_served(net, || home::choose(net, (db, prefix), usage.bytes, None)).await
         }
-    };
-    edit(net, |table| {
-        if table.iter().len() >= MAX_REGIONS && table.get(db, prefix).is_none() {
-            return Err(format!("a cluster has at most {MAX_REGIONS} regions"));
-        }
-        table.add(Region::new(db, prefix, home, false));
-        table.get_mut(db, prefix).into_iter().for_each(|it| (it.is_automatic, it.is_ending) = (false, false));
-        automatic::take_in(table, db, prefix);
-        Ok(())
-    })
-    .await?;
-    await_keys(net, db, prefix, false).await
+    }
+}
+
+/// Enters a region by hand into `table`.
+fn enter(table: &mut Regions, db: usize, prefix: &[u8], home: u8) -> Result<(), String> {
+    if table.iter().len() >= MAX_REGIONS && table.get(db, prefix).is_none() {
+        return Err(format!("a cluster has at most {MAX_REGIONS} regions"));
+    }
+    table.add(Region::new(db, prefix, home, false));
+    if let Some(region) = table.get_mut(db, prefix) {
+        region.is_automatic = false;
+        region.is_ending = false;
+    }
+    automatic::take_in(table, db, prefix);
+    Ok(())
 }
 
 /// Dissolves a region, and waits until its keys are spread.
@@ -159,9 +171,14 @@ async fn edit(net: &Net, mut change: impl FnMut(&mut Regions) -> Result<(), Stri
 
 /// Proposes `table`, and waits until this node goes by it; false if another change has come first.
 async fn propose(net: &Net, table: &Regions) -> Result<bool, String> {
+    propose_change(net, table.change()).await
+}
+
+/// [`propose`] for a `change` that has a table.
+async fn propose_change(net: &Net, change: Change) -> Result<bool, String> {
     let (cluster, (done, outcome)) = (&net.worker().state.cluster, tokio::sync::oneshot::channel());
     let done = Box::new(move |outcome| drop(done.send(outcome)));
-    cluster.admin_proposals.send(AdminProposal { change: table.change(), done });
+    cluster.admin_proposals.send(AdminProposal { change, done });
     match outcome.await.unwrap_or_else(|_| Err("the node stops".into())) {
         Ok(Outcome::Set(version)) => {
             let settled = within(net, PATIENCE, cluster.settled(version)).await;
@@ -177,7 +194,7 @@ async fn propose(net: &Net, table: &Regions) -> Result<bool, String> {
 /// Waits until a region has all its keys or, if it `ends`, is gone.
 async fn await_keys(net: &Net, db: usize, prefix: &[u8], ends: bool) -> Result<(), String> {
     let cluster = &net.worker().state.cluster;
-    let (mut version, mut stepped_ns) = (0, cluster.now_ns());
+    let mut patience = Patience::new(net);
     loop {
         let map = cluster.map();
         let table = Regions::of(&map);
@@ -190,38 +207,69 @@ async fn await_keys(net: &Net, db: usize, prefix: &[u8], ends: bool) -> Result<(
                 // The last step is agreed on. A node that goes by it measures a partition once that has its keys.
                 within(net, PATIENCE, cluster.settled(map.version)).await.ok_or(UNSERVED)?;
                 let last = (0..=u8::MAX).filter(|partition| table.stamp(*partition) == table.version);
-                return measure(net, last.collect(), db, prefix, 0)
-                    .await
-                    .map(drop)
-                    .ok_or_else(|| UNSERVED.into());
+                return measure(net, last.collect(), db, prefix, 0).await.map(drop);
             }
         }
-        if std::mem::replace(&mut version, table.version) != table.version {
-            stepped_ns = cluster.now_ns();
-        }
-        if Duration::from_nanos(cluster.now_ns() - stepped_ns) > PATIENCE {
+        if !patience.await_next(&map, &table).await {
             return Err("its keys do not move at present, and will once they can: see CLUSTER REGION LIST and CLUSTER STATUS".into());
         }
-        within(net, Duration::from_secs(1), cluster.newer(map.version)).await;
     }
 }
 
-/// The keys with `prefix` in these `partitions`; `None` if some are not served. Nodes stop counting once they have found
-/// `enough` bytes.
+/// A wait that lasts for as long as keys move.
+struct Patience<'n> {
+    net: &'n Net,
+    /// The latest version of the table, and when it was first seen.
+    version: u64,
+    stepped_ns: u64,
+}
+
+impl Patience<'_> {
+    fn new(net: &Net) -> Patience<'_> {
+        Patience { net, version: 0, stepped_ns: net.worker().state.cluster.now_ns() }
+    }
+
+    /// Waits a while for the map after `map`, which has this `table`; false if there has been no step for too long.
+    async fn await_next(&mut self, map: &Metadata, table: &Regions) -> bool {
+        let cluster = &self.net.worker().state.cluster;
+        if std::mem::replace(&mut self.version, table.version) != table.version {
+            self.stepped_ns = cluster.now_ns();
+        }
+        if Duration::from_nanos(cluster.now_ns() - self.stepped_ns) > PATIENCE {
+            return false;
+        }
+        within(self.net, Duration::from_secs(1), cluster.newer(map.version)).await;
+        true
+    }
+}
+
+/// Repeats an `attempt` while that gives `None`, as it does for want of a node.
+async fn when_served<T, F>(net: &Net, attempt: impl Fn() -> F) -> Result<T, String>
+where
+    F: Future<Output = Result<Option<T>, String>>,
+{
+    let cluster = &net.worker().state.cluster;
+    let began_ns = cluster.now_ns();
+    loop {
+        if let Some(result) = attempt().await? {
+            return Ok(result);
+        }
+        if Duration::from_nanos(cluster.now_ns() - began_ns) > UNSERVED_TIMEOUT {
+            return Err(UNSERVED.into());
+        }
+        net.sleep(RETRY_DELAY).await;
+    }
+}
+
+/// The keys with `prefix` in these `partitions`. Nodes stop counting once they have found `enough` bytes.
 async fn measure(
     net: &Net,
     partitions: PartitionSet,
     db: usize,
     prefix: &[u8],
     enough: u64,
-) -> Option<Usage> {
-    for _ in 0..RETRIES {
-        match measure_once(net, partitions, db, prefix, enough).await {
-            None => net.sleep(RETRY_DELAY).await,
-            usage => return usage,
-        }
-    }
-    None
+) -> Result<Usage, String> {
+    when_served(net, || async move { Ok(measure_once(net, partitions, db, prefix, enough).await) }).await
 }
 
 async fn measure_once(

@@ -9,7 +9,7 @@ use super::State;
 use super::sync::mailbox::Mailbox;
 use super::transaction::regions::Usage;
 use crate::cluster::capacity::Capacity;
-use crate::cluster::metadata::NodeId;
+use crate::cluster::metadata::{NodeId, Settings};
 use crate::config::id;
 use flushes::Flushes;
 use hashbrown::HashMap;
@@ -67,6 +67,10 @@ pub(crate) struct Listed {
 pub(crate) struct Wishes {
     pub(crate) orders: Mailbox<Order>,
     pub(crate) flushes: Flushes,
+    /// The tasks of this process that have the turn for a change of databases, or ask for it (`regions/turn.rs`).
+    pub(crate) tasks: Mutex<Vec<u64>>,
+    /// The settings that end that turn, and the client whose running command has to propose them with its directives.
+    ending: Mutex<Option<(u64, Settings)>>,
     /// For each database, when a scan that had to begin again was last continued here.
     rescanned_ns: Mutex<HashMap<usize, u64>>,
     tallies: Mutex<HashMap<Box<[u8]>, Tally>>,
@@ -133,6 +137,20 @@ impl Tally {
 }
 
 impl Wishes {
+    /// Runs a `command` of the `client`. If it changes directives, the cluster takes them together with `ending`, or not at all.
+    pub(crate) fn with_ending(&self, client: u64, ending: Settings, command: impl FnOnce()) {
+        if !ending.is_empty() {
+            *self.ending.lock() = Some((client, ending));
+        }
+        command();
+        self.take_ending(client);
+    }
+
+    /// Takes the settings that have to go with the directives of this `client`.
+    pub(crate) fn take_ending(&self, client: u64) -> Settings {
+        self.ending.lock().take_if(|(own, _)| *own == client).map(|(_, ending)| ending).unwrap_or_default()
+    }
+
     /// Holds new flushes back until the table with this `revision` is replaced. Returns whether a step may follow.
     pub(crate) fn hold_flushes(&self, revision: u64) -> bool {
         if self.flushes.hold(revision) {

@@ -24,6 +24,7 @@ mod function_state;
 mod harness;
 mod histories;
 mod import;
+mod interrupted;
 mod item_locks;
 mod joining;
 mod json;

@@ -268,6 +268,8 @@ const OF_SET: Inspect = Inspect {
             let after = given.unwrap_or_else(|| Ok(state.config.named_caches())).ok()?;
             concerned(state, &after, |id| given_value(args, id))
         },
+        names_sharding: |args| [id::SHARDED, id::CACHE].into_iter().any(|id| given_value(args, id).is_some()),
+        is_same_everywhere: |args| args.iter().skip(2).step_by(2).all(is_shared),
         refusal: |args, why| {
             let argument = moving_directive(args).unwrap_or(id::CACHE).name().into();
             CmdError::with(format!("ERR {}", SetError::Refused { argument, reason: why.to_string().into() }))

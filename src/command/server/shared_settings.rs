@@ -66,7 +66,8 @@ pub fn must_be_known(state: &State) -> Result<(), CmdError> {
 
 /// Shares this node's values of those `changed` directives that are shared.
 pub fn agree_on_directives(cx: &mut Cx, changed: &config::ConfigChange) {
-    let settings = directives(cx.state, changed.ids());
+    let mut settings = directives(cx.state, changed.ids());
+    settings.extend(cx.state.regions.take_ending(cx.client.shared.id));
     agree(cx, settings);
 }
 

@@ -65,6 +65,10 @@ pub(crate) struct Redefinition {
     pub(crate) applies: fn(Args) -> bool,
     /// The databases whose keys it concerns; `None` if the request is invalid, or changes nothing.
     pub(crate) concerned: fn(&State, Args) -> Option<Concerned>,
+    /// Whether a request says how a database is to be sharded, even if it is so already.
+    pub(crate) names_sharding: fn(Args) -> bool,
+    /// Whether a request sets only what all nodes share, so that any node can finish it.
+    pub(crate) is_same_everywhere: fn(Args) -> bool,
     /// The error for a request that the cluster cannot carry out, for a reason.
     pub(crate) refusal: fn(Args, &str) -> CmdError,
 }

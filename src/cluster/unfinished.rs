@@ -1,0 +1,108 @@
+//! The record of a change of databases that takes several steps: a new sharding, or the drop of a cache.
+//!
+//! The node that carries the change out writes the record first, and removes it in the same entry that sets the directive. If
+//! that node is gone, another one takes the record over and runs its request (`routing/distribute/redefine.rs`).
+//!
+//! Invariant: the record is written only together with the table of regions, which is refused unless it follows the present
+//! one. So a node that has been replaced can change neither of them, nor set the directive.
+
+use super::key::Key;
+use super::metadata::{Metadata, NodeId, Settings};
+use super::regions::Regions;
+use serde::{Deserialize, Serialize};
+
+/// A change that has begun. A cluster has at most one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unfinished {
+    /// Identifies the task that carries it out.
+    pub(crate) task: u64,
+    /// The node and the process of that task.
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: u64,
+    /// The words of the request. Empty if no other node may run it, so that the change can only be undone.
+    pub(crate) request: Vec<Vec<u8>>,
+    /// The databases whose keys it has had gathered in a region.
+    pub(crate) gathered: Vec<usize>,
+}
+
+impl Unfinished {
+    /// The record in `map`.
+    pub(crate) fn of(map: &Metadata) -> Option<Unfinished> {
+        map.decoded(Key::Unfinished)
+    }
+
+    /// Whether the process that carries it out is down, or has been replaced.
+    pub(crate) fn has_lost_its_node(&self, map: &Metadata) -> bool {
+        !map.is_up(self.node) || map.members[&self.node].incarnation != self.incarnation
+    }
+
+    /// The settings that store the record and `table`.
+    pub(crate) fn stored_with(&self, table: &Regions) -> Settings {
+        vec![table.entry_by(self.task), Key::Unfinished.entry(postcard::to_stdvec(self).ok())]
+    }
+
+    /// The settings that remove the record, and dissolve in `table` the regions of the gathered databases.
+    pub(crate) fn ended_with(&self, mut table: Regions) -> Settings {
+        for db in &self.gathered {
+            if let Some(region) = table.get_mut(*db, b"") {
+                region.is_ending = true;
+            }
+        }
+        vec![table.entry_by(self.task), Key::Unfinished.entry(None)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::tests::member;
+    use crate::cluster::metadata::{Change, Outcome};
+    use crate::cluster::regions::Region;
+
+    fn by(task: u64) -> Unfinished {
+        Unfinished {
+            task,
+            node: 1,
+            incarnation: member(1).incarnation,
+            request: Vec::new(),
+            gathered: vec![3],
+        }
+    }
+
+    fn is_accepted(map: &mut Metadata, settings: Settings) -> bool {
+        matches!(map.apply(Change::Set(settings)), Outcome::Set(_))
+    }
+
+    #[test]
+    fn of_two_tasks_that_go_by_the_same_table_only_the_first_counts() {
+        let (mut map, table) = (Metadata::default(), Regions::default());
+        assert!(is_accepted(&mut map, by(1).stored_with(&table)));
+        assert!(!is_accepted(&mut map, by(2).stored_with(&table)));
+        let table = Regions::read(&map).expect("the table can be read");
+        assert!(is_accepted(&mut map, by(2).stored_with(&table)));
+        assert!(!is_accepted(&mut map, by(1).ended_with(table)));
+        assert_eq!(Unfinished::of(&map), Some(by(2)));
+    }
+
+    #[test]
+    fn its_end_dissolves_only_its_own_regions() {
+        let (mut map, mut table) = (Metadata::default(), Regions::default());
+        for (db, prefix) in [(2, ""), (3, ""), (3, "jobs:")] {
+            table.add(Region::new(db, prefix.as_bytes(), 0, false));
+        }
+        assert!(is_accepted(&mut map, by(1).ended_with(table)));
+        assert!(Regions::of(&map).iter().map(|region| region.is_ending).eq([false, true, false]));
+        assert_eq!(Unfinished::of(&map), None);
+    }
+
+    #[test]
+    fn a_restart_or_a_death_leaves_it_to_others() {
+        let mut map = Metadata::default();
+        assert!(by(1).has_lost_its_node(&map));
+        map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
+        assert!(!by(1).has_lost_its_node(&map));
+        assert!(Unfinished { incarnation: by(1).incarnation + 1, ..by(1) }.has_lost_its_node(&map));
+        map.apply(Change::Down(1));
+        assert!(by(1).has_lost_its_node(&map));
+    }
+}

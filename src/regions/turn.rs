@@ -1,0 +1,185 @@
+//! The turn to change the sharding or to drop a cache. One task of the cluster has it at a time: the one that the record in
+//! the metadata names (`cluster/unfinished.rs`).
+
+use super::{
+    PATIENCE, Patience, RETRY_DELAY, await_keys, enter, home_for, may_move, propose_change, when_served,
+};
+use crate::cluster::metadata::{Change, Metadata, Settings};
+use crate::cluster::regions::Regions;
+use crate::cluster::unfinished::Unfinished;
+use crate::state::State;
+use crate::state::keyspace::resharding::UNSERVED;
+use crate::transaction::{Net, within};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Why a change does not go on here.
+pub(crate) enum Halt {
+    /// It cannot be made, for this reason.
+    Refused(String),
+    /// The cluster may have recorded it, and another task may finish it.
+    Unknown,
+}
+
+impl From<String> for Halt {
+    fn from(why: String) -> Halt {
+        Halt::Refused(why)
+    }
+}
+
+/// The turn. If it is dropped before its record is removed, another task takes it over.
+pub(crate) struct Turn {
+    net: Net,
+    task: u64,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.net.worker().state.regions.tasks.lock().retain(|task| *task != self.task);
+    }
+}
+
+/// Waits until nobody has the turn and, for a request that `concerns_sharding`, until the keys of earlier changes are spread.
+/// Returns the map that says so.
+pub(crate) async fn await_free(net: &Net, concerns_sharding: bool) -> Result<Arc<Metadata>, String> {
+    let state = &*net.worker().state;
+    if concerns_sharding && state.cluster.map().is_founded() {
+        when_served(net, || async { Ok(is_up_to_date(state).then_some(())) }).await?;
+    }
+    let mut patience = Patience::new(net);
+    loop {
+        let map = state.cluster.map();
+        let table = Regions::of(&map);
+        let spreading = table.iter().find(|region| region.prefix.is_empty() && region.is_ending);
+        if let Some(region) = spreading.filter(|_| concerns_sharding) {
+            may_move(state, region.db)?;
+        } else if Unfinished::of(&map).is_none() {
+            within(net, PATIENCE, state.cluster.settled(map.version)).await.ok_or(UNSERVED)?;
+            return Ok(map);
+        }
+        if !patience.await_next(&map, &table).await {
+            return Err("an earlier change of the sharding or the caches is not finished yet: see CLUSTER REGION LIST and CLUSTER STATUS".into());
+        }
+    }
+}
+
+/// Waits until the regions that had all keys of `dbs` are dissolved, as the map with this `version` has ordered.
+pub(crate) async fn await_spread(net: &Net, version: u64, dbs: &[usize]) -> Result<(), String> {
+    let state = &*net.worker().state;
+    within(net, PATIENCE, state.cluster.settled(version)).await.ok_or(UNSERVED)?;
+    for db in dbs.iter().copied() {
+        if Regions::of(&state.cluster.map()).get(db, b"").is_some() {
+            may_move(state, db)?;
+            await_keys(net, db, b"", true).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether this node's map is the cluster's, and not one from its disk or from before it was cut off.
+fn is_up_to_date(state: &State) -> bool {
+    let known = state.cluster.map().members.get(&state.cluster.me()).map(|member| member.incarnation);
+    state.cluster.has_lease() && known == Some(own_incarnation(state))
+}
+
+/// Whether this node can be expected to take the steps of a change now.
+fn is_able(state: &State) -> bool {
+    is_up_to_date(state) && !state.cluster.is_closing() && state.cluster.local_map().is_all_served()
+}
+
+fn own_incarnation(state: &State) -> u64 {
+    state.cluster.identity().map_or(0, |identity| identity.incarnation)
+}
+
+impl Turn {
+    /// Takes the turn, which is free in `map`, for a `request`; `None` if the map was outdated.
+    pub(crate) async fn take(net: &Net, map: &Metadata, request: Vec<Vec<u8>>) -> Result<Option<Turn>, Halt> {
+        // Until the record is proposed, a refusal is certain.
+        when_served(net, || async { Ok(is_able(&net.worker().state).then_some(())) }).await?;
+        Turn::claim(net, map, request, Vec::new()).await
+    }
+
+    /// Takes the turn over from the task that `record`, which is that of `map`, names, if that task is gone.
+    pub(crate) async fn take_over(net: &Net, map: &Metadata, record: &Unfinished) -> Option<Turn> {
+        let state = &*net.worker().state;
+        let is_gone = if (record.node, record.incarnation) == (state.cluster.me(), own_incarnation(state)) {
+            !state.regions.tasks.lock().contains(&record.task)
+        } else {
+            record.has_lost_its_node(map)
+        };
+        // A directive that the cluster has not agreed on would make the change look done.
+        if !is_gone || !is_able(state) || state.cluster.has_open_change() {
+            return None;
+        }
+        Turn::claim(net, map, record.request.clone(), record.gathered.clone()).await.ok().flatten()
+    }
+
+    async fn claim(
+        net: &Net,
+        map: &Metadata,
+        request: Vec<Vec<u8>>,
+        gathered: Vec<usize>,
+    ) -> Result<Option<Turn>, Halt> {
+        let state = &*net.worker().state;
+        let turn = Turn { net: Rc::clone(net), task: fastrand::u64(..) };
+        state.regions.tasks.lock().push(turn.task);
+        let (node, incarnation) = (state.cluster.me(), own_incarnation(state));
+        let record = Unfinished { task: turn.task, node, incarnation, request, gathered };
+        let is_taken = turn.propose(map, record.stored_with(&Regions::of(map))).await?;
+        Ok(is_taken.then_some(turn))
+    }
+
+    /// Proposes `settings` that were made from `map`; false if another change has come first.
+    async fn propose(&self, map: &Metadata, settings: Settings) -> Result<bool, Halt> {
+        let is_made = propose_change(&self.net, Change::Set(settings)).await.map_err(|_| Halt::Unknown)?;
+        if !is_made {
+            within(&self.net, RETRY_DELAY, self.net.worker().state.cluster.newer(map.version)).await;
+        }
+        Ok(is_made)
+    }
+
+    /// The present map and its record, unless another task has taken over.
+    fn record(&self) -> Result<(Arc<Metadata>, Unfinished), Halt> {
+        let map = self.net.worker().state.cluster.map();
+        let record = Unfinished::of(&map).filter(|record| record.task == self.task).ok_or(Halt::Unknown)?;
+        Ok((map, record))
+    }
+
+    /// Brings all keys of database `db` into one partition, for as long as the change lasts.
+    pub(crate) async fn gather(&self, db: usize) -> Result<(), Halt> {
+        let refused = |why| Halt::Refused(format!("database {db} has keys, and {why}"));
+        let home = home_for(&self.net, db, b"").await.map_err(refused)?;
+        loop {
+            let (map, mut record) = self.record()?;
+            let mut table = Regions::of(&map);
+            enter(&mut table, db, b"", home).map_err(refused)?;
+            if !record.gathered.contains(&db) {
+                record.gathered.push(db);
+            }
+            if self.propose(&map, record.stored_with(&table)).await? {
+                return await_keys(&self.net, db, b"", false).await.map_err(refused);
+            }
+        }
+    }
+
+    /// The settings that end the turn together with a change of the sharding of `resharded`, and the databases whose regions
+    /// they dissolve.
+    pub(crate) fn conclusion(&self, resharded: &[usize]) -> Result<(Settings, Vec<usize>), Halt> {
+        let (map, mut record) = self.record()?;
+        record.gathered.extend(resharded);
+        Ok((record.ended_with(Regions::of(&map)), record.gathered))
+    }
+
+    /// Ends the turn without the change, and waits until the keys are back. A node that stops leaves the change to the others.
+    pub(crate) async fn give_up(self) -> Result<(), Halt> {
+        while !self.net.worker().state.cluster.is_closing() {
+            let (map, record) = self.record()?;
+            if self.propose(&map, record.ended_with(Regions::of(&map))).await? {
+                // If they cannot move now, they will later.
+                let _ = await_spread(&self.net, map.version, &record.gathered).await;
+                return Ok(());
+            }
+        }
+        Err(Halt::Unknown)
+    }
+}

@@ -1,0 +1,123 @@
+//! Changes that take several steps are finished, whatever becomes of the node or the client that has begun them.
+
+use crate::harness::cluster::{Cluster, SETTLES, signal};
+use crate::harness::disk::says;
+use crate::harness::text;
+use crate::scripts::pipeline;
+use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
+
+const DATABASES: usize = 6;
+const KEYS: usize = 800;
+
+/// Three nodes with keys in several databases.
+fn filled(directives: &[&str]) -> Cluster {
+    let cluster = Cluster::start_with(3, &[&["--cluster-lease-time", "2000"], directives].concat());
+    let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(1000));
+    for db in 0..DATABASES {
+        let sets = (0..KEYS).map(|key| format!("SET k{key} {value}"));
+        pipeline(&mut client, [format!("SELECT {db}")].into_iter().chain(sets));
+    }
+    cluster
+}
+
+/// How many regions were made in each of these ways.
+fn regions(node: &Server) -> [usize; 2] {
+    let list = says(&mut node.connect(), "CLUSTER REGION LIST");
+    ["by hand", "by setting"].map(|made| list.matches(made).count())
+}
+
+fn sharded(node: &Server) -> String {
+    text(&node.connect().line("CONFIG GET sharded").expect("a reply").items()[1])
+}
+
+/// Sends a `request` to the second node, and returns once it has a region of its own.
+fn begin(cluster: &Cluster, request: &str) -> Client {
+    let mut client = cluster.nodes[1].connect();
+    client.send_raw(format!("{request}\r\n").as_bytes()).expect("it is connected");
+    cluster.await_that("keys move", || regions(&cluster.nodes[0])[0] > 0);
+    client
+}
+
+fn end_second(cluster: &mut Cluster, how: &str) {
+    let mut node = cluster.nodes.remove(1);
+    signal(&node, how);
+    node.wait(SETTLES).expect("it ends");
+}
+
+fn await_sharding(cluster: &Cluster, value: &str, unsharded: usize) {
+    let is_so = |node: &Server| sharded(node) == value && regions(node) == [0, unsharded];
+    cluster.await_that("the change is finished", || cluster.nodes.iter().all(is_so));
+    let mut client = cluster.nodes[0].connect();
+    let exists = (0..KEYS).fold("EXISTS".to_string(), |line, key| format!("{line} k{key}"));
+    for db in 0..DATABASES {
+        let found = pipeline(&mut client, [format!("SELECT {db}"), exists.clone()]);
+        assert_eq!(found[1], format!(":{KEYS}"), "{}", cluster.logs());
+    }
+}
+
+/// The databases whose turn had not come stayed on one node for good, and the same command then answered OK.
+#[test]
+fn databases_are_spread_although_the_node_stops() {
+    let mut cluster = filled(&["--sharded", "no"]);
+    let mut client = cluster.nodes[1].connect();
+    client.send(&["CONFIG", "SET", "sharded", "yes"]).expect("it is connected");
+    cluster.await_that("it has begun", || regions(&cluster.nodes[0]) != [0, 16]);
+    end_second(&mut cluster, "TERM");
+    assert_eq!(says(&mut cluster.nodes[0].connect(), "CONFIG SET sharded yes"), "+OK");
+    assert_eq!(regions(&cluster.nodes[0]), [0, 0]);
+    await_sharding(&cluster, "yes", 0);
+}
+
+#[test]
+fn databases_are_gathered_although_the_node_dies() {
+    let mut cluster = filled(&[]);
+    let _client = begin(&cluster, "CONFIG SET sharded no");
+    end_second(&mut cluster, "KILL");
+    await_sharding(&cluster, "no", 16);
+}
+
+#[test]
+fn a_later_command_wins_over_that_of_a_paused_node() {
+    let cluster = filled(&[]);
+    let mut client = begin(&cluster, "CONFIG SET sharded no");
+    signal(&cluster.nodes[1], "STOP");
+    let mut other = cluster.nodes[0].connect();
+    other.send(&["CONFIG", "SET", "sharded", "yes"]).expect("it is connected");
+    let reply = other.recv_within(2 * SETTLES).expect("it is connected").map(|reply| reply.to_string());
+    assert_eq!(reply.as_deref(), Some("+OK"), "{}", cluster.logs());
+    signal(&cluster.nodes[1], "CONT");
+    let reply = client.recv().expect("a reply").to_string();
+    assert!(reply.starts_with("-UNKNOWN"), "{reply}");
+    await_sharding(&cluster, "yes", 0);
+}
+
+#[test]
+fn a_client_need_not_wait_and_another_node_may_die() {
+    let mut cluster = filled(&[]);
+    drop(begin(&cluster, "CONFIG SET sharded no"));
+    drop(cluster.nodes.pop());
+    await_sharding(&cluster, "no", 16);
+}
+
+#[test]
+fn a_command_that_only_its_node_may_run_is_undone() {
+    let mut cluster = filled(&[]);
+    let _client = begin(&cluster, "CONFIG SET sharded no maxclients 77");
+    end_second(&mut cluster, "KILL");
+    cluster.await_that("it is given up", || cluster.logs().contains("is undone"));
+    await_sharding(&cluster, "yes", 0);
+    assert!(!says(&mut cluster.nodes[0].connect(), "CONFIG GET maxclients").contains("\"77\""));
+}
+
+#[test]
+fn a_cache_is_unsharded_although_the_node_dies() {
+    let mut cluster = filled(&[]);
+    assert_eq!(says(&mut cluster.nodes[0].connect(), "CACHE SET jobs db=1"), "+OK");
+    let _client = begin(&cluster, "CACHE SET jobs sharded=no");
+    end_second(&mut cluster, "KILL");
+    await_sharding(&cluster, "yes", 1);
+    let mut client = cluster.nodes[1].connect();
+    let replies = pipeline(&mut client, ["CACHE DROP jobs", "CACHE LIST", "CLUSTER REGION LIST"]);
+    assert_eq!(replies, ["+OK", "[]", "[]"]);
+}
