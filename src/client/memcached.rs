@@ -116,6 +116,29 @@ pub(super) fn values_len(input: &[u8], scanned: &mut usize) -> Result<Option<usi
     }
 }
 
+/// The length of the reply to `stats` at the start of `input`.
+pub(super) fn stats_len(input: &[u8]) -> Result<Option<usize>, ClientError> {
+    let mut len = 0;
+    while let Some((line, next)) = line(&input[len..])? {
+        len += next;
+        if line == b"END" || is_error(line) {
+            return Ok(Some(len));
+        }
+        if !line.starts_with(b"STAT ") {
+            return Err(garbled(line));
+        }
+    }
+    Ok(None)
+}
+
+/// The number with this `name` in the `reply` to `stats`.
+pub(crate) fn stat(reply: &[u8], name: &[u8]) -> Option<i64> {
+    let mut lines = reply.split(|byte| *byte == b'\n');
+    let digits =
+        lines.find_map(|line| line.strip_prefix(b"STAT ")?.strip_prefix(name)?.strip_prefix(b" "))?;
+    str::from_utf8(digits.trim_ascii_end()).ok()?.parse().ok()
+}
+
 /// The length of the reply to any other request of the text protocol. It is an error, or its first word `is_expected`.
 pub(super) fn line_len(input: &[u8], is_expected: fn(&[u8]) -> bool) -> Result<Option<usize>, ClientError> {
     let Some((line, next)) = line(input)? else { return Ok(None) };

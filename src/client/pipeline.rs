@@ -50,6 +50,8 @@ pub(crate) enum Expect {
     Resp(usize),
     /// Items and `END`.
     Values,
+    /// Statistics and `END`.
+    Stats,
     /// One line, for a classic command without data.
     Line,
     /// One line, for a classic or meta command with data.
@@ -499,6 +501,7 @@ impl Reader {
                 Ok(Some(self.scanned))
             }
             Expect::Values => memcached::values_len(input, &mut self.scanned),
+            Expect::Stats => memcached::stats_len(input),
             Expect::Line => memcached::line_len(input, |word| {
                 matches!(word, b"DELETED" | b"NOT_FOUND" | b"TOUCHED" | b"OK" | b"VERSION")
                     || word.iter().all(u8::is_ascii_digit)

@@ -7,6 +7,7 @@
 
 pub(crate) mod aside;
 pub(crate) mod claim;
+mod complete;
 mod coordinator;
 pub(crate) mod export;
 pub(crate) mod file;

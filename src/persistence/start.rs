@@ -3,7 +3,7 @@
 use super::load::{self, Source};
 use super::log::newest::{self, Newest};
 use super::log::{self, replay::Replay};
-use super::{aside, origin, spare};
+use super::{aside, complete, origin, spare};
 use crate::config::{Config, id};
 use crate::engine::replay::Replayer;
 use crate::state::State;
@@ -65,7 +65,7 @@ pub(crate) fn restore(state: &State, cluster: Option<u64>) {
         );
     }
     let resume = |_| if state.cluster.is_on() { Ok(()) } else { state.resume_warm_mode() };
-    match loaded.and_then(resume).and_then(|()| log::open(state)) {
+    match loaded.and_then(resume).and_then(|()| complete::forget(state)).and_then(|()| log::open(state)) {
         Ok(()) => _ = state.snapshots.set(Condition::Loading, false),
         Err(_) if state.is_stopping() => {}
         Err(why) => state.fail(why),
@@ -117,6 +117,9 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
         if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
             restore_debts(state, own)?;
             state.withhold_debts();
+        }
+        if !complete::is_noted(state) {
+            state.suspect_keys();
         }
         if description.is_some_and(|description| description.copies.contains(&None)) {
             tracing::warn!(

@@ -3,8 +3,8 @@
 //! A lone node holds its clients' requests, saves, and goes on serving if it cannot, as Redis does. A member of a cluster
 //! first hands over its partitions, and saves what it has left when all its threads have ended.
 
-use super::session;
 use super::snapshot::{self, Scope, Snapshot, await_turn};
+use super::{complete, session};
 use crate::config::Config;
 use crate::config::table::Id;
 use crate::state::State;
@@ -36,7 +36,9 @@ pub(crate) async fn stop(state: &Arc<State>, how: Stop) -> bool {
         let saved = super::unblocked(move || {
             hold(&shared)?;
             tracing::info!("Saving the final RDB snapshot before exiting.");
-            save_all(&shared).inspect_err(|_| _ = shared.snapshots.set(Condition::Held, false))
+            save_all(&shared).inspect_err(|_| _ = shared.snapshots.set(Condition::Held, false))?;
+            complete::note(&shared);
+            Ok(())
         });
         let is_saved = saved.await.is_ok();
         state.snapshots.status().saves_at_exit = false;
@@ -100,9 +102,8 @@ pub(crate) fn exit(state: &State) {
         })
     });
     let snapshot = snapshot.ok_or_else(|| SnapshotError::from("a script or another snapshot has not ended"));
-    if let Err(why) =
-        snapshot.and_then(|snapshot| session::save(state, snapshot, Purpose::Foreground, &mut || false))
-    {
-        state.fail(format!("the node has stopped without saving its data: {}", why.text()));
+    match snapshot.and_then(|snapshot| session::save(state, snapshot, Purpose::Foreground, &mut || false)) {
+        Ok(()) => complete::note(state),
+        Err(why) => state.fail(format!("the node has stopped without saving its data: {}", why.text())),
     }
 }

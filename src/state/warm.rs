@@ -20,6 +20,7 @@ use super::caches::bit;
 use super::keyspace::partition::PartitionSet;
 use super::stats::{Counter, Stats};
 use super::sync::event_count::EventCount;
+use super::sync::mailbox::Mailbox;
 use crate::config::upstream::Settings;
 use parking_lot::Mutex;
 use payment::Flush;
@@ -158,6 +159,8 @@ pub(crate) struct Warm {
     pub transactions: TransactionWaits,
     /// Grows whenever there may be notes to maintain.
     pub woken: EventCount,
+    /// The partitions that have keys to check.
+    pub unchecked: Mailbox<u8>,
     /// The partitions that may have payments to begin or to settle.
     due: Mutex<PartitionSet>,
     became_due: EventCount,

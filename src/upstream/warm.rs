@@ -4,6 +4,7 @@
 //! it has not declared, although it blocks its worker. The thread never waits for a partition.
 
 mod ahead;
+mod checks;
 mod drain;
 mod flush;
 mod memcached;
@@ -100,6 +101,7 @@ pub(crate) async fn run(net: Net) {
     let failed =
         |error: &std::io::Error| state.fail(format!("cannot start the thread of warm mode: {error}"));
     let _thread = Joined(thread.inspect_err(failed).ok());
+    spawn_local(checks::run(Rc::clone(&net)));
     while let Some(notice) = noticed.recv().await {
         spawn_local(notice.spread(Rc::clone(&net)));
     }
@@ -242,7 +244,9 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         (fetch.abandoned.is_empty() || !is_abandoned(&fetch.abandoned, &name(&pool, target)))
             && fetch.sources.as_ref().is_none_or(|sources| sources.contains(&identity(&pool, target)))
     };
-    for target in pool.holders(&fetch.key).into_iter().filter(is_read) {
+    let mut targets = pool.holders(&fetch.key);
+    targets.retain(|target| is_read(target));
+    for &target in &targets {
         let (state, pool, fetch) = (Arc::clone(state), Rc::clone(&pool), Arc::clone(fetch));
         asked.spawn_local(erased(async move {
             match pool.settings().kind {
@@ -255,7 +259,7 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         let mut outcome = Outcome::Missing;
         while let Some(found) = asked.join_next().await {
             match found {
-                Ok(Ok(Some(_))) if evict::has_no_room(state, fetch.db) => {
+                Ok(Ok(Some(_))) if fetch.check.is_none() && evict::has_no_room(state, fetch.db) => {
                     return Outcome::Failed(Refusal::NoRoom);
                 }
                 Ok(Ok(Some((entry, lifetime)))) => {
@@ -271,7 +275,10 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
     let outcome = timeout(pool.settings().timeout, first).await.unwrap_or(Outcome::Failed(Refusal::Silent));
     // A request that runs into its own timeout marks its server as failed, so that the next ones do not wait.
     asked.detach_all();
-    outcome
+    match (outcome, fetch.check) {
+        (Outcome::Missing, Some(mirrored_ms)) => checks::lack(&pool, &targets, mirrored_ms).await,
+        (outcome, _) => outcome,
+    }
 }
 
 /// Gives the `entry` that `fetch` has found the `lifetime` that it had at the Unix time `asked_ms`.

@@ -1,6 +1,7 @@
 //! Tests of warm mode: misses are fetched from old servers, and writes remove or copy keys there.
 
 mod copies;
+mod crashes;
 mod faults;
 mod flushes;
 mod harmless;

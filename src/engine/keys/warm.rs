@@ -48,6 +48,8 @@ pub(super) struct Written {
     keys: BTreeMap<DbKey, (Touch, Option<Change>)>,
     /// The keys that count as missing because their memcached has failed.
     unfetched: BTreeSet<DbKey>,
+    /// The keys whose values it has edited while upstream may have had later ones, even if it has emptied them by that.
+    edited_suspects: BTreeSet<DbKey>,
     /// Whether the command has fetched its keys.
     has_fetched: bool,
 }
@@ -177,7 +179,10 @@ impl Keys<'_> {
     #[cold]
     fn note_written(&mut self, key: &[u8], touch: Touch) {
         let db = self.db;
-        if self.warm_at(db, key).is_some() {
+        if let Some(at) = self.warm_at(db, key) {
+            if touch == Touch::Edited && self.held[at].1.suspects(db, key) {
+                self.rare().written.edited_suspects.insert((db, key.into()));
+            }
             let (known, _) = self.rare().written.keys.entry((db, key.into())).or_insert((touch, None));
             *known = touch.max(*known);
         }
@@ -221,6 +226,7 @@ impl Keys<'_> {
         let repeatable = request.filter(|(command, args)| is_repeatable(command, *args));
         for (id, (touch, steps)) in std::mem::take(&mut self.rare().written.keys) {
             let ((db, key), has_failed) = ((id.0, &*id.1), self.rare().written.unfetched.contains(&id));
+            let is_edited_suspect = self.rare().written.edited_suspects.remove(&id);
             let Some(at) = self.warm_at(db, key).filter(|_| writes || touch != Touch::Edited) else {
                 continue;
             };
@@ -231,6 +237,8 @@ impl Keys<'_> {
             let is_blind = if weight.is_some() { touch != Touch::Replaced } else { notes.withholds(key) };
             let change = match touch {
                 _ if is_blind && notes.plan.phase != Phase::Warm => Change::Blind,
+                _ if is_edited_suspect => Change::Blind,
+                Touch::Changed if notes.suspects(key) => Change::Blind,
                 Touch::Lifetime => Change::Lifetime,
                 Touch::Edited if notes.plan.copies && weight > Some(SMALL_BYTES) => steps
                     .or_else(|| repeatable.map(|(_, args)| Change::step(args.iter())))

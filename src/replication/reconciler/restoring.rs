@@ -270,6 +270,9 @@ impl Reconciler {
     fn confirm(&mut self, state: &State, partition: &mut Partition, number: u8, map: &Metadata, now_ns: u64) {
         self.restoring.partitions.remove(&number);
         let Some(mut own) = partition.replication.take() else { return };
+        if own.restored.is_some_and(|restored| restored.source == Source::Snapshot) {
+            partition.suspect_keys(state);
+        }
         let sharding = state.keyspace.sharding();
         let filed_by = own.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
         if !own.is_whole {

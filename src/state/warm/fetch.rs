@@ -22,6 +22,10 @@ pub(crate) enum Outcome {
     /// A request has stored what was found.
     Taken,
     Missing,
+    /// The servers lack a key that is being checked. That only means that it `is_deleted` if they cannot have lost it.
+    Lacking {
+        is_deleted: bool,
+    },
     Failed(Refusal),
 }
 
@@ -35,6 +39,8 @@ pub(crate) struct Fetch {
     pub abandoned: Vec<String>,
     /// The only ones that may be, if the key has been written.
     pub sources: Option<Vec<ServerId>>,
+    /// For the check of a key from a snapshot: [`Notes::mirrored_ms`].
+    pub check: Option<i64>,
     /// Whether the key has been written since. Earlier fetches of the key share this, as their clients may still rely on a miss.
     is_outdated: Arc<AtomicBool>,
     /// Whether its cache has given a lifetime to a value that has none upstream.
@@ -53,6 +59,7 @@ impl Fetch {
             epoch,
             abandoned: notes.abandoned.clone(),
             sources: notes.sources(key).map(Vec::from),
+            check: notes.awaits_check(key).then(|| notes.mirrored_ms()),
             is_outdated: notes
                 .fetches
                 .get(key)
@@ -89,8 +96,9 @@ impl Fetch {
         matches!(*self.outcome.lock(), Outcome::Pending)
     }
 
+    /// Whether it has found something that a request has yet to store: a value, or that a checked key is lacking.
     pub(crate) fn has_found(&self) -> bool {
-        matches!(*self.outcome.lock(), Outcome::Found(_))
+        matches!(*self.outcome.lock(), Outcome::Found(_) | Outcome::Lacking { .. })
     }
 
     /// Blocks the thread until it has ended; it fails after `timeout`.
@@ -105,10 +113,19 @@ impl Fetch {
         let mut outcome = self.outcome.lock();
         match std::mem::replace(&mut *outcome, Outcome::Taken) {
             Outcome::Found(entry) if !entry.is_expired(now_ms) => return Some(entry),
+            Outcome::Found(_) if self.check.is_some() => *outcome = Outcome::Lacking { is_deleted: true },
             Outcome::Found(_) => *outcome = Outcome::Missing,
             other => *outcome = other,
         }
         None
+    }
+
+    /// Takes the finding that the servers lack a checked key, and returns whether it is deleted.
+    pub(crate) fn take_lack(&self) -> Option<bool> {
+        let mut outcome = self.outcome.lock();
+        let Outcome::Lacking { is_deleted } = *outcome else { return None };
+        *outcome = Outcome::Missing;
+        Some(is_deleted)
     }
 }
 
@@ -155,7 +172,7 @@ impl Fetches {
             // The key may have been written, copied and evicted since.
             Outcome::Missing => !fetch.is_outdated.load(Ordering::Relaxed),
             Outcome::Failed(_) => true,
-            Outcome::Pending | Outcome::Found(_) | Outcome::Taken => false,
+            Outcome::Pending | Outcome::Found(_) | Outcome::Lacking { .. } | Outcome::Taken => false,
         })
     }
 

@@ -7,9 +7,11 @@
 //! server. Only if Shoal has lost the key's newer value is the older one fetched again.
 
 mod paying;
+mod suspects;
 mod telling;
 
 pub(crate) use paying::Backlog;
+pub(crate) use suspects::Trust;
 
 use super::payment::{Change, Flush, Life};
 use super::plan::{History, Phase, Plan};
@@ -22,6 +24,7 @@ use hashbrown::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use suspects::Suspicion;
 
 /// Takes the records for replicas and the log.
 pub(crate) type Tell<'t> = &'t mut dyn FnMut(Record);
@@ -156,6 +159,11 @@ pub(crate) struct Notes {
     recovered: usize,
     /// Whether `plan` is that of a snapshot. A change since then must not send the old values once more.
     has_saved_plan: bool,
+    trust: Trust,
+    /// The hashes of the suspects that are not withheld. Only a primary in warm mode lists them.
+    suspects: Option<HashSet<u64>>,
+    /// Whether upstream had all keys when the snapshot that they come from was taken.
+    was_mirrored: bool,
 }
 
 impl Notes {
@@ -165,6 +173,7 @@ impl Notes {
             || self.distrusts_servers()
             || self.flush.is_some()
             || self.standing != Standing::Apart
+            || self.trust.suspicion != Suspicion::None
     }
 
     /// Whether a key that the servers have confirmed may not come back from them.
@@ -255,6 +264,7 @@ impl Notes {
 
     fn owed(&mut self, key: &[u8]) -> &mut Owed {
         self.outdate_fetch(key);
+        self.clear_suspect(key);
         let was_written = self.resting.remove(key).is_some() | self.withheld.remove(key);
         let owed = self.keys.entry(key.into()).or_default();
         owed.is_written |= was_written;
@@ -303,6 +313,7 @@ impl Notes {
 
     fn withhold(&mut self, key: &[u8]) {
         self.outdate_fetch(key);
+        self.clear_suspect(key);
         self.keys.remove(key);
         self.resting.remove(key);
         self.withheld.insert(key.into());
@@ -312,6 +323,7 @@ impl Notes {
     /// Withholds what a snapshot with the keys of `table` says is owed. It may have been paid since, and upstream may have
     /// later writes, which a second payment would undo. Returns the number of withheld keys.
     pub(crate) fn withhold_all(&mut self, table: &Db) -> usize {
+        self.was_mirrored = self.allow_checks();
         for (key, owed) in std::mem::take(&mut self.keys) {
             let is_lost = owed.should_exist(unix_ms()) && Life::of(table, &key).is_none();
             if !is_lost {
@@ -331,6 +343,7 @@ impl Notes {
         self.follows_failed_flush |= !std::mem::take(&mut self.abandoned).is_empty();
         self.flush = Some(flush);
         self.withheld.clear();
+        self.clear_suspects();
         self.resting.values_mut().for_each(|resting| resting.life = None);
         // A payment in flight may reach its server after the flush.
         for owed in self.keys.values_mut() {
@@ -345,6 +358,7 @@ impl Notes {
         let is_outdated = self.keys.get(key).is_some_and(|owed| owed.life.is_some());
         if (is_outdated || had_tags && self.plan.copies) && !self.withholds(key) {
             let change = match self.plan.phase {
+                Phase::Warm if self.suspects(key) => Change::Blind,
                 Phase::Warm => Change::Whole,
                 Phase::Ended => Change::Blind,
                 Phase::Off | Phase::Proxy => return,
@@ -356,8 +370,11 @@ impl Notes {
 
     /// Notes that the partition has no key that upstream could lack.
     pub(crate) fn note_empty(&mut self) {
+        self.clear_suspects();
         if self.withheld.is_empty() {
-            (self.standing, self.cursor, self.has_unfit) = (Standing::Mirrored, 0, false);
+            self.note_mirrored();
+            self.cursor = 0;
+            self.has_unfit = false;
         }
     }
 
@@ -374,6 +391,7 @@ impl Notes {
         self.told.forgotten_keys.extend(all);
         self.told.forgotten_servers.append(&mut self.abandoned);
         self.late_flushers.clear();
+        self.clear_suspects();
         self.told.has_forgotten_flush |= self.flush.take().is_some();
         (self.standing, self.has_moved) = (Standing::Apart, false);
     }
@@ -415,6 +433,8 @@ impl Notes {
                 self.standing = if plan.copies { Standing::Apart } else { Standing::Ahead };
             }
             self.move_to(plan.layout);
+        } else {
+            self.suspects = None;
         }
     }
 
@@ -430,6 +450,7 @@ impl Notes {
         if self.standing == Standing::Mirrored {
             self.standing = Standing::Ahead;
         }
+        self.stop_checks();
         for (key, Resting { confirmed, life }) in std::mem::take(&mut self.resting) {
             self.keys.insert(key, Owed { confirmed, life, is_written: true, ..Owed::default() });
         }

@@ -39,6 +39,13 @@ pub(crate) struct Plan {
     pub has_moved: bool,
 }
 
+impl Plan {
+    /// Whether the servers get the values that clients write.
+    pub(crate) fn is_copying(self) -> bool {
+        self.phase == Phase::Warm && self.copies
+    }
+}
+
 /// A hash of the settings that decide where each key is. It is stored, so it must stay the same for the same settings.
 pub(crate) fn layout(settings: &Settings) -> u64 {
     let Settings { kind, hash, distribution, hash_tag, db, .. } = settings;

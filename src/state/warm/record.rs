@@ -1,18 +1,20 @@
 //! The effects by which replicas, the log and snapshots get a partition's notes.
 //!
-//! The format has kinds only for [`Debt`]s. A [`Remark`] is written as the end of a debt about a server that cannot exist.
+//! The format has kinds only for [`Debt`]s. A [`Remark`] or a [`Trust`] is written as the end of a debt about a server that cannot exist.
 
 use super::ServerId;
-use super::notes::Standing;
+use super::notes::{Standing, Trust};
 use super::payment::Life;
 use super::plan::History;
 use crate::cluster::metadata::NodeId;
 use crate::state::replication::effect::{self, UpstreamRecord};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// No server's name begins with this.
+/// No server's name begins with one of these. Version 0.2.0 takes a remark that it does not know for damage, but ignores the second.
 const REMARK: char = '+';
+const TRUST: char = '?';
 
 /// Something that is outdated upstream.
 #[derive(Clone, Copy)]
@@ -49,6 +51,7 @@ pub(crate) enum Record<'a> {
     Owed(Debt<'a>),
     Paid(Debt<'a>),
     Remark(Remark),
+    Trust(Trust),
 }
 
 impl<'a> Record<'a> {
@@ -58,8 +61,10 @@ impl<'a> Record<'a> {
             Record::Owed(debt) => (true, *debt),
             Record::Paid(debt) => (false, *debt),
             Record::Remark(remark) => {
-                let text = BASE64_STANDARD.encode(postcard::to_stdvec(remark).expect("it is plain data"));
-                return Record::Paid(Debt::Abandoned(&format!("{REMARK}{text}"))).write(out, db);
+                return Record::Paid(Debt::Abandoned(&as_name(REMARK, remark))).write(out, db);
+            }
+            Record::Trust(trust) => {
+                return Record::Paid(Debt::Abandoned(&as_name(TRUST, trust))).write(out, db);
             }
         };
         let (tag, name) = match debt {
@@ -78,11 +83,24 @@ impl<'a> Record<'a> {
             (2, server) => Debt::Abandoned(std::str::from_utf8(server).ok()?),
             _ => return None,
         };
-        if let Debt::Abandoned(name) = debt
-            && let Some(text) = name.strip_prefix(REMARK)
-        {
-            return postcard::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok().map(Record::Remark);
+        match debt {
+            Debt::Abandoned(name) if let Some(text) = name.strip_prefix(REMARK) => {
+                of_name(text).map(Record::Remark)
+            }
+            Debt::Abandoned(name) if let Some(text) = name.strip_prefix(TRUST) => {
+                of_name(text).map(Record::Trust)
+            }
+            _ => Some(if stored.is_owed { Record::Owed(debt) } else { Record::Paid(debt) }),
         }
-        Some(if stored.is_owed { Record::Owed(debt) } else { Record::Paid(debt) })
     }
+}
+
+/// The name of a server that stands for `value`.
+fn as_name(kind: char, value: &impl Serialize) -> String {
+    format!("{kind}{}", BASE64_STANDARD.encode(postcard::to_stdvec(value).expect("it is plain data")))
+}
+
+/// The value in the `text` that follows the first character of such a name.
+fn of_name<T: DeserializeOwned>(text: &str) -> Option<T> {
+    postcard::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok()
 }

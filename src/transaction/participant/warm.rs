@@ -75,6 +75,11 @@ pub(super) fn debts_of(
             *debt = Change::Blind;
         }
     }
+    for ((db, key), debt) in &mut debts {
+        if partition.suspects(*db, key) && !debt.is_lifetime() {
+            *debt = Change::Blind;
+        }
+    }
     debts.into_iter().collect()
 }
 

@@ -3,6 +3,7 @@
 //! Only a fetch that is listed in the partition's notes may be stored, and a write takes it off the list. Both happen under
 //! the partition's lock, so an old value never overtakes a write.
 
+mod checks;
 mod upkeep;
 
 use super::Partition;
@@ -16,7 +17,7 @@ use crate::state::warm::payment::{Change, Flush};
 use crate::state::warm::plan::{Phase, Plan};
 use crate::state::warm::record::Record;
 use crate::state::warm::{Access, Fetch, Fetches, Job, Promise, Refusal};
-use crate::store::attachment::{Lock, Tags};
+use crate::store::attachment::{Attachment, Lock, Tags};
 use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
@@ -83,14 +84,19 @@ impl Partition {
             Phase::Warm if access != Access::Read && state.warm.holds_writes(db) => Err(Refusal::Switching),
             Phase::Warm if !is_redis => Ok(()),
             Phase::Warm if access != Access::Read && state.warm.is_far_behind() => Err(Refusal::FarBehind),
-            Phase::Warm => fetches
-                .failure(db, key)
-                .filter(|_| access != Access::Replace && !self.knows(db, key))
-                .map_or(Ok(()), Err),
+            Phase::Warm => {
+                // A key of a snapshot may be read unchecked, but no write must build on it.
+                let needs_value = || match access {
+                    Access::Read => !self.knows(db, key),
+                    Access::Update => !self.knows(db, key) || self.awaits_check(db, key),
+                    Access::Replace => false,
+                };
+                fetches.failure(db, key).filter(|_| needs_value()).map_or(Ok(()), Err)
+            }
         }
     }
 
-    /// Gives a missing `key` the value that upstream has, for a command that is about to read it; returns whether there
+    /// Gives a missing or unchecked `key` the value that upstream has, for a command that is about to read it; returns whether there
     /// is one. The thread blocks unless the request has waited for the fetch.
     pub(crate) fn load(
         &mut self,
@@ -100,29 +106,36 @@ impl Partition {
         fetches: &mut Fetches,
     ) -> bool {
         stats.warm.reads.add(1);
-        let Some(fetch) = self.fetch(state, db, key, fetches) else { return false };
+        let fetch = self.fetch(state, db, key, fetches);
+        self.clear_missing_suspect(db, key);
+        let Some(fetch) = fetch else { return false };
         if fetch.is_pending() {
             fetch.block(
                 state.upstreams.of(db).map(|upstream| upstream.settings.timeout * 2).unwrap_or_default(),
             );
         }
         let Some(mut entry) = fetch.take(now_ms) else {
+            self.conclude_lack(state, &fetch);
             fetches.join(&fetch, false);
             return false;
         };
-        stats.warm.hits.add(1);
-        let recorder = Recorder::of(state, db);
-        entry.set_clock(recorder.fresh(now_ms));
-        if let Some(lock) = self.dbs[db].remove(hash(key), key).and_then(|old| old.lock(now_ms)) {
-            entry = entry.with_lock(Some(Lock { is_placeholder: false, ..lock }));
+        self.notes(state, db).clear_suspect(key);
+        let (recorder, old) = (Recorder::of(state, db), self.dbs[db].remove(hash(key), key));
+        // Upstream knows nothing of locks, tags and accesses.
+        if let Some(old) = &old {
+            let lock = old.lock(now_ms).map(|lock| Lock { is_placeholder: false, ..lock });
+            entry.set_attachment(Attachment { lock, tags: old.attachment().tags });
         }
+        let replaced = old.filter(|old| !old.is_placeholder());
+        entry.set_clock(replaced.as_ref().map_or_else(|| recorder.fresh(now_ms), Entry::clock));
+        stats.warm.hits.add(replaced.is_none().into());
         // Like an expiry, this is not undone with a transaction; what the command then does to the value is.
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.note_expired(db, key);
             uncommitted.save_copy(db, &entry);
         }
         self.dbs[db].insert(entry, now_ms);
-        if recorder.is_adaptive() {
+        if recorder.is_adaptive() && replaced.is_none() {
             recorder.created(&mut self.dbs[db], hash(key), key, now_ms);
         }
         state.key_changed(self, db, key, NOBODY);
@@ -145,7 +158,10 @@ impl Partition {
 
     /// The fetch that may have a value for `key`, which is started if there is none.
     fn fetch(&mut self, state: &State, db: usize, key: &[u8], fetches: &Fetches) -> Option<Arc<Fetch>> {
-        if !self.is_led() || self.notes(state, db).plan.phase != Phase::Warm || self.knows(db, key) {
+        if !self.is_led() || self.notes(state, db).plan.phase != Phase::Warm {
+            return None;
+        }
+        if self.knows(db, key) && !self.awaits_check(db, key) {
             return None;
         }
         let epoch = self.replication.as_ref().map_or(0, |own| own.epoch);
@@ -177,7 +193,7 @@ impl Partition {
             let change = match change {
                 Change::Blind if notes.supersedes(key) => Change::Whole,
                 // A lifetime does not settle which value is right, and steps may not fit upstream's.
-                Change::Lifetime if notes.withholds(key) => return,
+                Change::Lifetime if notes.withholds(key) || notes.suspects(key) => return,
                 Change::Steps(..) if notes.withholds(key) => Change::Whole,
                 change => change,
             };
@@ -299,6 +315,7 @@ impl Partition {
         {
             notes.note_empty();
         }
+        notes.list_suspects(&self.dbs[db]);
         notes
     }
 

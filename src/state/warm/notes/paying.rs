@@ -167,18 +167,20 @@ impl Notes {
 
     /// Goes on with copying all keys of `table`, if that is wanted and the last ones have arrived.
     pub(crate) fn catch_up(&mut self, table: &Db, tell: Tell) {
-        let is_wanted = self.plan.phase == Phase::Warm && self.plan.copies;
+        let is_wanted = self.plan.is_copying() && !self.is_checking();
         let has_room =
             |notes: &Notes| notes.due.len() < CATCH_UP_KEYS && notes.keys.len() < 64 * CATCH_UP_KEYS;
         while is_wanted && self.standing == Standing::Ahead && has_room(self) {
             std::mem::take(&mut self.withheld).iter().for_each(|key| self.owe_copy(table, key, tell));
+            // With suspects that cannot be checked, only the operator begins this.
+            self.clear_suspects();
             self.cursor = table.scan(self.cursor, CATCH_UP_KEYS, |entry| {
                 if !entry.is_placeholder() {
                     self.owe_copy(table, entry.key(), tell);
                 }
             });
             if self.cursor == 0 {
-                self.standing = Standing::Mirrored;
+                self.note_mirrored();
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Turns notes into records (`state/warm/record.rs`) for replicas, the log and snapshots, and those back into notes.
 
-use super::{Doubt, Flushing, Notes, Resting, Standing, Tell};
+use super::{Doubt, Flushing, Notes, Resting, Standing, Tell, Trust};
 use crate::cluster::metadata::NodeId;
 use crate::state::warm::payment::{Change, Life};
 use crate::state::warm::plan::History;
@@ -13,6 +13,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct Told {
     standing: (u64, Standing),
+    trust: Trust,
     history: Option<Arc<History>>,
     late_flushers: Vec<NodeId>,
     /// The debts that only they still have.
@@ -64,9 +65,10 @@ impl Notes {
         }
     }
 
-    /// Tells the standing, the history and the late flushers, if they have changed.
+    /// Tells the standing, the trust, the history and the late flushers, if they have changed.
     pub(crate) fn tell_standing(&mut self, tell: Tell) {
         self.tell_forgotten(tell);
+        self.review_trust();
         if self.standing != Standing::Ahead && std::mem::take(&mut self.has_unfit) {
             self.standing = Standing::Apart;
         }
@@ -80,6 +82,10 @@ impl Notes {
         }
         if std::mem::replace(&mut self.told.standing, (self.layout, self.standing)) != self.told.standing {
             tell(Record::Remark(Remark::Standing(self.layout, self.standing)));
+            self.told.trust = Trust::default();
+        }
+        if std::mem::replace(&mut self.told.trust, self.trust) != self.trust {
+            tell(Record::Trust(self.trust));
         }
     }
 
@@ -106,6 +112,9 @@ impl Notes {
             // These records have set it apart.
             tell(standing());
         }
+        if self.trust != Trust::default() {
+            tell(Record::Trust(self.trust));
+        }
     }
 
     /// Applies what another process has told.
@@ -120,8 +129,15 @@ impl Notes {
             Record::Paid(Debt::Flush) => self.flush = None,
             Record::Paid(Debt::Abandoned(server)) => self.abandoned.retain(|other| other != server),
             Record::Remark(remark) => self.follow_remark(remark),
+            Record::Trust(trust) => self.follow_trust(trust),
         }
+        self.suspects = None;
         (self.version, self.cursor) = (0, 0);
+    }
+
+    fn follow_trust(&mut self, trust: Trust) {
+        self.trust = trust;
+        self.told.trust = trust;
     }
 
     fn follow_remark(&mut self, remark: Remark) {
@@ -145,6 +161,8 @@ impl Notes {
             Remark::Standing(layout, standing) => {
                 self.move_to(layout);
                 (self.standing, self.told.standing) = (standing, (layout, standing));
+                // The trust follows, unless the primary is of a version that does not keep it up to date.
+                self.follow_trust(Trust::default());
             }
             Remark::LateFlushers(nodes) => {
                 (self.told.late_flushers, self.late_flushers) = (nodes.clone(), nodes)

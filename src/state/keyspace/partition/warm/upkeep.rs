@@ -118,6 +118,9 @@ impl Partition {
             notes.fetches.retain(|_, fetch| fetch.is_in_use());
             notes.has_records() || state.tracks_writes(*db)
         });
+        if self.is_led() && self.warm.values().any(Notes::is_checking) {
+            state.warm.unchecked.send(number);
+        }
         if self.warm.values().any(Notes::need_maintenance) {
             backlog.has_notes = true;
             state.warm.note_due(number);

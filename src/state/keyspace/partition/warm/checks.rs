@@ -1,0 +1,122 @@
+//! What is done to the keys of a snapshot, of which upstream may have later values (`state/warm/notes/suspects.rs`).
+
+use crate::state::keyspace::partition::Partition;
+use crate::state::pubsub::tracking::NOBODY;
+use crate::state::stats::WorkerStats;
+use crate::state::warm::payment::Change;
+use crate::state::warm::{Fetch, Fetches, Refusal};
+use crate::state::{State, unix_ms};
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+
+/// How many keys are checked at once in the background.
+const BATCH_KEYS: usize = 64;
+
+impl Partition {
+    /// Suspects the keys of a copy that comes from a snapshot, and is about to be served.
+    pub(crate) fn suspect_keys(&mut self, state: &State) {
+        if !state.warm.is_on() && self.warm.is_empty() {
+            return;
+        }
+        for db in 0..state.keyspace.databases() {
+            let plan = state.warm.plans.of(db);
+            let is_concerned = self.warm.contains_key(&db) || (plan.is_copying() && !self.dbs[db].is_empty());
+            if is_concerned && self.warm.entry(db).or_default().suspect_all(plan) {
+                state.warm.wake();
+            }
+        }
+    }
+
+    /// Whether upstream may have later writes of `key` than Shoal.
+    pub(crate) fn suspects(&self, db: usize, key: &[u8]) -> bool {
+        self.warm.get(&db).is_some_and(|notes| notes.suspects(key))
+    }
+
+    pub(super) fn awaits_check(&self, db: usize, key: &[u8]) -> bool {
+        self.warm.get(&db).is_some_and(|notes| notes.awaits_check(key))
+    }
+
+    /// Clears a suspect that has expired or been evicted, as nothing can build on its value any more.
+    pub(super) fn clear_missing_suspect(&mut self, db: usize, key: &[u8]) {
+        if let Some(notes) = self.warm.get_mut(&db).filter(|notes| notes.suspects(key))
+            && self.dbs[db].find(hash(key), key).is_none_or(|entry| entry.is_placeholder())
+        {
+            notes.clear_suspect(key);
+        }
+    }
+
+    /// Ends the check of a key, if its `fetch` has found that upstream lacks it.
+    pub(super) fn conclude_lack(&mut self, state: &State, fetch: &Fetch) {
+        let (db, key) = (fetch.db, &*fetch.key);
+        let Some(is_deleted) = fetch.take_lack() else { return };
+        let Some(notes) = self.warm.get_mut(&db).filter(|notes| notes.awaits_check(key)) else { return };
+        notes.clear_suspect(key);
+        if !is_deleted || notes.mirrored_ms() == 0 {
+            return;
+        }
+        // Like an expiry, this is not undone with a transaction.
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.note_expired(db, key);
+        }
+        self.dbs[db].remove(hash(key), key);
+        state.key_changed(self, db, key, NOBODY);
+        self.note_states();
+    }
+
+    /// The databases whose keys this node has to check.
+    pub(crate) fn checked_databases(&self) -> Vec<usize> {
+        let checking = self.warm.iter().filter(|(_, notes)| self.is_led() && notes.is_checking());
+        checking.map(|(db, _)| *db).collect()
+    }
+
+    /// A value that stays the same while the suspects of database `db` only get fewer; `None` if none are checked here.
+    pub(crate) fn term_of_checks(&mut self, state: &State, db: usize) -> Option<(u64, u64)> {
+        if !self.is_led() || !state.is_warming(db) {
+            return None;
+        }
+        let epoch = self.replication.as_ref().map_or(0, |own| own.epoch);
+        let notes = self.notes(state, db);
+        notes.is_checking().then_some((epoch, notes.version))
+    }
+
+    /// Starts the `fetches` for the next suspects from `cursor` on, and returns these keys.
+    pub(crate) fn begin_checks(
+        &mut self,
+        state: &State,
+        db: usize,
+        cursor: &mut u64,
+        fetches: &mut Fetches,
+    ) -> Vec<Box<[u8]>> {
+        let mut keys: Vec<Box<[u8]>> = Vec::new();
+        *cursor = self.dbs[db].scan(*cursor, BATCH_KEYS, |entry| {
+            if self.awaits_check(db, entry.key()) {
+                keys.push(entry.key().into());
+            }
+        });
+        for key in &keys {
+            self.needs_fetch(state, db, key, fetches);
+        }
+        keys
+    }
+
+    /// Stores what the `fetches` have found for these `keys`; false if some have yet to be checked.
+    pub(crate) fn end_checks(
+        &mut self,
+        (state, stats): (&State, &WorkerStats),
+        db: usize,
+        keys: &[Box<[u8]>],
+        fetches: &mut Fetches,
+    ) -> bool {
+        for key in keys {
+            if !self.awaits_check(db, key) || self.needs_fetch(state, db, key, fetches) {
+                continue;
+            }
+            self.load((state, stats), (db, key), unix_ms(), fetches);
+            // No later attempt would succeed.
+            if self.awaits_check(db, key) && fetches.failure(db, key) == Some(Refusal::UnknownType) {
+                self.owe(state, db, key, Change::Blind, None);
+            }
+        }
+        !keys.iter().any(|key| self.awaits_check(db, key))
+    }
+}

@@ -1,0 +1,141 @@
+//! Keys that come from a snapshot, while upstream may have got later writes. An edit of such a *suspect* would send the old
+//! value, and undo them.
+//!
+//! If upstream had all keys at the time of the snapshot, each suspect is *checked*: it is fetched again, and upstream's state
+//! replaces it. Otherwise either side may be right, so an edit withholds the key.
+//!
+//! Replicas and files learn only that a partition has suspects, not which. A new primary suspects all keys again.
+
+use super::{Notes, Standing};
+use crate::state::unix_ms;
+use crate::state::warm::plan::{Phase, Plan};
+use crate::store::db::Db;
+use crate::store::table::Keyed;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Which keys are suspects. Logs store these, so variants are only ever appended.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) enum Suspicion {
+    #[default]
+    None,
+    /// The withheld keys, and those that have yet to be checked.
+    Unchecked,
+    /// All that no client has replaced. They cannot be checked.
+    All,
+    /// Only the withheld keys.
+    Withheld,
+}
+
+/// How far the keys of a partition can be trusted.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Trust {
+    pub(super) suspicion: Suspicion,
+    /// Since which Unix time in ms upstream has been given all keys; 0 if that is unknown.
+    mirrored_ms: i64,
+}
+
+impl Notes {
+    /// Notes that upstream has all keys from now on.
+    pub(super) fn note_mirrored(&mut self) {
+        if self.standing != Standing::Mirrored || self.trust.mirrored_ms == 0 {
+            self.trust.mirrored_ms = unix_ms();
+        }
+        self.standing = Standing::Mirrored;
+    }
+
+    /// Whether the notes of a snapshot, as they were stored, let its keys be checked.
+    pub(super) fn allow_checks(&self) -> bool {
+        let had_all = self.standing == Standing::Mirrored || self.trust.suspicion == Suspicion::Unchecked;
+        had_all && self.flush.is_none() && !self.distrusts_servers()
+    }
+
+    /// Suspects the keys of a snapshot, if writes were copied under its plan or are under the `present` one. Returns whether
+    /// they are suspected.
+    pub(crate) fn suspect_all(&mut self, present: Plan) -> bool {
+        if !present.is_copying() && !self.plan.is_copying() {
+            return false;
+        }
+        self.suspects = None;
+        if self.was_mirrored {
+            self.trust.suspicion = Suspicion::Unchecked;
+        } else {
+            self.trust.suspicion = Suspicion::All;
+            self.standing = Standing::Apart;
+        }
+        true
+    }
+
+    /// Lists the suspects among the keys of `table`, unless that is done. A primary must call this before it uses a key.
+    #[inline]
+    pub(crate) fn list_suspects(&mut self, table: &Db) {
+        let has_suspects = matches!(self.trust.suspicion, Suspicion::Unchecked | Suspicion::All);
+        if has_suspects && self.suspects.is_none() && self.plan.phase == Phase::Warm {
+            let keys = table.iter().map(Keyed::key).filter(|key| !self.keys.contains_key(*key));
+            self.suspects = Some(keys.map(xxh3_64).collect());
+        }
+    }
+
+    fn lists(&self, key: &[u8]) -> bool {
+        self.suspects.as_ref().is_some_and(|suspects| suspects.contains(&xxh3_64(key)))
+    }
+
+    /// Whether upstream may have later writes of `key` than Shoal.
+    pub(crate) fn suspects(&self, key: &[u8]) -> bool {
+        self.trust.suspicion != Suspicion::None
+            && self.plan.phase == Phase::Warm
+            && self.tentative.flush.is_none()
+            && !self.supersedes(key)
+            && (self.withheld.contains(key) || self.lists(key))
+    }
+
+    /// Whether there may be keys to check.
+    pub(crate) fn is_checking(&self) -> bool {
+        self.trust.suspicion == Suspicion::Unchecked && self.plan.phase == Phase::Warm
+    }
+
+    /// Whether `key` has to be fetched although it may be here.
+    pub(crate) fn awaits_check(&self, key: &[u8]) -> bool {
+        self.is_checking() && self.suspects(key) && !self.withholds(key)
+    }
+
+    /// Since which Unix time in ms a server must have lost no key, so that one which it lacks has been deleted. It is 0 if
+    /// Shoal itself may have left keys out.
+    pub(crate) fn mirrored_ms(&self) -> i64 {
+        let may_lack_keys = self.standing == Standing::Ahead || self.has_unfit || self.distrusts_servers();
+        if may_lack_keys || !self.plan.copies { 0 } else { self.trust.mirrored_ms }
+    }
+
+    /// Makes that 0 last for the checks, as a later primary could not tell which keys were left out.
+    pub(super) fn review_trust(&mut self) {
+        if self.is_checking() {
+            self.trust.mirrored_ms = self.mirrored_ms();
+        } else if self.trust.suspicion == Suspicion::Withheld && self.withheld.is_empty() {
+            self.trust.suspicion = Suspicion::None;
+        }
+    }
+
+    /// Notes that `key` is no longer that of the snapshot.
+    pub(crate) fn clear_suspect(&mut self, key: &[u8]) {
+        if let Some(suspects) = &mut self.suspects {
+            suspects.remove(&xxh3_64(key));
+        }
+    }
+
+    /// Notes that no key of the snapshot is left, but for withheld ones.
+    pub(crate) fn clear_suspects(&mut self) {
+        if self.trust.suspicion != Suspicion::None {
+            self.trust.suspicion =
+                if self.withheld.is_empty() { Suspicion::None } else { Suspicion::Withheld };
+            self.suspects = None;
+        }
+    }
+
+    /// Gives up the checks, as other servers are listed, whose values need not be later ones.
+    pub(super) fn stop_checks(&mut self) {
+        if self.trust.suspicion == Suspicion::Unchecked {
+            self.trust.suspicion = Suspicion::All;
+            self.standing = if self.plan.copies { Standing::Apart } else { Standing::Ahead };
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Checks the keys of a snapshot against upstream (`state/warm/notes/suspects.rs`): fetches those that no client asks for, and
+//! finds out whether a key that a server lacks was deleted.
+
+use super::payments::LOCK_DELAY;
+use super::{Failed, identity};
+use crate::client::memcached::stat;
+use crate::config::upstream::Kind;
+use crate::state::keyspace::Guard;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::stats::WorkerStats;
+use crate::state::unix_ms;
+use crate::state::warm::{Fetches, Outcome, Refusal, ServerId};
+use crate::transaction::Net;
+use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause after a batch in which a fetch has failed.
+const FAILURE_DELAY: Duration = Duration::from_millis(50);
+/// By how many seconds a memcached overstates its uptime.
+const MEMCACHED_HEAD_START_S: i64 = 2;
+
+/// Checks the partitions that maintenance names, one batch of keys at a time, as long as the node runs.
+pub(super) async fn run(net: Net) {
+    // These fetches are no reads of clients.
+    let uncounted = WorkerStats::default();
+    loop {
+        let due: PartitionSet = net.worker().state.warm.unchecked.receive().await.into_iter().collect();
+        for number in due.iter() {
+            let dbs = enter(&net, number).await.checked_databases();
+            for db in dbs {
+                check(&net, &uncounted, number, db).await;
+            }
+        }
+    }
+}
+
+/// Goes through database `db` of a partition once. If all its keys are checked then, it has no suspects any more.
+async fn check(net: &Net, stats: &WorkerStats, number: u8, db: usize) {
+    let state = &*net.worker().state;
+    let Some(term) = enter(net, number).await.term_of_checks(state, db) else { return };
+    let (mut cursor, mut is_complete) = (0, true);
+    loop {
+        let mut fetches = Fetches::default();
+        let keys = enter(net, number).await.begin_checks(state, db, &mut cursor, &mut fetches);
+        fetches.ended().await;
+        let mut partition = enter(net, number).await;
+        if partition.term_of_checks(state, db) != Some(term) {
+            return;
+        }
+        let has_worked = partition.end_checks((state, stats), db, &keys, &mut fetches);
+        is_complete &= has_worked;
+        if cursor == 0 && is_complete {
+            partition.notes(state, db).clear_suspects();
+        }
+        partition.tell_copies(number);
+        state.count_memory(&mut partition);
+        drop(partition);
+        net.sleep(if has_worked { Duration::ZERO } else { FAILURE_DELAY }).await;
+        if cursor == 0 {
+            return;
+        }
+    }
+}
+
+/// Locks a partition once no transaction or script is using it.
+async fn enter(net: &Net, number: u8) -> Guard<'_> {
+    loop {
+        let entered = net.worker().state.keyspace.try_enter(number);
+        if let Some(partition) = entered.filter(|own| !own.is_reserved() && !own.is_paused) {
+            return partition;
+        }
+        net.sleep(LOCK_DELAY).await;
+    }
+}
+
+/// The outcome of the check of a key that none of the `asked` servers has, which were given all keys from `mirrored_ms` on.
+/// A server that has restarted or evicted may have lost it, and then the snapshot has the last copy.
+pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) -> Outcome {
+    // A server that is known to have lost keys is not asked again for each of them.
+    thread_local!(static KNOWN_MS: RefCell<Vec<(ServerId, i64)>> = const { RefCell::new(Vec::new()) });
+    let kept = Outcome::Lacking { is_deleted: false };
+    if asked.is_empty() || mirrored_ms == 0 {
+        return kept;
+    }
+    for target in asked {
+        let server = identity(pool, target);
+        if KNOWN_MS.with_borrow(|known| known.iter().any(|it| it.0 == server && it.1 > mirrored_ms)) {
+            return kept;
+        }
+        let Ok(intact_ms) = intact_since_ms(pool, target).await else {
+            return Outcome::Failed(Refusal::Silent);
+        };
+        if intact_ms > mirrored_ms {
+            KNOWN_MS.with_borrow_mut(|known| {
+                known.retain(|(other, _)| *other != server);
+                known.push((server, intact_ms));
+            });
+            return kept;
+        }
+    }
+    Outcome::Lacking { is_deleted: true }
+}
+
+/// Since which Unix time in ms a server has lost no key; never if it has evicted any, or does not tell.
+async fn intact_since_ms(pool: &Rc<Pool>, target: &Target) -> Result<i64, Failed> {
+    let is_memcached = pool.settings().kind == Kind::Memcached;
+    let mut exchange =
+        Exchange::new(Rc::clone(pool), if is_memcached { Dialect::Text } else { Dialect::Resp2 });
+    let (now_s, uptime_s, evictions) = if is_memcached {
+        let asked = exchange.send(target, Expect::Stats, Effect::Reads, |out| out.extend(b"stats\r\n"));
+        exchange.finish().await;
+        let reply = exchange.reply(asked).map_err(|_| Failed)?;
+        let uptime_s = stat(reply, b"uptime").map(|uptime_s| uptime_s.saturating_sub(MEMCACHED_HEAD_START_S));
+        (stat(reply, b"time"), uptime_s, stat(reply, b"evictions"))
+    } else {
+        let [server, stats] = ["server", "stats"]
+            .map(|section| exchange.command(target, Effect::Reads, &[b"INFO", section.as_bytes()]));
+        exchange.finish().await;
+        exchange.reply(server).and(exchange.reply(stats)).map_err(|_| Failed)?;
+        let number = |asked, name: &str| exchange.info(asked).field(name)?.parse::<i64>().ok();
+        let now_s = number(server, "server_time_usec").map(|now_us| now_us / 1_000_000);
+        (now_s, number(server, "uptime_in_seconds"), number(stats, "evicted_keys"))
+    };
+    Ok(match (uptime_s, evictions) {
+        (Some(uptime_s), Some(0)) => {
+            now_s.unwrap_or(unix_ms() / 1000).saturating_sub(uptime_s).saturating_mul(1000)
+        }
+        _ => i64::MAX,
+    })
+}

@@ -1,0 +1,186 @@
+//! A node that starts from a snapshot has older keys than the servers, and must not write those back.
+
+use super::relay::{Mode, Relay};
+use super::{
+    COPY_ALL, ask, assert_refused, await_sync, check, contents, figure, memcached, redis, run, set_upstream,
+};
+use crate::harness::disk::{Host, says};
+use crate::harness::{eventually, eventually_within};
+use std::net::SocketAddr;
+use std::slice::from_ref;
+use std::time::Duration;
+
+/// Writes that add the element `#` to a key of each type.
+const EDITS: [&str; 7] = [
+    "APPEND text #",
+    "INCRBY number #",
+    "RPUSH list #",
+    "HSET hash # #",
+    "SADD set #",
+    "ZADD zset # #",
+    "XADD stream #-0 f v",
+];
+
+/// A node without a cluster that copies its writes to the server at `old`.
+fn host(kind: &str, old: SocketAddr) -> Option<Host> {
+    let directives = format!(
+        "--cluster-lease-time 3000 --upstream-timeout 8000 --upstream-writes copy --upstream {kind} {old}"
+    );
+    Host::new(&Vec::from_iter(directives.split(' ')))
+}
+
+fn edit_all(host: &Host, element: &str) {
+    EDITS.iter().for_each(|edit| run(host.server(), &[&edit.replace('#', element)]));
+}
+
+fn crash(hosts: &mut [Host]) {
+    eventually("the writes arrive", || {
+        hosts.iter().all(|host| figure(host.server(), "writes_pending") == 0.0)
+    });
+    hosts.iter_mut().for_each(Host::kill);
+    hosts.iter_mut().for_each(Host::spawn);
+    await_status(hosts);
+}
+
+/// Waits until the `hosts` serve all keys, and nothing moves.
+fn await_status(hosts: &[Host]) {
+    let is_settled = |host: &Host| {
+        let mut client = host.server().connect();
+        let status = says(&mut client, "CLUSTER STATUS");
+        let is_whole =
+            status.contains("left to do: nothing") && status.matches("  up  ").count() == hosts.len();
+        (hosts.len() == 1 || is_whole) && says(&mut client, "DBSIZE").starts_with(':')
+    };
+    eventually_within(Duration::from_secs(60), "the nodes serve", || hosts.iter().all(is_settled));
+}
+
+/// The next write sent the snapshot's value with its own change, and the elements in between were lost on both sides.
+fn later_writes_and_deletes_outlast_a_crash(nodes: usize) {
+    let old = redis();
+    let Some(mut hosts) = (0..nodes).map(|_| host("redis", old.resp_addr())).collect::<Option<Vec<_>>>()
+    else {
+        return;
+    };
+    let seed = hosts[0].place.addr.to_string();
+    hosts[1..].iter_mut().for_each(|host| host.args.extend(["--join".into(), seed.clone()]));
+    hosts.iter_mut().for_each(Host::spawn);
+    await_status(&hosts);
+    edit_all(&hosts[0], "1");
+    run(hosts[0].server(), &["RPUSH done 1", "RPUSH from 1", "MSET deleted 1 unread 1", "TAG.SET text red"]);
+    hosts.iter().for_each(|host| await_sync(from_ref(host.server())));
+    run(hosts[0].server(), &["SAVE"]);
+    edit_all(&hosts[0], "2");
+    run(hosts[0].server(), &["LPOP done", "LSET from 0 2", "DEL deleted unread"]);
+    crash(&mut hosts);
+    edit_all(&hosts[0], "3");
+    let mut client = hosts[0].server().connect();
+    check(
+        &mut client,
+        &[("RPUSH done 3", ":1"), ("LMOVE from done LEFT LEFT", r#""2""#), ("GET deleted", "nil")],
+    );
+    hosts.iter().for_each(|host| await_sync(from_ref(host.server())));
+    let mut theirs = old.connect();
+    check(
+        &mut theirs,
+        &[
+            ("MGET text number deleted", r#"["123" "6" nil]"#),
+            ("LRANGE list 0 -1", r#"["1" "2" "3"]"#),
+            ("LRANGE done 0 -1", r#"["2" "3"]"#),
+            ("HLEN hash", ":3"),
+            ("SCARD set", ":3"),
+            ("ZCARD zset", ":3"),
+            ("XLEN stream", ":3"),
+        ],
+    );
+    assert_eq!(contents(&mut client, "zset"), contents(&mut theirs, "zset"));
+    check(&mut client, &[("TAG.KEYS ANY red", r#"["text"]"#)]);
+    eventually("keys that nobody reads are checked too", || says(&mut client, "KEYS unread") == "[]");
+}
+
+#[test]
+fn a_lone_node_builds_on_the_later_writes() {
+    later_writes_and_deletes_outlast_a_crash(1);
+}
+
+#[test]
+fn a_cluster_builds_on_the_later_writes() {
+    later_writes_and_deletes_outlast_a_crash(3);
+}
+
+#[test]
+fn items_of_a_memcached_are_checked_too() {
+    let old = memcached();
+    let Some(mut host) = host("memcached", old.memcached_addr()) else { return };
+    host.start();
+    run(host.server(), &["MSET count 1 deleted 1"]);
+    await_sync(from_ref(host.server()));
+    run(host.server(), &["SAVE", "INCR count", "DEL deleted"]);
+    crash(std::slice::from_mut(&mut host));
+    assert_eq!(ask(host.server(), "incr count 1|append deleted 0 0 1|x"), "3|NOT_STORED");
+    assert_eq!(ask(&old, "get count deleted"), "VALUE count 0 1|3|END");
+}
+
+#[test]
+fn a_key_that_the_server_may_have_lost_stays() {
+    let old = redis();
+    let Some(mut host) = host("redis", old.resp_addr()) else { return };
+    host.start();
+    run(host.server(), &["RPUSH list 1"]);
+    await_sync(from_ref(host.server()));
+    run(host.server(), &["SAVE"]);
+    run(&old, &["CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"]);
+    eventually("it is evicted", || says(&mut old.connect(), "DBSIZE") == ":0");
+    run(&old, &["CONFIG SET maxmemory 0"]);
+    crash(std::slice::from_mut(&mut host));
+    check(&mut host.server().connect(), &[("RPUSH list 2", ":2")]);
+    check(&mut old.connect(), &[("LRANGE list 0 -1", r#"["1" "2"]"#)]);
+}
+
+#[test]
+fn without_its_server_a_key_is_edited_only_after_an_orderly_stop() {
+    let old = redis();
+    let relay = Relay::to(old.resp_addr());
+    let Some(mut host) = host("redis", relay.addr) else { return };
+    host.args.extend(["--save".into(), "900 1".into()]);
+    check(&mut host.start(), &[("RPUSH list 1", ":1")]);
+    host.stop();
+    relay.set(Mode::Dead);
+    check(&mut host.start(), &[("RPUSH list 2", ":2")]);
+    relay.set(Mode::Open);
+    await_sync(from_ref(host.server()));
+    // The snapshot of the orderly stop is loaded once more.
+    host.kill();
+    relay.set(Mode::Dead);
+    let mut client = host.start();
+    check(&mut client, &[("LLEN list", ":1")]);
+    assert_refused(host.server(), "RPUSH list 3", "cannot be fetched");
+    relay.set(Mode::Open);
+    eventually("it is checked", || says(&mut client, "RPUSH list 3") == ":3");
+    check(&mut old.connect(), &[("LRANGE list 0 -1", r#"["1" "2" "3"]"#)]);
+}
+
+#[test]
+fn edits_are_withheld_if_either_side_may_be_right() {
+    for is_from_before_warm_mode in [false, true] {
+        let old = redis();
+        let relay = Relay::to(old.resp_addr());
+        let Some(mut host) = host("redis", relay.addr) else { return };
+        let upstream = host.args.split_off(if is_from_before_warm_mode { 6 } else { host.args.len() });
+        host.start();
+        run(host.server(), &["RPUSH list 0", "RPUSH emptied 0", "SET replaced 0"]);
+        relay.set(Mode::Dead);
+        run(host.server(), &["LSET list 0 1", "LSET emptied 0 1", "SET replaced 1", "SAVE"]);
+        relay.set(Mode::Open);
+        set_upstream(host.server(), &format!("redis {}", relay.addr));
+        run(host.server(), &["RPUSH list 2", "RPUSH emptied 2", "SET replaced 2"]);
+        host.args.extend(upstream);
+        crash(std::slice::from_mut(&mut host));
+        run(host.server(), &["RPUSH list 3", "LPOP emptied", "SET replaced 3"]);
+        let kept = [("LRANGE list 0 -1", r#"["1" "2"]"#), ("LLEN emptied", ":2"), ("GET replaced", r#""3""#)];
+        check(&mut old.connect(), &kept);
+        eventually("two keys are withheld", || figure(host.server(), "writes_pending") == 2.0);
+        run(host.server(), &COPY_ALL);
+        await_sync(from_ref(host.server()));
+        check(&mut old.connect(), &[("LRANGE list 0 -1", r#"["1" "3"]"#), ("LLEN emptied", ":0")]);
+    }
+}
