@@ -1,18 +1,31 @@
 //! Finding a cluster to join: a node asks the members named by `join`, one after another, until one answers.
 //!
 //! If every node names others, as is best, and all start from scratch, they would wait for each other
-//! forever. So waiting nodes tell each other the lowest node identifier they know of ([`BootstrapState`]), and the
-//! node with that identifier founds the cluster.
+//! forever. So waiting nodes tell each other the first node that they know of ([`BootstrapState`]), which founds the
+//! cluster. Only the founder keeps its data, so the first is the one with the latest [`Backup`], and among equals the one
+//! with the lowest identifier.
 
 use super::metadata::{Member, Metadata, NodeId};
 use crate::ordered::VecSet;
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 
 /// How long a node must hear nothing new before it founds the cluster that all wait for, in ns.
 const FOUNDING_DELAY_NS: u64 = 3_000_000_000;
 
 /// A node that waits for a cluster: its identifier, and the address at which it listens for others.
 pub type Waiting = (NodeId, String);
+
+/// The data with which a new node has started. Later data is greater, and the default stands for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Backup {
+    /// Without keys, it may still have caches and libraries.
+    pub(crate) has_keys: bool,
+    /// When it was saved, as Unix time in s.
+    pub(crate) saved_s: u64,
+    /// Equal for copies of one file.
+    pub(crate) fingerprint: u64,
+}
 
 /// The answer to a node that wants to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +34,7 @@ pub enum Prepared {
     Cluster(u64, u128),
     /// This node waits for a cluster itself.
     Waits {
-        /// The waiting node with the lowest identifier that it knows of.
+        /// The first waiting node that it knows of.
         first: Waiting,
         /// Whether all nodes that it names are waiting, too.
         among_waiting: bool,
@@ -35,6 +48,9 @@ const PATIENCE: usize = 10;
 pub struct BootstrapState {
     me: Waiting,
     first: Waiting,
+    /// The backups of these two. `None` once it has heard of a node that does not tell them, as version 0.2.0 does not: nodes
+    /// that went by different orders would found two clusters.
+    backups: Option<Backups>,
     /// How many calls in a row the first node has not answered.
     failures: usize,
     /// Nodes that are gone, which others may still report.
@@ -44,22 +60,64 @@ pub struct BootstrapState {
     among_waiting: bool,
 }
 
+#[derive(Clone, Copy, Default)]
+struct Backups {
+    own: Backup,
+    first: Backup,
+}
+
 impl BootstrapState {
     /// The state of a node that has been waiting since `now_ns`.
     pub fn new(me: Waiting, now_ns: u64) -> BootstrapState {
-        let first = me.clone();
-        BootstrapState { me, first, failures: 0, gone: VecSet::new(), since_ns: now_ns, among_waiting: false }
+        BootstrapState::with_backup(me, Backup::default(), now_ns)
     }
 
-    /// The waiting node with the lowest identifier.
+    /// The same for a node that has started with the data `own`.
+    pub(crate) fn with_backup(me: Waiting, own: Backup, now_ns: u64) -> BootstrapState {
+        BootstrapState {
+            first: me.clone(),
+            me,
+            backups: Some(Backups { own, first: own }),
+            failures: 0,
+            gone: VecSet::new(),
+            since_ns: now_ns,
+            among_waiting: false,
+        }
+    }
+
+    /// The backup of the first node, unless the order ignores backups.
+    pub(crate) fn first_backup(&self) -> Option<Backup> {
+        self.backups.map(|backups| backups.first)
+    }
+
+    /// The waiting node that is to found the cluster.
     pub fn first(&self) -> &Waiting {
         &self.first
     }
 
-    /// Takes note of another waiting node.
+    /// Takes note of another waiting node, whose backup was not told.
     pub fn hear(&mut self, other: Waiting, now_ns: u64) {
-        if other.0 < self.first.0 && !self.gone.contains(&other.0) {
-            (self.first, self.failures, self.since_ns) = (other, 0, now_ns);
+        self.hear_with(other, None, now_ns);
+    }
+
+    /// Takes note of another waiting node, and of its `backup` if that was told.
+    pub(crate) fn hear_with(&mut self, other: Waiting, backup: Option<Backup>, now_ns: u64) {
+        if backup.is_none() && self.backups.take().is_some() {
+            self.put_first(self.me.clone(), Backup::default(), now_ns);
+        }
+        let backup = backup.filter(|_| self.backups.is_some()).unwrap_or_default();
+        let first = (Reverse(self.first_backup().unwrap_or_default()), self.first.0);
+        if (Reverse(backup), other.0) < first && !self.gone.contains(&other.0) {
+            self.put_first(other, backup, now_ns);
+        }
+    }
+
+    fn put_first(&mut self, node: Waiting, backup: Backup, now_ns: u64) {
+        self.first = node;
+        self.failures = 0;
+        self.since_ns = now_ns;
+        if let Some(backups) = &mut self.backups {
+            backups.first = backup;
         }
     }
 
@@ -68,7 +126,7 @@ impl BootstrapState {
         self.failures = if answers { 0 } else { self.failures + 1 };
         if self.failures == PATIENCE {
             self.gone.insert(self.first.0);
-            (self.first, self.failures, self.since_ns) = (self.me.clone(), 0, now_ns);
+            self.put_first(self.me.clone(), self.backups.unwrap_or_default().own, now_ns);
         }
     }
 
@@ -153,6 +211,37 @@ mod tests {
         }
         assert_eq!(founders.first().map(|(_, node)| *node), Some(1));
         assert!(founders.iter().all(|(round, node)| *node == 1 && *round >= 40), "{founders:?}");
+    }
+
+    /// The node that all would have found the cluster, after each has asked the next for some rounds. Nodes without an entry in
+    /// `backups` do not tell any.
+    fn agreed_founder(backups: [Option<Backup>; 3]) -> NodeId {
+        let mut all = Vec::new();
+        for (node, backup) in (1..).zip(backups) {
+            let state = BootstrapState::with_backup((node, String::new()), backup.unwrap_or_default(), 0);
+            all.push(BootstrapState { backups: state.backups.filter(|_| backup.is_some()), ..state });
+        }
+        for at in 0..12 {
+            for (from, to) in [(at % 3, (at + 1) % 3), ((at + 1) % 3, at % 3)] {
+                let (first, backup) = (all[from].first().clone(), all[from].first_backup());
+                all[to].hear_with(first, backup, 0);
+            }
+        }
+        assert!(all.iter().all(|state| state.first() == all[0].first()));
+        all[0].first().0
+    }
+
+    #[test]
+    fn the_node_with_the_latest_keys_founds_the_cluster() {
+        let none = Some(Backup::default());
+        let saved = |has_keys, saved_s| Some(Backup { has_keys, saved_s, fingerprint: 7 });
+        assert_eq!(agreed_founder([none, none, none]), 1);
+        assert_eq!(agreed_founder([none, none, saved(true, 5)]), 3);
+        assert_eq!(agreed_founder([saved(true, 5), saved(true, 6), saved(false, 9)]), 2);
+        assert_eq!(agreed_founder([none, saved(true, 5), saved(true, 5)]), 2);
+        // All follow a node that knows only the order of identifiers.
+        assert_eq!(agreed_founder([None, none, saved(true, 5)]), 1);
+        assert_eq!(agreed_founder([none, saved(true, 5), None]), 1);
     }
 
     #[test]

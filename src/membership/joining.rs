@@ -2,7 +2,7 @@
 
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus::{self, Consensus, FILE_NAME, Owner, ProposeError, StoreError};
-use crate::cluster::joining::{BootstrapState, Prepared, named, told};
+use crate::cluster::joining::{Backup, BootstrapState, Prepared, Waiting, named, told};
 use crate::cluster::link::LinkError;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Standing};
 use crate::cluster::recovery;
@@ -12,6 +12,8 @@ use crate::persistence::origin;
 use crate::text::error_code::ErrorCode;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,24 +41,36 @@ fn is_itself(error: &std::io::Error) -> bool {
     source.is_some_and(|error| matches!(**error, LinkError::Itself))
 }
 
+/// A `message` about the first waiting node, followed by that node's `backup`. Version 0.2.0 ignores what follows.
+fn encode_with(message: &impl Serialize, backup: Option<Backup>) -> Result<Vec<u8>, Failure> {
+    let bytes = encode(message)?;
+    Ok(if let Some(backup) = backup { postcard::to_extend(&backup, bytes)? } else { bytes })
+}
+
+/// Reads what [`encode_with`] has written.
+fn decode_with<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Option<Backup>), Failure> {
+    let (message, rest) = postcard::take_from_bytes(bytes)?;
+    Ok((message, decode(rest).ok()))
+}
+
 impl Membership {
     /// Answers another node that wants to join with the cluster's name. A node without a cluster founds one.
-    pub(super) async fn prepare(self: &Rc<Self>, asker: &[u8]) -> Result<Prepared, Failure> {
+    pub(super) async fn prepare(self: &Rc<Self>, asker: &[u8]) -> Result<Vec<u8>, Failure> {
         let _alone = self.founding.lock().await;
         if let Some(identity) = self.state.cluster.identity().filter(|identity| identity.cluster != 0) {
-            return Ok(Prepared::Cluster(identity.cluster, identity.key));
+            return encode(&Prepared::Cluster(identity.cluster, identity.key));
         }
         if self.state.cluster.is_on() {
             let mut bootstrap = self.bootstrap.borrow_mut();
             let bootstrap = bootstrap.as_mut().ok_or("this node is about to join a cluster itself")?;
-            if let Ok(Some(other)) = decode(asker) {
-                bootstrap.hear(other, self.now_ns());
+            if let Ok((Some(other), backup)) = decode_with::<Option<Waiting>>(asker) {
+                bootstrap.hear_with(other, backup, self.now_ns());
             }
-            return Ok(bootstrap.answer());
+            return encode_with(&bootstrap.answer(), bootstrap.first_backup());
         }
         // The asking node shows this to whoever started it.
         let founded = self.found().await.map_err(|why| format!("that node cannot found a cluster: {why}"))?;
-        Ok(Prepared::Cluster(founded.cluster, founded.key))
+        encode(&Prepared::Cluster(founded.cluster, founded.key))
     }
 
     /// Founds a cluster.
@@ -185,6 +199,10 @@ impl Membership {
             return matches!(tried, Ok(Tried::Joined));
         }
         let _alone = self.founding.lock().await;
+        // A node with a large backup may still be writing the base of its log.
+        if self.state.snapshots.try_turn().is_none() {
+            return false;
+        }
         tracing::info!("all nodes that `join` names wait for a cluster, as this one does: it founds one");
         match self.found().await {
             Ok(_) => true,
@@ -278,10 +296,19 @@ impl Membership {
     async fn join_at(self: &Rc<Self>, address: &str, meant: Option<NodeId>) -> Result<Tried, Failure> {
         let me = self.as_reached_by(address)?;
         let now_ns = self.now_ns();
-        let new_vigil = || BootstrapState::new((me.id, me.cluster_address()), now_ns);
+        let new_vigil = || {
+            // A witness cannot keep data.
+            let backup = if me.witness { Backup::default() } else { origin::backup(&self.state) };
+            BootstrapState::with_backup((me.id, me.cluster_address()), backup, now_ns)
+        };
         let is_new = self.bootstrap.borrow().is_none();
-        let first = self.bootstrap.borrow_mut().get_or_insert_with(new_vigil).first().clone();
-        let answer = match self.links.ask(address, meant, kind::PREPARE, &encode(&Some(first))?).await {
+        let (first, first_backup) = {
+            let mut bootstrap = self.bootstrap.borrow_mut();
+            let bootstrap = bootstrap.get_or_insert_with(new_vigil);
+            (bootstrap.first().clone(), bootstrap.first_backup())
+        };
+        let question = encode_with(&Some(first), first_backup)?;
+        let (answer, backup) = match self.links.ask(address, meant, kind::PREPARE, &question).await {
             Err(error) if is_itself(&error) => {
                 if is_new {
                     // Other nodes may not reach this one at the address where it reaches itself.
@@ -289,18 +316,25 @@ impl Membership {
                 }
                 return Ok(Tried::Itself);
             }
-            answer => decode(&answer?)?,
+            answer => decode_with(&answer?)?,
         };
         self.me.borrow_mut().host.clone_from(&me.host);
         let (cluster, key) = match answer {
             Prepared::Cluster(cluster, key) => (cluster, key),
             Prepared::Waits { first, among_waiting } => {
-                self.bootstrap.borrow_mut().get_or_insert_with(new_vigil).hear(first, self.now_ns());
+                self.bootstrap.borrow_mut().get_or_insert_with(new_vigil).hear_with(
+                    first,
+                    backup,
+                    self.now_ns(),
+                );
                 return Ok(Tried::Waits(among_waiting));
             }
         };
         let known = self.state.cluster.identity().map_or(0, |identity| identity.cluster);
         if self.consensus().is_none() {
+            // Without word of another node, the first one is this node itself.
+            let has_heard = self.bootstrap.borrow().as_ref().is_some_and(|it| it.first().0 != me.id);
+            origin::tell_of_dropped(&self.state, first_backup.filter(|_| has_heard));
             origin::note(&self.state, cluster, false)?;
             self.open(Owner { cluster, node: me.id, key }).await?;
         } else if known != 0 && known != cluster {

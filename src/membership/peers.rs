@@ -77,7 +77,7 @@ impl Membership {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),
             },
-            kind::PREPARE => self.prepare(&payload).await.and_then(|prepared| encode(&prepared)),
+            kind::PREPARE => self.prepare(&payload).await,
             kind::JOIN => match decode::<(Member, u64)>(&payload) {
                 Ok((member, replaces)) => self.admit(member, replaces).await,
                 Err(error) => Err(error),

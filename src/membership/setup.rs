@@ -83,8 +83,8 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
         }
         if let Some(path) = config.path(id::DBFILENAME).filter(|path| owner.is_none() && path.exists()) {
             tracing::warn!(
-                "The keys of {} are dropped if this node joins a cluster that exists. If the cluster needs them, use \
-                 `shoal restore`",
+                "The keys of {} are dropped if this node joins a cluster that exists, or new nodes with a later backup. \
+                 If the cluster needs them then, use `shoal restore`",
                 path.display()
             );
         }

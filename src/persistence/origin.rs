@@ -2,14 +2,18 @@
 //!
 //! Neither names the cluster. The first is the oldest saved copy of every partition. The second would be restored only in
 //! part, wherever no other member has a file, so it is refused. A node notes which one it had when it became a member.
+//!
+//! Of new nodes that start together, the one with the latest data founds the cluster (`cluster/joining.rs`).
 
-use super::log::known;
+use super::log::{known, newest};
 use super::{aside, file, kept, start};
+use crate::cluster::joining::Backup;
 use crate::config::id;
 use crate::state::State;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 const FILE_NAME: &str = "shoal-snapshot.origin";
 
@@ -33,6 +37,41 @@ fn noted(state: &State, cluster: u64) -> Result<Option<u64>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("cannot read {}: {error}", path.display())),
     }
+}
+
+/// The data that this node has loaded, while it has no cluster.
+pub(crate) fn backup(state: &State) -> Backup {
+    let (path, has_keys) = (start::path(&state.config), !state.keyspace.is_empty());
+    match fingerprint(&path) {
+        Ok(fingerprint @ 1..) => {
+            let saved = newest::time_of_cut(&path).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            Backup { has_keys, saved_s: saved.map_or(0, |saved| saved.as_secs()), fingerprint }
+        }
+        // A log tells no time. It counts as the later one, as backups are made of nodes that go on running.
+        _ if has_keys => Backup { has_keys, saved_s: u64::MAX, fingerprint: fastrand::u64(..) },
+        _ => Backup::default(),
+    }
+}
+
+/// Logs that this node gives up its keys to join a cluster, unless the cluster was `founded_with` the same.
+pub(crate) fn tell_of_dropped(state: &State, founded_with: Option<Backup>) {
+    let own = backup(state);
+    if !own.has_keys || founded_with == Some(own) {
+        return;
+    }
+    let keys: usize = (0..state.keyspace.max_databases()).map(|db| state.keyspace.len(db)).sum();
+    let kept = aside::before_joining(&start::path(&state.config));
+    let advice = if kept.exists() {
+        format!(
+            "To add those of its snapshot, run: shoal restore --keep-existing {} HOST:PORT",
+            kept.display()
+        )
+    } else {
+        "They stay in the files of its append-only log: start a node without `join` from these".into()
+    };
+    tracing::error!(
+        "this node drops its {keys} keys, as it joins a cluster that was founded without them. {advice}"
+    );
 }
 
 /// Notes that this node becomes a member of `cluster`: with its snapshot if it `is_founder`, else with none.

@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use shoal::cluster::link::{Connection, Identity, LinkError};
 use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
 
 use tokio::io::AsyncWriteExt;
 
 use crate::harness;
 use crate::harness::cluster::{Cluster, cluster_port, member, member_with, signal};
+use crate::harness::disk::{Host, says};
 use crate::harness::slow_way::{SlowWay, Speed};
+use crate::scripts::pipeline;
 
 /// Maximum time for a node to end.
 const ENDS: Duration = Duration::from_secs(60);
@@ -192,4 +195,41 @@ fn a_slow_network_is_no_obstacle() {
     let set = cluster.nodes[0].connect().line("ACL SETUSER bob on nopass").expect("a reply");
     assert_eq!(set.to_string(), "+OK", "{}", cluster.logs());
     cluster.settle(2);
+}
+
+/// Three new nodes that name each other. Each starts with a snapshot in which all keys have the value at its place, if any.
+/// The snapshots are saved in this order, in different seconds.
+fn start_together(values: [Option<&str>; 3]) -> Option<Vec<Host>> {
+    let mut hosts = values.iter().map(|_| Host::new(&[])).collect::<Option<Vec<_>>>()?;
+    let seeds = Vec::from_iter(hosts.iter().map(|host| host.place.addr.to_string())).join(" ");
+    for (host, value) in hosts.iter_mut().zip(values) {
+        if let Some(value) = value {
+            let mut client = host.start();
+            let second =
+                |client: &mut Client| harness::text(&client.line("TIME").expect("a reply").items()[0]);
+            let began = second(&mut client);
+            harness::eventually("a second passes", || second(&mut client) != began);
+            pipeline(&mut client, (0..200).map(|i| format!("SET k{i} {value}")));
+            assert_eq!(pipeline(&mut client, ["CACHE SET jobs db=1", "SAVE"]), ["+OK", "+OK"]);
+            host.kill();
+        }
+        host.args.extend(["--join".into(), seeds.clone()]);
+    }
+    hosts.iter_mut().for_each(Host::spawn);
+    harness::eventually_within(ENDS, "all have joined", || {
+        let status = says(&mut hosts[0].server().connect(), "CLUSTER STATUS");
+        status.contains("left to do: nothing") && status.matches("  up  ").count() == 3
+    });
+    Some(hosts)
+}
+
+/// The node with the lowest identifier founded the cluster, and the others dropped their keys.
+#[test]
+fn nodes_that_start_together_restore_the_latest_backup() {
+    let Some(hosts) = start_together([Some("older"), Some("later"), None]) else { return };
+    let replies = pipeline(&mut hosts[2].server().connect(), ["DBSIZE", "GET k7", "CACHE LIST"]);
+    assert_eq!(replies, [":200", r#""later""#, r#"["jobs"]"#]);
+    let log = hosts[0].log();
+    assert!(log.contains("drops its 200 keys") && log.contains("shoal restore --keep-existing"), "{log}");
+    assert!(hosts[0].dir.join("dump.rdb.before-joining").exists());
 }

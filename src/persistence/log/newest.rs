@@ -172,7 +172,7 @@ fn is_later(snapshot: &Path, files: &[PathBuf]) -> io::Result<bool> {
 }
 
 /// The time that an RDB file gives for itself, rounded down to seconds. Whatever is wrong with it shows when it is loaded.
-fn time_of_cut(path: &Path) -> Option<SystemTime> {
+pub(in crate::persistence) fn time_of_cut(path: &Path) -> Option<SystemTime> {
     let mut reader = FileReader::open(BufReader::new(File::open(path).ok()?)).ok()?;
     while let Item::Aux { name, value } = reader.next().ok()?? {
         if name == b"ctime" {
