@@ -5,8 +5,9 @@
 //! serving node has applied it; an unreachable node applies it before it serves again.
 
 use crate::cluster::link::{Frame, Sender};
-use crate::cluster::metadata::Outcome;
+use crate::cluster::metadata::{Outcome, Setting};
 use crate::command::server::shared_settings;
+use crate::config::id;
 use crate::engine::client::Client;
 use crate::state::State;
 use crate::state::clients::client_flag;
@@ -30,9 +31,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 pub(crate) async fn run(worker: Rc<Worker>) {
     let state = &*worker.state;
     let (mut held, mut reversions) = (None, VecDeque::<Box<dyn FnOnce() + Send>>::new());
+    let mut was_alone = None;
     loop {
         let map = state.cluster.map();
-        if state.cluster.take_founded() {
+        // A founder may have died before it has shared its settings. It would then give up its libraries, and no other node
+        // would get its password or its sharding.
+        let is_unshared = map.is_founded()
+            && *was_alone.get_or_insert_with(|| map.members.keys().eq([&state.cluster.me()]))
+            && !map.settings.contains_key(&Setting::Directive(id::ACK.name().into()));
+        if is_unshared && !state.cluster.is_known_to(&map) {
+            // A map from its disk may merely lack them.
+            state.cluster.newer(map.version).await;
+            continue;
+        }
+        if state.cluster.take_founded() || is_unshared {
             // Share this node's settings before applying the map's, which do not include them yet.
             share(state).await;
             continue;

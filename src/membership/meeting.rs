@@ -2,18 +2,19 @@
 //!
 //! The node that got the command asks the other about itself, and decides which of them joins: the other if it can, else
 //! this one. Only a node that has no cluster and no keys can. It joins as if `join` had named its partner, so the same
-//! rules decide who is admitted.
+//! rules decide who is admitted. Until it is, a file names that partner, so that a restart does not leave it half joined.
 
 use super::{Failure, Membership, POLL_INTERVAL, decode, encode, kind};
 use crate::cluster::link::{Identity, Link, LinkError, Sender};
 use crate::config::id;
-use crate::persistence::{aside, start};
+use crate::persistence::{aside, file, start};
 use crate::state::cluster::Meeting;
 use crate::state::keyspace::Held;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, HANDSHAKE_TIMEOUT, Purpose};
 use crate::worker::tasks::spawn_local;
 use serde::{Deserialize, Serialize};
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,6 +25,9 @@ use tokio::time::{sleep, timeout};
 /// How long a client waits for a node to be admitted, and for the whole command.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 const MEET_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The file in `dir` with the nodes by which CLUSTER MEET has asked this one to join, one to a line.
+const SEEDS_FILE: &str = "shoal-cluster.seeds";
 
 /// What a node tells about itself.
 #[derive(Serialize, Deserialize)]
@@ -45,6 +49,20 @@ impl Membership {
                     Err(_) => Err(format!("cannot meet {seed}: it does not answer")),
                 });
             }
+        }
+    }
+
+    /// Takes up the meetings of an earlier process that has begun to join.
+    pub(super) fn recall_meetings(&self) {
+        let seeds = std::fs::read_to_string(self.dir.join(SEEDS_FILE)).unwrap_or_default();
+        self.met.borrow_mut().extend(seeds.lines().map(String::from));
+    }
+
+    /// Removes the file of seeds, as this node is a member now, or alone.
+    pub(super) fn forget_meetings(&self) {
+        let path = self.dir.join(SEEDS_FILE);
+        if path.exists() {
+            file::discard(&path);
         }
     }
 
@@ -101,7 +119,14 @@ impl Membership {
     ) -> Result<(), Failure> {
         let peer = *link.peer();
         if peer.cluster != 0 && peer.cluster == self.cluster_id() {
-            return Ok(());
+            // A node knows its cluster before it is admitted.
+            let are_members = async {
+                while ![self.id(), peer.node].iter().all(|node| self.map().members.contains_key(node)) {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            let why = "one of the two is still waiting to be admitted; its CLUSTER STATUS says why";
+            return timeout(JOIN_TIMEOUT, are_members).await.map_err(|_| why.into());
         }
         let own = self.profile().await;
         let theirs: Profile = decode(&link.request(kind::INTRODUCE, &[]).await?)?;
@@ -203,11 +228,17 @@ impl Membership {
             if !seeds.iter().any(|known| known == seed) {
                 seeds.push(seed.into());
             }
+            let path = self.dir.join(SEEDS_FILE);
+            file::replace(&path, |file| writeln!(file, "{}", seeds.join("\n")))
+                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
             if !cluster.is_on() {
                 tracing::info!("CLUSTER MEET: this node serves requests again once it has joined by {seed}");
                 self.state.await_cluster(self.id());
                 let this = Rc::clone(self);
-                spawn_local(async move { this.join(&[]).await });
+                spawn_local(async move {
+                    this.join(&[]).await;
+                    this.forget_meetings();
+                });
             }
         }
         let serves = async {

@@ -243,11 +243,15 @@ impl Membership {
         spawn_local(Rc::clone(&self).recover_for_admins());
         spawn_local(Rc::clone(&self).watch_zones());
         spawn_local(crate::transport::renewal::run(Arc::clone(&self.state)));
-        if !setup.join.is_empty() {
+        if setup.owner.is_some() {
+            self.recall_meetings();
+        }
+        if !setup.join.is_empty() || !self.met.borrow().is_empty() {
             self.join(&setup.join).await;
         } else if setup.owner.is_some() {
             Rc::clone(&self).announce_process(&[]).await;
         }
+        self.forget_meetings();
         self.return_when_forgotten(&setup.join).await;
     }
 

@@ -76,8 +76,7 @@ async fn await_present_settings(state: &State) {
     let cluster = &state.cluster;
     loop {
         let map = cluster.map();
-        let known = map.members.get(&cluster.me()).map(|member| member.incarnation);
-        if cluster.has_lease() && known == cluster.identity().map(|own| own.incarnation) {
+        if cluster.has_lease() && cluster.is_known_to(&map) {
             return cluster.settled(map.version).await;
         }
         sleep(LEASE_POLL_INTERVAL).await;

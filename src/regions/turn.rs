@@ -78,8 +78,7 @@ pub(crate) async fn await_spread(net: &Net, version: u64, dbs: &[usize]) -> Resu
 
 /// Whether this node's map is the cluster's, and not one from its disk or from before it was cut off.
 fn is_up_to_date(state: &State) -> bool {
-    let known = state.cluster.map().members.get(&state.cluster.me()).map(|member| member.incarnation);
-    state.cluster.has_lease() && known == Some(own_incarnation(state))
+    state.cluster.has_lease() && state.cluster.is_known_to(&state.cluster.map())
 }
 
 /// Whether this node can be expected to take the steps of a change now.

@@ -1,11 +1,13 @@
 //! Changes that take several steps are finished, whatever becomes of the node or the client that has begun them.
 
-use crate::harness::cluster::{Cluster, SETTLES, signal};
-use crate::harness::disk::says;
+use crate::harness::cluster::{Cluster, SETTLES, member, signal};
+use crate::harness::disk::{Host, says};
 use crate::harness::text;
 use crate::scripts::pipeline;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
+use shoal_testkit::server::free_port;
+use std::time::Duration;
 
 const DATABASES: usize = 6;
 const KEYS: usize = 800;
@@ -120,4 +122,26 @@ fn a_cache_is_unsharded_although_the_node_dies() {
     let mut client = cluster.nodes[1].connect();
     let replies = pipeline(&mut client, ["CACHE DROP jobs", "CACHE LIST", "CLUSTER REGION LIST"]);
     assert_eq!(replies, ["+OK", "[]", "[]"]);
+}
+
+/// The node had the cluster's name in its file, but no address of a member. It waited for ever, and CLUSTER MEET answered OK.
+#[test]
+fn a_meeting_goes_on_after_a_restart() {
+    let cluster = Cluster { nodes: vec![member(None)] };
+    let (seed, closed) = (&cluster.nodes[0], free_port().expect("a free port").to_string());
+    assert_eq!(says(&mut seed.connect(), "SET k v"), "+OK");
+    let Some(mut host) = Host::new(&["--cluster-announce-bus-port", &closed]) else { return };
+    let meet = ["CLUSTER", "MEET", "127.0.0.1", &seed.resp_addr().port().to_string()].map(String::from);
+    host.start().send(&meet).expect("it is connected");
+    cluster.await_that("it is refused", || host.log().contains("cannot be reached"));
+    host.kill();
+    host.spawn();
+    let mut client = host.server().connect();
+    client.send(&meet).expect("it is connected");
+    let reply = client.recv_within(Duration::from_millis(500)).expect("it is connected");
+    assert!(reply.is_none_or(|reply| reply.is_error()));
+    host.kill();
+    host.args.clear();
+    host.spawn();
+    cluster.await_that("it has joined", || says(&mut host.server().connect(), "GET k") == r#""v""#);
 }

@@ -116,6 +116,12 @@ impl OpenSettings {
 }
 
 impl Cluster {
+    /// Whether `map` names this process as a member, and is therefore later than all that the node had on its disk.
+    pub(crate) fn is_known_to(&self, map: &Metadata) -> bool {
+        let known = map.members.get(&self.me()).map(|member| member.incarnation);
+        known.is_some() && known == self.identity().map(|own| own.incarnation)
+    }
+
     /// Has all members agree on `settings`.
     pub fn propose_settings(&self, settings: Settings) -> Arc<SettingsProposal> {
         self.propose(settings, None)
