@@ -270,9 +270,7 @@ impl Reconciler {
     fn confirm(&mut self, state: &State, partition: &mut Partition, number: u8, map: &Metadata, now_ns: u64) {
         self.restoring.partitions.remove(&number);
         let Some(mut own) = partition.replication.take() else { return };
-        if own.restored.is_some_and(|restored| restored.source == Source::Snapshot) {
-            partition.suspect_keys(state);
-        }
+        let is_from_snapshot = own.restored.is_some_and(|restored| restored.source == Source::Snapshot);
         let sharding = state.keyspace.sharding();
         let filed_by = own.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
         if !own.is_whole {
@@ -290,6 +288,10 @@ impl Reconciler {
         for db in emptied.filter(|_| sharding.version == 0) {
             state.lazyfree.add(Garbage::Tables(vec![std::mem::take(&mut partition.dbs[db])]));
             own.note_cleared(number, db);
+        }
+        if is_from_snapshot {
+            partition.suspect_keys(state, own.effects());
+            own.commit(number);
         }
         self.begin_rise(&mut own, number, &map.partitions[usize::from(number)], VecSet::new(), now_ns);
         partition.replication = Some(own);

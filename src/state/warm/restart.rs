@@ -23,7 +23,7 @@ impl State {
 
     /// Suspects the keys of the snapshot from which a node outside a cluster starts, as later writes may have gone upstream.
     pub(crate) fn suspect_keys(&self) {
-        self.keyspace.each(|_, partition| partition.suspect_keys(self));
+        self.keyspace.each(|_, partition| partition.suspect_keys(self, &mut Vec::new()));
     }
 
     /// Treats the settings of a lone node as a change from those that its data was stored with, and fails where CONFIG SET

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::harness::disk::{Host, says};
 use crate::harness::{eventually, eventually_within};
+use crate::scripts::pipeline;
 use std::net::SocketAddr;
 use std::slice::from_ref;
 use std::time::Duration;
@@ -66,11 +67,15 @@ fn later_writes_and_deletes_outlast_a_crash(nodes: usize) {
     hosts.iter_mut().for_each(Host::spawn);
     await_status(&hosts);
     edit_all(&hosts[0], "1");
-    run(hosts[0].server(), &["RPUSH done 1", "RPUSH from 1", "MSET deleted 1 unread 1", "TAG.SET text red"]);
+    // These lie in all partitions, also in those that are handed over right after the restart.
+    let unread = 0..1000;
+    pipeline(&mut hosts[0].server().connect(), unread.clone().map(|key| format!("SET unread{key} 1")));
+    run(hosts[0].server(), &["RPUSH done 1", "RPUSH from 1", "SET deleted 1", "TAG.SET text red"]);
     hosts.iter().for_each(|host| await_sync(from_ref(host.server())));
     run(hosts[0].server(), &["SAVE"]);
     edit_all(&hosts[0], "2");
-    run(hosts[0].server(), &["LPOP done", "LSET from 0 2", "DEL deleted unread"]);
+    run(hosts[0].server(), &["LPOP done", "LSET from 0 2", "DEL deleted"]);
+    pipeline(&mut hosts[0].server().connect(), unread.map(|key| format!("DEL unread{key}")));
     crash(&mut hosts);
     edit_all(&hosts[0], "3");
     let mut client = hosts[0].server().connect();
@@ -94,7 +99,7 @@ fn later_writes_and_deletes_outlast_a_crash(nodes: usize) {
     );
     assert_eq!(contents(&mut client, "zset"), contents(&mut theirs, "zset"));
     check(&mut client, &[("TAG.KEYS ANY red", r#"["text"]"#)]);
-    eventually("keys that nobody reads are checked too", || says(&mut client, "KEYS unread") == "[]");
+    eventually("keys that nobody reads are checked too", || says(&mut client, "KEYS unread*") == "[]");
 }
 
 #[test]

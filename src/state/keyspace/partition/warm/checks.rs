@@ -13,15 +13,21 @@ use crate::store::table::Keyed;
 const BATCH_KEYS: usize = 64;
 
 impl Partition {
-    /// Suspects the keys of a copy that comes from a snapshot, and is about to be served.
-    pub(crate) fn suspect_keys(&mut self, state: &State) {
+    /// Suspects the keys of a copy that comes from a snapshot, and is about to be served. Writes the `effects` that tell
+    /// the other copies, which may be handed the partition at once.
+    pub(crate) fn suspect_keys(&mut self, state: &State, effects: &mut Vec<u8>) {
         if !state.warm.is_on() && self.warm.is_empty() {
             return;
         }
         for db in 0..state.keyspace.databases() {
             let plan = state.warm.plans.of(db);
             let is_concerned = self.warm.contains_key(&db) || (plan.is_copying() && !self.dbs[db].is_empty());
-            if is_concerned && self.warm.entry(db).or_default().suspect_all(plan) {
+            if !is_concerned {
+                continue;
+            }
+            let notes = self.warm.entry(db).or_default();
+            if notes.suspect_all(plan) {
+                notes.tell_standing(&mut |record| record.write(effects, db));
                 state.warm.wake();
             }
         }
