@@ -55,6 +55,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes fail again and again, or are too slow to renew their leases."
+      - alert: ShoalNodeFlapping
+        expr: max by (job, member) (shoal_member_on_probation - shoal_member_slow) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.member }} keeps losing its lease, and is on probation."
+      - alert: ShoalNodeSlow
+        expr: max by (job, member) (shoal_member_slow) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.member }} is far slower than the other nodes, and is on probation."
       - alert: ShoalReplicationLag
         expr: shoal_replication_lag_records > 10000
         for: 5m

@@ -10,8 +10,9 @@ mod names;
 
 use super::info;
 use super::session::{Failure, Session, bytes, text};
-use crate::cluster::metadata::{Assignment, PARTITIONS};
+use crate::cluster::metadata::{Assignment, Metadata, PARTITIONS};
 use crate::cluster::node_loss;
+use crate::cluster::probation::{self, Cause};
 use crate::command::cluster::health::Health;
 use crate::engine::table;
 use crate::ordered::{CollectTree, VecMap};
@@ -273,6 +274,7 @@ impl Scrape {
         ] {
             self.add(metric, &[], value as f64);
         }
+        self.add_probations(map);
         // A node that has come back without its disk has the address of its former identity.
         let mut lags: BTreeMap<String, u64> = BTreeMap::new();
         for (member, lag) in
@@ -283,6 +285,21 @@ impl Scrape {
         lags.iter().for_each(|(replica, lag)| {
             self.add(names::REPLICATION_LAG, &[("replica", replica)], *lag as f64)
         });
+    }
+
+    fn add_probations(&mut self, map: &Metadata) {
+        let (current, mut causes) = (probation::current(map), VecMap::new());
+        // Members may share an address, and a series must not come twice.
+        for member in map.members.values() {
+            let cause: &mut Option<Cause> =
+                causes.entry(format!("{}:{}", member.host, member.port)).or_default();
+            *cause = cause.or(current.get(&member.id).and_then(|record| record.cause));
+        }
+        for (address, cause) in &causes {
+            let labels = [("member", address.as_str())];
+            self.add(names::ON_PROBATION, &labels, u8::from(cause.is_some()).into());
+            self.add(names::SLOW, &labels, u8::from(*cause == Some(Cause::Slow)).into());
+        }
     }
 }
 

@@ -53,6 +53,8 @@ pub(crate) enum Key<'a> {
     Declared(NodeId),
     /// Set while a node cannot store changes: `disks.rs`.
     FailingDisk(NodeId),
+    /// How often a node has failed lately, and whether it is on probation: `probation.rs`.
+    Probation(NodeId),
     /// How long a node with a disk is waited for: `returning.rs`.
     Disk(NodeId),
     /// What a node's snapshots or log hold: `saved.rs`.
@@ -77,6 +79,7 @@ pub(crate) enum Family {
     WrittenOff,
     Declared,
     FailingDisk,
+    Probation,
     Disk,
     Saved,
     TlsMark,
@@ -135,6 +138,7 @@ impl<'a> Key<'a> {
             | Key::WrittenOff(node)
             | Key::Declared(node)
             | Key::FailingDisk(node)
+            | Key::Probation(node)
             | Key::Disk(node)
             | Key::Saved(node)
             | Key::TlsMark(node)
@@ -166,6 +170,7 @@ impl fmt::Display for Key<'_> {
             Key::WrittenOff(node) => write!(f, "{}{node}", Family::WrittenOff.prefix()),
             Key::Declared(node) => write!(f, "{}{node}", Family::Declared.prefix()),
             Key::FailingDisk(node) => write!(f, "{}{node}", Family::FailingDisk.prefix()),
+            Key::Probation(node) => write!(f, "{}{node}", Family::Probation.prefix()),
             Key::Disk(node) => write!(f, "{}{node}", Family::Disk.prefix()),
             Key::Saved(node) => write!(f, "{}{node}", Family::Saved.prefix()),
             Key::TlsMark(node) => write!(f, "{}{node}", Family::TlsMark.prefix()),
@@ -184,12 +189,13 @@ impl fmt::Display for Key<'_> {
 }
 
 impl Family {
-    const ALL: [Family; 10] = [
+    const ALL: [Family; 11] = [
         Family::Capacity,
         Family::Shortage,
         Family::WrittenOff,
         Family::Declared,
         Family::FailingDisk,
+        Family::Probation,
         Family::Disk,
         Family::Saved,
         Family::TlsMark,
@@ -209,6 +215,7 @@ impl Family {
             Family::WrittenOff => "written off ",
             Family::Declared => "configuration of ",
             Family::FailingDisk => "failing disk of ",
+            Family::Probation => "probation of ",
             Family::Disk => "disk of ",
             Family::Saved => "files of ",
             Family::TlsMark => "tls-cluster@",
@@ -225,6 +232,7 @@ impl Family {
             Family::WrittenOff => Key::WrittenOff(rest.parse().ok()?),
             Family::Declared => Key::Declared(rest.parse().ok()?),
             Family::FailingDisk => Key::FailingDisk(rest.parse().ok()?),
+            Family::Probation => Key::Probation(rest.parse().ok()?),
             Family::Disk => Key::Disk(rest.parse().ok()?),
             Family::Saved => Key::Saved(rest.parse().ok()?),
             Family::TlsMark => Key::TlsMark(rest.parse().ok()?),
@@ -304,6 +312,7 @@ mod tests {
         (Key::WrittenOff(26), "written off 26"),
         (Key::Declared(26), "configuration of 26"),
         (Key::FailingDisk(26), "failing disk of 26"),
+        (Key::Probation(26), "probation of 26"),
         (Key::Disk(26), "disk of 26"),
         (Key::Saved(u64::MAX), "files of 18446744073709551615"),
         // With 16 digits it looks like an announced directive.

@@ -2,7 +2,7 @@
 //!
 //! A member leads for a term. It repeatedly proves its leadership, grants leases based on that proof, and
 //! checks the members: a member whose lease has expired is marked down, a member that is heard from again is
-//! marked up, and [`plan`] does the rest. The time and the metadata are passed in; this module returns
+//! marked up, one that keeps failing is put on probation, and [`plan`] does the rest. The time and the metadata are passed in; this module returns
 //! changes but makes none.
 //!
 //! Invariants: a member that is about to be marked down is granted nothing from then on. A member that was
@@ -15,9 +15,12 @@ use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::plan;
 use super::returning;
 use super::saved::Survey;
+use super::stalls::Stalls;
 use crate::ordered::{VecMap, VecSet};
+use judge::Judge;
 use serde::{Deserialize, Serialize};
 
+mod judge;
 #[cfg(test)]
 mod tests;
 mod voters;
@@ -83,6 +86,7 @@ pub struct Leader {
     ended: VecSet<NodeId>,
     /// Nodes in the Raft group that are no members, and when this leader first saw them.
     strangers: VecMap<NodeId, u64>,
+    judge: Judge,
 }
 
 /// What a leader knows of a member that was marked down.
@@ -234,6 +238,11 @@ impl Leader {
         }
     }
 
+    /// Records what a member has reported with its request for a lease.
+    pub(crate) fn note_stalls(&mut self, node: NodeId, stalls: Stalls) {
+        self.judge.note_stalls(node, stalls);
+    }
+
     /// Whether most members are too far away: the fault is this node's, and the others are about to elect
     /// another leader.
     fn is_remote(&self, map: &Metadata) -> bool {
@@ -314,6 +323,7 @@ impl Leader {
                 }
             }
         }
+        changes.extend(self.judge.review(map, &changes, &self.heard, now_ns));
         if !changes.is_empty() || !is_clear {
             return changes;
         }

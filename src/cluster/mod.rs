@@ -20,11 +20,13 @@ pub mod link;
 pub mod metadata;
 pub(crate) mod node_loss;
 pub mod plan;
+pub mod probation;
 pub(crate) mod recovery;
 pub(crate) mod regions;
 pub mod returning;
 pub(crate) mod saved;
 pub(crate) mod search;
+pub(crate) mod stalls;
 pub(crate) mod unfinished;
 pub(crate) mod zones;
 

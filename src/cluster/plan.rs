@@ -10,10 +10,12 @@
 //!
 //! A node whose disk is failing (`disks.rs`) hands over its partitions. It gives up a copy only once enough nodes that can
 //! write have one, and is given those that no such node can take. If all disks fail, nothing is moved for balance.
+//!
+//! A node on probation (`probation.rs`) keeps its share of the copies, but hands over every partition that another node has.
 
 use super::capacity::{self, Capacity, Shortage};
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};
-use super::{disks, zones};
+use super::{disks, probation, zones};
 use crate::ordered::{ColdSort, VecMap, VecSet};
 
 #[cfg(test)]
@@ -36,7 +38,9 @@ pub fn plan(metadata: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
         takers.filter(|node| metadata.takes_partitions(*node)).partition(|node| !failing.contains(node))
     };
     let shortages = Shortage::all(metadata);
-    let mut planner = Planner { next: metadata.clone(), changes: Vec::new(), shortages, writers, failing };
+    let on_probation = probation::current(metadata).into_keys().collect();
+    let mut planner =
+        Planner { next: metadata.clone(), changes: Vec::new(), shortages, writers, failing, on_probation };
     planner.restart_lost(lost);
     planner.add_copies();
     planner.fall_back_on_failing();
@@ -153,6 +157,7 @@ struct Planner {
     /// The nodes that may be given partitions: those that can write to their disks, and the others.
     writers: Vec<NodeId>,
     failing: Vec<NodeId>,
+    on_probation: VecSet<NodeId>,
 }
 
 /// How many partitions or copies each node has.
@@ -175,6 +180,11 @@ impl Planner {
         self.writers.clone()
     }
 
+    /// The nodes over which primaries are spread.
+    fn servers(&self) -> Vec<NodeId> {
+        self.writers.iter().copied().filter(|node| !self.on_probation.contains(node)).collect()
+    }
+
     /// How many copies of each partition are possible, with those on failing disks.
     fn possible_copies(&self) -> usize {
         self.next.copies.min(self.writers.len() + self.failing.len())
@@ -182,7 +192,8 @@ impl Planner {
 
     /// The node that should serve `partition`, if it was placed by hand and the node is available.
     fn pinned(&self, partition: u8) -> Option<NodeId> {
-        self.next.pins.get(&partition).copied().filter(|node| self.writers.contains(node))
+        let is_available = |node: &NodeId| self.writers.contains(node) && !self.on_probation.contains(node);
+        self.next.pins.get(&partition).copied().filter(is_available)
     }
 
     fn load(&self, nodes: &[NodeId], counts: impl Fn(&Assignment, NodeId) -> bool) -> Load {
@@ -237,7 +248,8 @@ impl Planner {
 
     /// Restarts partitions whose every copy was on lost members.
     fn restart_lost(&mut self, lost: &VecSet<NodeId>) {
-        let nodes = if self.writers.is_empty() { self.failing.clone() } else { self.nodes() };
+        let choices = [self.servers(), self.nodes(), self.failing.clone()];
+        let nodes = choices.into_iter().find(|nodes| !nodes.is_empty()).unwrap_or_default();
         let (mut load, _) = self.weighed(&nodes, 1, |assignment, node| assignment.primary() == Some(node));
         for partition in self.numbers() {
             let assignment = &self.next.partitions[usize::from(partition)];
@@ -394,19 +406,24 @@ impl Planner {
     }
 
     fn lightest(&self, nodes: &[NodeId], load: &Load) -> Option<NodeId> {
-        nodes.iter().copied().filter(|node| load.contains_key(node)).min_by_key(|node| load[node])
+        let able = nodes.iter().copied().filter(|node| load.contains_key(node));
+        able.min_by_key(|node| (self.on_probation.contains(node), load[node]))
     }
 
     /// Who takes over from a primary that is drained or cannot write, if the best node has no copy.
     fn any_heir(&self, partition: u8, load: &Load) -> Option<NodeId> {
         let assignment = &self.next.partitions[usize::from(partition)];
         let replicas = assignment.replicas();
+        let on_probation = |node: &NodeId| self.writers.contains(node) && self.on_probation.contains(node);
+        let last_resort = replicas.iter().copied().find(on_probation);
         if assignment.primary().is_some_and(|primary| self.failing.contains(&primary)) {
-            return self.lightest(replicas, load);
+            return self.lightest(replicas, load).or(last_resort);
         }
         let is_coming = |node: &NodeId| assignment.involves(*node) || self.may_fit(partition, *node);
         let failing = replicas.iter().copied().find(|node| self.failing.contains(node));
-        failing.filter(|_| !self.writers.iter().any(is_coming))
+        let is_drained = assignment.primary().is_some_and(|primary| !self.writers.contains(&primary));
+        let last_resort = last_resort.filter(|_| is_drained && !load.keys().any(is_coming));
+        last_resort.or(failing.filter(|_| !self.writers.iter().any(is_coming)))
     }
 
     /// Starts moving copies that share a zone to a zone that has none: [`Planner::drop_copies`] then gives up one of those
@@ -451,6 +468,10 @@ impl Planner {
         let mut moves = self.next.partitions.iter().filter(|assignment| moving(assignment)).count();
         // Nodes that have too few copies, and no room for more.
         let mut passed = VecSet::new();
+        if wanted == 1 {
+            // A node has to serve what only it has.
+            passed.extend(self.on_probation.iter());
+        }
         // A copy that is being moved still counts at the node that it moves from.
         while moves < MOVES * nodes.len() {
             let to = load.iter().filter(|(node, _)| !passed.contains(*node)).min_by_key(|(_, count)| **count);
@@ -495,9 +516,9 @@ impl Planner {
         }
     }
 
-    /// Hands over primaries from nodes that are being drained, and from nodes with many.
+    /// Hands over primaries from nodes that are being drained or on probation, and from nodes with many.
     fn hand_over(&mut self) {
-        let nodes = self.nodes();
+        let nodes = self.servers();
         let will_lead = |assignment: &Assignment, node: NodeId| {
             assignment.hand_over.or(assignment.primary()) == Some(node)
         };
@@ -516,8 +537,8 @@ impl Planner {
             let Some(primary) = assignment.primary().filter(|primary| self.next.serves(*primary)) else {
                 continue;
             };
-            // Writes wait for a node whose disk fails, so it hands over all at once.
-            let is_failing = self.failing.contains(&primary);
+            // Requests wait for a node whose disk fails or that is on probation, so it hands over all at once.
+            let is_failing = self.failing.contains(&primary) || self.on_probation.contains(&primary);
             if assignment.hand_over.is_some()
                 || !is_failing && pending.get(&primary).is_some_and(|count| *count >= HAND_OVERS_PER_NODE)
             {

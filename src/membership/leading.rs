@@ -9,9 +9,11 @@ use crate::cluster::lead::{Asker, LateAnswers};
 use crate::cluster::lease;
 use crate::cluster::link::Peer;
 use crate::cluster::metadata::{Change, NodeId, Standing};
+use crate::cluster::stalls::{StallMeter, Stalls};
 use crate::config::id;
 use crate::process::until_due;
-use crate::worker::tasks::erased;
+use crate::worker::tasks::{erased, spawn_local};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -31,6 +33,8 @@ const LEASE_TIMEOUT: Duration = Duration::from_millis(225);
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// How often any other member checks that it is still part of the group.
 const FOLLOWER_INTERVAL: Duration = Duration::from_millis(100);
+/// The delays of the timer that measures stalls, in ms. They are random, as a throttled process stalls in a fixed rhythm.
+const PROBE_DELAYS_MS: std::ops::Range<u64> = 20..180;
 
 /// The outcome of a request for a lease.
 struct Renewal {
@@ -47,7 +51,8 @@ impl Membership {
         let cluster = &self.state.cluster;
         let (mut asking, mut asked, mut next) = (JoinSet::new(), Instant::now(), Instant::now());
         let (mut late, mut counted_ns) = (LateAnswers::default(), 0);
-        let mut has_lease = false;
+        let (mut has_lease, meter) = (false, Rc::new(RefCell::new(StallMeter::default())));
+        spawn_local(Rc::clone(&self).measure_stalls(Rc::clone(&meter)));
         loop {
             let renewal = tokio::select! {
                 biased;
@@ -64,7 +69,12 @@ impl Membership {
                 if let Some(leader) = leader {
                     consensus.note_distance(leader, is_too_far);
                 }
-                asking.spawn_local(erased(Rc::clone(&self).request_lease(consensus.clone(), is_too_far)));
+                let stalls = meter.borrow().stalls();
+                asking.spawn_local(erased(Rc::clone(&self).request_lease(
+                    consensus.clone(),
+                    is_too_far,
+                    stalls,
+                )));
                 asked = Instant::now();
                 next = asked + cluster.stretched(OVERLAP_DELAY);
                 continue;
@@ -105,6 +115,15 @@ impl Membership {
         }
     }
 
+    /// Measures how much this process stands still, which it tells the leader when it asks for a lease.
+    async fn measure_stalls(self: Rc<Self>, meter: Rc<RefCell<StallMeter>>) {
+        loop {
+            let (delay_ns, began_ns) = (fastrand::u64(PROBE_DELAYS_MS) * 1_000_000, self.now_ns());
+            sleep(Duration::from_nanos(delay_ns)).await;
+            meter.borrow_mut().note(delay_ns, self.now_ns().saturating_sub(began_ns + delay_ns));
+        }
+    }
+
     /// Publishes the state of the group, and has timeouts follow the length of leases. Returns the leader.
     fn observe(&self, consensus: &Consensus) -> Option<NodeId> {
         let (cluster, leader) = (&self.state.cluster, consensus.status().borrow().leader);
@@ -120,7 +139,12 @@ impl Membership {
         self.state.config.int(id::CLUSTER_LEASE_TIME) as u64
     }
 
-    async fn request_lease(self: Rc<Self>, consensus: Consensus, is_too_far: bool) -> Renewal {
+    async fn request_lease(
+        self: Rc<Self>,
+        consensus: Consensus,
+        is_too_far: bool,
+        stalls: Stalls,
+    ) -> Renewal {
         let cluster = &self.state.cluster;
         let (node, incarnation) = (self.id(), self.me.borrow().incarnation);
         let (version, asked_ns) = (cluster.version(), self.now_ns());
@@ -129,7 +153,8 @@ impl Membership {
         // With a slow disk, a leader may not appear as one in its own status. What it has proved counts.
         let leads = consensus.status().borrow().role == consensus::Role::Leader;
         let ask = async {
-            let payload = encode(&asker)?;
+            // Leaders of earlier releases ignore what follows the asker.
+            let payload = encode(&(asker, stalls))?;
             decode(&if leads {
                 self.grant(&payload)?
             } else {
@@ -147,8 +172,12 @@ impl Membership {
 
     /// Grants a lease, if this node leads.
     pub(super) fn grant(&self, payload: &[u8]) -> Result<Vec<u8>, Failure> {
-        let (asker, now_ns) = (decode(payload)?, self.now_ns());
-        encode(&self.leader.borrow_mut().grant(&self.map(), asker, now_ns)?)
+        let (asker, rest) = postcard::take_from_bytes::<Asker>(payload)?;
+        let mut leader = self.leader.borrow_mut();
+        if let Ok(stalls) = postcard::from_bytes::<Stalls>(rest) {
+            leader.note_stalls(asker.node, stalls);
+        }
+        encode(&leader.grant(&self.map(), asker, self.now_ns())?)
     }
 
     /// Proves regularly that this node leads, if it does: leases depend on that. Once it leads, nothing here

@@ -2,6 +2,7 @@
 
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::cluster::probation;
 use crate::cluster::returning::disk_timeout_s;
 
 /// Logs what administrators must know about a new map: partitions that are not served, lost data, and
@@ -33,6 +34,17 @@ pub(super) fn tell(old: &Metadata, new: &Metadata) {
             "{} copies are wanted of each partition, but only {serving_nodes} nodes can hold any",
             new.copies
         );
+    }
+    tell_probations(old, new);
+}
+
+fn tell_probations(old: &Metadata, new: &Metadata) {
+    let (before, now) = (probation::current(old), probation::current(new));
+    for (node, record) in now.iter().filter(|(node, _)| !before.contains_key(node)) {
+        tracing::warn!("{}", record.warning(&new.name(*node)));
+    }
+    for node in before.keys().filter(|node| !now.contains_key(node)) {
+        tracing::info!("the probation of node {} has ended", new.name(*node));
     }
 }
 

@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod disk;
 pub mod network;
 pub mod slow_way;
+pub mod stutter;
 
 /// The path of the binary.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_shoal");

@@ -47,6 +47,7 @@ mod outage;
 mod packages;
 mod parallel_scripts;
 mod paused;
+mod probation;
 mod proxy;
 mod reach;
 mod recovery;

@@ -4,7 +4,7 @@ use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
 use crate::network::ConnId;
 use crate::world::{MS, World};
-use crate::{leaving, network, node, stories, transfers};
+use crate::{flapping, leaving, network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
 use shoal::state::replication::completions::FOREIGN_BYTES;
 use shoal::state::transaction::{Ask, End, FORGET_DELAY_NS, Step};
@@ -54,7 +54,8 @@ fn strike(w: &mut World) {
             w.note(|| format!("n{at} applies no maps for {} ms", short / MS));
             w.nodes[at].lags_until = w.now + short;
         }
-        3..20 => pause(w, at, duration),
+        3..16 => pause(w, at, duration),
+        16..20 => flapping::flap(w, at, 5),
         20..32 if at != other => {
             w.note(|| format!("n{at} does not reach n{other} for {} ms", duration / MS));
             network::cut(w, at, other, duration);
@@ -157,7 +158,8 @@ pub fn crowd_records(w: &mut World, at: usize, partition: u8) {
     }
 }
 
-fn pause(w: &mut World, at: usize, duration: u64) {
+/// Stops the process of a node for a while.
+pub fn pause(w: &mut World, at: usize, duration: u64) {
     if w.nodes[at].alive && w.nodes[at].paused_until <= w.now {
         w.note(|| format!("n{at} is paused for {} ms", duration / MS));
         w.nodes[at].paused_until = w.now + duration;

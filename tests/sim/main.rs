@@ -15,6 +15,7 @@ mod disks;
 mod distribute;
 mod executor;
 mod faults;
+mod flapping;
 mod flushes;
 mod full;
 mod history;

@@ -55,6 +55,9 @@ pub(super) const PARTITIONS_BEGUN_EMPTY: Metric = (
     "Partitions that began again here, empty, as all copies were lost.",
 );
 pub(super) const FAILOVERS: Metric = ("shoal_failovers_total", "Failovers that this node has seen.");
+pub(super) const ON_PROBATION: Metric =
+    ("shoal_member_on_probation", "Whether a member is kept from serving, as it keeps failing or is slow.");
+pub(super) const SLOW: Metric = ("shoal_member_slow", "Whether a member is on probation for being slow.");
 pub(super) const REPLICATION_LAG: Metric =
     ("shoal_replication_lag_records", "Records that a replica has not acknowledged.");
 

@@ -1,6 +1,7 @@
 use super::*;
 use crate::cluster::lease::{LEASE_MS, MARGIN_MS};
 use crate::cluster::metadata::{self, Outcome};
+use crate::cluster::probation::Record;
 use crate::ordered::VecSet;
 
 const MS: u64 = 1_000_000;
@@ -54,7 +55,8 @@ fn silent_member_is_marked_down_and_up_again_once_heard() {
     map.apply(Change::Down(2));
     assert!(!leader.wants(&map, late).contains(&Change::Up { node: 2, incarnation: 20 }));
     assert_eq!(leader.grant(&map, asker(&map, 2), late + MS), Err("down"));
-    assert_eq!(leader.wants(&map, late + MS), [Change::Up { node: 2, incarnation: 20 }]);
+    let counted = Change::Set(vec![Record { losses: 1, ..Record::default() }.setting(2)]);
+    assert_eq!(leader.wants(&map, late + MS), [Change::Up { node: 2, incarnation: 20 }, counted]);
 }
 
 /// A silent node was heard from again while the change that marked it down was pending, and was granted a

@@ -387,3 +387,39 @@ fn a_node_whose_disk_fails_takes_the_copies_that_no_other_node_can() {
     settle(&mut metadata);
     assert!(metadata.partitions.iter().all(|a| a.in_sync == [1, 3]));
 }
+
+fn set_probation(metadata: &mut Metadata, node: NodeId, is_on: bool) {
+    let record = probation::Record { cause: is_on.then_some(probation::Cause::Slow), ..Default::default() };
+    metadata.apply(Change::Set(vec![record.setting(node)]));
+}
+
+#[test]
+fn a_node_on_probation_keeps_its_copies_and_serves_only_what_no_other_node_has() {
+    let served = |metadata: &Metadata| metadata.partitions.iter().filter(|a| a.primary() == Some(1)).count();
+    for (size, copies) in [(2, 2), (3, 2), (3, 3), (5, 2)] {
+        let mut metadata = cluster(size, copies);
+        metadata.apply(Change::Pin { partitions: vec![7], node: Some(1) });
+        settle(&mut metadata);
+        let before = metadata.clone();
+        set_probation(&mut metadata, 1, true);
+        plan(&metadata, &VecSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
+        assert!(metadata.partitions.iter().all(|a| a.hand_over.or(a.primary()) != Some(1)));
+        settle(&mut metadata);
+        assert_eq!(Movement::between(&before, &metadata).copies, 0);
+        metadata.apply(Change::Down(2));
+        assert!(metadata.partitions.iter().all(|a| metadata.is_served(a)));
+        settle(&mut metadata);
+        assert_eq!(served(&metadata), if size == 2 { 256 } else { 0 });
+        set_probation(&mut metadata, 1, false);
+        settle(&mut metadata);
+        assert!(served(&metadata) >= 50 && metadata.primary(7) == Some(1));
+    }
+}
+
+#[test]
+fn a_node_on_probation_is_given_no_only_copies() {
+    let mut metadata = cluster(3, 1);
+    set_probation(&mut metadata, 3, true);
+    settle(&mut metadata);
+    assert!(metadata.partitions.iter().all(|a| !a.involves(3)));
+}

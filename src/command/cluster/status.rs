@@ -10,6 +10,7 @@ use crate::cluster::forgetting;
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
+use crate::cluster::probation;
 use crate::cluster::returning::disk_timeout_s;
 use crate::cluster::saved::Survey;
 use crate::cluster::zones;
@@ -59,6 +60,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         members(cluster, &health, &mut text);
         voters(&health, &mut text);
         zones::risks(map, &health.voters.nodes).iter().for_each(|risk| text += &format!("WARNING: {risk}\n"));
+        probations(map, &mut text);
         lease_time(map, cx.state.config.int(id::CLUSTER_LEASE_TIME) as u64, &mut text);
         partitions(&health, &mut text);
         if health.is_stalled {
@@ -162,6 +164,7 @@ fn members(cluster: &Cluster, health: &Health, text: &mut String) {
             Standing::Down => "DOWN",
             Standing::Up if doubted.contains(&member.id) => "unreached",
             Standing::Up if map.is_draining(member.id) => "draining",
+            Standing::Up if probation::is_on(map, member.id) => "probation",
             Standing::Up if member.witness => "witness",
             Standing::Up => "up",
         };
@@ -196,6 +199,13 @@ fn voters(health: &Health, text: &mut String) {
             voters.len() / 2 + 1
         ),
     };
+}
+
+/// Warns of members that are on probation.
+fn probations(map: &Metadata, text: &mut String) {
+    for (node, record) in probation::current(map) {
+        *text += &format!("WARNING: {}\n", record.warning(&map.name(node)));
+    }
 }
 
 /// Writes the length of leases, if it is not the configured one.

@@ -105,6 +105,26 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: shoal }
             exp_annotations: { summary: "Nodes fail again and again, or are too slow to renew their leases." }
+  - name: one node flaps, and another is slow
+    interval: 1m
+    input_series:
+      - { series: 'shoal_member_on_probation{job="shoal", instance="a", member="b"}', values: 0x40 1x39 }
+      - { series: 'shoal_member_slow{job="shoal", instance="a", member="b"}', values: 0x80 }
+      - { series: 'shoal_member_on_probation{job="shoal", instance="a", member="c"}', values: 0x40 1x39 }
+      - { series: 'shoal_member_slow{job="shoal", instance="a", member="c"}', values: 0x40 1x39 }
+    alert_rule_test:
+      - { alertname: ShoalNodeFlapping, eval_time: 40m, exp_alerts: [] }
+      - alertname: ShoalNodeFlapping
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: shoal, member: b }
+            exp_annotations: { summary: "b keeps losing its lease, and is on probation." }
+      - { alertname: ShoalNodeSlow, eval_time: 40m, exp_alerts: [] }
+      - alertname: ShoalNodeSlow
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: shoal, member: c }
+            exp_annotations: { summary: "c is far slower than the other nodes, and is on probation." }
   - name: a replica falls behind
     interval: 1m
     input_series:

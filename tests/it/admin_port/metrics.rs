@@ -11,6 +11,7 @@ use shoal_testkit::{Server, TempDir};
 use super::{Http, cluster, node, run};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::eventually;
+use crate::harness::stutter::Stutter;
 use crate::tls::Authority;
 
 pub(super) fn path(file: &str) -> String {
@@ -107,6 +108,17 @@ fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
     let missing = || named.difference(&names(&scrape().concat())).cloned().collect::<Vec<_>>();
     cluster.await_that(&format!("these exist: {:?}", missing()), || missing().is_empty());
     scrape().iter().for_each(|metrics| promtool(&["check", "metrics"], metrics));
+}
+
+#[test]
+fn the_metrics_name_a_slow_node() {
+    let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "2000"]);
+    let of = |name: &str, at: usize| {
+        http.metric(&format!("{name}{{member=\"{}\"}}", cluster.nodes[at].resp_addr()))
+    };
+    let _stutter = Stutter::start([&cluster.nodes[2]], 400, 100);
+    cluster.await_that("it is slow", || of("shoal_member_slow", 2) == Some(1.0));
+    assert_eq!([1, 2].map(|at| of("shoal_member_on_probation", at)), [Some(0.0), Some(1.0)]);
 }
 
 #[test]
