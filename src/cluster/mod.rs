@@ -27,6 +27,7 @@ pub mod returning;
 pub(crate) mod saved;
 pub(crate) mod search;
 pub(crate) mod stalls;
+pub mod time;
 pub(crate) mod unfinished;
 pub(crate) mod zones;
 

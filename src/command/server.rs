@@ -27,7 +27,7 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::Inspect;
 use crate::state::snapshots::{self, Job, Stop};
 use shoal_protocol::resp::Args;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT]);
 
@@ -170,7 +170,7 @@ fn shutdown(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// TIME
 fn time(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = Duration::from_nanos(crate::state::unix_ns().max(0) as u64);
     // Time advances during a script only once it has exceeded its time limit, and a second, so that one that
     // waits will end.
     let began = Duration::from_millis(cx.keys.now_ms.max(0) as u64);

@@ -6,7 +6,7 @@
 //! clock.
 
 use crate::process::uptime_ns;
-use crate::state::{moved_ns, unix_ns};
+use crate::state::{time, unix_ns};
 use std::sync::LazyLock;
 
 /// How often the system's clocks are read, so that changes to them are noticed; in ns.
@@ -25,8 +25,8 @@ pub struct Clock {
     base_ns: u64,
     /// Unix time at `base_ns`, in ns: with whole milliseconds, two workers would differ by one.
     base_unix_ns: i64,
-    /// By how much `base_unix_ns` differs from the system's time, in ns.
-    moved_ns: i64,
+    /// [`time::changes`] before `base_unix_ns` was read.
+    changes: u64,
     /// The processor's counter at `base_ns`, if it is usable.
     base_ticks: Option<u64>,
     /// Length of a tick in 2^-32 ns; 0 while unknown.
@@ -34,21 +34,21 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock set to the system's time.
+    /// A clock set to the node's time.
     pub fn new() -> Clock {
-        let read = || (both(), moved_ns(), unix_ns());
+        let read = || (both(), time::changes(), unix_ns());
         // If the thread is interrupted between the readings, this clock would be ahead of the others by that time.
         let undisturbed = (0..4).map(|_| read()).find(|((now_ns, _), ..)| uptime_ns() - now_ns < SETTING_NS);
-        let ((now_ns, base_ticks), moved_ns, base_unix_ns) = undisturbed.unwrap_or_else(read);
+        let ((now_ns, base_ticks), changes, base_unix_ns) = undisturbed.unwrap_or_else(read);
         let unix_ms = base_unix_ns / 1_000_000;
-        Clock { unix_ms, now_ns, base_ns: now_ns, base_unix_ns, moved_ns, base_ticks, tick: 0 }
+        Clock { unix_ms, now_ns, base_ns: now_ns, base_unix_ns, changes, base_ticks, tick: 0 }
     }
 
     /// Starts a batch: the time since the last reading counts for no command.
     #[inline]
     pub fn sync(&mut self) {
         let _ = self.lap();
-        if self.now_ns - self.base_ns > RESYNC_INTERVAL_NS || self.moved_ns != moved_ns() {
+        if self.now_ns - self.base_ns > RESYNC_INTERVAL_NS || self.changes != time::changes() {
             self.resync();
         }
     }

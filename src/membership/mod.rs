@@ -7,6 +7,7 @@
 //!
 //! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
 
+mod clocks;
 mod forgetting;
 pub(crate) mod hash_seed;
 mod joining;
@@ -29,6 +30,7 @@ use crate::cluster::joining::BootstrapState;
 use crate::cluster::lead::Leader;
 use crate::cluster::link::{Identity, VERSIONS};
 use crate::cluster::metadata::{Member, Metadata, NodeId, Standing};
+use crate::cluster::time::Timekeeper;
 use crate::config::id;
 use crate::replication::reconciler::{Pace, Reconciler};
 use crate::server::jobs::Jobs;
@@ -73,6 +75,8 @@ mod kind {
     pub const FORGOTTEN: u8 = 0x1e;
     /// Asks a survivor of a lost majority to take part in a recovery.
     pub const RECOVER: u8 = 0x1f;
+    /// Asks a member for its clock, and for the cluster's time.
+    pub const CLOCK: u8 = 0x2c;
 
     /// The refusal of any other kind, in all versions.
     pub const UNKNOWN: &str = "unknown kind of request";
@@ -141,6 +145,7 @@ struct Membership {
     consensus: RefCell<Option<Consensus>>,
     /// Its state as a leader.
     leader: RefCell<Leader>,
+    timekeeper: RefCell<Timekeeper>,
     /// The state of its partitions and their replicas: see [`Membership::with_reconciler`].
     reconciler: Arc<Mutex<Reconciler>>,
     /// Whether the node is leaving: then it asks for no lease and follows no map.
@@ -189,6 +194,7 @@ impl Membership {
         Membership {
             jobs,
             dir: setup.dir.clone(),
+            timekeeper: RefCell::new(Timekeeper::new(me.id, me.incarnation)),
             me: RefCell::new(me),
             listens_at: setup.listeners.iter().filter_map(|own| Some(own.local_addr().ok()?.ip())).collect(),
             links,
@@ -304,6 +310,7 @@ impl Membership {
     fn begin(self: &Rc<Self>, consensus: Consensus) {
         self.state.cluster.protection.note_map(&consensus.metadata().borrow(), self.id());
         *self.consensus.borrow_mut() = Some(consensus);
+        spawn_local(Rc::clone(self).keep_time());
         spawn_local(Rc::clone(self).apply_maps());
         spawn_local(Rc::clone(self).renew_leases());
         spawn_local(Rc::clone(self).watch_members());

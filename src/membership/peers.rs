@@ -83,6 +83,7 @@ impl Membership {
                 Err(error) => Err(error),
             },
             kind::LEASE => self.grant(&payload),
+            kind::CLOCK => self.read_clock(),
             // What an ended process has asked for may arrive late, and would hit its successor.
             kind::PROPOSE if self.is_replaced(sender.peer()) => Err("another process has its place".into()),
             kind::PROPOSE => self.answer_proposal(&payload).await,

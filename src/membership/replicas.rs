@@ -24,6 +24,8 @@ impl Membership {
     pub(super) async fn apply_maps(self: Rc<Self>) {
         let Some(consensus) = self.consensus() else { return };
         let mut metadata = consensus.metadata();
+        // Without a map, this node has no roles and gets no lease. So nothing depends on its clock, which may be wrong.
+        self.state.cluster.clocks.known().await;
         loop {
             let map = metadata.borrow_and_update().clone();
             self.state.cluster.protection.note_map(&map, self.id());

@@ -234,7 +234,8 @@ impl Loader<'_> {
     /// Gives a key its tombstone, unless that has ended.
     fn bury(&self, (db, key, until_ms, displaced): tombstones::Saved) {
         let (keyspace, now_ms) = (&self.state.keyspace, unix_ms());
-        if db < keyspace.databases() && until_ms > now_ms {
+        let has_ended = until_ms <= now_ms && !self.state.cluster.lacks_time();
+        if db < keyspace.databases() && !has_ended {
             let mut remains = Tombstone { until_ms, run: 0 }.entry(key);
             remains.set_clock(Recorder::of(self.state, db).fresh(now_ms));
             keyspace.enter(self.partition_of(db, key, displaced)).dbs[db].put_remains(remains, now_ms);

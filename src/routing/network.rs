@@ -9,7 +9,7 @@ use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// How often a task that waits for an answer checks that this node is still in touch with its cluster.
 const LEASE_INTERVAL: Duration = Duration::from_millis(500);
@@ -86,6 +86,6 @@ impl Network for Links {
     }
 
     fn unix_ns(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
+        crate::state::unix_ns().max(0) as u64
     }
 }

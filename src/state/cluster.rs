@@ -7,6 +7,7 @@
 pub(crate) mod activity;
 pub(crate) mod announced;
 pub mod awaited;
+pub(crate) mod clocks;
 pub mod contact;
 pub(crate) mod disk;
 pub(crate) mod key_counts;
@@ -100,6 +101,8 @@ pub struct Cluster {
     pub(crate) reversions: Mailbox<Box<dyn FnOnce() + Send>>,
     /// How full and how busy the other nodes are.
     pub(crate) loads: load::Loads,
+    /// The cluster's time, and the members' clocks.
+    pub(crate) clocks: clocks::Clocks,
     /// The forwarded requests that this node and the others still wait for.
     pub awaited: awaited::Awaited,
     /// How often clients were not told whether their request has run.

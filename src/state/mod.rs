@@ -26,6 +26,7 @@ pub(crate) mod skipped;
 pub mod snapshots;
 pub mod stats;
 pub mod sync;
+pub(crate) mod time;
 pub mod transaction;
 pub(crate) mod upstream;
 pub(crate) mod warm;
@@ -38,7 +39,8 @@ use crate::state::sync::event_count::EventCount;
 use memcache::logins;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
+pub use time::{move_time, moved_ns, unix_ms, unix_ns};
 
 /// Applies a change of directives. On failure, returns a directive and the reason, and nothing has changed.
 pub type Reconfigure = Box<dyn Fn(&State, &ConfigChange) -> Result<(), (Id, String)> + Send + Sync>;
@@ -488,31 +490,6 @@ impl State {
     pub async fn stopped(&self) {
         self.stopping.wait_for(|stopping| stopping == 1).await;
     }
-}
-
-/// Unix time in ms.
-pub fn unix_ms() -> i64 {
-    unix_ns() / 1_000_000
-}
-
-/// The wall clock as Unix time in ns, shifted by [`move_time`].
-pub fn unix_ns() -> i64 {
-    let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64);
-    now_ns.saturating_add(moved_ns())
-}
-
-/// How far the process's clock is shifted forward, in ns.
-static MOVED_NS: AtomicI64 = AtomicI64::new(0);
-
-/// How far the clock is shifted, in ns.
-#[inline]
-pub fn moved_ns() -> i64 {
-    MOVED_NS.load(Ordering::Relaxed)
-}
-
-/// Shifts the process's clock, forward or back, for tests.
-pub fn move_time(seconds: i64) {
-    MOVED_NS.fetch_add(seconds.saturating_mul(1_000_000_000), Ordering::Relaxed);
 }
 
 // Released paths.

@@ -75,7 +75,9 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         }
         let housekeeping = &worker.stats().rounds.housekeeping_nanos;
         housekeeping.add(began.elapsed().as_nanos() as u64);
-        let stays = state.keeps_expired() || !state.active_expire.load(Ordering::Relaxed);
+        let stays = state.keeps_expired()
+            || state.cluster.lacks_time()
+            || !state.active_expire.load(Ordering::Relaxed);
         if paused || stays {
             continue;
         }

@@ -11,6 +11,7 @@ use shoal_testkit::{Server, Value};
 pub mod aspnet;
 pub mod cluster;
 pub mod disk;
+pub mod machine;
 pub mod network;
 pub mod slow_way;
 pub mod stutter;

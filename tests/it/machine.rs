@@ -1,12 +1,6 @@
-//! Tests with misbehaving machines: clocks that are changed while nodes run, and disks that are slow to
-//! flush.
-//!
-//! The nodes are started with a preloaded library that intercepts system calls. It is compiled with `cc`;
-//! without a compiler the tests print a message and do nothing.
+//! Tests on machines whose disks are slow to flush. Without a compiler, they print a message and do nothing.
 
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use shoal_testkit::resp::Client;
@@ -15,98 +9,40 @@ use shoal_testkit::{Server, TempDir};
 
 use crate::harness;
 use crate::harness::cluster::{
-    Cluster, Writer, Written, assert_nothing_lost, serves, signal, slots, write_through_all,
+    Cluster, Writer, Written, assert_nothing_lost, signal, slots, write_through_all,
 };
+use crate::harness::machine::Machine;
 
 /// Maximum waiting time for an expected event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The source of the library that intercepts a node's system calls. Its two parameters are in a file that the
-/// test writes.
-const SOURCE: &str = r#"
-#define _GNU_SOURCE
-#include <fcntl.h>
-#include <stdlib.h>
-#include <sys/mman.h>
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-
-struct whims { volatile long clock_s, sync_ms; };
-static struct whims none, *whims = &none;
-
-__attribute__((constructor)) static void begin(void) {
-    int file = open(getenv("MACHINE"), O_RDONLY);
-    void *at = mmap(0, sizeof none, PROT_READ, MAP_SHARED, file, 0);
-    if (at != MAP_FAILED) whims = at;
-    close(file);
+/// Starts a node on a machine of its own. It joins the cluster of `seed`, or founds one.
+fn start(seed: Option<&Server>) -> (Machine, Server) {
+    start_at(&Place::new(PathBuf::from(".")).expect("free ports"), seed, 0)
 }
 
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    int failed = syscall(SYS_clock_gettime, clock, time);
-    if (clock == CLOCK_REALTIME) time->tv_sec += whims->clock_s;
-    return failed;
-}
-
-static void wait_long(void) { usleep(whims->sync_ms * 1000); }
-int fsync(int file) { wait_long(); return syscall(SYS_fsync, file); }
-int fdatasync(int file) { wait_long(); return syscall(SYS_fdatasync, file); }
-"#;
-
-/// The path of the library, which is compiled once; `None` without a compiler.
-fn library() -> Option<&'static Path> {
-    static LIBRARY: OnceLock<Option<PathBuf>> = OnceLock::new();
-    LIBRARY.get_or_init(|| crate::harness::preloadable("machine", SOURCE)).as_deref()
-}
-
-/// A machine with one node.
-struct Machine {
-    whims: std::fs::File,
-}
-
-impl Machine {
-    /// Starts a node that joins the cluster of `seed`, or founds one.
-    fn start(library: &Path, seed: Option<&Server>) -> (Machine, Server) {
-        let place = Place::new(PathBuf::from(".")).expect("free ports");
-        Machine::start_at(library, &place, seed, 0)
+/// Like [`start`], but at `place`, and with a disk that takes `slow_ms` for each sync.
+fn start_at(place: &Place, seed: Option<&Server>, slow_ms: i64) -> (Machine, Server) {
+    let (machine, mut command) = (Machine::new().expect("there is a compiler"), harness::command());
+    machine.slow_down(slow_ms);
+    machine.host(&mut command);
+    command.args(["--workers", "2"]);
+    if let Some(seed) = seed {
+        command.args(["--join", &seed.resp_addr().to_string()]);
     }
-
-    /// Like [`Machine::start`], but at `place`, and with a disk that takes `slow_ms` for each sync.
-    fn start_at(library: &Path, place: &Place, seed: Option<&Server>, slow_ms: i64) -> (Machine, Server) {
-        let name = std::env::temp_dir().join(format!("shoal-whims-{}", place.addr.port()));
-        std::fs::write(&name, [[0; 8], slow_ms.to_ne_bytes()].concat()).expect("a file is made");
-        let mut command = harness::command();
-        command.args(["--workers", "2"]).env("LD_PRELOAD", library).env("MACHINE", &name);
-        if let Some(seed) = seed {
-            command.args(["--join", &seed.resp_addr().to_string()]);
-        }
-        place.tell(&mut command);
-        let node = Server::other(command, Some(place.addr), None).expect("a node starts");
-        let whims = std::fs::OpenOptions::new().write(true).open(&name).expect("it is there");
-        let _ = std::fs::remove_file(&name);
-        (Machine { whims }, node)
-    }
-
-    /// Changes the clock by this many seconds.
-    fn set_clock(&self, seconds: i64) {
-        self.whims.write_all_at(&seconds.to_ne_bytes(), 0).expect("it is written");
-    }
-
-    /// Delays each flush to disk by this time.
-    fn slow_down(&self, ms: i64) {
-        self.whims.write_all_at(&ms.to_ne_bytes(), 8).expect("it is written");
-    }
+    place.tell(&mut command);
+    (machine, Server::other(command, Some(place.addr), None).expect("a node starts"))
 }
 
 /// A settled cluster of three machines; `None` without a compiler.
 fn three() -> Option<(Vec<Machine>, Cluster)> {
-    let Some(library) = library() else {
+    if Machine::new().is_none() {
         shoal_testkit::missing("cc");
         return None;
-    };
-    let (first, founder) = Machine::start(library, None);
-    let (second, other) = Machine::start(library, Some(&founder));
-    let (third, another) = Machine::start(library, Some(&founder));
+    }
+    let (first, founder) = start(None);
+    let (second, other) = start(Some(&founder));
+    let (third, another) = start(Some(&founder));
     let cluster = Cluster { nodes: vec![founder, other, another] };
     cluster.settle(3);
     Some((vec![first, second, third], cluster))
@@ -122,61 +58,6 @@ fn await_that(what: &str, mut is_so: impl FnMut() -> bool) {
     while !is_so() {
         assert!(Instant::now() < until, "not soon: {what}");
         std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-#[test]
-fn clocks_that_are_set_touch_no_lease_and_end_keys_as_they_say() {
-    let Some((machines, cluster)) = three() else { return };
-    let mut client = cluster.nodes[0].connect();
-    for i in 0..90 {
-        assert_eq!(client.line(&format!("SET t{i} v EX 600")).expect("a reply").to_string(), "+OK");
-    }
-    let at = |node: usize| (0..90).filter(|i| serves(&cluster.nodes[node], &format!("t{i}"))).collect();
-    let (ahead, behind): (Vec<usize>, Vec<usize>) = (at(1), at(2));
-    assert!(!ahead.is_empty() && !behind.is_empty() && ahead.len() + behind.len() < 90);
-    let (_, writers) = write_through_all(&cluster, "c", 100);
-    machines[1].set_clock(3600);
-    machines[2].set_clock(-3600);
-    // Keys set through the node whose clock is ahead expire immediately, on all nodes; those of the node
-    // whose clock is behind live an hour longer.
-    for node in &cluster.nodes {
-        let mut client = node.connect();
-        for i in 0..90 {
-            await_that("a key that is past its time is gone", || {
-                let left = int(&mut client, &format!("TTL t{i}"));
-                if ahead.contains(&i) {
-                    left == -2
-                } else if behind.contains(&i) {
-                    (4100..=4200).contains(&left)
-                } else {
-                    (500..=600).contains(&left)
-                }
-            });
-        }
-    }
-    // The clocks of all nodes are changed, including the leader's.
-    machines[0].set_clock(3600);
-    std::thread::sleep(Duration::from_secs(2));
-    for machine in &machines {
-        machine.set_clock(0);
-    }
-    std::thread::sleep(Duration::from_secs(2));
-    for (at, written) in stop(writers).iter().enumerate() {
-        assert!(written.errors.is_empty(), "{:?}{}", written.errors, cluster.logs());
-        println!("c{at}: longest silence {:?}", written.longest);
-        for node in &cluster.nodes {
-            assert_nothing_lost(&mut node.connect(), &format!("c{at}"), written);
-        }
-    }
-    // New expiries are correct again, whether a key is accessed or not.
-    for i in 0..90 {
-        assert_eq!(client.line(&format!("SET t{i} v PX 300")).expect("a reply").to_string(), "+OK");
-        assert_eq!(client.line(&format!("SET u{i} v EX 600")).expect("a reply").to_string(), "+OK");
-    }
-    await_that("keys end", || int(&mut client, "DBSIZE") == 390);
-    for i in 0..90 {
-        assert!((500..=600).contains(&int(&mut client, &format!("TTL u{i}"))));
     }
 }
 
@@ -284,7 +165,7 @@ fn a_node_that_has_no_time_to_hand_over_loses_nothing() {
             assert_eq!(size, 100_000, "large{i}{}", cluster.logs());
         }
         if slow_ms == 100 {
-            let (machine, node) = Machine::start(library().expect("made before"), Some(&cluster.nodes[0]));
+            let (machine, node) = start(Some(&cluster.nodes[0]));
             cluster.nodes.push(node);
             cluster.settle(3);
             drop(machine);
@@ -294,9 +175,9 @@ fn a_node_that_has_no_time_to_hand_over_loses_nothing() {
 
 /// Starts and kills the node at `place` several times, each time a little later after it has created its
 /// cluster file.
-fn kill_while_it_begins(library: &Path, place: &Place, seed: Option<&Server>) {
+fn kill_while_it_begins(place: &Place, seed: Option<&Server>) {
     for after_ms in [0, 100, 300, 600, 900, 1200, 1500, 1800] {
-        let (_machine, mut node) = Machine::start_at(library, place, seed, 200);
+        let (_machine, mut node) = start_at(place, seed, 200);
         await_that("it makes its file", || place.dir.join("shoal-cluster.redb").exists());
         std::thread::sleep(Duration::from_millis(after_ms));
         signal(&node, "KILL");
@@ -314,10 +195,12 @@ fn place() -> (Place, TempDir) {
 /// creates the file, it must still be able to start and join.
 #[test]
 fn a_node_that_is_killed_while_it_joins_joins_when_it_is_back() {
-    let Some(library) = library() else { return shoal_testkit::missing("cc") };
-    let ((place, _dir), founder) = (place(), Machine::start(library, None).1);
-    kill_while_it_begins(library, &place, Some(&founder));
-    let (_machine, node) = Machine::start_at(library, &place, Some(&founder), 0);
+    if Machine::new().is_none() {
+        return shoal_testkit::missing("cc");
+    }
+    let ((place, _dir), founder) = (place(), start(None).1);
+    kill_while_it_begins(&place, Some(&founder));
+    let (_machine, node) = start_at(&place, Some(&founder), 0);
     Cluster { nodes: vec![founder, node] }.settle(2);
 }
 
@@ -325,12 +208,14 @@ fn a_node_that_is_killed_while_it_joins_joins_when_it_is_back() {
 /// node serves anything.
 #[test]
 fn a_node_that_is_killed_while_it_founds_a_cluster_founds_one_when_it_is_back() {
-    let Some(library) = library() else { return shoal_testkit::missing("cc") };
+    if Machine::new().is_none() {
+        return shoal_testkit::missing("cc");
+    }
     let (place, _dir) = place();
-    let (_machine, first) = Machine::start_at(library, &place, None, 200);
-    let (_other, node) = Machine::start(library, Some(&first));
+    let (_machine, first) = start_at(&place, None, 200);
+    let (_other, node) = start(Some(&first));
     drop(first);
-    kill_while_it_begins(library, &place, None);
-    let (_machine, founder) = Machine::start_at(library, &place, None, 0);
+    kill_while_it_begins(&place, None);
+    let (_machine, founder) = start_at(&place, None, 0);
     Cluster { nodes: vec![founder, node] }.settle(2);
 }

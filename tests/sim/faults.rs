@@ -4,7 +4,7 @@ use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
 use crate::network::ConnId;
 use crate::world::{MS, World};
-use crate::{flapping, leaving, network, node, stories, transfers};
+use crate::{clocks, flapping, leaving, network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
 use shoal::state::replication::completions::FOREIGN_BYTES;
 use shoal::state::transaction::{Ask, End, FORGET_DELAY_NS, Step};
@@ -46,6 +46,10 @@ fn strike(w: &mut World) {
     }
     let at = w.rng.usize(..w.nodes.len());
     let other = w.rng.usize(..w.nodes.len());
+    // It comes on top of the other faults, and stays until another clock goes wrong.
+    if w.chance(30) {
+        clocks::set_wrong(w, other);
+    }
     let short = w.between_ms(20, 1200);
     let long = w.between_ms(400, 4500);
     let duration = if w.rng.bool() { short } else { long };

@@ -8,6 +8,7 @@
 
 mod checks;
 mod clients;
+mod clocks;
 mod connection;
 mod consensus;
 mod data;

@@ -10,6 +10,7 @@ use crate::world::{MS, World};
 use bytes::Bytes;
 use shoal::cluster::lead::Asker;
 use shoal::cluster::metadata::{Change, Member, Outcome};
+use shoal::cluster::time::Reading;
 use shoal::replication::reconciler::{Position, Question};
 use shoal::routing::dedup::Again;
 use shoal::state::replication::completions::Attempt;
@@ -41,6 +42,7 @@ pub struct Known {
 #[derive(Clone, Debug)]
 pub enum Body {
     Lease(Asker),
+    Clock,
     Propose(Change),
     Positions(Vec<Question>),
     Join(Member, u64),
@@ -61,6 +63,7 @@ pub enum Answer {
     /// Records of a replication stream are done with.
     Applied(Acknowledgement),
     Lease(u64),
+    Clock(Reading),
     Outcome(Outcome),
     Positions(Vec<Position>),
     Reply(Rc<Vec<u8>>),

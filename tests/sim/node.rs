@@ -1,6 +1,7 @@
 //! A simulated node: the real state and decision logic, with a driver on virtual time instead of
 //! `membership/`.
 
+use crate::clocks::WallClock;
 use crate::consensus::{self, Entry, Raft, Role};
 use crate::data::DataPlane;
 use crate::executor::{self, Executor};
@@ -12,6 +13,7 @@ use crate::world::{MS, World};
 use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::cluster::lease::LEASE_MS;
 use shoal::cluster::metadata::{Change, Member, NodeId, Outcome, Setting, Standing};
+use shoal::cluster::time::Timekeeper;
 use shoal::config::Config;
 use shoal::ordered::VecSet;
 use shoal::persistence::simulated;
@@ -47,6 +49,8 @@ pub struct Node {
     pub state: Arc<State>,
     pub copies: Reconciler,
     leader: Leader,
+    pub timekeeper: Timekeeper,
+    pub wall_clock: WallClock,
     is_looking: bool,
     is_proving: bool,
     late: LateAnswers,
@@ -121,6 +125,7 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
     let incarnation = w.rng.u64(1..);
     let (old, persistence) = (w.nodes.get(consensus::place(id)), w.setting.persistence);
     let is_new = old.is_none();
+    let wall_clock = old.map(|old| old.wall_clock).unwrap_or_default();
     let dir = old.map_or_else(
         || persistence.map(|_| Rc::new(TempDir::new().expect("a directory"))),
         |old| old.dir.clone(),
@@ -152,6 +157,8 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
         executor: Executor::new(consensus::place(id), &state),
         state,
         leader: Leader::default(),
+        wall_clock,
+        timekeeper: Timekeeper::new(id, incarnation),
         is_looking: false,
         is_proving: false,
         late: LateAnswers::default(),
@@ -283,6 +290,7 @@ fn begin(w: &mut World, at: usize) {
         crate::full::evict_regularly(w, at);
     }
     crate::routing::tell_awaited(w, at);
+    w.on_node(at, 0, move |w| crate::clocks::keep_time(w, at));
     w.on_node(at, 0, move |w| beat(w, at));
     w.on_node(at, MS, move |w| look(w, at));
     w.on_node(at, 2 * MS, move |w| care(w, at));
@@ -297,7 +305,8 @@ pub fn tell_voters(w: &World, at: usize) {
 
 // Requests.
 
-fn ask(
+/// Sends a request over a control link, and waits for the answer for at most `limit` ns.
+pub fn ask(
     w: &mut World,
     from: usize,
     to: usize,
@@ -372,6 +381,10 @@ pub fn handle(w: &mut World, at: usize, conn: ConnId, id: u64, body: Body) {
         Body::Lease(asker) => {
             let left = grant(w, at, asker);
             network::reply(w, conn, id, left.map(Answer::Lease));
+        }
+        Body::Clock => {
+            let reading = crate::clocks::reading(w, at);
+            network::reply(w, conn, id, Some(Answer::Clock(reading)));
         }
         Body::Propose(change) => consensus::propose(w, at, Entry::Change(change), move |w, outcome| {
             network::reply(w, conn, id, outcome.ok().map(Answer::Outcome));
@@ -539,7 +552,8 @@ pub fn follow(w: &mut World, at: usize) {
     let map = consensus::map_of(w, at);
     let node = &mut w.nodes[at];
     let knows = map.members.get(&node.id).is_some_and(|me| me.incarnation == node.incarnation);
-    if !knows || node.is_stopping || map.version == node.state.cluster.version() {
+    let has_time = node.timekeeper.base().is_some();
+    if !knows || !has_time || node.is_stopping || map.version == node.state.cluster.version() {
         return;
     }
     if node.lags_until > w.now {

@@ -153,6 +153,8 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("shoal_keys_served", ("shoal_keys_served", "Keys in the partitions that this node serves.")),
     ("shoal_requests_served_for_others", ("shoal_forwarded_requests_total", "Requests that other nodes forwarded here.")),
     ("shoal_without_lease_ms", ("shoal_without_lease_seconds", "Time since this node's lease ended.")),
+    ("shoal_clock_offset_ms", ("shoal_clock_offset_seconds", "How far this node's clock is ahead of the cluster's time.")),
+    ("shoal_cluster_wrong_clocks", ("shoal_cluster_wrong_clocks", "Members whose clocks are over a second off.")),
     ("cluster_files_disagree", ("shoal_cluster_files_disagree", "Members whose files disagree with others', or have a refused edit.")),
     ("shoal_zones_critical", ("shoal_zones_critical", "Zones that the cluster cannot lose.")),
     ("sync_full", ("redis_replica_resyncs_full", "Snapshots that followers were sent.")),

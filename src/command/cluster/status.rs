@@ -20,6 +20,7 @@ use crate::engine::table::command::Cx;
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::cluster::Cluster;
+use crate::state::cluster::clocks;
 use crate::state::cluster::contact::Failure;
 use shoal_protocol::resp::Args;
 
@@ -60,7 +61,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         members(cluster, &health, &mut text);
         voters(&health, &mut text);
         zones::risks(map, &health.voters.nodes).iter().for_each(|risk| text += &format!("WARNING: {risk}\n"));
-        probations(map, &mut text);
+        sick_nodes(cluster, map, &mut text);
         lease_time(map, cx.state.config.int(id::CLUSTER_LEASE_TIME) as u64, &mut text);
         partitions(&health, &mut text);
         if health.is_stalled {
@@ -201,10 +202,13 @@ fn voters(health: &Health, text: &mut String) {
     };
 }
 
-/// Warns of members that are on probation.
-fn probations(map: &Metadata, text: &mut String) {
+/// Warns of members that are on probation, or whose clocks are wrong.
+fn sick_nodes(cluster: &Cluster, map: &Metadata, text: &mut String) {
     for (node, record) in probation::current(map) {
         *text += &format!("WARNING: {}\n", record.warning(&map.name(node)));
+    }
+    for (node, offset_ms) in cluster.clocks.wrong() {
+        *text += &format!("WARNING: {}\n", clocks::warning(&map.name(node), offset_ms));
     }
 }
 

@@ -546,6 +546,8 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_without_lease_ms", cluster.unleased_ms().unwrap_or(0));
     line(text, "shoal_cluster_nodes_unreached", cluster.contact.unreached(cluster.now_ns()).len());
     line(text, "shoal_cluster_nodes_on_probation", crate::cluster::probation::current(map).len());
+    line(text, "shoal_cluster_wrong_clocks", cluster.clocks.wrong().len());
+    line(text, "shoal_clock_offset_ms", cluster.clocks.offset_ms(me));
     line(text, "shoal_partitions_served", count(&|a| health.server(a) == Some(me)));
     line(text, "shoal_partitions_copied", count(&|a| a.replicas().contains(&me)));
     line(text, "shoal_partitions_moving", map.moving());

@@ -110,8 +110,8 @@ const REACH: &[(&str, &[&str])] = &[
             "transaction/participant.rs",
         ],
     ),
-    // TIME returns the clock itself, and log entries contain a timestamp.
-    ("SystemTime::now", &["worker/", "OUTER", "state/mod.rs", "command/server.rs", "engine/record.rs"]),
+    // The system's clock may be wrong, so only the lines of the log show it.
+    ("SystemTime::now", &["state/time.rs", "node/log/"]),
     ("std::process::exit", &["main.rs", "node/service.rs"]),
     ("println!", &["main.rs"]),
 ];
