@@ -9,6 +9,7 @@ pub(crate) mod clients;
 pub(crate) mod import;
 pub(crate) mod key_counts;
 pub(crate) mod load;
+pub(crate) mod map;
 pub(crate) mod monitor;
 pub(crate) mod passwords;
 pub(crate) mod sentinel;

@@ -65,7 +65,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             }
             held = Some(map.settings.clone());
         }
-        if map.is_founded() {
+        if state.cluster.is_borrowed(&map) {
+            state.cluster.note_borrowed_settings(map.version);
+        } else if map.is_founded() {
             state.cluster.note_settled(map.version);
         }
         reversions.drain(..).for_each(|done| done());

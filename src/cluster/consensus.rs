@@ -173,6 +173,11 @@ pub fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
     disk::owner(directory)
 }
 
+/// The members that the file in `directory` knows of, also by changes that may not be committed. The file must not be open.
+pub(crate) fn stored_members(directory: &Path) -> Result<Vec<crate::cluster::metadata::Member>, StoreError> {
+    disk::members(directory)
+}
+
 /// Removes the file in `directory`, if there is one; it must not be open. Its node is gone for good, and its
 /// identifier must not be used again in its cluster.
 pub fn erase(directory: &Path) -> Result<(), StoreError> {

@@ -190,11 +190,31 @@ fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     } else {
         if is_alone(cx) {
             cx.state.remote_subscribers.tell_message(channel, text, kind == Kind::Shard);
+        } else if cx.state.cluster.is_on() {
+            tell_nodes_without_keys(cx, channel, text, kind);
         }
         cx.state.pubsub.publish(kind, channel, text)
     };
     cx.out.int(receivers as i64);
     Ok(())
+}
+
+/// Passes a message on to witnesses, and to members that are loading: the request goes only to nodes that serve keys. The
+/// client's node does this if it is one of those, and otherwise the first of them.
+fn tell_nodes_without_keys(cx: &Cx, channel: &[u8], text: &[u8], kind: Kind) {
+    let (map, me, origin) = (cx.state.cluster.local_map(), cx.state.cluster.me(), cx.client.author.node);
+    if map.serving_nodes().count() == map.members.len() {
+        return;
+    }
+    let stands_in = || !map.serves(origin) && map.serving_nodes().next() == Some(me);
+    if origin == 0 || stands_in() {
+        cx.state.remote_subscribers.tell_message_to(
+            |node| !map.serves(node),
+            channel,
+            text,
+            kind == Kind::Shard,
+        );
+    }
 }
 
 /// Whether PUBLISH runs only on this node, which must then pass the message to the others. This is the case

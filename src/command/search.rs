@@ -90,7 +90,7 @@ const fn row(name: &'static str, arity: i32, flags: Flags, halves: &'static Insp
 
 /// FT._LIST
 fn ft_list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    super::server::shared_settings::must_be_known(cx.state)?;
+    super::server::shared_settings::must_be_readable(cx.state)?;
     let definitions = cx.state.search.now();
     let all = definitions.of(cx.keys.db).map_or(&[][..], |schemas| schemas.all());
     cx.out.set(all.len());

@@ -37,6 +37,8 @@ impl Features {
     pub(crate) const MULTI: Features = Features(1 << 18);
     /// The caller has come by the port of a cache.
     pub(crate) const CACHE_PORT: Features = Features(1 << 19);
+    /// The node is cut off from its cluster (`state/cluster/cut_off.rs`).
+    pub(crate) const CUT_OFF: Features = Features(1 << 24);
 
     /// These, and `other` if `is_on`.
     #[inline(always)]

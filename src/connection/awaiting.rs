@@ -6,6 +6,7 @@ use super::socket::Stream;
 use super::{Connection, READ_ON_BYTES, note_too_much};
 use crate::broadcast::{settings, subscriptions};
 use crate::config::id;
+use crate::engine::admit::cut_off;
 use crate::engine::client::{Ending, ReplyMode};
 use crate::engine::place::forwarded::Forwarded;
 use crate::engine::place::upstream::Proxied;
@@ -67,8 +68,8 @@ impl Connection {
         match after {
             _ if self.client.ending == Ending::Now => Turn::Close,
             Turn::Done | Turn::AwaitNodes => flushed,
-            Turn::Full if self.output.is_empty() => Turn::Again,
             _ if self.client.is_closing() => Turn::Close,
+            Turn::Full if self.output.is_empty() => Turn::Again,
             after => after,
         }
     }
@@ -151,6 +152,7 @@ impl Connection {
         let unlogged = self.worker.state.log.refusal().map(|refusal| format!("-{refusal}{UNLOGGED}"));
         let unknown = if arrived.is_none() { routing::UNCONFIRMED } else { routing::UNKNOWN };
         self.revise(answered, unlogged.as_ref().map_or(unknown, String::as_bytes), may_ask);
+        cut_off::let_go(&self.worker.state, &mut self.client);
     }
 
     /// Replaces the replies that could not be confirmed: changes get the error `unknown`, and reads are forwarded if

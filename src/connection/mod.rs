@@ -8,6 +8,7 @@
 
 mod awaiting;
 mod batch;
+pub(crate) mod cut_off;
 mod ending;
 mod export;
 mod follower;

@@ -3,8 +3,10 @@
 //! Each feature that has a say has a bit in [`Features`], and is asked once in [`check`]. Those that concern the commands of
 //! scripts are also asked in `script.rs`, and those that concern memcached's protocols in `item.rs`.
 
+pub(crate) mod cut_off;
 pub(crate) mod disk;
 pub(crate) mod item;
+mod loading;
 pub(crate) mod lua;
 pub(crate) mod memory;
 pub mod min_replicas;
@@ -17,6 +19,7 @@ use super::context::{Flow, RequestContext};
 use super::error::{self, CmdError};
 use super::run::{multi, script_run};
 use super::table::command::{Command, flag};
+use super::table::facts::Fact;
 use super::table::{self, Row};
 use super::{pubsub, record, settle};
 use crate::config::features::Features;
@@ -113,6 +116,13 @@ fn check(
     if features.any(Features::MULTI) && command.flags.has(flag::NO_MULTI) {
         return Err(error::NOT_IN_MULTI.into());
     }
+    // This precedes the login, as a load balancer may have no password.
+    if features.any(Features::CUT_OFF)
+        && command.is(Fact::HealthCheck)
+        && cut_off::let_go(context.state, context.client)
+    {
+        return Err(cut_off::ERROR.into());
+    }
     if features.any(Features::ACL) {
         permission::admit(context, row, args)?;
     }
@@ -139,6 +149,9 @@ fn check(
         min_replicas::admit(context, command, args)?;
     }
     if features.any(Features::DISK) {
+        if context.state.snapshots.is_loading() {
+            loading::admit(context, command, args)?;
+        }
         disk::admit(context, command, args)?;
     }
     if features.any(Features::PAUSE) {

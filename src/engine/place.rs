@@ -142,7 +142,9 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             return None;
         }
         // Its sender has a deadline.
-        if context.client.is_peer() && is_refiling_stuck(context, held) {
+        if context.client.is_peer()
+            && (is_refiling_stuck(context, held) || !context.state.cluster.has_lease())
+        {
             context.client.refuse();
             return Some(Flow::Next);
         }

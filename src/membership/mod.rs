@@ -7,6 +7,7 @@
 //!
 //! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
 
+pub(crate) mod borrowing;
 mod clocks;
 mod forgetting;
 pub(crate) mod hash_seed;
@@ -177,7 +178,7 @@ impl Membership {
         let tls_port = announced(id::CLUSTER_ANNOUNCE_TLS_PORT, port(id::TLS_PORT));
         let me = Member {
             id: setup.node,
-            incarnation: fastrand::u64(1..),
+            incarnation: setup.incarnation,
             host: config.text(id::CLUSTER_ANNOUNCE_IP).to_string(),
             port: match announced(id::CLUSTER_ANNOUNCE_PORT, port(id::PORT)) {
                 0 => tls_port,
@@ -278,21 +279,9 @@ impl Membership {
             .map_or_else(|| self.state.cluster.map(), |consensus| consensus.metadata().borrow().clone())
     }
 
-    fn identify(&self, (cluster, key): (u64, u128)) {
+    fn identify(&self, cluster: (u64, u128)) {
         let me = self.me.borrow();
-        // Secrets and TLS may change, and are filled in for each connection.
-        let identity = Identity {
-            cluster,
-            node: me.id,
-            incarnation: me.incarnation,
-            secret: Vec::new(),
-            key,
-            is_open: false,
-            password: Vec::new(),
-            versions: VERSIONS,
-            tls: None,
-        };
-        self.state.cluster.identify(identity);
+        self.state.cluster.identify(identity(me.id, me.incarnation, cluster));
     }
 
     async fn open_store(&self, owner: Owner) -> Result<Consensus, Failure> {
@@ -322,6 +311,22 @@ impl Membership {
         spawn_local(Rc::clone(self).maintain_replicas());
         spawn_local(Rc::clone(self).propose_settings());
         spawn_local(Rc::clone(self).propose_for_admins());
+    }
+}
+
+/// The credentials of a process in the cluster with this name and key. Secrets and TLS may change, and are filled in for
+/// each connection.
+fn identity(node: NodeId, incarnation: u64, (cluster, key): (u64, u128)) -> Identity {
+    Identity {
+        cluster,
+        node,
+        incarnation,
+        secret: Vec::new(),
+        key,
+        is_open: false,
+        password: Vec::new(),
+        versions: VERSIONS,
+        tls: None,
     }
 }
 

@@ -55,6 +55,13 @@ impl Membership {
     /// Checks the replicas of the partitions that this node serves.
     pub(super) async fn maintain_replicas(self: Rc<Self>) {
         let Some(consensus) = self.consensus() else { return };
+        // The reconciler goes by the published map, and must have adopted it.
+        let mut map = self.state.cluster.map();
+        while self.state.cluster.is_borrowed(&map) {
+            self.state.cluster.newer(map.version).await;
+            map = self.state.cluster.map();
+        }
+        drop(map);
         let mut status = consensus.status();
         let (mut seen, mut leader) = (0, None);
         let (mut is_busy, mut awaited) = (false, Awaited::default());

@@ -17,6 +17,8 @@ pub(crate) struct Setup {
     pub(super) dir: PathBuf,
     pub(super) owner: Option<Owner>,
     pub(super) node: NodeId,
+    /// Tells this process from the node's earlier ones.
+    pub(super) incarnation: u64,
 }
 
 impl Setup {
@@ -91,5 +93,5 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
         // This precedes the first client, which must not find a node that serves as if it were alone.
         state.await_cluster(node);
     }
-    Ok(Setup { listeners, port, join, dir, owner, node })
+    Ok(Setup { listeners, port, join, dir, owner, node, incarnation: fastrand::u64(1..) })
 }

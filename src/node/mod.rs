@@ -140,6 +140,7 @@ impl Node {
             listeners.caches.move_to(&state.config, listeners.caches.open(&state.config, true)?, false);
         }
         persistence::start::prepare(&state);
+        membership::borrowing::prepare(&state, &setup);
         persistence::following::resume(&state, setup.cluster().is_some()).map_err(Error::Conflict)?;
         let (jobs, given) = Jobs::new(workers);
         let jobs = Arc::new(jobs);
@@ -172,7 +173,9 @@ impl Node {
             let (state, listeners, jobs) = (Arc::clone(state), Arc::clone(listeners), Arc::clone(jobs));
             move || {
                 // Other nodes must not find it with half of its data.
-                persistence::start::restore(&state, setup.cluster());
+                membership::borrowing::during(&state, &setup, || {
+                    persistence::start::restore(&state, setup.cluster())
+                });
                 drop(loading);
                 if !state.snapshots.is_loading() {
                     membership::run(&state, setup, &listeners, jobs);
@@ -512,6 +515,7 @@ fn run_worker(
             spawn_local(eviction::run(worker.clone()));
             spawn_local(persistence::jobs::run(worker.clone()));
             spawn_local(sentinel::run(worker.clone()));
+            spawn_local(crate::connection::cut_off::run(Arc::clone(&state)));
             spawn_local(crate::broadcast::announced::run(worker.clone()));
             spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));
             spawn_local(crate::broadcast::passwords::run(Arc::clone(&state)));

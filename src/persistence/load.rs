@@ -7,9 +7,11 @@ use crate::command::script::function;
 use crate::config::allowance::{self, Allowance};
 use crate::config::cache::{Caches, MAX_CACHES, POLICIES};
 use crate::config::id;
+use crate::config::table::Id;
 use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::evict::Scope;
+use crate::state::keyspace::partition::Sharding;
 use crate::state::replication::restored;
 use crate::state::search;
 use crate::state::snapshots::Load;
@@ -83,6 +85,7 @@ pub(crate) fn read(
         have_fitted: AtomicU64::new(0),
         is_of_cluster: AtomicBool::new(false),
         writer: OnceLock::new(),
+        filed_by: OnceLock::new(),
     };
     let threads = state.config.workers();
     let (batches, queue) = bounded::<Batch>(2 * threads);
@@ -95,6 +98,8 @@ pub(crate) fn read(
         loader.note(loader.read(input, batches, on_aux));
     });
     if loader.error.get().is_none() {
+        // A log may go on for long after a base without keys.
+        loader.filing();
         loader.note(loader.make_room());
     }
     if let Some(why) = loader.error.get() {
@@ -127,6 +132,8 @@ struct Loader<'a> {
     is_of_cluster: AtomicBool,
     /// The cluster of the node that has written the file, if it describes its copies.
     writer: OnceLock<u64>,
+    /// See [`Loader::filing`].
+    filed_by: OnceLock<Option<Sharding>>,
 }
 
 impl Loader<'_> {
@@ -160,7 +167,10 @@ impl Loader<'_> {
                     state.note_skipped(&unknown);
                     Ok(())
                 }
-                Item::Library(source) => function::load_saved(state, &source, self.source.replaces),
+                Item::Library(source) => state
+                    .cluster
+                    .borrowed
+                    .unless_replaced(|| function::load_saved(state, &source, self.source.replaces)),
                 Item::Indexes(saved) => {
                     let (outline, warnings) = Outline::of_saved(saved);
                     warnings.iter().for_each(|warning| tracing::warn!("{name}: {warning}"));
@@ -198,7 +208,7 @@ impl Loader<'_> {
         match name {
             settings::DIRECTIVE_FIELD => {
                 let (directive, value) = settings::read(value)?;
-                settings::apply(state, directive, &value)?;
+                self.apply(directive, &value)?;
                 if directive == id::CACHE {
                     let saved = Caches::parse(&value).unwrap_or_default();
                     let fitted = saved.overriding(0, |cache| {
@@ -209,7 +219,7 @@ impl Loader<'_> {
             }
             settings::ALLOWANCE_FIELD => {
                 self.have_fitted.store(0, Ordering::Relaxed);
-                settings::apply(state, id::CACHE_ALLOWANCE, &String::from_utf8_lossy(value))?;
+                self.apply(id::CACHE_ALLOWANCE, &String::from_utf8_lossy(value))?;
             }
             search::FIELD => state.search.load(&vec![search::Definition::decode(value)?.made()]),
             settings::NODES_FIELD => self.is_of_cluster.store(true, Ordering::Relaxed),
@@ -224,11 +234,33 @@ impl Loader<'_> {
         Ok(())
     }
 
+    /// Applies the file's value of a directive.
+    fn apply(&self, directive: Id, value: &str) -> Result<(), String> {
+        self.state.cluster.borrowed.unless_replaced(|| settings::apply(self.state, directive, value))
+    }
+
+    /// How the keys in a member's own file are filed. The fields that say so precede the keys. After the first call, the node
+    /// may take its cluster's sharding, to forward requests.
+    fn filing(&self) -> Option<&Sharding> {
+        let Source { cluster, is_base, .. } = self.source;
+        let fix = || {
+            let sharding = self.state.keyspace.sharding();
+            self.state.cluster.borrowed.note_filing(sharding.unsharded);
+            sharding
+        };
+        let is_members = || self.state.cluster.is_on() && (is_base || cluster.is_some());
+        self.filed_by.get_or_init(|| is_members().then(fix)).as_ref()
+    }
+
     /// The partition for `key` of database `db`. The file names it if it was `displaced` by a region.
     fn partition_of(&self, db: usize, key: &[u8], displaced: Option<u8>) -> u8 {
         let is_own =
             || self.source.is_base || self.source.cluster.is_some_and(|own| self.writer.get() == Some(&own));
-        displaced.filter(|_| is_own()).unwrap_or_else(|| self.state.keyspace.partition_of(db, key))
+        let filing = self.filing();
+        displaced.filter(|_| is_own()).unwrap_or_else(|| match filing {
+            Some(sharding) => sharding.partition_of(db, key),
+            None => self.state.keyspace.partition_of(db, key),
+        })
     }
 
     /// Gives a key its tombstone, unless that has ended.
@@ -266,7 +298,7 @@ impl Loader<'_> {
             }
         }
         if !allowances.is_empty() {
-            settings::apply(state, id::CACHE_ALLOWANCE, &allowance::print(&allowances))?;
+            self.apply(id::CACHE_ALLOWANCE, &allowance::print(&allowances))?;
         }
         crate::memory::report();
         if Scope::Shared.is_over(state) && Scope::Shared.evicts(state) {
@@ -298,8 +330,7 @@ impl Loader<'_> {
     fn decode(&self, batch: &Batch) -> Result<(), String> {
         let (config, now_ms, mut counts) = (&self.state.config, unix_ms(), Load::default());
         let limits = crate::engine::encoding::limits(self.state);
-        let (delay, limit) =
-            (Duration::from_micros(config.size(id::KEY_LOAD_DELAY) as u64), config.size(id::MAXMEMORY));
+        let limit = config.size(id::MAXMEMORY);
         let keeps_expired = self.source.keeps_expired || config.flag(id::IMPORT_MODE);
         for key in batch.decode(&limits) {
             self.check_going_on()?;
@@ -316,8 +347,8 @@ impl Loader<'_> {
                 self.insert(key, now_ms).map_err(at_offset)?;
                 counts.keys += 1;
             }
-            if !delay.is_zero() {
-                std::thread::sleep(delay);
+            if let delay_us @ 1.. = config.size(id::KEY_LOAD_DELAY) {
+                std::thread::sleep(Duration::from_micros(delay_us as u64));
             }
         }
         crate::memory::report();

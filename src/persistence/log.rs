@@ -18,6 +18,7 @@ use super::aside::Way;
 use super::load::{self, Source};
 use crate::config::{Config, id};
 use crate::state::State;
+use crate::state::log::item::Item;
 use crate::state::replication::restored::{self, Description};
 use directory::Directory;
 use format::{Damage, Records};
@@ -103,6 +104,10 @@ pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
     must_fit(state).map_err(|why| format!("cannot load {directory}: {why}"))?;
     tracing::info!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64());
     state.log.set_on(true);
+    // The sharding may have changed with a borrowed map, while the log was off.
+    if state.cluster.borrowed.has_settings() {
+        state.log.append(Item::Sharding(state.keyspace.sharding().unsharded.0));
+    }
     state.keyspace.each(|_, partition| partition.start_logging(&state.log));
     if is_refiled {
         state.log.start_over();

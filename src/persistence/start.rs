@@ -133,8 +133,8 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     // The numbers of another cluster's entries mean nothing here.
     let description = description.filter(|description| description.cluster == cluster);
     let mut replay = Replay::new(state);
-    replay
-        .describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding().unsharded)))?;
+    let filed_by = state.cluster.borrowed.filed_by().unwrap_or_else(|| state.keyspace.sharding().unsharded);
+    replay.describe(&description.unwrap_or_else(|| Description::of_all(filed_by)))?;
     replay.finish(Some(restored::Source::Snapshot))?;
     state.withhold_debts();
     spare::load(state, cluster, PartitionSet::ALL).map(|()| true)

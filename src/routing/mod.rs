@@ -30,6 +30,7 @@ use crate::cluster::metadata::NodeId;
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
 use crate::config::id;
+use crate::engine::admit::cut_off;
 use crate::engine::client::{Client, Ending, Peer};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
@@ -140,7 +141,7 @@ pub(crate) async fn answer(
         Flight { asked, numbers, .. } = *flight;
         unsent = 0;
     }
-    let mut has_unknown = false;
+    let (mut has_failed, mut has_unknown) = (false, false);
     for place in places.iter().copied() {
         if unsent == rest.len() {
             let wave = &rest[..rest.partition_point(|request| request.wave == rest[0].wave)];
@@ -183,6 +184,7 @@ pub(crate) async fn answer(
                     answered.has_lapsed |= has_lapsed;
                     answered.unconfirmed.push(place);
                 }
+                has_failed |= failure.is_some();
                 has_unknown |= failure == Some(Failure::Unknown) && !request.is_silent;
                 if failure != Some(Failure::Unserved) {
                     // The deadline limits only the time during which no node serves the keys.
@@ -204,6 +206,9 @@ pub(crate) async fn answer(
         answered.unconfirmed.sort_unstable();
     }
     note_sizes(client, bytes, inserts.len());
+    if has_failed {
+        cut_off::let_go(&worker.state, client);
+    }
     if has_unknown && closes_unknown(worker) {
         client.ending = Ending::Now;
     }

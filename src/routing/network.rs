@@ -32,7 +32,8 @@ async fn is_cut_off(state: &State) {
     let mut in_touch = Instant::now();
     while in_touch.elapsed() < REQUEST_TIMEOUT || state.cluster.has_stood_still_within(REQUEST_TIMEOUT) {
         tokio::time::sleep(LEASE_INTERVAL).await;
-        if state.cluster.has_lease() {
+        // A node that is loading hears it from those whose map it borrows.
+        if state.cluster.has_lease() || state.snapshots.is_loading() {
             in_touch = Instant::now();
         }
     }

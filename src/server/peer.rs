@@ -120,6 +120,7 @@ impl Handler for Receiver {
             kind::MONITOR => {
                 spawn_local(monitor::asked(Arc::clone(&self.worker.state), sender.clone(), frame));
             }
+            kind::MAP => crate::broadcast::map::lend(&self.worker.state, sender, &frame),
             kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {

@@ -97,7 +97,7 @@ fn refusal(state: &State, peer: SocketAddr) -> Option<&'static str> {
     // A password protects nothing here, but tells that the node is not meant for everybody. A joining node may yet get one.
     let is_open = !config.flag(id::PROTECTED_MODE)
         && state.acl.default_user().is_open()
-        && !state.cluster.is_learning();
+        && state.cluster.knows_settings();
     (!is_open && !address.is_loopback())
         .then_some("with protected mode or a password, state-server-allow must name other machines")
 }
@@ -146,8 +146,8 @@ impl Gateway {
                     self.reject(why).await?;
                 }
             }
-            // The site's next request goes to another node, and is not cut off when this one has stopped.
-            if self.state.is_leaving() {
+            // The site's next request goes to another node, as it would fail here.
+            if self.state.is_leaving() || self.state.is_cut_off() {
                 return Ok(());
             }
             self.input.shrink_to(HEAD_READ_BYTES);

@@ -7,8 +7,10 @@
 pub(crate) mod activity;
 pub(crate) mod announced;
 pub mod awaited;
+pub(crate) mod borrowed;
 pub(crate) mod clocks;
 pub mod contact;
+pub(crate) mod cut_off;
 pub(crate) mod disk;
 pub(crate) mod key_counts;
 mod lease;
@@ -80,6 +82,8 @@ pub struct Cluster {
     /// Whether this node belongs to a cluster, or will join one, but has not received the cluster's settings
     /// yet.
     learning: AtomicBool,
+    /// What other members have told this one while it loads its files.
+    pub(crate) borrowed: borrowed::Borrowed,
     /// Whether this node founded the cluster and has yet to publish its own settings.
     founded: AtomicBool,
     /// The leader, as far as this node knows; 0 if it knows of none.
@@ -432,7 +436,8 @@ impl Cluster {
                 return if self.has_lease() { Route::Here } else { Route::Nowhere };
             }
             let is_stuck = held.iter().any(|(_, partition)| self.is_stuck(partition));
-            return if is_stuck { Route::Nowhere } else { Route::Reserved };
+            // Without a lease, the transaction may never learn its outcome, so the request needs a deadline.
+            return if is_stuck || !self.has_lease() { Route::Nowhere } else { Route::Reserved };
         }
         let mut at = None;
         for (partition, _) in held {

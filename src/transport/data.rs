@@ -76,6 +76,8 @@ pub(crate) mod kind {
     pub const SNAPSHOT: u8 = 0xa0;
     /// Asks for the entries that a follower lacks: see `export/pull.rs`.
     pub const PULL: u8 = 0xb9;
+    /// Asks for the map, if it is newer than the given version: see `broadcast/map.rs`.
+    pub const MAP: u8 = 0xbe;
 }
 
 /// The reason a node gives for refusing a request that it cannot parse, so that sending it again is useless.
@@ -287,26 +289,37 @@ pub(crate) async fn connect(worker: &Worker, node: NodeId) -> Option<Link> {
 
 /// Opens a link to `node`: the one that `is_shared` by all that this worker sends there, or another one.
 async fn try_connect(worker: &Worker, node: NodeId, is_shared: bool) -> Result<Link, LinkError> {
-    let cluster = &worker.state.cluster;
-    let (Some(address), Some(identity)) = (address_of(&cluster.map(), node), cluster.identity()) else {
+    let Some(address) = address_of(&worker.state.cluster.map(), node) else {
+        return Err(LinkError::Io(ErrorKind::AddrNotAvailable.into()));
+    };
+    connect_to(&worker.state, &address, node, is_shared.then_some(worker.index as u16)).await
+}
+
+/// Opens a link to `node` at `address`: the shared one of the `worker` with this number, or one that belongs to none.
+pub(crate) async fn connect_to(
+    state: &Arc<State>,
+    address: &str,
+    node: NodeId,
+    worker: Option<u16>,
+) -> Result<Link, LinkError> {
+    let Some(identity) = state.cluster.identity() else {
         return Err(LinkError::Io(ErrorKind::AddrNotAvailable.into()));
     };
     let connecting = async {
-        let mut connection =
-            transport::reach(&worker.state, &address, node, Purpose::Data, &identity).await?;
-        connection.wire.write_u16_le(if is_shared { worker.index as u16 } else { NO_WORKER }).await?;
+        let mut connection = transport::reach(state, address, node, Purpose::Data, &identity).await?;
+        connection.wire.write_u16_le(worker.unwrap_or(NO_WORKER)).await?;
         connection.wire.flush().await?;
-        if is_shared {
+        if worker.is_some() {
             connection.wire.read_u8().await?;
         }
-        let mut link = transport::lead(&worker.state, connection, Purpose::Data);
-        if is_shared {
+        let mut link = transport::lead(state, connection, Purpose::Data);
+        if worker.is_some() {
             link.share();
         }
         Ok(link)
     };
     let connected =
-        timeout(time_for_attempts(&worker.state, &identity, Some(node), CONNECT_TIMEOUT), connecting).await;
+        timeout(time_for_attempts(state, &identity, Some(node), CONNECT_TIMEOUT), connecting).await;
     connected
         .map_err(|_| LinkError::Timeout)?
         .inspect_err(|why| tracing::debug!("no link to {address}: {why}"))

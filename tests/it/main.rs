@@ -13,6 +13,7 @@ mod compose;
 mod configure;
 mod connections;
 mod containers;
+mod cut_off;
 mod cuts;
 mod distributed;
 mod edits;

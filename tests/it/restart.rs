@@ -1,5 +1,6 @@
 //! A cluster that restarts from its disks.
 
+mod loading;
 mod saved;
 mod stopping;
 

@@ -11,10 +11,10 @@
 //! has a gap.
 
 use super::StoreError;
-use super::wire::{Types, decode, encode};
-use crate::cluster::metadata::{NodeId, raw};
+use super::wire::{Types, decode, decode_metadata, encode};
+use crate::cluster::metadata::{Member, NodeId, raw};
 use openraft::storage::LogFlushed;
-use openraft::{BasicNode, Entry, LogId, SnapshotMeta, Vote};
+use openraft::{BasicNode, Entry, EntryPayload, LogId, SnapshotMeta, Vote};
 use parking_lot::Mutex;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -297,6 +297,27 @@ pub(super) fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
         read => read,
     }
     .map_err(|error| StoreError::at(&path, &error))
+}
+
+/// The members that the file in `directory` knows of.
+pub(super) fn members(directory: &Path) -> Result<Vec<Member>, StoreError> {
+    let path = file_in(directory);
+    let find = || -> io::Result<Vec<Member>> {
+        let database = open_file(&path)?;
+        let transaction = database.begin_read().map_err(io::Error::other)?;
+        let kept = transaction.open_table(KEPT).map_err(io::Error::other)?;
+        let contents = read(&kept, &transaction.open_table(LOG).map_err(io::Error::other)?)?;
+        let applied = contents.snapshot.as_ref().and_then(|stored| stored.meta.last_log_id);
+        let stored = contents.snapshot.map(|stored| decode_metadata(&stored.data)).transpose()?;
+        let mut metadata = stored.unwrap_or_default();
+        for entry in contents.log.into_values().filter(|entry| Some(entry.log_id) > applied) {
+            if let EntryPayload::Normal(proposal) = entry.payload {
+                metadata.apply(proposal.change);
+            }
+        }
+        Ok(metadata.members.values().cloned().collect())
+    };
+    guarded(find).map_err(|error| StoreError::at(&path, &error))
 }
 
 /// Whether a file is still empty because its node was killed while creating it: the database writes the first

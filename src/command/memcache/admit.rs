@@ -2,10 +2,11 @@
 
 use super::{admin, binary, disabled, permission, say, writes};
 use crate::config::features::Features;
+use crate::engine::admit::cut_off;
 use crate::engine::admit::item::{Demands, Obstacle, obstacle};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error;
-use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
+use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status, write};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request};
 
 /// The answer to a write while a source is followed (REPLICAOF).
@@ -14,6 +15,11 @@ const READ_ONLY: &[u8] = b"SERVER_ERROR read only while importing\r\n";
 /// Refuses or holds a request of the text protocol; `None` if it may run.
 #[inline(never)]
 pub(super) fn text(context: &mut RequestContext, features: Features, request: &Request) -> Option<Flow> {
+    // Health checks ask for the version.
+    if matches!(request, Request::Version) && cut_off::let_go(context.state, context.client) {
+        context.out.raw(&[b"SERVER_ERROR ", cut_off::ERROR.text(), b"\r\n"].concat());
+        return Some(Flow::Next);
+    }
     if features.any(Features::ACL) && context.client.needs_login() {
         admin::authenticate(context, request);
         return Some(Flow::Next);
@@ -50,6 +56,10 @@ pub(super) fn text(context: &mut RequestContext, features: Features, request: &R
 /// [`text`] for the binary protocol.
 #[inline(never)]
 pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &Frame) -> Option<Flow> {
+    if matches!(frame.request, BinaryRequest::Version) && cut_off::let_go(context.state, context.client) {
+        write::failure(context.out, frame.tag, &String::from_utf8_lossy(cut_off::ERROR.text()));
+        return Some(Flow::Next);
+    }
     let (request, needs_data) = (&frame.request, !binary::is_free(&frame.request));
     let demands =
         Demands { sees_scripts: needs_data, needs_data, writes: binary::writes(request), key: request.key() };

@@ -190,7 +190,7 @@ impl<W: Work> Walk for Share<W> {
 
 /// The index or alias `name` at the client's node.
 pub(super) fn schema(site: &Site, name: &[u8]) -> Result<Arc<Schema>, CmdError> {
-    crate::command::server::shared_settings::must_be_known(site.state)?;
+    crate::command::server::shared_settings::must_be_readable(site.state)?;
     site.definitions
         .find(site.db, name)
         .cloned()

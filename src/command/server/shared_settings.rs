@@ -64,6 +64,11 @@ pub fn must_be_known(state: &State) -> Result<(), CmdError> {
     if state.cluster.is_learning() { Err(error::LEARNING) } else { Ok(()) }
 }
 
+/// Must be called before a shared setting is read for a client.
+pub(crate) fn must_be_readable(state: &State) -> Result<(), CmdError> {
+    if state.cluster.knows_settings() { Ok(()) } else { Err(error::LEARNING) }
+}
+
 /// Shares this node's values of those `changed` directives that are shared.
 pub fn agree_on_directives(cx: &mut Cx, changed: &config::ConfigChange) {
     let mut settings = directives(cx.state, changed.ids());

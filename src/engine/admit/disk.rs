@@ -1,4 +1,4 @@
-//! What it means for a request that the node loads or saves a snapshot, or cannot store changes.
+//! What it means for a request that the node saves a snapshot, or cannot store changes.
 //!
 //! A member that cannot store changes still forwards them. Those for its own partitions wait while it hands these to a node
 //! that can, and are refused only if there is none, or that takes long.
@@ -19,7 +19,6 @@ use shoal_protocol::resp::Args;
 
 /// Why a request of either protocol does not run.
 pub(crate) enum Obstacle {
-    Loading,
     /// Its changes could not be stored.
     Unsaved(CmdError),
     /// It has to be tried again.
@@ -30,9 +29,6 @@ pub(crate) enum Obstacle {
 #[cold]
 pub(crate) fn obstacle(state: &State, needs_data: bool, written: Option<PartitionSet>) -> Option<Obstacle> {
     let snapshots = &state.snapshots;
-    if needs_data && snapshots.is_loading() {
-        return Some(Obstacle::Loading);
-    }
     let waits = needs_data && snapshots.is(Condition::Held) || written.is_some() && snapshots.are_behind();
     written.and_then(|written| obstacle_to_writes(state, written)).or(waits.then_some(Obstacle::Wait))
 }
@@ -72,7 +68,6 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
         command.flags.has(flag::SCRIPT) && !promises_no_writes(state, command, args)
     };
     match obstacle(state, needs_data, written) {
-        Some(Obstacle::Loading) => return Err(error::LOADING.into()),
         Some(Obstacle::Unsaved(error)) => return Err(error.into()),
         Some(Obstacle::Wait) => return Err(Stop::Hold(Flow::Reserved)),
         None => {}

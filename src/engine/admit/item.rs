@@ -1,9 +1,10 @@
 //! Admission for the requests of memcached's protocols, which differ only in how they word a refusal.
 
 use super::min_replicas::have_few_copies;
-use super::{disk, pause};
+use super::{disk, loading, pause};
 use crate::config::features::Features;
 use crate::engine::context::{Flow, RequestContext};
+use crate::state::cluster::borrowed::Verdict;
 use crate::state::keyspace::partition::PartitionSet;
 
 /// What a request needs.
@@ -34,15 +35,22 @@ pub(crate) enum Obstacle {
 pub(crate) fn obstacle(context: &RequestContext, features: Features, request: &Demands) -> Option<Obstacle> {
     let state = context.state;
     let only = |key| PartitionSet::from_iter([state.keyspace.partition_of(context.client.db, key)]);
-    let written = || request.writes.then(|| request.key.map_or(PartitionSet::ALL, only));
+    let reach = || request.key.map_or(PartitionSet::ALL, only);
+    let written = || request.writes.then(reach);
     if features.any(Features::SLOW_SCRIPT) && request.sees_scripts {
         return Some(Obstacle::SlowScript);
+    }
+    if request.needs_data && state.snapshots.is_loading() {
+        match loading::verdict(state, &reach()) {
+            Verdict::Forward => {}
+            Verdict::Wait => return Some(Obstacle::Hold(Flow::Reserved)),
+            Verdict::Refuse => return Some(Obstacle::Loading),
+        }
     }
     if features.any(Features::DISK)
         && let Some(obstacle) = disk::obstacle(state, request.needs_data, written())
     {
         return Some(match obstacle {
-            disk::Obstacle::Loading => Obstacle::Loading,
             disk::Obstacle::Unsaved(_) => Obstacle::Unsaved,
             disk::Obstacle::Wait => Obstacle::Hold(Flow::Reserved),
         });

@@ -57,7 +57,7 @@ pub(crate) enum Fact {
     RunsOnEach,
     /// Its reply is the same on any node and for any client.
     Anywhere,
-    /// Fails while writes do, as clients check a server's health with it.
+    /// Fails while writes do, and at a node that is cut off, as clients check a server's health with it.
     HealthCheck,
     /// Subscribes or unsubscribes. It answers with messages, which are sent even if the client has disabled replies.
     Subscribes,

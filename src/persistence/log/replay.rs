@@ -121,9 +121,12 @@ impl<'s> Replay<'s> {
     /// Any other node serves all that it has. Returns whether keys had to move to other partitions for that.
     pub(crate) fn finish(self, source: Option<Source>) -> Result<bool, String> {
         let (state, now_ns) = (self.state, self.state.cluster.now_ns());
-        self.apply_settings()?;
+        state.cluster.borrowed.unless_replaced(|| {
+            self.apply_settings()?;
+            state.keyspace.begin_with(Unsharded(state.config.unsharded()));
+            Ok(())
+        })?;
         let (unsharded, mut had_regions) = (Unsharded(state.config.unsharded()), false);
-        state.keyspace.begin_with(unsharded);
         for number in 0..=u8::MAX {
             let mut partition = state.keyspace.enter(number);
             partition.fall_back(&state.lazyfree);

@@ -385,6 +385,17 @@ impl RemoteSubscribers {
         self.tell(|open| open.messages, channel, text, is_shard);
     }
 
+    /// [`RemoteSubscribers::tell_message`] for the nodes that are `chosen`.
+    pub(crate) fn tell_message_to(
+        &self,
+        chosen: impl Fn(NodeId) -> bool,
+        channel: &[u8],
+        text: &[u8],
+        is_shard: bool,
+    ) {
+        self.tell(|open| open.messages && chosen(open.subscriber.node), channel, text, is_shard);
+    }
+
     fn tell(&self, wants: impl Fn(&Open) -> bool, channel: &[u8], text: &[u8], is_shard: bool) {
         for open in self.open.read().iter().filter(|open| wants(open)) {
             let (channel, text) = (channel.to_vec(), text.to_vec());

@@ -38,6 +38,11 @@ impl Coordinated {
         self.running.lock().contains(&number)
     }
 
+    /// The numbers of those that run.
+    pub(crate) fn running(&self) -> Vec<u64> {
+        self.running.lock().iter().copied().collect()
+    }
+
     /// Whether none runs.
     pub(crate) fn is_idle(&self) -> bool {
         self.running.lock().is_empty()

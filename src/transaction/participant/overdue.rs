@@ -148,7 +148,9 @@ fn look_through(worker: &Worker) -> Overdue {
             continue;
         }
         let (is_led, is_taken_over) = (partition.is_led(), partition.uncommitted.is_none());
-        if partition.with_ledger(|ledger| ledger.expire(|node| map.is_up(node))) {
+        let holder = partition.ledger().and_then(|ledger| ledger.holder());
+        let is_needed = holder.is_some_and(|holder| state.cluster.borrowed.is_needed(&holder, now_ns));
+        if partition.with_ledger(|ledger| ledger.expire(|node| is_needed || map.is_up(node))) {
             state.cluster.note_release();
         }
         if !is_led {

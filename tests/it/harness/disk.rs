@@ -118,7 +118,9 @@ impl Host {
     pub fn start(&mut self) -> Client {
         self.spawn();
         let (mut client, began) = (self.server().connect(), Instant::now());
-        while client.line("PING").unwrap_or_else(|_| panic!("{}", self.log())).is_error() {
+        // A member answers PING while it loads.
+        let mut ask = || client.line("INFO persistence").unwrap_or_else(|_| panic!("{}", self.log()));
+        while !super::text(&ask()).contains("\nloading:0") {
             assert!(began.elapsed() < Duration::from_secs(60), "{}", self.log());
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -1,0 +1,53 @@
+//! What it means for a request that the node loads its files: a member forwards it if the others serve its keys
+//! (`state/cluster/borrowed.rs`), and any other node refuses it.
+
+use super::{Stop, commands};
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::error;
+use crate::engine::table::command::{Command, Group, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::needs::reach;
+use crate::state::State;
+use crate::state::cluster::borrowed::Verdict;
+use crate::state::keyspace::partition::PartitionSet;
+use shoal_protocol::resp::Args;
+
+/// Decides on a request of either protocol. One without keys, such as a health check, `needs` all partitions.
+#[cold]
+pub(super) fn verdict(state: &State, needs: &PartitionSet) -> Verdict {
+    state.cluster.borrowed.verdict(needs, state.cluster.now_ns())
+}
+
+/// Refuses or delays a command.
+#[cold]
+pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
+    let (state, client, keyspace) = (context.state, &*context.client, &context.state.keyspace);
+    let all = || commands(client, command, args);
+    let needing = || all().filter(|(command, _)| !command.flags.has(flag::LOADING));
+    let needs_data = needing().next().is_some();
+    if needing().any(|(command, _)| concerns_this_node(command)) {
+        return Err(error::LOADING.into());
+    }
+    // Messages are never refused, but without a map they would reach no other node.
+    let is_message = command.flags.has(flag::PUBSUB) && !state.cluster.is_settled();
+    if !needs_data && !is_message {
+        return Ok(());
+    }
+    let mut needs = PartitionSet::default();
+    for (command, args) in needing() {
+        needs.extend(&reach(&keyspace.sharding(), client.present_db(), keyspace.databases(), command, args));
+    }
+    if needs.is_empty() || all().any(|(command, _)| command.is(Fact::Selects)) {
+        needs = PartitionSet::ALL;
+    }
+    match verdict(state, &needs) {
+        Verdict::Wait => Err(Stop::Hold(Flow::Reserved)),
+        Verdict::Refuse if needs_data => Err(error::LOADING.into()),
+        Verdict::Forward | Verdict::Refuse => Ok(()),
+    }
+}
+
+/// Whether a command works on this node's own data, as SAVE does, or reports on its part in the cluster, as CLUSTER STATUS does.
+fn concerns_this_node(command: &Command) -> bool {
+    command.flags.has(flag::ADMIN) || (command.group == Group::Cluster && command.is(Fact::RunsOnEach))
+}

@@ -1,0 +1,97 @@
+//! When a node counts as *cut off*: it has no lease, and is not about to get one. It then lets its clients go
+//! (`connection/cut_off.rs`), so that they find another node under the same name.
+
+use crate::config::features::Features;
+use crate::state::State;
+use std::time::Duration;
+
+/// How much longer than a lease an election may take on busy machines.
+const ELECTION_TIME: Duration = Duration::from_secs(3);
+/// The most that one step adds to an [`Absence`]. A node that has stood still has had no chance to ask for a lease.
+const MAX_STEP: Duration = Duration::from_millis(500);
+
+/// For how long a node has been running without a lease.
+#[derive(Default)]
+pub(crate) struct Absence {
+    length: Duration,
+    lease_epoch: u64,
+    seen_ns: u64,
+}
+
+impl Absence {
+    /// Looks at the node's lease, and notes in `state` whether it is cut off. If so, returns how long it has had no lease.
+    /// Call this several times a second.
+    pub(crate) fn look(&mut self, state: &State) -> Option<Duration> {
+        let cluster = &state.cluster;
+        let (now_ns, lease_epoch) = (cluster.now_ns(), cluster.lease_epoch());
+        // A node asks for no lease while it loads its files.
+        let is_excused = !cluster.is_on() || cluster.has_lease() || state.snapshots.is_loading();
+        if is_excused || lease_epoch != self.lease_epoch {
+            self.length = Duration::ZERO;
+        } else {
+            self.length += MAX_STEP.min(Duration::from_nanos(now_ns.saturating_sub(self.seen_ns)));
+        }
+        self.lease_epoch = lease_epoch;
+        self.seen_ns = now_ns;
+        let is_cut_off = self.length >= ELECTION_TIME + cluster.lease_time();
+        if is_cut_off != state.config.switches.on().any(Features::CUT_OFF) {
+            state.config.switches.set(Features::CUT_OFF, is_cut_off);
+        }
+        is_cut_off.then_some(self.length)
+    }
+}
+
+impl State {
+    /// Whether this node is cut off. That ends at the moment when it gets a lease.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.config.switches.on().any(Features::CUT_OFF) && !self.cluster.has_lease()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::cluster::Cluster;
+    use crate::state::snapshots::Condition;
+
+    const MS: u64 = 1_000_000;
+
+    fn member() -> (State, Absence) {
+        let mut state = State::new(Default::default(), 1, Default::default());
+        state.cluster = Cluster::with_clock_by_hand();
+        state.cluster.turn_on(1);
+        (state, Absence::default())
+    }
+
+    /// Lets the node run for so many tenths of a second; returns whether it is cut off then.
+    fn run(state: &State, absence: &mut Absence, tenths: u64) -> bool {
+        for _ in 0..tenths {
+            state.cluster.set_clock(state.cluster.now_ns() + 100 * MS);
+            absence.look(state);
+        }
+        state.is_cut_off()
+    }
+
+    #[test]
+    fn elections_do_not_add_up_and_a_lease_ends_it_at_once() {
+        let (state, mut absence) = member();
+        for _ in 0..3 {
+            assert!(!run(&state, &mut absence, 30));
+            state.cluster.extend_lease(state.cluster.now_ns() + MS);
+        }
+        assert!(run(&state, &mut absence, 40));
+        state.cluster.extend_lease(state.cluster.now_ns() + MS);
+        assert!(!state.is_cut_off());
+    }
+
+    #[test]
+    fn neither_loading_nor_standing_still_counts() {
+        let (state, mut absence) = member();
+        state.snapshots.set(Condition::Loading, true);
+        assert!(!run(&state, &mut absence, 100));
+        state.snapshots.set(Condition::Loading, false);
+        state.cluster.set_clock(state.cluster.now_ns() + 60_000 * MS);
+        assert!(!run(&state, &mut absence, 20));
+        assert!(run(&state, &mut absence, 20));
+    }
+}
