@@ -95,18 +95,6 @@ groups:
           summary: "Cache {{ $labels.cache }} evicts nothing, and is nearly full at {{ $labels.instance }}."
       # A lost node's copies are rebuilt up to 7/8 of a limit. A node's part of the data grows with its partitions,
       # but never beyond one copy of all: the last condition says that, and matters for unsharded databases.
-      - alert: ShoalQuotaAtRisk
-        expr: >-
-          (shoal_cache_memory_used_bytes / (shoal_cache_memory_max_bytes > 0) and shoal_cache_evicts == 0)
-          * on (job, instance) group_left ()
-          (shoal_partitions_after_node_loss / (shoal_partitions_served + shoal_partitions_copied > 0) > 1) > 7 / 8
-          and on (job, cache)
-          sum by (job, cache) (shoal_cache_memory_used_bytes / (shoal_cache_memory_max_bytes > 0))
-          > on (job) group_left () max by (job) (shoal_cluster_copies) * 7 / 8
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "The quota of {{ $labels.cache }} has no room at {{ $labels.instance }} for a lost node's copies."
       - alert: ShoalMemoryAtRisk
         expr: >-
           shoal_memory_outside_quotas_used_bytes / shoal_memory_outside_quotas_max_bytes

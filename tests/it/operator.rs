@@ -52,7 +52,7 @@ impl Processes {
     fn machine(&mut self, node: usize) -> &mut Machine {
         if node == self.machines.len() {
             let mut host = Host::new(&[]).expect("there is a compiler");
-            host.binary = self.binary.clone();
+            (host.binary, host.machine) = (self.binary.clone(), harness::machine::Machine::new());
             self.machines.push(Machine {
                 host,
                 admin_port: free_port().expect("a free port"),
@@ -226,7 +226,7 @@ impl Site for Processes {
     }
 
     fn shift_clock(&mut self, node: usize, seconds: i64) {
-        let _ = (node, seconds); // CLOCK
+        self.machines[node].host.machine.as_ref().expect("each host has one").set_clock(seconds);
     }
 
     fn ready(&mut self, node: usize) -> Outcome {

@@ -28,9 +28,14 @@ pub struct WallClock {
     was_misled: bool,
 }
 
-/// Puts all clocks right, and then that of node `at` wrong.
+/// Makes the clock of node `at` the only wrong one.
 pub fn set_wrong(w: &mut World, at: usize) {
     let error = if w.rng.bool() { ERROR } else { -ERROR };
+    set_error(w, at, error);
+}
+
+/// Puts all clocks right, and then that of node `at` ahead by `error` ns.
+pub fn set_error(w: &mut World, at: usize, error: i64) {
     w.note(|| format!("the clock of n{at} is {} ms ahead", error / MS as i64));
     w.nodes.iter_mut().for_each(|node| node.wall_clock.error = 0);
     w.nodes[at].wall_clock.error = error;

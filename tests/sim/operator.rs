@@ -122,7 +122,7 @@ impl Site for Simulated {
     }
 
     fn shift_clock(&mut self, machine: usize, seconds: i64) {
-        let _ = (machine, seconds); // CLOCK
+        crate::clocks::set_error(&mut self.w, self.places[&machine], seconds * 1_000_000_000);
     }
 
     fn ready(&mut self, machine: usize) -> Outcome {

@@ -93,30 +93,28 @@ fn the_manual_has_every_alert_with_its_severity() {
 }
 
 #[test]
-fn the_quota_that_is_said_to_be_at_risk_is_the_one_without_room_for_a_lost_nodes_copies() {
-    let (mut cluster, all) = cluster(&["--cluster-lease-time", "3000"]);
-    // At a node, they take about 70, 50 and 70 % of their quotas.
-    let caches = [("tight", "", 1080), ("roomy", "", 740), ("whole", "sharded=no", 700)];
+fn the_memory_that_is_said_to_be_at_risk_has_no_room_for_a_lost_nodes_copies() {
+    let (mut cluster, all) = cluster(&["--cluster-lease-time", "3000", "--maxmemory", "60mb"]);
     let mut client = cluster.nodes[0].connect();
     // A node that stalls may fail a request.
-    let mut insist = |cluster: &Cluster, line: String| {
-        cluster.await_that("it succeeds", || !client.line(&line).expect("a reply").is_error())
-    };
-    for (db, (name, more, keys)) in (1..).zip(caches) {
-        insist(&cluster, format!("CACHE SET {name} db={db} maxmemory=4mb policy=noeviction {more}"));
-        insist(&cluster, format!("SELECT {db}"));
-        for first in (0..keys).step_by(20) {
-            let pairs: String =
-                (first..first + 20).map(|key| format!(" key{key} {}", "x".repeat(3900))).collect();
-            insist(&cluster, format!("MSET{pairs}"));
+    let mut write = |cluster: &Cluster, keys: std::ops::Range<usize>| {
+        for key in keys {
+            let line = format!("SETRANGE key{key} 30000 x");
+            cluster.await_that("it succeeds", || !client.line(&line).expect("a reply").is_error());
         }
-    }
+    };
+    // At a node, these take about 40 and 70 % of the memory.
+    write(&cluster, 0..1000);
+    assert_firing(&all, &[("ShoalMemoryAtRisk", 0)]);
+    write(&cluster, 1000..1850);
     cluster.settle(3);
-    assert_firing(&all, &[("ShoalQuotaAtRisk", 3), ("ShoalQuotaNearlyFull", 0)]);
+    assert_firing(&all, &[("ShoalMemoryAtRisk", 3), ("ShoalMemoryNearlyFull", 0)]);
 
     signal(&cluster.nodes.remove(2), "KILL");
     cluster.await_that("copies do not fit", || cluster.status().contains("no room"));
-    insist(&cluster, "CACHE SET tight maxmemory=8mb".into());
+    for node in &cluster.nodes {
+        run(node, &["CONFIG SET maxmemory 120mb"]);
+    }
     cluster.settle(2);
 }
 

@@ -192,39 +192,6 @@ tests:
             exp_annotations: { summary: "Cache sessions evicts nothing, and is nearly full at a." }
           - exp_labels: { severity: warning, job: shoal, instance: a, cache: queues }
             exp_annotations: { summary: "Cache queues evicts nothing, and is nearly full at a." }
-  - name: a cache passes 7/12 of its quota on three nodes, beside one that evicts and an unsharded one
-    interval: 1m
-    input_series:
-      - { series: 'shoal_cluster_copies{job="shoal", instance="a"}', values: 2x80 }
-      - { series: 'shoal_partitions_served{job="shoal", instance="a"}', values: 85x80 }
-      - { series: 'shoal_partitions_copied{job="shoal", instance="a"}', values: 86x80 }
-      - { series: 'shoal_partitions_after_node_loss{job="shoal", instance="a"}', values: 256x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="a", cache="sessions"}', values: 56x40 61x39 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="a", cache="sessions"}', values: 100x80 }
-      - { series: 'shoal_cache_evicts{job="shoal", instance="a", cache="sessions"}', values: 0x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="b", cache="sessions"}', values: 56x40 61x39 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="b", cache="sessions"}', values: 100x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="c", cache="sessions"}', values: 56x40 61x39 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="c", cache="sessions"}', values: 100x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="a", cache="pages"}', values: 100x80 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="a", cache="pages"}', values: 100x80 }
-      - { series: 'shoal_cache_evicts{job="shoal", instance="a", cache="pages"}', values: 1x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="b", cache="pages"}', values: 100x80 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="b", cache="pages"}', values: 100x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="c", cache="pages"}', values: 100x80 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="c", cache="pages"}', values: 100x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="a", cache="queues"}', values: 80x80 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="a", cache="queues"}', values: 100x80 }
-      - { series: 'shoal_cache_evicts{job="shoal", instance="a", cache="queues"}', values: 0x80 }
-      - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="b", cache="queues"}', values: 80x80 }
-      - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="b", cache="queues"}', values: 100x80 }
-    alert_rule_test:
-      - { alertname: ShoalQuotaAtRisk, eval_time: 40m, exp_alerts: [] }
-      - alertname: ShoalQuotaAtRisk
-        eval_time: 80m
-        exp_alerts:
-          - exp_labels: { severity: warning, job: shoal, instance: a, cache: sessions }
-            exp_annotations: { summary: "The quota of sessions has no room at a for a lost node's copies." }
   - name: three nodes pass 7/12 of their memory
     interval: 1m
     input_series:

@@ -1,6 +1,7 @@
 //! Nodes that outlive their processes, on disks that can be full, hang, and lose what was not synced.
 
 use super::BINARY;
+use super::machine::Machine;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, TempDir};
@@ -79,6 +80,8 @@ pub struct Host {
     pub args: Vec<String>,
     /// The program that it runs.
     pub binary: PathBuf,
+    /// The machine that it runs on, if its clock is to be set.
+    pub machine: Option<Machine>,
     server: Option<Server>,
 }
 
@@ -92,7 +95,7 @@ impl Host {
         let dir = TempDir::new().expect("a directory");
         let place = Place::new(dir.to_path_buf()).expect("free ports");
         let args = args.iter().map(|arg| arg.to_string()).collect();
-        Some(Host { dir, place, args, binary: BINARY.into(), server: None })
+        Some(Host { dir, place, args, binary: BINARY.into(), machine: None, server: None })
     }
 
     fn command(&self) -> Command {
@@ -102,6 +105,7 @@ impl Host {
             .args(["--workers", "2", "--enable-debug-command", "yes", "--logfile", "node.log"])
             .args(&self.args);
         command.env("LD_PRELOAD", library().expect("it is compiled")).env("DISK", &*self.dir);
+        self.machine.iter().for_each(|machine| machine.host(&mut command));
         command
     }
 

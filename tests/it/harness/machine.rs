@@ -66,7 +66,11 @@ impl Machine {
 
     /// Has the node that `command` starts run on this machine.
     pub fn host(&self, command: &mut Command) {
-        command.env("LD_PRELOAD", self.library).env("MACHINE", self.dir.join("whims"));
+        // A library that the command has already comes first.
+        let loaded = command.get_envs().find(|(name, _)| *name == "LD_PRELOAD").and_then(|(_, value)| value);
+        let libraries = loaded.into_iter().chain([self.library.as_os_str()]);
+        let libraries = std::env::join_paths(libraries).expect("plain paths");
+        command.env("LD_PRELOAD", libraries).env("MACHINE", self.dir.join("whims"));
     }
 
     /// Sets the clock so many seconds ahead of the true time.
