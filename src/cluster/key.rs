@@ -33,6 +33,8 @@ pub(crate) enum Key<'a> {
     LastLoss,
     /// The eviction policy, while its directive holds a stand-in: `command/server/shared_settings.rs`.
     ExactPolicy,
+    /// The delayed `flush_all` of each database: `state/memcache/flushes.rs`.
+    DelayedFlushes,
     /// The number of changes to search indexes and their aliases: `search.rs`.
     SearchRevision,
     /// The server that the cluster follows: `state/import.rs`.
@@ -101,6 +103,7 @@ impl<'a> Key<'a> {
             "has used modules" => Key::UsedModules,
             "partition-last-loss" => Key::LastLoss,
             "exact maxmemory-policy" => Key::ExactPolicy,
+            "delayed flushes" => Key::DelayedFlushes,
             "revision of search" => Key::SearchRevision,
             "import-source" => Key::ImportSource,
             "import-claim" => Key::ImportClaim,
@@ -160,6 +163,7 @@ impl fmt::Display for Key<'_> {
             Key::UsedModules => f.write_str("has used modules"),
             Key::LastLoss => f.write_str("partition-last-loss"),
             Key::ExactPolicy => f.write_str("exact maxmemory-policy"),
+            Key::DelayedFlushes => f.write_str("delayed flushes"),
             Key::SearchRevision => f.write_str("revision of search"),
             Key::ImportSource => f.write_str("import-source"),
             Key::ImportClaim => f.write_str("import-claim"),
@@ -293,7 +297,7 @@ mod tests {
     use crate::state::cluster::announced::TOLD;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 26] = [
+    const STORED: [(Key, &str); 27] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -302,6 +306,7 @@ mod tests {
         (Key::UsedModules, "has used modules"),
         (Key::LastLoss, "partition-last-loss"),
         (Key::ExactPolicy, "exact maxmemory-policy"),
+        (Key::DelayedFlushes, "delayed flushes"),
         (Key::SearchRevision, "revision of search"),
         (Key::ImportSource, "import-source"),
         (Key::ImportClaim, "import-claim"),

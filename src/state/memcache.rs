@@ -1,6 +1,7 @@
 //! State that only the memcached protocol needs: counters, scheduled flushes, counts by key prefix, logins
 //! and watchers.
 
+mod flushes;
 pub mod logins;
 pub(crate) mod tombstones;
 pub mod watchers;

@@ -124,6 +124,17 @@ fn a_cache_is_unsharded_although_the_node_dies() {
     assert_eq!(replies, ["+OK", "[]", "[]"]);
 }
 
+/// Only the nodes that ran at the time knew of it, so the keys that had moved to a new one stayed.
+#[test]
+fn a_delayed_flush_reaches_a_node_that_joins() {
+    let mut cluster = Cluster::start(2);
+    let mut client = cluster.nodes[0].connect();
+    pipeline(&mut client, (0..KEYS).map(|key| format!("SET k{key} 1")));
+    assert_eq!(cluster.nodes[0].connect_memcached().line("flush_all 10").expect("a reply").trim_end(), "OK");
+    cluster.nodes.push(member(Some(&cluster.nodes[0])));
+    cluster.await_that("all keys are flushed", || says(&mut client, "DBSIZE") == ":0");
+}
+
 /// The node had the cluster's name in its file, but no address of a member. It waited for ever, and CLUSTER MEET answered OK.
 #[test]
 fn a_meeting_goes_on_after_a_restart() {

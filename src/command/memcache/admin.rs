@@ -188,7 +188,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
     context.stats.memcache.add(Count::CmdFlush);
     let (now_ms, db) = (context.clock.unix_ms, context.client.db);
     let at_ms = flush_ms(delay, now_ms);
-    context.state.memcache.flush_at(db, at_ms);
+    context.state.schedule_flush(db, at_ms);
     if at_ms.is_none() {
         let mut keys = Keys::new(context.state, context.stats, Held::new(), Routed::new(), db, now_ms);
         if let Some(cover) = context.client.peer().and_then(|peer| peer.cover) {

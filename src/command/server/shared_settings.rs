@@ -191,6 +191,7 @@ pub fn adopt(
     before: Option<&BTreeMap<Setting, Option<Vec<u8>>>>,
     settings: &BTreeMap<Setting, Option<Vec<u8>>>,
 ) -> bool {
+    state.adopt_flushes(before, settings);
     let settings = &*sealed::open(state, settings);
     state.adopt_import(settings);
     state.search.adopt(settings);

@@ -1,0 +1,47 @@
+//! Keeps the delayed flushes in a cluster's metadata.
+//!
+//! Each node that serves keys gets the command, and flushes its partitions when the time has come. But a node may join or
+//! restart before that, and be given partitions. So those that get the command also store their schedule, and all follow it.
+
+use crate::cluster::key::Key;
+use crate::cluster::metadata::Setting;
+use crate::state::{State, unix_ms};
+use std::collections::BTreeMap;
+
+type Stored = BTreeMap<Setting, Option<Vec<u8>>>;
+
+/// The databases in `settings` that are to be flushed, each with the Unix time in ms.
+fn schedule(settings: &Stored) -> Vec<(usize, i64)> {
+    Key::DelayedFlushes
+        .value_in(settings)
+        .and_then(|value| postcard::from_bytes(value).ok())
+        .unwrap_or_default()
+}
+
+impl State {
+    /// Schedules a flush of database `db` as a client has asked, or calls one off.
+    pub(crate) fn schedule_flush(&self, db: usize, at_ms: Option<i64>) {
+        let before = self.memcache.flushes.lock().get(&db).copied();
+        self.memcache.flush_at(db, at_ms);
+        if before != at_ms && self.cluster.is_on() {
+            // With the lock held, the last proposal has the last schedule.
+            let flushes = self.memcache.flushes.lock();
+            let value = postcard::to_stdvec(&Vec::from_iter(flushes.iter())).ok();
+            self.cluster.propose_settings(vec![Key::DelayedFlushes.entry(value)]);
+        }
+    }
+
+    /// Follows what has changed in the cluster's schedule since the settings `before`. A flush whose time is over may have run.
+    pub(crate) fn adopt_flushes(&self, before: Option<&Stored>, settings: &Stored) {
+        let (earlier, present) = (before.map(schedule).unwrap_or_default(), schedule(settings));
+        let (mut flushes, now_ms) = (self.memcache.flushes.lock(), unix_ms());
+        flushes.retain(|db, at_ms| {
+            let flush = (*db, *at_ms);
+            let is_called_off = earlier.contains(&flush) && !present.contains(&flush);
+            *at_ms <= now_ms || !is_called_off
+        });
+        let is_new = |flush: &&(usize, i64)| flush.1 > now_ms && !earlier.contains(flush);
+        let valid = present.iter().filter(is_new).filter(|(db, _)| *db < self.keyspace.max_databases());
+        flushes.extend(valid.copied());
+    }
+}
