@@ -24,6 +24,8 @@ pub(crate) struct Lent {
     pub(crate) served: Option<(u64, PartitionSet)>,
     /// That map, if it is newer than the borrower's.
     pub(crate) map: Option<Metadata>,
+    /// The cluster's time as Unix time in ns: the borrower's clock may be wrong.
+    pub(crate) time_ns: Option<i64>,
 }
 
 /// Answers a borrower.
@@ -38,7 +40,8 @@ pub(crate) fn lend(state: &State, sender: &Sender, frame: &Frame) {
         return sender.refuse(frame.id, "this node is starting, or knows no such member");
     }
     cluster.borrowed.note_borrower(borrower, running, cluster.now_ns());
-    let mut lent = Lent::default();
+    let time_ns = cluster.clocks.base_ns().map(|base_ns| base_ns.saturating_add_unsigned(cluster.now_ns()));
+    let mut lent = Lent { time_ns, ..Lent::default() };
     if cluster.has_lease() {
         let served =
             map.numbered().filter(|(_, one)| health.server(one).is_some_and(|node| node != borrower));

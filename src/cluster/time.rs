@@ -250,6 +250,11 @@ impl Timekeeper {
     }
 }
 
+/// The base of a node that runs no rounds yet, and has been told that the time is `time_ns`. Its base `so_far` stays if it fits.
+pub(crate) fn borrowed_base(so_far: i64, time_ns: i64, asked_ns: u64, now_ns: u64) -> i64 {
+    Span::of(time_ns, asked_ns, now_ns).nearest(so_far)
+}
+
 /// The lower median of the clocks in `round`, and how many of them are not wrong by it.
 fn agreement(round: &Round, own: i64) -> (i64, usize) {
     let mut clocks = round.clocks_near(own, own);

@@ -104,7 +104,11 @@ async fn keep_asking(state: &State, sender: &Sender) -> Result<(), Failure> {
     let cluster = &state.cluster;
     loop {
         let wanted = Wanted { known: cluster.version(), running: cluster.coordinated.running() };
-        let Lent { served, map } = decode(&sender.request(kind::MAP, &encode(&wanted)?).await?)?;
+        let asked_ns = cluster.now_ns();
+        let Lent { served, map, time_ns } = decode(&sender.request(kind::MAP, &encode(&wanted)?).await?)?;
+        if let Some(time_ns) = time_ns {
+            state.borrow_time(time_ns, asked_ns);
+        }
         if let Some(map) =
             map.filter(|map| map.version > cluster.version() && cluster.borrowed.take_settings())
         {

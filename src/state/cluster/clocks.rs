@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::cluster::metadata::NodeId;
-use crate::cluster::time::is_wrong;
+use crate::cluster::time::{borrowed_base, is_wrong};
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::sync::event_count::EventCount;
@@ -65,6 +65,12 @@ impl State {
             self.note_save_time();
         }
         clocks.known.raise(1);
+    }
+
+    /// Takes the time that another member has told in answer to a question at `asked_ns`, while this one loads its files.
+    pub(crate) fn borrow_time(&self, time_ns: i64, asked_ns: u64) {
+        let so_far = self.cluster.clocks.base_ns().unwrap_or_else(system_base_ns);
+        self.set_time(borrowed_base(so_far, time_ns, asked_ns, self.cluster.now_ns()));
     }
 }
 
