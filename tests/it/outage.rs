@@ -143,6 +143,33 @@ fn a_witness_keeps_writes_for_a_silent_replica() {
     );
 }
 
+/// PUBLISH went only to the nodes that serve keys.
+#[test]
+fn subscribers_at_a_witness_hear_the_messages_of_all_nodes_once() {
+    let mut cluster = Cluster::start(2);
+    cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &["--witness", "yes"]));
+    let mut subscriber = cluster.nodes[2].connect();
+    subscriber.line("SUBSCRIBE news").expect("a reply");
+    for node in &cluster.nodes {
+        let (addr, text) = (node.resp_addr(), node.resp_addr().port().to_string());
+        let mut hear = || subscriber.recv_within(Duration::from_millis(100)).expect("it stays open");
+        // The witness may not have reached that node yet.
+        harness::eventually_within(PATIENCE, "a message arrives", || {
+            ask(addr, &format!("PUBLISH news early{text}"));
+            std::iter::from_fn(&mut hear).any(|message| message.to_string().contains(&format!("early{text}")))
+        });
+        for word in ["first", "second"] {
+            ask(addr, &format!("PUBLISH news {word}"));
+        }
+        let heard =
+            std::iter::repeat_with(|| harness::text(&subscriber.recv().expect("a message").items()[2]));
+        assert_eq!(
+            Vec::from_iter(heard.filter(|text| !text.starts_with("early")).take(2)),
+            ["first", "second"]
+        );
+    }
+}
+
 /// Pauses the third of three nodes, writes to the second, kills that, and looks for the writes. False if the replica's
 /// lease may have ended meanwhile.
 fn outlives_its_primary(mut cluster: Cluster) -> bool {
