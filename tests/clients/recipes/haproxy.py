@@ -102,7 +102,7 @@ def repeat(name, work, is_over):
     while not is_over.wait(0.05):
         try:
             note(name, None if work() else "it has failed")
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - Each library has errors of its own.
             note(name, repr(error))
 
 
