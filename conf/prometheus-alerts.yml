@@ -67,6 +67,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.member }} is far slower than the other nodes, and is on probation."
+      - alert: ShoalClockWrong
+        expr: abs(shoal_clock_offset_seconds) > 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value }} s off the cluster's time."
       - alert: ShoalReplicationLag
         expr: shoal_replication_lag_records > 10000
         for: 5m

@@ -125,6 +125,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: shoal, member: c }
             exp_annotations: { summary: "c is far slower than the other nodes, and is on probation." }
+  - name: a clock is set back
+    interval: 1m
+    input_series:
+      - { series: 'shoal_clock_offset_seconds{job="shoal", instance="a"}', values: 0.5x40 -3600x39 }
+    alert_rule_test:
+      - { alertname: ShoalClockWrong, eval_time: 40m, exp_alerts: [] }
+      - alertname: ShoalClockWrong
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: shoal, instance: a }
+            exp_annotations: { summary: "The clock of a is 3600 s off the cluster's time." }
   - name: a replica falls behind
     interval: 1m
     input_series:
