@@ -278,9 +278,13 @@ impl Planner {
                     continue;
                 }
                 let room = |node: &NodeId| joining.get(node).is_some_and(|n| *n < REBUILDS_PER_NODE);
+                // A node on probation would have to serve an only copy.
+                let is_fit = |node: &NodeId| wanted > 1 || !self.on_probation.contains(node);
+                let has_fit = self.node_for(partition, &load, share, is_fit).is_some();
+                let room = |node: &NodeId| room(node) && (is_fit(node) || !has_fit);
                 let Some(node) = self.node_for(partition, &load, share, room) else { continue };
                 // A node with a limit would evict keys for a copy beyond its share, so a better one is waited for.
-                let best = || self.node_for(partition, &load, share, |_| true);
+                let best = || self.node_for(partition, &load, share, is_fit);
                 if is_limited && load[&node] >= share && best().is_some_and(|best| load[&best] < share) {
                     continue;
                 }
@@ -422,7 +426,10 @@ impl Planner {
         let is_coming = |node: &NodeId| assignment.involves(*node) || self.may_fit(partition, *node);
         let failing = replicas.iter().copied().find(|node| self.failing.contains(node));
         let is_drained = assignment.primary().is_some_and(|primary| !self.writers.contains(&primary));
-        let last_resort = last_resort.filter(|_| is_drained && !load.keys().any(is_coming));
+        // With one copy, no further one is made once the node on probation has it.
+        let is_better =
+            |node: &NodeId| if self.next.copies == 1 { assignment.involves(*node) } else { is_coming(node) };
+        let last_resort = last_resort.filter(|_| is_drained && !load.keys().any(is_better));
         last_resort.or(failing.filter(|_| !self.writers.iter().any(is_coming)))
     }
 

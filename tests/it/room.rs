@@ -43,6 +43,22 @@ fn copies_that_do_not_fit_are_made_once_there_is_room() {
     assert!(cluster.status().contains("in proportion to memory"), "{}", cluster.status());
 }
 
+/// Only a node that takes back what it has held may exceed its limit.
+#[test]
+fn a_new_node_that_is_a_little_too_small_keeps_room_for_writes() {
+    const LIMIT: usize = 24 << 20;
+    let mut cluster = Cluster { nodes: vec![member_with(None, &[])] };
+    let mut client = cluster.nodes[0].connect();
+    for n in 0.. {
+        if n % 10 == 0 && used_memory(&cluster.nodes[0]) > LIMIT + LIMIT / 10 {
+            break;
+        }
+        client.line(&format!("SETRANGE key{n} 30000 x")).unwrap();
+    }
+    cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &["--maxmemory", &LIMIT.to_string()]));
+    await_no_room(&cluster);
+}
+
 /// The limit of each node in the tests below, in MB.
 const LIMIT_MB: usize = 48;
 

@@ -22,6 +22,8 @@ const SLOW_MS: u32 = 20;
 const SLOW_FACTOR: u32 = 4;
 /// A record is dropped once its member has been healthy for this long beyond its probation, in s.
 const MEMORY_S: u64 = 600;
+/// A member that has been down for this long is not flapping, and leaves its place on probation to another, in ns.
+const DEAD_NS: u64 = 30_000_000_000;
 
 /// What a leader has seen of its members' health.
 #[derive(Default)]
@@ -33,6 +35,8 @@ pub(super) struct Judge {
     running: VecMap<NodeId, u64>,
     /// When each member was last seen in trouble, or first seen.
     troubled_ns: VecMap<NodeId, u64>,
+    /// Since when each member that is down has been seen so.
+    down_ns: VecMap<NodeId, u64>,
 }
 
 impl Judge {
@@ -50,6 +54,8 @@ impl Judge {
         now_ns: u64,
     ) -> Option<Change> {
         self.stalls.retain(|node, _| map.serves(*node));
+        let down = map.members.keys().filter(|node| !map.is_up(**node));
+        self.down_ns = down.map(|node| (*node, self.down_ns.get(node).copied().unwrap_or(now_ns))).collect();
         let records = probation::records(map);
         let record_of = |node: NodeId| records.get(&node).copied().unwrap_or_default();
         let holders = || map.members.values().filter(|member| !member.witness);
@@ -70,10 +76,12 @@ impl Judge {
             let mut record = record_of(node);
             record.losses = record.losses.saturating_add(has_lost.into());
             let is_flapping = has_lost && record.losses / FLAPPING_LOSSES >= usual_losses.max(1);
+            let is_dead =
+                !returns && self.down_ns.get(&node).is_some_and(|since_ns| now_ns - since_ns >= DEAD_NS);
             // Draining is how an operator tells that the node has been looked after.
             if map.draining.contains(&node) || healthy_s >= record.length_s() + MEMORY_S {
                 record = Record::default();
-            } else if healthy_s >= record.length_s() {
+            } else if healthy_s >= record.length_s() || is_dead {
                 record.cause = None;
             } else if (is_flapping || is_slow) && record.cause.is_none() && places > 0 {
                 places -= 1;

@@ -525,9 +525,9 @@ fn strangers_are_told_why_on_both_sides() {
         assert!(matches!(other, LinkError::OtherCluster { ours: 6, theirs: 5 }), "{other}");
         let (one, other) = strangers(identity(1), identity(1)).await;
         assert!(matches!(one, LinkError::Itself) && matches!(other, LinkError::Itself), "{one}; {other}");
-        let (one, other) = strangers(identity(1), with(|i| i.versions = (8, 9))).await;
-        assert!(matches!(one, LinkError::Version { ours: VERSIONS, theirs: (8, 9) }), "{one}");
-        assert!(matches!(other, LinkError::Version { ours: (8, 9), theirs: VERSIONS }), "{other}");
+        let (one, other) = strangers(identity(1), with(|i| i.versions = (9, 10))).await;
+        assert!(matches!(one, LinkError::Version { ours: VERSIONS, theirs: (9, 10) }), "{one}");
+        assert!(matches!(other, LinkError::Version { ours: (9, 10), theirs: VERSIONS }), "{other}");
     });
 }
 

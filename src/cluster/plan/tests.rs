@@ -423,3 +423,20 @@ fn a_node_on_probation_is_given_no_only_copies() {
     settle(&mut metadata);
     assert!(metadata.partitions.iter().all(|a| !a.involves(3)));
 }
+
+#[test]
+fn a_drain_with_one_copy_ends_beside_a_node_on_probation() {
+    for is_under_way in [false, true] {
+        let mut metadata = cluster(3, 1);
+        settle(&mut metadata);
+        metadata.apply(Change::Drain { node: 1, drain: true });
+        if is_under_way {
+            plan(&metadata, &VecSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
+        }
+        let held = |metadata: &Metadata| metadata.partitions.iter().filter(|a| a.involves(3)).count();
+        let before = held(&metadata);
+        set_probation(&mut metadata, 3, true);
+        settle(&mut metadata);
+        assert!(metadata.partitions.iter().all(|a| !a.involves(1)) && held(&metadata) <= before);
+    }
+}

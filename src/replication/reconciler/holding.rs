@@ -11,7 +11,7 @@
 
 use crate::cluster::capacity::{self, Capacity};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId, Settings};
-use crate::cluster::{absence, disks, plan};
+use crate::cluster::{absence, disks, plan, probation};
 use crate::config::id;
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
@@ -35,12 +35,16 @@ pub(super) struct Holding {
     /// and awaited nobody.
     when_complete: Option<PartitionSet>,
     when_at_rest: Option<usize>,
+    /// Whether this process follows one that had no more memory, of this node or of one that has gone.
+    has_predecessor: bool,
     /// The sum of the members' incarnations: a quick restart shows in nothing else.
     processes: u64,
     /// Whether the plan has nothing to do. Only a node with a limit works that out.
     is_at_rest: bool,
     /// Set from when a member goes away until it is back or written off, and the plan has nothing more to do.
     is_sparing: bool,
+    /// Whether others serve the partitions of any member, which is away or on probation.
+    is_short_of_primaries: bool,
     /// The members that are awaited, and since when.
     awaited: VecMap<NodeId, u64>,
     /// Since when `maxmemory` has been lower than the partitions are placed for.
@@ -70,7 +74,9 @@ impl Holding {
         now_ns: u64,
     ) {
         let is_limited = Scope::all(state).next().is_some();
-        if self.counted.replace((map.version, is_limited)) != Some((map.version, is_limited)) {
+        let before = self.counted.replace((map.version, is_limited));
+        if before != self.counted {
+            self.has_predecessor |= has_predecessor(state, map, me, before.is_none());
             self.note_members(map, is_limited, now_ns);
             self.count(map, me);
         }
@@ -130,6 +136,7 @@ impl Holding {
     fn count(&mut self, map: &Metadata, me: NodeId) {
         let holders = absence::holders(map);
         let writers: Vec<NodeId> = disks::writers(map).collect();
+        self.is_short_of_primaries = writers != holders || !probation::current(map).is_empty();
         let own: PartitionSet =
             map.numbered().filter(|(_, a)| a.in_sync.contains(&me)).map(|(number, _)| number).collect();
         self.held = own.iter().count();
@@ -162,6 +169,11 @@ impl Holding {
         self.spare = map.numbered().filter(may_go).map(|(number, _)| number).collect();
     }
 
+    /// Whether the node held its copy of `partition` before it stood in for another.
+    pub(super) fn is_usual(&self, partition: u8) -> bool {
+        self.when_complete.is_some_and(|own| own.contains(partition))
+    }
+
     fn held_when_complete(&self) -> Option<usize> {
         self.when_complete.map(|own| own.iter().count())
     }
@@ -171,7 +183,8 @@ impl Holding {
     fn returned_copies(&self, state: &State) -> usize {
         let before = self.held_when_complete();
         let most = before.unwrap_or(self.share + UNEVEN_COPIES);
-        if self.held >= most || state.config.size(id::MAXMEMORY) == 0 {
+        let is_new = before.is_none() && !self.has_predecessor;
+        if is_new || self.held >= most || state.config.size(id::MAXMEMORY) == 0 {
             return 0;
         }
         // The map is no measure, as finished copies are reported many at a time.
@@ -214,7 +227,8 @@ impl Holding {
         if !is_replicated {
             // Only primaries have its keys.
             let led = map.partitions.iter().filter(|a| a.primary() == Some(me) || a.hand_over == Some(me));
-            count = if self.is_sparing || !self.is_at_rest { led.count() * map.copies } else { 0 };
+            let stands_in = self.is_short_of_primaries || !self.is_at_rest;
+            count = if stands_in { led.count() * map.copies } else { 0 };
         }
         if count <= self.usual.min(self.due) {
             return Some(0);
@@ -237,6 +251,15 @@ impl Holding {
         // Once a member is written off, only what cannot be evicted needs more room.
         Some(beyond(self.due).max(copies::kept_in_cache(state, db, beyond(self.usual))))
     }
+}
+
+/// Whether the map tells of a process that had no higher limit than node `me`, and whose copies it may get. In the first map that
+/// a process sees, its own node's limit is still that of the previous one.
+fn has_predecessor(state: &State, map: &Metadata, me: NodeId, is_first_map: bool) -> bool {
+    let limit = state.config.size(id::MAXMEMORY) as u64;
+    let has_ended = |node: &&NodeId| if **node == me { is_first_map } else { !map.is_up(**node) };
+    let mut capacities = map.members.keys().filter(has_ended).filter_map(|node| Capacity::of(map, *node));
+    capacities.any(|capacity| capacity.is_limit && capacity.bytes <= limit)
 }
 
 fn is_overdue(state: &State, since_ns: u64, now_ns: u64) -> bool {

@@ -3,8 +3,8 @@
 //! It hands them only to nodes that stay. A node that is stopping, too, might leave at the same moment with the other copy.
 
 use super::Reconciler;
-use crate::cluster::disks;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
+use crate::cluster::{disks, probation};
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::caches::members;
@@ -38,13 +38,13 @@ impl Reconciler {
     /// it. From now on, copies are made in haste.
     pub fn hand_over_all(&mut self, map: &Metadata) -> Option<Change> {
         self.is_leaving = true;
-        let (me, failing) = (Some(self.me), disks::failing(map));
+        let (me, failing, on_probation) = (Some(self.me), disks::failing(map), probation::current(map));
         let mut own = map.numbered().filter(|(_, a)| a.primary() == me || a.hand_over == me).peekable();
         own.peek().filter(|_| has_heirs(map, self.me))?;
         let handed = own.filter_map(|(partition, a)| {
             let stays = |node: &NodeId| *node != self.me && map.takes_partitions(*node);
             let heirs = a.hand_over.iter().chain(a.replicas()).copied().filter(stays);
-            let heir = heirs.min_by_key(|node| failing.contains(node));
+            let heir = heirs.min_by_key(|node| (failing.contains(node), on_probation.contains_key(node)));
             let to = heir.filter(|_| a.primary() == me);
             to.or(a.hand_over).map(|_| Change::HandOver { partition, epoch: a.epoch, to })
         });

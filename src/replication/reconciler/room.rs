@@ -158,7 +158,11 @@ impl Reconciler {
             Some((*number, self.me, partition.about_bytes()))
         };
         let mut shed: Vec<_> = self.holding.spare.iter().filter_map(sized).collect();
-        shed.cold_sort_by_key(|(.., bytes)| std::cmp::Reverse(*bytes));
+        // Those that it holds for another node go first, and of these the ones that are missed least and free most.
+        shed.cold_sort_by_key(|(number, _, bytes)| {
+            let copies = map.partitions[usize::from(*number)].in_sync.len();
+            (self.holding.is_usual(*number), std::cmp::Reverse((copies, *bytes)))
+        });
         shed.truncate(count);
         if !shed.is_empty() {
             tracing::warn!("this node gives up {} copies, as clients need the memory", shed.len());

@@ -142,3 +142,15 @@ fn most_members_are_never_on_probation() {
     court.step(vec![Change::Down(1), Change::Down(2)]);
     assert!(court.on_probation().is_empty());
 }
+
+#[test]
+fn a_member_that_has_died_leaves_its_place_on_probation() {
+    let mut court = Court::new(3);
+    (0..3).for_each(|_| court.freeze(3));
+    court.step(vec![Change::Down(3)]);
+    court.wait(20);
+    assert_eq!(court.on_probation(), [3]);
+    court.wait(20);
+    (0..9).for_each(|_| court.freeze(2));
+    assert_eq!(court.on_probation(), [2]);
+}

@@ -56,7 +56,7 @@ impl Operator<'_> {
             }),
             Action::Settle => self.settle(),
             Action::Stop => self.stop(node),
-            Action::Kill => self.kill(node).and_then(|()| self.check_failover()),
+            Action::Kill => self.kill(node).and_then(|()| self.check_failover(self.site.now_ms())),
             Action::Start => self.start(pick(self.with(&[Down]))),
             Action::Restart => self.restart(node),
             Action::Crash => self.kill(node).and_then(|()| self.start(node)),

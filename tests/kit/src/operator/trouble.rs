@@ -98,9 +98,8 @@ impl Operator<'_> {
         }
     }
 
-    /// Checks that all keys are served soon after a node has gone.
-    pub(super) fn check_failover(&mut self) -> Outcome {
-        let began_ms = self.site.now_ms();
+    /// Checks that all keys are served soon after a node has gone at `began_ms`.
+    pub(super) fn check_failover(&mut self, began_ms: u64) -> Outcome {
         self.check()?;
         let took_ms = self.site.now_ms() - began_ms;
         let is_soon = took_ms <= FAILOVER_LEASES * self.site.lease_ms();
@@ -118,8 +117,9 @@ impl Operator<'_> {
         self.take_down(other, "killed");
         self.site.kill(&[other]);
         self.keys.iter_mut().for_each(Key::lose_node);
+        let killed_ms = self.site.now_ms();
         self.start(other)?;
-        self.check_failover()
+        self.check_failover(killed_ms)
     }
 
     pub(super) fn stall(&mut self, node: usize) -> Outcome {
@@ -152,7 +152,7 @@ impl Operator<'_> {
             self.site.set_paused(node, true);
             self.keys.iter_mut().for_each(Key::lose_node);
             self.site.pause(self.site.lease_ms() * 3 / 2);
-            self.check_failover()?;
+            self.check_failover(self.site.now_ms())?;
             self.check_status()?;
             self.site.set_paused(node, false);
             self.until_serving(&format!("n{node} serves"), |this| this.site.ready(node))?;
