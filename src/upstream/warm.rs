@@ -183,8 +183,15 @@ fn warn(state: &State, backlog: &Backlog, logged: &mut BTreeSet<String>) {
         format!("upstream server {server} has missed a flush or too many removals, and is not read any more until a flush \
              succeeds. With upstream-writes copy and a Redis, no key is evicted meanwhile")
     });
+    let undecided = backlog.has_undecided.then(|| {
+        String::from(
+            "for some keys of the snapshot, either Shoal or the upstream servers may have the later value. Shoal serves its \
+             own, and does not send their edits. To overwrite the servers, set upstream-writes to remove and then to copy",
+        )
+    });
     modes
         .chain(abandoned)
+        .chain(undecided)
         .filter(|line| logged.insert(line.clone()))
         .for_each(|line| tracing::warn!("{line}"));
 }
@@ -251,6 +258,7 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         asked.spawn_local(erased(async move {
             match pool.settings().kind {
                 Kind::Memcached => memcached::fetch(pool, &target, &fetch.key).await,
+                _ if fetch.check.is_some() => checks::at_redis(&state, pool, &target, &fetch).await,
                 _ => redis::fetch(&state, pool, &target, &fetch.key).await,
             }
         }));

@@ -41,6 +41,8 @@ pub(crate) struct Fetch {
     pub sources: Option<Vec<ServerId>>,
     /// For the check of a key from a snapshot: [`Notes::mirrored_ms`].
     pub check: Option<i64>,
+    /// Whether the server has restarted since that time, so that its value may be older than the snapshot's.
+    pub may_be_older: AtomicBool,
     /// Whether the key has been written since. Earlier fetches of the key share this, as their clients may still rely on a miss.
     is_outdated: Arc<AtomicBool>,
     /// Whether its cache has given a lifetime to a value that has none upstream.
@@ -60,6 +62,7 @@ impl Fetch {
             abandoned: notes.abandoned.clone(),
             sources: notes.sources(key).map(Vec::from),
             check: notes.awaits_check(key).then(|| notes.mirrored_ms()),
+            may_be_older: false.into(),
             is_outdated: notes
                 .fetches
                 .get(key)
@@ -113,7 +116,9 @@ impl Fetch {
         let mut outcome = self.outcome.lock();
         match std::mem::replace(&mut *outcome, Outcome::Taken) {
             Outcome::Found(entry) if !entry.is_expired(now_ms) => return Some(entry),
-            Outcome::Found(_) if self.check.is_some() => *outcome = Outcome::Lacking { is_deleted: true },
+            Outcome::Found(_) if self.check.is_some() => {
+                *outcome = Outcome::Lacking { is_deleted: !self.may_be_older.load(Ordering::Relaxed) };
+            }
             Outcome::Found(_) => *outcome = Outcome::Missing,
             other => *outcome = other,
         }

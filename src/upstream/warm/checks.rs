@@ -1,19 +1,20 @@
 //! Checks the keys of a snapshot against upstream (`state/warm/notes/suspects.rs`): fetches those that no client asks for, and
-//! finds out whether a key that a server lacks was deleted.
+//! finds out whether a key that a server lacks was deleted, and whether one that it has may be outdated.
 
 use super::payments::LOCK_DELAY;
-use super::{Failed, identity};
+use super::{Failed, Found, identity, redis};
 use crate::client::memcached::stat;
 use crate::config::upstream::Kind;
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::stats::WorkerStats;
-use crate::state::unix_ms;
-use crate::state::warm::{Fetches, Outcome, Refusal, ServerId};
+use crate::state::warm::{Fetch, Fetches, Outcome, Refusal, ServerId};
+use crate::state::{State, unix_ms};
 use crate::transaction::Net;
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The pause after a batch in which a fetch has failed.
@@ -75,6 +76,18 @@ async fn enter(net: &Net, number: u8) -> Guard<'_> {
     }
 }
 
+/// Carries out the `fetch` of a checked key at a Redis. Unlike a memcached, that may return from a restart with older values.
+pub(super) async fn at_redis(state: &State, pool: Rc<Pool>, target: &Target, fetch: &Fetch) -> Found {
+    let found = redis::fetch(state, Rc::clone(&pool), target, &fetch.key).await?;
+    if found.is_some()
+        && let Some(mirrored_ms @ 1..) = fetch.check
+        && past_of(&pool, target).await?.started_ms.is_some_and(|started_ms| started_ms > mirrored_ms)
+    {
+        fetch.may_be_older.store(true, Ordering::Relaxed);
+    }
+    Ok(found)
+}
+
 /// The outcome of the check of a key that none of the `asked` servers has, which were given all keys from `mirrored_ms` on.
 /// A server that has restarted or evicted may have lost it, and then the snapshot has the last copy.
 pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) -> Outcome {
@@ -89,9 +102,10 @@ pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) ->
         if KNOWN_MS.with_borrow(|known| known.iter().any(|it| it.0 == server && it.1 > mirrored_ms)) {
             return kept;
         }
-        let Ok(intact_ms) = intact_since_ms(pool, target).await else {
+        let Ok(past) = past_of(pool, target).await else {
             return Outcome::Failed(Refusal::Silent);
         };
+        let intact_ms = past.started_ms.filter(|_| past.evictions == Some(0)).unwrap_or(i64::MAX);
         if intact_ms > mirrored_ms {
             KNOWN_MS.with_borrow_mut(|known| {
                 known.retain(|(other, _)| *other != server);
@@ -103,8 +117,14 @@ pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) ->
     Outcome::Lacking { is_deleted: true }
 }
 
-/// Since which Unix time in ms a server has lost no key; never if it has evicted any, or does not tell.
-async fn intact_since_ms(pool: &Rc<Pool>, target: &Target) -> Result<i64, Failed> {
+/// What a server tells of the ways in which it loses writes.
+struct Past {
+    /// The Unix time in ms of its start.
+    started_ms: Option<i64>,
+    evictions: Option<i64>,
+}
+
+async fn past_of(pool: &Rc<Pool>, target: &Target) -> Result<Past, Failed> {
     let is_memcached = pool.settings().kind == Kind::Memcached;
     let mut exchange =
         Exchange::new(Rc::clone(pool), if is_memcached { Dialect::Text } else { Dialect::Resp2 });
@@ -123,10 +143,7 @@ async fn intact_since_ms(pool: &Rc<Pool>, target: &Target) -> Result<i64, Failed
         let now_s = number(server, "server_time_usec").map(|now_us| now_us / 1_000_000);
         (now_s, number(server, "uptime_in_seconds"), number(stats, "evicted_keys"))
     };
-    Ok(match (uptime_s, evictions) {
-        (Some(uptime_s), Some(0)) => {
-            now_s.unwrap_or(unix_ms() / 1000).saturating_sub(uptime_s).saturating_mul(1000)
-        }
-        _ => i64::MAX,
-    })
+    let now_s = now_s.unwrap_or(unix_ms() / 1000);
+    let started_ms = uptime_s.map(|uptime_s| now_s.saturating_sub(uptime_s).saturating_mul(1000));
+    Ok(Past { started_ms, evictions })
 }

@@ -5,7 +5,7 @@ use super::{
     COPY_ALL, ask, assert_refused, await_sync, check, contents, figure, memcached, redis, run, set_upstream,
 };
 use crate::harness::disk::{Host, says};
-use crate::harness::{eventually, eventually_within};
+use crate::harness::{eventually, eventually_within, text};
 use crate::scripts::pipeline;
 use std::net::SocketAddr;
 use std::slice::from_ref;
@@ -188,4 +188,28 @@ fn edits_are_withheld_if_either_side_may_be_right() {
         await_sync(from_ref(host.server()));
         check(&mut old.connect(), &[("LRANGE list 0 -1", r#"["1" "3"]"#), ("LLEN emptied", ":0")]);
     }
+}
+
+/// After a power cut, the values of the server's older file replaced those of the snapshot.
+#[test]
+fn a_server_that_has_restarted_replaces_no_value() {
+    let Some(mut old) = Host::new(&[]) else { return };
+    let Some(mut host) = host("redis", old.place.addr) else { return };
+    old.start();
+    let mut client = host.start();
+    run(host.server(), &["RPUSH same 1", "RPUSH newer 1"]);
+    await_sync(from_ref(host.server()));
+    run(old.server(), &["SAVE"]);
+    run(host.server(), &["RPUSH newer 2"]);
+    await_sync(from_ref(host.server()));
+    run(host.server(), &["SAVE"]);
+    let mut second = || text(&client.line("TIME").expect("a reply").items()[0]);
+    let began = second();
+    eventually("a second passes", || second() != began);
+    host.kill();
+    old.kill();
+    let mut theirs = old.start();
+    check(&mut host.start(), &[("RPUSH newer 3", ":3"), ("RPUSH same 2", ":2")]);
+    check(&mut theirs, &[("LLEN newer", ":1"), ("LLEN same", ":2")]);
+    eventually("it is logged", || host.log().contains("may have the later value"));
 }

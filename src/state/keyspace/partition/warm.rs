@@ -119,6 +119,10 @@ impl Partition {
             fetches.join(&fetch, false);
             return false;
         };
+        if fetch.may_be_older.load(Ordering::Relaxed) && self.awaits_check(db, key) {
+            self.keep_own_value(state, db, &entry);
+            return false;
+        }
         self.notes(state, db).clear_suspect(key);
         let (recorder, old) = (Recorder::of(state, db), self.dbs[db].remove(hash(key), key));
         // Upstream knows nothing of locks, tags and accesses.

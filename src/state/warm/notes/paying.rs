@@ -39,6 +39,8 @@ pub(crate) struct Backlog {
     pub abandoned: BTreeSet<String>,
     /// The number of keys that are remembered for earlier settings, by database.
     pub remembered: BTreeMap<usize, usize>,
+    /// Whether some keys of a snapshot could not be checked.
+    pub has_undecided: bool,
     /// Whether there are notes that need another round.
     pub has_notes: bool,
 }
@@ -249,6 +251,7 @@ impl Notes {
         if !self.plan.is_redis {
             self.abandon_failing(tell);
         }
+        backlog.has_undecided |= self.has_undecided();
         backlog.failed += self.retry(now_ms);
         backlog.abandoned.extend(self.abandoned.iter().cloned());
         if self.keys.len() < self.keys.capacity() / 4 {

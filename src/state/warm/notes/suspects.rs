@@ -89,6 +89,15 @@ impl Notes {
             && (self.withheld.contains(key) || self.lists(key))
     }
 
+    /// Whether some keys of a snapshot could not be checked.
+    pub(super) fn has_undecided(&self) -> bool {
+        match self.trust.suspicion {
+            Suspicion::None => false,
+            Suspicion::All => true,
+            Suspicion::Unchecked | Suspicion::Withheld => !self.withheld.is_empty(),
+        }
+    }
+
     /// Whether there may be keys to check.
     pub(crate) fn is_checking(&self) -> bool {
         self.trust.suspicion == Suspicion::Unchecked && self.plan.phase == Phase::Warm

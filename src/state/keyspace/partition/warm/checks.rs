@@ -6,6 +6,8 @@ use crate::state::stats::WorkerStats;
 use crate::state::warm::payment::Change;
 use crate::state::warm::{Fetch, Fetches, Refusal};
 use crate::state::{State, unix_ms};
+use crate::store::digest::Digest;
+use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 
@@ -48,6 +50,19 @@ impl Partition {
             && self.dbs[db].find(hash(key), key).is_none_or(|entry| entry.is_placeholder())
         {
             notes.clear_suspect(key);
+        }
+    }
+
+    /// Ends the check of a key for which upstream has `found` a value that may be older or later. The key is withheld if the
+    /// two values differ.
+    pub(super) fn keep_own_value(&mut self, state: &State, db: usize, found: &Entry) {
+        let (key, contents) = (found.key(), |entry: &Entry| (Digest::of_value(entry), entry.client_flags()));
+        if self.dbs[db].find(hash(key), key).is_some_and(|own| contents(own) == contents(found)) {
+            self.notes(state, db).clear_suspect(key);
+        } else {
+            // No rollback undoes this.
+            self.with_notes(state, db, |notes, table, _| notes.owe(table, key, Change::Blind, None));
+            self.owe(state, db, key, Change::Blind, None);
         }
     }
 
