@@ -160,7 +160,7 @@ pub(crate) struct Notes {
     /// Whether `plan` is that of a snapshot. A change since then must not send the old values once more.
     has_saved_plan: bool,
     trust: Trust,
-    /// The hashes of the suspects that are not withheld. Only a primary in warm mode lists them.
+    /// The hashes of the suspects that are not withheld. A primary in warm mode lists them.
     suspects: Option<HashSet<u64>>,
     /// Whether upstream had all keys when the snapshot that they come from was taken.
     was_mirrored: bool,
@@ -324,6 +324,9 @@ impl Notes {
     /// later writes, which a second payment would undo. Returns the number of withheld keys.
     pub(crate) fn withhold_all(&mut self, table: &Db) -> usize {
         self.was_mirrored = self.allow_checks();
+        if !self.was_mirrored {
+            self.trust.mirrored_ms = 0;
+        }
         for (key, owed) in std::mem::take(&mut self.keys) {
             let is_lost = owed.should_exist(unix_ms()) && Life::of(table, &key).is_none();
             if !is_lost {
@@ -393,7 +396,7 @@ impl Notes {
         self.late_flushers.clear();
         self.clear_suspects();
         self.told.has_forgotten_flush |= self.flush.take().is_some();
-        (self.standing, self.has_moved) = (Standing::Apart, false);
+        (self.standing, self.trust.mirrored_ms, self.has_moved) = (Standing::Apart, 0, false);
     }
 
     /// Forgets the keys that are only remembered for earlier settings.
@@ -419,7 +422,9 @@ impl Notes {
             self.keys.values_mut().for_each(|owed| (owed.failures, owed.retry_ms) = (0, 0));
         }
         match (plan.phase, self.standing) {
-            (Phase::Off, _) | (Phase::Ended, Standing::Ahead) => self.standing = Standing::Apart,
+            (Phase::Off, _) | (Phase::Ended, Standing::Ahead) => {
+                (self.standing, self.trust.mirrored_ms) = (Standing::Apart, 0);
+            }
             // So a change from `remove` to `copy` always copies all keys.
             (Phase::Warm, Standing::Apart) if !plan.copies => self.standing = Standing::Ahead,
             (Phase::Warm, Standing::Mirrored) if has_removed && plan.copies => {

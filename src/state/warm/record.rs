@@ -1,6 +1,6 @@
 //! The effects by which replicas, the log and snapshots get a partition's notes.
 //!
-//! The format has kinds only for [`Debt`]s. A [`Remark`] or a [`Trust`] is written as the end of a debt about a server that cannot exist.
+//! The format has kinds only for [`Debt`]s. Any other [`Record`] is written as the end of a debt about a server that cannot exist.
 
 use super::ServerId;
 use super::notes::{Standing, Trust};
@@ -12,9 +12,10 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// No server's name begins with one of these. Version 0.2.0 takes a remark that it does not know for damage, but ignores the second.
+/// No server's name begins with one of these. Version 0.2.0 takes a remark that it does not know for damage, but ignores the others.
 const REMARK: char = '+';
 const TRUST: char = '?';
+const SUSPECTS: char = '!';
 
 /// Something that is outdated upstream.
 #[derive(Clone, Copy)]
@@ -52,6 +53,8 @@ pub(crate) enum Record<'a> {
     Paid(Debt<'a>),
     Remark(Remark),
     Trust(Trust),
+    /// The hashes of the keys of a snapshot that cannot be checked.
+    Suspects(Vec<u64>),
 }
 
 impl<'a> Record<'a> {
@@ -62,6 +65,9 @@ impl<'a> Record<'a> {
             Record::Paid(debt) => (false, *debt),
             Record::Remark(remark) => {
                 return Record::Paid(Debt::Abandoned(&as_name(REMARK, remark))).write(out, db);
+            }
+            Record::Suspects(hashes) => {
+                return Record::Paid(Debt::Abandoned(&as_name(SUSPECTS, hashes))).write(out, db);
             }
             Record::Trust(trust) => {
                 return Record::Paid(Debt::Abandoned(&as_name(TRUST, trust))).write(out, db);
@@ -89,6 +95,9 @@ impl<'a> Record<'a> {
             }
             Debt::Abandoned(name) if let Some(text) = name.strip_prefix(TRUST) => {
                 of_name(text).map(Record::Trust)
+            }
+            Debt::Abandoned(name) if let Some(text) = name.strip_prefix(SUSPECTS) => {
+                of_name(text).map(Record::Suspects)
             }
             _ => Some(if stored.is_owed { Record::Owed(debt) } else { Record::Paid(debt) }),
         }

@@ -4,7 +4,7 @@ use super::relay::{Mode, Relay};
 use super::{
     COPY_ALL, ask, assert_refused, await_sync, check, contents, figure, memcached, redis, run, set_upstream,
 };
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::{Host, await_rewrite, says};
 use crate::harness::{eventually, eventually_within, text};
 use crate::scripts::pipeline;
 use std::net::SocketAddr;
@@ -212,4 +212,62 @@ fn a_server_that_has_restarted_replaces_no_value() {
     check(&mut host.start(), &[("RPUSH newer 3", ":3"), ("RPUSH same 2", ":2")]);
     check(&mut theirs, &[("LLEN newer", ":1"), ("LLEN same", ":2")]);
     eventually("it is logged", || host.log().contains("may have the later value"));
+}
+
+/// One withheld key kept all later snapshots of its partition from being checked.
+#[test]
+fn a_key_that_was_withheld_prevents_no_later_checks() {
+    let old = redis();
+    let relay = Relay::to(old.resp_addr());
+    let Some(mut host) = host("redis", relay.addr) else { return };
+    host.start();
+    run(host.server(), &["RPUSH {k}list 1"]);
+    await_sync(from_ref(host.server()));
+    relay.set(Mode::Dead);
+    run(host.server(), &["SET {k}pending 1", "SAVE"]);
+    relay.set(Mode::Open);
+    crash(std::slice::from_mut(&mut host));
+    run(host.server(), &["SET {k}pending 2", "RPUSH {k}list 2"]);
+    // The checks end with a round of maintenance. Each failed copy of this key takes at least one to be repeated.
+    for _ in 0..2 {
+        relay.set(Mode::Dead);
+        run(host.server(), &["SET {k}pending 3"]);
+        relay.set(Mode::Open);
+        eventually("it arrives", || figure(host.server(), "writes_pending") == 0.0);
+    }
+    run(host.server(), &["SAVE", "RPUSH {k}list 3"]);
+    crash(std::slice::from_mut(&mut host));
+    check(&mut host.server().connect(), &[("RPUSH {k}list 4", ":4")]);
+    check(&mut old.connect(), &[("LLEN {k}list", ":4")]);
+}
+
+/// A node with these `items`, which come from a snapshot and cannot be checked, as they are from before warm mode.
+fn with_suspects(kind: &str, old: SocketAddr, items: &str) -> Option<Host> {
+    let mut host = host(kind, old)?;
+    let upstream = host.args.split_off(6);
+    host.start();
+    run(host.server(), &[&format!("MSET {items}"), "SAVE"]);
+    host.kill();
+    host.args.extend(upstream);
+    host.start();
+    Some(host)
+}
+
+/// The next process, or the next primary, suspected all keys again.
+#[test]
+fn keys_that_were_written_since_are_not_suspected_again() {
+    let old = redis();
+    let Some(mut host) = with_suspects("redis", old.resp_addr(), "{k}old 1 {k}replaced 1") else { return };
+    eventually("it is logged", || host.log().contains("may have the later value"));
+    run(host.server(), &["CONFIG SET appendonly yes"]);
+    await_rewrite(&mut host.server().connect());
+    run(host.server(), &["SET {k}replaced 5", "INCR {k}new"]);
+    eventually("the writes arrive", || figure(host.server(), "writes_pending") == 0.0);
+    host.stop();
+    host.args.extend(["--appendonly".into(), "yes".into()]);
+    host.start();
+    run(host.server(), &["INCR {k}old", "INCR {k}replaced", "INCR {k}new"]);
+    eventually("only the edit of the old key is withheld", || {
+        says(&mut old.connect(), "MGET {k}old {k}replaced {k}new") == r#"[nil "6" "2"]"#
+    });
 }

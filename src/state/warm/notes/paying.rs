@@ -216,7 +216,9 @@ impl Notes {
         }
         self.late_flushers.retain(|other| *other != node && primaries.contains(other));
         self.late_flushers.extend(has_failed.then_some(node));
-        if self.standing != Standing::Apart {
+        if self.standing == Standing::Apart {
+            self.trust.mirrored_ms = 0;
+        } else {
             (self.standing, self.cursor) = (Standing::Ahead, 0);
         }
     }

@@ -4,11 +4,13 @@
 //! If upstream had all keys at the time of the snapshot, each suspect is *checked*: it is fetched again, and upstream's state
 //! replaces it. Otherwise either side may be right, so an edit withholds the key.
 //!
-//! Replicas and files learn only that a partition has suspects, not which. A new primary suspects all keys again.
+//! While they are checked, replicas and files learn only that a partition has suspects, and a new primary checks all keys again.
+//! Suspects that cannot be checked are told, as keys that clients have written since must not join them.
 
-use super::{Notes, Standing};
+use super::{Notes, Standing, Tell};
 use crate::state::unix_ms;
 use crate::state::warm::plan::{Phase, Plan};
+use crate::state::warm::record::Record;
 use crate::store::db::Db;
 use crate::store::table::Keyed;
 use serde::{Deserialize, Serialize};
@@ -31,8 +33,8 @@ pub(super) enum Suspicion {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Trust {
     pub(super) suspicion: Suspicion,
-    /// Since which Unix time in ms upstream has been given all keys; 0 if that is unknown.
-    mirrored_ms: i64,
+    /// Since which Unix time in ms upstream has been given all keys that are not withheld; 0 if that is unknown.
+    pub(super) mirrored_ms: i64,
 }
 
 impl Notes {
@@ -46,7 +48,10 @@ impl Notes {
 
     /// Whether the notes of a snapshot, as they were stored, let its keys be checked.
     pub(super) fn allow_checks(&self) -> bool {
-        let had_all = self.standing == Standing::Mirrored || self.trust.suspicion == Suspicion::Unchecked;
+        let had_all = self.standing == Standing::Mirrored
+            || self.trust.suspicion == Suspicion::Unchecked
+            // Only withheld keys have set it apart.
+            || self.mirrored_ms() != 0;
         had_all && self.flush.is_none() && !self.distrusts_servers()
     }
 
@@ -60,7 +65,7 @@ impl Notes {
         if self.was_mirrored {
             self.trust.suspicion = Suspicion::Unchecked;
         } else {
-            self.trust.suspicion = Suspicion::All;
+            self.trust = Trust { suspicion: Suspicion::All, mirrored_ms: 0 };
             self.standing = Standing::Apart;
         }
         true
@@ -73,6 +78,14 @@ impl Notes {
         if has_suspects && self.suspects.is_none() && self.plan.phase == Phase::Warm {
             let keys = table.iter().map(Keyed::key).filter(|key| !self.keys.contains_key(*key));
             self.suspects = Some(keys.map(xxh3_64).collect());
+            self.told.lacks_suspects = true;
+        }
+    }
+
+    /// Tells the suspects, if they cannot be checked.
+    pub(super) fn tell_suspects(&self, tell: Tell) {
+        if let Some(suspects) = self.suspects.as_ref().filter(|_| self.trust.suspicion == Suspicion::All) {
+            tell(Record::Suspects(suspects.iter().copied().collect()));
         }
     }
 
@@ -115,11 +128,12 @@ impl Notes {
         if may_lack_keys || !self.plan.copies { 0 } else { self.trust.mirrored_ms }
     }
 
-    /// Makes that 0 last for the checks, as a later primary could not tell which keys were left out.
+    /// Makes that 0 last until upstream has all keys again, as a later primary could not tell which were left out.
     pub(super) fn review_trust(&mut self) {
-        if self.is_checking() {
+        if self.is_checking() || self.standing != Standing::Mirrored || self.has_unfit {
             self.trust.mirrored_ms = self.mirrored_ms();
-        } else if self.trust.suspicion == Suspicion::Withheld && self.withheld.is_empty() {
+        }
+        if self.trust.suspicion == Suspicion::Withheld && self.withheld.is_empty() {
             self.trust.suspicion = Suspicion::None;
         }
     }
@@ -142,8 +156,10 @@ impl Notes {
 
     /// Gives up the checks, as other servers are listed, whose values need not be later ones.
     pub(super) fn stop_checks(&mut self) {
+        self.trust.mirrored_ms = 0;
         if self.trust.suspicion == Suspicion::Unchecked {
             self.trust.suspicion = Suspicion::All;
+            self.told.lacks_suspects = true;
             self.standing = if self.plan.copies { Standing::Apart } else { Standing::Ahead };
         }
     }

@@ -1,5 +1,6 @@
 //! Turns notes into records (`state/warm/record.rs`) for replicas, the log and snapshots, and those back into notes.
 
+use super::suspects::Suspicion;
 use super::{Doubt, Flushing, Notes, Resting, Standing, Tell, Trust};
 use crate::cluster::metadata::NodeId;
 use crate::state::warm::payment::{Change, Life};
@@ -20,6 +21,8 @@ pub(super) struct Told {
     pub forgotten_keys: Vec<Box<[u8]>>,
     pub forgotten_servers: Vec<String>,
     pub has_forgotten_flush: bool,
+    /// Whether they have yet to hear which keys are suspects.
+    pub lacks_suspects: bool,
 }
 
 impl Notes {
@@ -87,6 +90,9 @@ impl Notes {
         if std::mem::replace(&mut self.told.trust, self.trust) != self.trust {
             tell(Record::Trust(self.trust));
         }
+        if std::mem::take(&mut self.told.lacks_suspects) {
+            self.tell_suspects(tell);
+        }
     }
 
     /// Tells all that another copy of the partition needs.
@@ -115,10 +121,13 @@ impl Notes {
         if self.trust != Trust::default() {
             tell(Record::Trust(self.trust));
         }
+        self.tell_suspects(tell);
     }
 
     /// Applies what another process has told.
     pub(crate) fn follow(&mut self, record: Record) {
+        // A standing resets the trust, which the next record brings back.
+        let awaits_trust = matches!(record, Record::Remark(Remark::Standing(..)));
         match record {
             Record::Owed(Debt::Key(key)) => self.inherit(key, Change::Whole),
             Record::Owed(Debt::Flush) => self.owe_flush(Flushing::Inherited),
@@ -130,8 +139,11 @@ impl Notes {
             Record::Paid(Debt::Abandoned(server)) => self.abandoned.retain(|other| other != server),
             Record::Remark(remark) => self.follow_remark(remark),
             Record::Trust(trust) => self.follow_trust(trust),
+            Record::Suspects(hashes) => self.suspects = Some(hashes.into_iter().collect()),
         }
-        self.suspects = None;
+        if self.trust.suspicion != Suspicion::All && !awaits_trust {
+            self.suspects = None;
+        }
         (self.version, self.cursor) = (0, 0);
     }
 
