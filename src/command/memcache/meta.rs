@@ -247,6 +247,7 @@ fn delete_here(keys: &mut Keys, key: &[u8], meta: &Meta) -> Code {
     } else {
         // The value is the same, but clients with its CAS version must not take it for the previous one.
         keys.modified(notify::STRING, "set", key);
+        keys.note_kept_value(key);
     }
     if !invalidates {
         keys.stats().memcache.add(Count::DeleteHits);

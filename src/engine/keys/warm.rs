@@ -22,6 +22,8 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Touch {
     Lifetime,
+    /// A client has set the expiry, which unlike a renewal may end the key earlier.
+    Expiry,
     /// It has changed the value in a way that the same command would elsewhere.
     Edited,
     /// It has changed the value in another way.
@@ -33,7 +35,8 @@ pub(super) enum Touch {
 impl Touch {
     pub(super) fn of(event: &str) -> Touch {
         match event {
-            "expire" | "persist" => Touch::Lifetime,
+            "persist" => Touch::Lifetime,
+            "expire" => Touch::Expiry,
             "hexpire" | "tag" => Touch::Changed,
             "set" | "del" => Touch::Replaced,
             _ => Touch::Edited,
@@ -188,6 +191,14 @@ impl Keys<'_> {
         }
     }
 
+    /// Notes that the running command has kept the value of `key`, although it has announced a new one.
+    pub(crate) fn note_kept_value(&mut self, key: &[u8]) {
+        let db = self.db;
+        if self.has_written() && self.rare().written.keys.remove(&(db, key.into())).is_some() {
+            self.note_written(key, Touch::Edited);
+        }
+    }
+
     /// Has `key`, which is not here, removed upstream, unless it is known not to be there either.
     #[cold]
     pub(crate) fn delete_upstream(&mut self, key: &[u8]) {
@@ -238,8 +249,8 @@ impl Keys<'_> {
             let change = match touch {
                 _ if is_blind && notes.plan.phase != Phase::Warm => Change::Blind,
                 _ if is_edited_suspect => Change::Blind,
-                Touch::Changed if notes.suspects(key) => Change::Blind,
-                Touch::Lifetime => Change::Lifetime,
+                Touch::Expiry | Touch::Changed if notes.suspects(key) => Change::Blind,
+                Touch::Lifetime | Touch::Expiry => Change::Lifetime,
                 Touch::Edited if notes.plan.copies && weight > Some(SMALL_BYTES) => steps
                     .or_else(|| repeatable.map(|(_, args)| Change::step(args.iter())))
                     .unwrap_or(Change::Whole),

@@ -271,3 +271,24 @@ fn keys_that_were_written_since_are_not_suspected_again() {
         says(&mut old.connect(), "MGET {k}old {k}replaced {k}new") == r#"[nil "6" "2"]"#
     });
 }
+
+/// Upstream did not hear of the expiry, and the key was fetched again.
+#[test]
+fn a_suspect_that_a_client_lets_expire_stays_away() {
+    let old = redis();
+    run(&old, &["SET session theirs"]);
+    let Some(host) = with_suspects("redis", old.resp_addr(), "session ours") else { return };
+    let mut client = host.server().connect();
+    check(&mut client, &[("PEXPIRE session 50", ":1")]);
+    eventually("it expires", || says(&mut client, "GET session") != r#""ours""#);
+    check(&mut client, &[("GET session", "nil")]);
+}
+
+#[test]
+fn an_invalidation_sends_no_value_of_a_snapshot() {
+    let old = memcached();
+    assert_eq!(ask(&old, "set k 0 0 5|later"), "STORED");
+    let Some(host) = with_suspects("memcached", old.memcached_addr(), "k saved") else { return };
+    assert_eq!(ask(host.server(), "md k I|md k I"), "HD|HD");
+    assert_eq!(ask(&old, "get k"), "VALUE k 0 5|later|END");
+}
