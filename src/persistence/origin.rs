@@ -45,10 +45,10 @@ pub(crate) fn backup(state: &State) -> Backup {
     match fingerprint(&path) {
         Ok(fingerprint @ 1..) => {
             let saved = newest::time_of_cut(&path).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-            Backup { has_keys, saved_s: saved.map_or(0, |saved| saved.as_secs()), fingerprint }
+            Backup { has_keys, saved_s: saved.map_or(1, |saved| saved.as_secs()), fingerprint }
         }
-        // A log tells no time. It counts as the later one, as backups are made of nodes that go on running.
-        _ if has_keys => Backup { has_keys, saved_s: u64::MAX, fingerprint: fastrand::u64(..) },
+        // A log tells no time. It counts as older than any snapshot, which somebody may have put there to be restored.
+        _ if has_keys => Backup { has_keys, saved_s: 0, fingerprint: fastrand::u64(..) },
         _ => Backup::default(),
     }
 }

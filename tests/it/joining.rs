@@ -233,3 +233,25 @@ fn nodes_that_start_together_restore_the_latest_backup() {
     assert!(log.contains("drops its 200 keys") && log.contains("shoal restore --keep-existing"), "{log}");
     assert!(hosts[0].dir.join("dump.rdb.before-joining").exists());
 }
+
+/// Any key in an old log made its node the founder.
+#[test]
+fn a_backup_comes_before_a_log() {
+    let (Some(logged), Some(saved)) = (Host::new(&["--appendonly", "yes", "--save", ""]), Host::new(&[]))
+    else {
+        return;
+    };
+    let mut hosts = [logged, saved];
+    let seeds = Vec::from_iter(hosts.iter().map(|host| host.place.addr.to_string())).join(" ");
+    assert_eq!(says(&mut hosts[0].start(), "SET k logged"), "+OK");
+    hosts[0].stop();
+    assert_eq!(pipeline(&mut hosts[1].start(), ["SET k saved", "SAVE"]), ["+OK", "+OK"]);
+    hosts[1].kill();
+    hosts.iter_mut().for_each(|host| host.args.extend(["--join".into(), seeds.clone()]));
+    hosts.iter_mut().for_each(Host::spawn);
+    harness::eventually_within(ENDS, "both have joined", || {
+        let status = says(&mut hosts[1].server().connect(), "CLUSTER STATUS");
+        status.contains("left to do: nothing") && status.matches("  up  ").count() == 2
+    });
+    assert_eq!(says(&mut hosts[1].server().connect(), "GET k"), r#""saved""#);
+}
