@@ -11,6 +11,9 @@ use super::metadata::{Metadata, NodeId, Settings};
 use super::regions::Regions;
 use serde::{Deserialize, Serialize};
 
+/// For how long after it was last seen under way a change is recent, in ms.
+const RECENT_MS: i64 = 60_000;
+
 /// A change that has begun. A cluster has at most one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unfinished {
@@ -49,6 +52,28 @@ impl Unfinished {
             }
         }
         vec![table.entry_by(self.task), Key::Unfinished.entry(None)]
+    }
+}
+
+/// When a node has last seen a change under way. Nodes of version 0.2.0 ignore the record, so they may have dropped a cache
+/// and defined it again since. Nothing in the metadata would show that.
+#[derive(Default)]
+pub(crate) struct Sighting {
+    /// The task, and the Unix time in ms.
+    last: Option<(u64, i64)>,
+}
+
+impl Sighting {
+    /// Takes note of the `record` of an up-to-date `map`.
+    pub(crate) fn note(&mut self, record: &Unfinished, map: &Metadata, now_ms: i64) {
+        if !record.has_lost_its_node(map) {
+            self.last = Some((record.task, now_ms));
+        }
+    }
+
+    /// Whether the change in `record` was under way a short time ago.
+    pub(crate) fn is_recent(&self, record: &Unfinished, now_ms: i64) -> bool {
+        self.last.is_some_and(|(task, seen_ms)| task == record.task && now_ms - seen_ms < RECENT_MS)
     }
 }
 
@@ -93,6 +118,20 @@ mod tests {
         assert!(is_accepted(&mut map, by(1).ended_with(table)));
         assert!(Regions::of(&map).iter().map(|region| region.is_ending).eq([false, true, false]));
         assert_eq!(Unfinished::of(&map), None);
+    }
+
+    #[test]
+    fn a_change_is_recent_only_for_a_node_that_has_just_seen_it_under_way() {
+        let (mut map, mut early, mut late) = (Metadata::default(), Sighting::default(), Sighting::default());
+        map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
+        early.note(&by(1), &map, 0);
+        map.apply(Change::Down(1));
+        early.note(&by(1), &map, 1);
+        late.note(&by(1), &map, 1);
+        assert!(early.is_recent(&by(1), 1));
+        assert!(!early.is_recent(&by(1), RECENT_MS));
+        assert!(!early.is_recent(&by(2), 1));
+        assert!(!late.is_recent(&by(1), 1));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use crate::broadcast::settings;
 use crate::cluster::metadata;
 use crate::cluster::regions::is_table;
-use crate::cluster::unfinished::Unfinished;
+use crate::cluster::unfinished::{Sighting, Unfinished};
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
@@ -18,10 +18,10 @@ use crate::engine::table::inspect::{Concerned, Redefinition};
 use crate::engine::table::{self, Row};
 use crate::regions::turn::{self, Halt, Turn};
 use crate::routing::{PendingRequest, network};
-use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::resharding::not_empty;
 use crate::state::warm::switch::Switch;
+use crate::state::{State, unix_ms};
 use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::transaction::{Net, within};
 use crate::worker::Worker;
@@ -52,21 +52,27 @@ impl PendingRequest<'_> {
 /// Finishes the changes whose nodes or connections are gone, as long as this node runs.
 pub(crate) async fn finish_abandoned(worker: Rc<Worker>) {
     let (net, cluster) = (network::of(&worker), &worker.state.cluster);
+    let mut sighting = Sighting::default();
     loop {
         let map = cluster.map();
         let Some(record) = Unfinished::of(&map) else {
             cluster.newer(map.version).await;
             continue;
         };
+        if cluster.has_lease() && cluster.is_known_to(&map) {
+            sighting.note(&record, &map, unix_ms());
+        }
         if let Some(turn) = Turn::take_over(&net, &map, &record).await {
-            resume(&net, turn, &record.request, &map.name(record.node)).await;
+            let is_recent = sighting.is_recent(&record, unix_ms());
+            resume(&net, turn, &record.request, &map.name(record.node), is_recent).await;
         }
         within(&net, TAKE_OVER_INTERVAL, cluster.newer(map.version)).await;
     }
 }
 
-/// Runs the `request` that the node with this `name` has left, and logs what its client would have been told.
-async fn resume(net: &Net, turn: Turn, request: &[Vec<u8>], name: &str) {
+/// Runs the `request` that the node with this `name` has left, and logs what its client would have been told. A cache is
+/// dropped only if the request `is_recent`.
+async fn resume(net: &Net, turn: Turn, request: &[Vec<u8>], name: &str, is_recent: bool) {
     let words = OwnedArgs::from_iter(request);
     let args = words.as_args();
     let row = if request.is_empty() { None } else { table::find(args).ok() };
@@ -80,6 +86,14 @@ async fn resume(net: &Net, turn: Turn, request: &[Vec<u8>], name: &str) {
         return;
     };
     let command = request.join(&b' ').escape_ascii().to_string();
+    if row.is(Fact::DropsCache) && !is_recent {
+        tracing::warn!(
+            "`{command}`, which node {name} has begun, is given up, as the cache may have been defined anew since. If it is \
+             still to go, send the command again"
+        );
+        let _ = turn.give_up().await;
+        return;
+    }
     tracing::info!("node {name} has not finished `{command}`, so this node does");
     let client = &mut Client::detached(&net.worker().state);
     match (Redefining { net, client, proto: Proto::Resp2, row, args, how, turn: Some(turn) }).run().await {
