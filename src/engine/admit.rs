@@ -6,7 +6,7 @@
 pub(crate) mod cut_off;
 pub(crate) mod disk;
 pub(crate) mod item;
-mod loading;
+pub(crate) mod loading;
 pub(crate) mod lua;
 pub(crate) mod memory;
 pub mod min_replicas;
@@ -117,11 +117,13 @@ fn check(
         return Err(error::NOT_IN_MULTI.into());
     }
     // This precedes the login, as a load balancer may have no password.
-    if features.any(Features::CUT_OFF)
-        && command.is(Fact::HealthCheck)
-        && cut_off::let_go(context.state, context.client)
-    {
-        return Err(cut_off::ERROR.into());
+    if command.is(Fact::HealthCheck) {
+        if features.any(Features::CUT_OFF) && cut_off::let_go(context.state, context.client) {
+            return Err(cut_off::ERROR.into());
+        }
+        if loading::fails_health_checks(context.state) {
+            return Err(error::LOADING.into());
+        }
     }
     if features.any(Features::ACL) {
         permission::admit(context, row, args)?;

@@ -7,7 +7,7 @@ use crate::broadcast::map::{Lent, Wanted};
 use crate::cluster::consensus;
 use crate::cluster::lease;
 use crate::cluster::link::Sender;
-use crate::cluster::metadata::Member;
+use crate::cluster::metadata::{Member, NodeId};
 use crate::state::State;
 use crate::state::cluster::borrowed;
 use crate::state::replication::{Replication, Role};
@@ -64,9 +64,12 @@ fn run(state: &Arc<State>, setup: &Setup) -> Result<(), Failure> {
         &runtime,
         erased(async {
             let untried = Rc::new(Cell::new(members.len()));
+            let mut asked = vec![setup.node];
             for member in members {
-                spawn_local(borrow_from(Arc::clone(state), member, Rc::clone(&untried)));
+                asked.push(member.id);
+                spawn_local(borrow_from(Arc::clone(state), member, Some(Rc::clone(&untried))));
             }
+            spawn_local(borrow_from_new_members(Arc::clone(state), asked));
             tokio::select! {
                 () = state.snapshots.loaded() => {}
                 () = state.stopped() => {}
@@ -78,18 +81,33 @@ fn run(state: &Arc<State>, setup: &Setup) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Asks `member` for ever. `untried` counts the members that have yet to fail for the first time.
-async fn borrow_from(state: Arc<State>, member: Member, untried: Rc<Cell<usize>>) {
-    let mut has_failed = false;
+/// Also asks the members that only borrowed maps name, for ever. One that is not asked drops this node's reservations.
+async fn borrow_from_new_members(state: Arc<State>, mut asked: Vec<NodeId>) {
     loop {
-        if let Ok(link) = connect_to(&state, &member.cluster_address(), member.id, None).await {
+        sleep(INTERVAL).await;
+        let map = state.cluster.map();
+        for member in map.members.values() {
+            if !asked.contains(&member.id) {
+                asked.push(member.id);
+                spawn_local(borrow_from(Arc::clone(&state), member.clone(), None));
+            }
+        }
+    }
+}
+
+/// Asks `member` for ever. `untried` counts the stored members that have yet to fail for the first time, if it is one of them.
+async fn borrow_from(state: Arc<State>, member: Member, mut untried: Option<Rc<Cell<usize>>>) {
+    loop {
+        // It may have moved while this node was down.
+        let address = state.cluster.map().members.get(&member.id).unwrap_or(&member).cluster_address();
+        if let Ok(link) = connect_to(&state, &address, member.id, None).await {
             let sender = link.sender();
             tokio::select! {
                 _ = link.run(|_, _| {}) => {}
                 Err(why) = keep_asking(&state, &sender) => tracing::debug!("node {} lends no map: {why}", member.name()),
             }
         }
-        if !std::mem::replace(&mut has_failed, true) {
+        if let Some(untried) = untried.take() {
             untried.set(untried.get() - 1);
             if untried.get() == 0 {
                 state.cluster.borrowed.note_all_asked();

@@ -2,8 +2,8 @@
 
 use super::{admin, binary, disabled, permission, say, writes};
 use crate::config::features::Features;
-use crate::engine::admit::cut_off;
 use crate::engine::admit::item::{Demands, Obstacle, obstacle};
+use crate::engine::admit::{cut_off, loading};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error;
 use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status, write};
@@ -18,6 +18,10 @@ pub(super) fn text(context: &mut RequestContext, features: Features, request: &R
     // Health checks ask for the version.
     if matches!(request, Request::Version) && cut_off::let_go(context.state, context.client) {
         context.out.raw(&[b"SERVER_ERROR ", cut_off::ERROR.text(), b"\r\n"].concat());
+        return Some(Flow::Next);
+    }
+    if matches!(request, Request::Version) && loading::fails_health_checks(context.state) {
+        say(context.out, request.noreply(), Fault::Loading.line());
         return Some(Flow::Next);
     }
     if features.any(Features::ACL) && context.client.needs_login() {
@@ -58,6 +62,10 @@ pub(super) fn text(context: &mut RequestContext, features: Features, request: &R
 pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &Frame) -> Option<Flow> {
     if matches!(frame.request, BinaryRequest::Version) && cut_off::let_go(context.state, context.client) {
         write::failure(context.out, frame.tag, &String::from_utf8_lossy(cut_off::ERROR.text()));
+        return Some(Flow::Next);
+    }
+    if matches!(frame.request, BinaryRequest::Version) && loading::fails_health_checks(context.state) {
+        binary::decline(context, frame, Status::Loading);
         return Some(Flow::Next);
     }
     let (request, needs_data) = (&frame.request, !binary::is_free(&frame.request));

@@ -18,6 +18,14 @@ pub(super) fn verdict(state: &State, needs: &PartitionSet) -> Verdict {
     state.cluster.borrowed.verdict(needs, state.cluster.now_ns())
 }
 
+/// Whether this is a member that loads, and cannot forward all requests. A node without a cluster answers as Redis and
+/// memcached do.
+pub(crate) fn fails_health_checks(state: &State) -> bool {
+    state.snapshots.is_loading()
+        && state.cluster.is_on()
+        && verdict(state, &PartitionSet::ALL) == Verdict::Refuse
+}
+
 /// Refuses or delays a command.
 #[cold]
 pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), Stop> {

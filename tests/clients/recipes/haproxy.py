@@ -175,6 +175,18 @@ class Faults(unittest.TestCase):
             self.addCleanup(ip, f"-n cache2 route del blackhole 10.0.0.{other}")
         self.check_that_all_go_on("cut")
 
+    def test_a_default_user_without_info(self):
+        nodes = [self.enterContext(redis.Redis(f"10.0.0.{number}")) for number in NODES]
+        nodes[0].execute_command("ACL", "SETUSER", "default", "-info")
+        self.addCleanup(nodes[0].execute_command, "ACL", "SETUSER", "default", "+info")
+
+        def refusals(node):
+            return sum(int(entry["count"]) for entry in node.acl_log())
+
+        # Three failed checks would take a node out.
+        stage.eventually(lambda: min(map(refusals, nodes)) > 3, "all nodes have refused INFO")
+        self.assertTrue(is_balanced(6379, b"CLUSTER MYID\r\n"))
+
     def test_a_killed_node(self):
         processes[3].kill()
         processes[3].wait()

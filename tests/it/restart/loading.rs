@@ -9,6 +9,11 @@ use shoal_testkit::memcache_binary::{self, Packet};
 use std::time::Duration;
 
 const LIBRARY: &str = "#!lua name=kit\nredis.register_function('answer', function() return 42 end)";
+/// It holds its reservations for longer than the others leave them to a node that is down.
+const LONG_SCRIPT: &str =
+    "EVAL \"for i = 1, 3000 do if redis.call('INCR', 'n' .. i % 9) > i then return 0 end end return 1\" 0";
+/// The opcode of memcached's binary protocol.
+const VERSION: u8 = 0x0b;
 /// Loading takes minutes, until the test ends this delay.
 const SLOWLY: [&str; 4] = ["--key-load-delay", "300000", "--loading-process-events-interval-bytes", "1024"];
 
@@ -53,11 +58,7 @@ fn requests_of_all_kinds_are_forwarded() {
         ("EVAL \"return redis.call('INCR', KEYS[1]) + redis.call('INCR', 'd')\" 1 c", ":9"),
         ("EVAL \"return 7\" 0", ":7"),
         ("FCALL answer 0", ":42"),
-        // It holds its reservations for longer than the others leave them to a node that is down.
-        (
-            "EVAL \"for i = 1, 3000 do if redis.call('INCR', 'n' .. i % 9) > i then return 0 end end return 1\" 0",
-            ":1",
-        ),
+        (LONG_SCRIPT, ":1"),
         ("KEYS key599", "[\"key599\"]"),
     ] {
         assert_eq!(says(&mut client, line), reply, "{line}");
@@ -136,4 +137,58 @@ fn a_cluster_that_starts_as_a_whole_says_loading() {
     }
     (0..3).for_each(|at| finish_loading(&three, at));
     assert_eq!(three.existing(0), KEYS);
+}
+
+/// Only the members on its disk were told which transactions it runs.
+#[test]
+fn a_member_that_has_joined_meanwhile_keeps_its_reservations() {
+    let Some(mut three) = Three::start(&[]) else { return };
+    assert_eq!(says(&mut three.connect(1), "SAVE"), "+OK");
+    three.0[2].kill();
+    three.await_status(1, &["DOWN", "0 with fewer"], 2);
+    let Some(mut new) = Host::new(&["--join", &three.0[0].place.addr.to_string()]) else { return };
+    new.spawn();
+    three.0.push(new);
+    three.await_status(1, &["left to do: nothing", "0 with fewer"], 3);
+
+    spawn_slowly(&mut three.0[2]);
+    assert_eq!(three.existing(2), KEYS);
+    assert_eq!(says(&mut three.connect(2), LONG_SCRIPT), ":1", "{}", three.logs());
+    assert!(is_loading(&three, 2), "{}", three.logs());
+}
+
+/// It passed the checks of a load balancer, although it refused all keys.
+#[test]
+fn a_member_that_cannot_forward_fails_health_checks_before_a_login() {
+    let Some(mut three) = Three::start(&["--appendonly", "yes", "--appendfsync", "always"]) else { return };
+    three.0[2].kill();
+    spawn_slowly(&mut three.0[2]);
+    assert_eq!(three.existing(2), KEYS);
+    let memcached = three.0[2].server().memcached_addr();
+    let version = |three: &Three| three.0[2].server().connect_memcached().line("version").expect("a reply");
+    let passes_binary = || {
+        let mut client = memcache_binary::Client::connect(memcached).expect("it listens");
+        client.exchange(&Packet::request(VERSION, b"", b"", b"").bytes()).expect("a reply")[0].status == 0
+    };
+    assert!(version(&three).starts_with("VERSION") && passes_binary());
+    let ping = |three: &Three| says(&mut three.connect(2), "PING");
+    assert_eq!(says(&mut three.connect(0), "ACL SETUSER default resetpass >secret"), "+OK");
+    eventually("it asks for a login", || ping(&three).starts_with("-NOAUTH"));
+
+    three.0[..2].iter_mut().for_each(Host::kill);
+    eventually_within(Duration::from_secs(60), "it fails PING", || ping(&three).starts_with("-LOADING"));
+    assert!(version(&three).starts_with("SERVER_ERROR") && !passes_binary());
+}
+
+#[test]
+fn a_node_without_a_cluster_asks_for_the_login_first() {
+    let Some(mut host) = Host::new(&[]) else { return };
+    let mut client = host.start();
+    pipeline(&mut client, (0..KEYS).map(|nth| format!("SET key{nth} {nth}")));
+    assert_eq!(says(&mut client, "SAVE"), "+OK");
+    host.kill();
+    host.args.extend(["--requirepass", "secret"].map(String::from));
+    spawn_slowly(&mut host);
+    let replies = pipeline(&mut host.server().connect(), ["PING", "AUTH secret", "PING"]);
+    assert!(replies[0].starts_with("-NOAUTH") && replies[2].starts_with("-LOADING"), "{replies:?}");
 }
