@@ -175,6 +175,7 @@ _shoal_words() {
             --cluster-secret-previous
             --cluster-lease-time
             --cluster-disk-timeout
+            --cluster-evict-delay
             --cluster-forget-timeout
             --copies
             --witness

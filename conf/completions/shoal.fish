@@ -174,6 +174,7 @@ complete -c shoal -n $node -l cluster-secret -r
 complete -c shoal -n $node -l cluster-secret-previous -r
 complete -c shoal -n $node -l cluster-lease-time -r
 complete -c shoal -n $node -l cluster-disk-timeout -r
+complete -c shoal -n $node -l cluster-evict-delay -r
 complete -c shoal -n $node -l cluster-forget-timeout -r
 complete -c shoal -n $node -l copies -r
 complete -c shoal -n $node -l witness -x -a 'yes no'
