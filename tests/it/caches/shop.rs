@@ -51,6 +51,8 @@ fn pages_overflow_and_a_node_dies_but_nobody_is_logged_out_and_no_job_is_lost() 
     let queued = jobs.line("LRANGE jobs 0 -1").expect("a reply");
     assert!(queued.items().iter().map(crate::harness::text).eq((0..=pushed).map(|job| job.to_string())));
     cluster.settle(2);
+    eventually("the quota grows with the copies", || figure(&mut pages, "pages", "memory") <= MB * 8 / 5);
+    check(&mut pages, &[("CONFIG SET cluster-evict-delay 0", "+OK")]);
     eventually("each node keeps the quota, copies included", || figure(&mut pages, "pages", "memory") <= MB);
     assert!(figure(&mut pages, "pages", "keys") > 300 && figure(&mut pages, "pages", "evictions") > 3000);
     assert_eq!(figure(&mut pages, "sessions", "keys"), USERS as i64);

@@ -6,6 +6,8 @@ use crate::harness::disk::{Host, says};
 use crate::harness::{eventually, eventually_within};
 use crate::scripts::pipeline;
 use shoal_testkit::memcache_binary::{self, Packet};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 const LIBRARY: &str = "#!lua name=kit\nredis.register_function('answer', function() return 42 end)";
@@ -165,19 +167,26 @@ fn a_member_that_cannot_forward_fails_health_checks_before_a_login() {
     spawn_slowly(&mut three.0[2]);
     assert_eq!(three.existing(2), KEYS);
     let memcached = three.0[2].server().memcached_addr();
-    let version = |three: &Three| three.0[2].server().connect_memcached().line("version").expect("a reply");
+    // The kit's client would follow it with a request that needs the login.
+    let version = || {
+        let (mut stream, mut reply) = (TcpStream::connect(memcached).expect("it listens"), String::new());
+        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("it is set");
+        stream.write_all(b"version\r\n").expect("sent");
+        BufReader::new(stream).read_line(&mut reply).expect("a reply");
+        reply
+    };
     let passes_binary = || {
         let mut client = memcache_binary::Client::connect(memcached).expect("it listens");
         client.exchange(&Packet::request(VERSION, b"", b"", b"").bytes()).expect("a reply")[0].status == 0
     };
-    assert!(version(&three).starts_with("VERSION") && passes_binary());
+    assert!(version().starts_with("VERSION") && passes_binary());
     let ping = |three: &Three| says(&mut three.connect(2), "PING");
     assert_eq!(says(&mut three.connect(0), "ACL SETUSER default resetpass >secret"), "+OK");
     eventually("it asks for a login", || ping(&three).starts_with("-NOAUTH"));
 
     three.0[..2].iter_mut().for_each(Host::kill);
     eventually_within(Duration::from_secs(60), "it fails PING", || ping(&three).starts_with("-LOADING"));
-    assert!(version(&three).starts_with("SERVER_ERROR") && !passes_binary());
+    assert!(version().starts_with("SERVER_ERROR") && !passes_binary());
 }
 
 #[test]
