@@ -9,6 +9,9 @@ use super::metadata::{Metadata, NodeId};
 use crate::ordered::{ColdSort, VecMap};
 use serde::{Deserialize, Serialize};
 
+/// About how many bytes a node needs without any keys. A small node would otherwise get more than fits.
+const OVERHEAD_BYTES: u64 = 4 << 20;
+
 /// The memory of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Capacity {
@@ -74,7 +77,8 @@ pub(crate) fn shares(map: &Metadata, nodes: &[NodeId], total: usize, most: usize
     if !Capacity::is_any_limited(map, nodes.iter().copied()) {
         return nodes.iter().map(|node| (*node, total.div_ceil(nodes.len()))).collect();
     }
-    let bytes = |node: &NodeId| Capacity::of(map, *node).map(|capacity| capacity.bytes);
+    let bytes =
+        |node: &NodeId| Capacity::of(map, *node).map(|it| it.bytes - OVERHEAD_BYTES.min(it.bytes / 2));
     let largest = nodes.iter().filter_map(bytes).max().unwrap_or(1);
     let mut weights: Vec<(u128, NodeId)> =
         nodes.iter().map(|node| (bytes(node).unwrap_or(largest).max(1).into(), *node)).collect();

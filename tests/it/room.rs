@@ -285,3 +285,21 @@ fn a_node_whose_limit_is_lowered_gives_away_partitions_instead_of_evicting() {
     cluster.nodes.iter().for_each(|node| lower(node, 12));
     cluster.await_that("all are within their limits", || cluster.nodes.iter().all(|node| fits(node, 13)));
 }
+
+/// The node's share of each cache grew with its memory, but its quota did not.
+#[test]
+fn quotas_hold_as_much_when_one_node_gets_more_memory_or_less() {
+    let cache = ["--cache", "pages", "db=0", "maxmemory=3mb", "policy=allkeys-lru"];
+    let cluster = Cluster::start_with(
+        3,
+        &[&["--cluster-lease-time", "2000", "--maxmemory", "40mb"], &cache[..]].concat(),
+    );
+    write_sessions(&mut cluster.nodes[0].connect(), 0..950);
+    for mb in [70, 20] {
+        let reply = cluster.nodes[0].connect().line(&format!("CONFIG SET maxmemory {mb}mb")).unwrap();
+        assert_eq!(reply.to_string(), "+OK");
+        cluster.await_that("the limit is known", || cluster.status().contains(&format!(" {mb} MB")));
+        cluster.settle(3);
+        assert_keys(&cluster, 950);
+    }
+}

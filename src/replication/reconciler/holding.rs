@@ -222,7 +222,9 @@ impl Holding {
         db: usize,
         is_replicated: bool,
     ) -> Option<u64> {
-        let quota = state.caches.quota(db) as u64;
+        let own_quota = state.caches.quota(db) as u64;
+        let for_size = self.for_larger_share(map, own_quota);
+        let quota = own_quota.saturating_add(for_size);
         let mut count = self.involved;
         if !is_replicated {
             // Only primaries have its keys.
@@ -231,7 +233,7 @@ impl Holding {
             count = if stands_in { led.count() * map.copies } else { 0 };
         }
         if count <= self.usual.min(self.due) {
-            return Some(0);
+            return Some(for_size);
         }
         // A queue may be one key, so numbers of partitions say little. Another node has had one quota at most.
         let mut measured = 0;
@@ -249,7 +251,17 @@ impl Holding {
             }
         };
         // Once a member is written off, only what cannot be evicted needs more room.
-        Some(beyond(self.due).max(copies::kept_in_cache(state, db, beyond(self.usual))))
+        let for_others = beyond(self.due).max(copies::kept_in_cache(state, db, beyond(self.usual)));
+        Some(for_size.saturating_add(for_others))
+    }
+
+    /// By how many bytes a `quota` grows at a node that has more memory than others, and so more than an even share of each cache.
+    fn for_larger_share(&self, map: &Metadata, quota: u64) -> u64 {
+        let holders = absence::holders(map).len().max(1);
+        let even = (map.partitions.len() * map.copies.min(holders)).div_ceil(holders).max(1);
+        // A share that has just shrunk is still here.
+        let count = if self.is_at_rest { self.share } else { self.share.max(self.usual.min(self.involved)) };
+        (u128::from(quota) * count.saturating_sub(even) as u128 / even as u128) as u64
     }
 }
 
