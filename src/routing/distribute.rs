@@ -19,7 +19,6 @@ use crate::engine::table::command::Command;
 use crate::engine::table::spec::Find;
 use crate::engine::{context, record};
 use crate::state::clients::Unblock;
-use crate::state::cluster::unknown::Cause;
 use crate::text::error_code::ErrorCode;
 use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::worker::Worker;
@@ -77,7 +76,7 @@ impl PendingRequest<'_> {
             let (id, reserved, blocked) = match coordinator.run(distributed, has_waited).await {
                 Outcome::Waits { id, reserved, request } => (id, reserved, request),
                 Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
-                    self.note_undecided();
+                    self.note_failure(Failure::Unknown);
                     return reply;
                 }
                 outcome => return self.reply_of(outcome),
@@ -118,12 +117,6 @@ impl PendingRequest<'_> {
     fn counted_unserved(&mut self, partitions: &[u8]) -> Vec<u8> {
         self.note_failure(Failure::Unserved);
         self.counted(unserved_error(self.worker, partitions))
-    }
-
-    /// Notes that nobody knows what the cluster has decided about the request.
-    pub(super) fn note_undecided(&mut self) {
-        self.worker.state.cluster.unknown.note(Cause::Undecided);
-        self.note_failure(Failure::Unknown);
     }
 
     /// Counts and returns the error for a request that may have run.

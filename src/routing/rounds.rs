@@ -1,9 +1,11 @@
 //! Leads the rounds of a request that is concluded at its client's node (`engine/place/rounds.rs`).
 
 use super::PendingRequest;
+use super::outcome::Failure;
 use crate::engine::place::forwarded::{Form, Forwarded, Target};
 use crate::engine::place::rounds::{Changes, Conclude, DELAY, Nodes, Rounds};
 use crate::engine::table;
+use crate::state::cluster::unknown::Cause;
 use shoal_protocol::resp::Args;
 
 /// The function that concludes `request`, if it has one.
@@ -22,7 +24,8 @@ impl PendingRequest<'_> {
         let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
         let Ok(reply) = rounds.lead(self, request.parts[0].requests[0].as_args(), answer).await;
         if changes.is_unconfirmed {
-            self.note_undecided();
+            state.cluster.unknown.note(Cause::Undecided);
+            self.note_failure(Failure::Unknown);
         }
         self.client.conditions.append(changes.conditions);
         reply

@@ -20,7 +20,6 @@ use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{self, is_keyless};
 use crate::engine::table::{self, Row};
-use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::resharding::{SCRIPT_IS_RUNNING, UNSERVED};
@@ -135,7 +134,6 @@ impl<'a> Coordinator<'a> {
                     // That change may yet be made, so the request can neither be repeated nor be said not to have run.
                     || changes.is_unconfirmed)
             {
-                cluster.unknown.note(Cause::Undecided);
                 return Outcome::Unknown;
             }
             self.client.conditions.append(changes.conditions);

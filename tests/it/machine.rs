@@ -118,20 +118,18 @@ fn slow_disks_delay_what_is_agreed_on() {
 /// The change may still be made, so a script that ran again could fail on its own index.
 #[test]
 fn a_change_of_an_index_that_no_leader_confirms_has_an_unknown_outcome() {
-    let Some((machines, cluster)) = three() else { return };
-    let node = &cluster.nodes[0];
-    assert_eq!(node.connect().line("CONFIG SET unknown-outcome close").expect("a reply").to_string(), "+OK");
-    machines.iter().for_each(|machine| machine.slow_down(6000));
     let script = "EVAL \"return redis.call('ft.create', 'scripted', 'schema', 'n', 'tag')\" 0";
-    for (count, request) in (1..).zip([script, "FT.CREATE plain SCHEMA n TAG"]) {
-        let mut client = node.connect();
+    for request in [script, "FT.CREATE plain SCHEMA n TAG"] {
+        let Some((machines, cluster)) = three() else { return };
+        let mut client = cluster.nodes[0].connect();
+        assert_eq!(client.line("CONFIG SET unknown-outcome close").expect("a reply").to_string(), "+OK");
+        machines.iter().for_each(|machine| machine.slow_down(6000));
         client.send_raw(format!("{request}\r\n").as_bytes()).expect("sent");
         let reply = client.recv_within(PATIENCE);
         assert!(reply.is_err(), "{request}: {reply:?}");
-        let info = harness::text(&node.connect().line("INFO cluster").expect("a reply"));
-        assert!(info.contains(&format!("undecided={count}")), "{request}: {info}");
+        let info = harness::text(&cluster.nodes[0].connect().line("INFO cluster").expect("a reply"));
+        assert!(info.contains("undecided=1"), "{request}: {info}");
     }
-    machines.iter().for_each(|machine| machine.slow_down(0));
 }
 
 /// Partitions that a stopping node cannot hand over in time are taken over by nodes with copies. The end of

@@ -14,8 +14,9 @@ const LIBRARY: &str = "#!lua name=kit\nredis.register_function('answer', functio
 /// It holds its reservations for longer than the others leave them to a node that is down.
 const LONG_SCRIPT: &str =
     "EVAL \"for i = 1, 3000 do if redis.call('INCR', 'n' .. i % 9) > i then return 0 end end return 1\" 0";
-/// The opcode of memcached's binary protocol.
+/// Opcodes of memcached's binary protocol.
 const VERSION: u8 = 0x0b;
+const QUIT: u8 = 0x07;
 /// Loading takes minutes, until the test ends this delay.
 const SLOWLY: [&str; 4] = ["--key-load-delay", "300000", "--loading-process-events-interval-bytes", "1024"];
 
@@ -176,8 +177,9 @@ fn a_member_that_cannot_forward_fails_health_checks_before_a_login() {
         reply
     };
     let passes_binary = || {
-        let mut client = memcache_binary::Client::connect(memcached).expect("it listens");
-        client.exchange(&Packet::request(VERSION, b"", b"", b"").bytes()).expect("a reply")[0].status == 0
+        let client = memcache_binary::Client::connect(memcached).expect("it listens");
+        let requests = [VERSION, QUIT].map(|opcode| Packet::request(opcode, b"", b"", b"").bytes());
+        client.last_words(&requests.concat()).expect("a reply")[0].status == 0
     };
     assert!(version().starts_with("VERSION") && passes_binary());
     let ping = |three: &Three| says(&mut three.connect(2), "PING");
