@@ -172,7 +172,7 @@ impl Timekeeper {
 
     /// Gives a new process its time if the answers so far suffice for that. Returns whether they did, which ends the round.
     pub fn conclude_early(&mut self, map: &Metadata, round: &Round, own: i64) -> bool {
-        if self.base.is_some() {
+        if self.base.is_some() || self.has_jumped(own) {
             return false;
         }
         let mut times: Vec<i64> = round.times.iter().map(|span| span.nearest(own)).collect();
@@ -187,11 +187,17 @@ impl Timekeeper {
     pub fn conclude(&mut self, map: &Metadata, round: &Round, own: i64, now_ns: u64) {
         if let Some(base) = self.base {
             self.follow(map, round, base, own);
-        } else if !self.conclude_early(map, round, own)
+        } else if !self.has_jumped(own)
+            && !self.conclude_early(map, round, own)
             && let Some(base) = self.without_majority(map, round, own, now_ns)
         {
             self.start_at(base, own);
         }
+    }
+
+    /// Whether this member's clock has been set during the round. It may then agree with one that has been put right since.
+    fn has_jumped(&self, own: i64) -> bool {
+        self.last.as_ref().is_some_and(|last| !is_near(last.own, own))
     }
 
     /// Gives a new process its time.

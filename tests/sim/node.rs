@@ -132,6 +132,9 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
     );
     let state = new_state(persistence.zip(dir.as_deref()), w.setting.memory);
     state.cluster.awaited.set_incarnation(incarnation);
+    let (rate, base) = (w.rng.u64(950..=1050), w.rng.u64(MS..1_000_000 * MS));
+    // Loading notes from when on the partitions have the records of requests.
+    state.cluster.set_clock(base);
     let disk =
         w.nodes.get_mut(consensus::place(id)).map(|old| std::mem::take(&mut old.disk)).unwrap_or_default();
     if w.setting.has_log() {
@@ -140,8 +143,6 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
     if dir.is_some() {
         simulated::start(&state, CLUSTER, !is_new && !w.setting.has_log()).expect("a node starts");
     }
-    let rate = w.rng.u64(950..=1050);
-    let base = w.rng.u64(MS..1_000_000 * MS);
     Node {
         id,
         life,
