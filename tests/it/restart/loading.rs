@@ -6,7 +6,7 @@ use crate::harness::disk::{Host, says};
 use crate::harness::{eventually, eventually_within};
 use crate::scripts::pipeline;
 use shoal_testkit::memcache_binary::{self, Packet};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -14,9 +14,8 @@ const LIBRARY: &str = "#!lua name=kit\nredis.register_function('answer', functio
 /// It holds its reservations for longer than the others leave them to a node that is down.
 const LONG_SCRIPT: &str =
     "EVAL \"for i = 1, 3000 do if redis.call('INCR', 'n' .. i % 9) > i then return 0 end end return 1\" 0";
-/// Opcodes of memcached's binary protocol.
+/// The opcode of memcached's binary protocol.
 const VERSION: u8 = 0x0b;
-const QUIT: u8 = 0x07;
 /// Loading takes minutes, until the test ends this delay.
 const SLOWLY: [&str; 4] = ["--key-load-delay", "300000", "--loading-process-events-interval-bytes", "1024"];
 
@@ -168,18 +167,18 @@ fn a_member_that_cannot_forward_fails_health_checks_before_a_login() {
     spawn_slowly(&mut three.0[2]);
     assert_eq!(three.existing(2), KEYS);
     let memcached = three.0[2].server().memcached_addr();
-    // The kit's client would follow it with a request that needs the login.
-    let version = || {
-        let (mut stream, mut reply) = (TcpStream::connect(memcached).expect("it listens"), String::new());
+    // The kit's clients would follow it with a request that needs the login.
+    let send = |request: &[u8]| {
+        let mut stream = TcpStream::connect(memcached).expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("it is set");
-        stream.write_all(b"version\r\n").expect("sent");
-        BufReader::new(stream).read_line(&mut reply).expect("a reply");
-        reply
+        stream.write_all(request).expect("sent");
+        BufReader::new(stream)
     };
+    let version = || send(b"version\r\n").lines().next().expect("a reply").expect("text");
     let passes_binary = || {
-        let client = memcache_binary::Client::connect(memcached).expect("it listens");
-        let requests = [VERSION, QUIT].map(|opcode| Packet::request(opcode, b"", b"", b"").bytes());
-        client.last_words(&requests.concat()).expect("a reply")[0].status == 0
+        let mut header = [0; 8];
+        send(&Packet::request(VERSION, b"", b"", b"").bytes()).read_exact(&mut header).expect("a reply");
+        header[6..] == [0, 0]
     };
     assert!(version().starts_with("VERSION") && passes_binary());
     let ping = |three: &Three| says(&mut three.connect(2), "PING");
