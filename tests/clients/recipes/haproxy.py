@@ -178,7 +178,7 @@ class Faults(unittest.TestCase):
     def test_a_default_user_without_info(self):
         nodes = [self.enterContext(redis.Redis(f"10.0.0.{number}")) for number in NODES]
         nodes[0].execute_command("ACL", "SETUSER", "default", "-info")
-        self.addCleanup(nodes[0].execute_command, "ACL", "SETUSER", "default", "+info")
+        self.addCleanup(nodes[0].execute_command, "ACL", "SETUSER", "default", "+@all")
 
         def refusals(node):
             return sum(int(entry["count"]) for entry in node.acl_log())
