@@ -179,6 +179,8 @@ class Node:
             "1",
         ]
         command += ["--port", str(self.port), "--memcached-port", str(self.memcached_port)]
+        # Under valgrind a node is so slow that it would lose its partitions, and the requests that are counted.
+        command += ["--cluster-report-stalls", "no"]
         # The secret also seeds the hash function.
         command += [
             "--cluster-secret",

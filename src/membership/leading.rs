@@ -69,7 +69,8 @@ impl Membership {
                 if let Some(leader) = leader {
                     consensus.note_distance(leader, is_too_far);
                 }
-                let stalls = meter.borrow().stalls();
+                let reports = self.state.config.flag(crate::config::id::CLUSTER_REPORT_STALLS);
+                let stalls = if reports { meter.borrow().stalls() } else { Stalls::default() };
                 asking.spawn_local(erased(Rc::clone(&self).request_lease(
                     consensus.clone(),
                     is_too_far,

@@ -59,6 +59,13 @@ pub(super) const CLUSTER: Group = Group {
         )
         .shared(),
         row(
+            "cluster-report-stalls",
+            BOOL,
+            "yes",
+            "Tell the leader how much this process stands still. With no, the node keeps its partitions however slow it \
+             is, as under a profiler.",
+        ),
+        row(
             "cluster-forget-timeout",
             COUNT31,
             "3600",
