@@ -1,7 +1,7 @@
 # What people do with this repository. `make test` is for every change, and `make test-long` has the long tests.
 
 .PHONY: run cluster deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
-	lowest-versions test-upgrade sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick \
+	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts bench-compare bench-compare-quick \
 	bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
 
 # Where `.ci/run` and this file install tools.
@@ -131,6 +131,11 @@ test-history:
 	for seed in $$(seq $(FIRST) $$(($(FIRST) + $(SEEDS) - 1))); do \
 		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test --test it histories::serializable -- --nocapture || exit; \
 	done
+
+# Large and awkward requests for nodes with a memory limit, for so many seconds.
+test-limits: SECONDS = 600
+test-limits:
+	SHOAL_LIMITS_SECONDS=$(SECONDS) SHOAL_LIMITS_FIRST=$(FIRST) SHOAL_LIMITS_WAIT_MS=1000 cargo test --test it limits::campaign -- --nocapture
 
 # The pods of the Helm chart also turn TLS on, get another authority, and return with old volumes; needs helm, and root for network namespaces.
 test-pods:

@@ -9,6 +9,7 @@ mod limit;
 #[cfg_attr(not(feature = "mimalloc"), path = "memory/absent.rs")]
 mod mimalloc;
 mod pledge;
+mod reserve;
 
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
@@ -20,6 +21,10 @@ pub(crate) use limit::{
     system_limit,
 };
 pub(crate) use pledge::Pledge;
+pub(crate) use reserve::{
+    Grant, SMALL_BYTES, extend_capacity, is_critical, is_short, room_for_data, room_for_replay,
+    room_for_work, size_reserve,
+};
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -95,8 +100,10 @@ pub fn report() {
     add(unreported);
 }
 
+#[inline(never)]
 fn add(bytes: i64) {
-    USED.fetch_add(bytes, Ordering::Relaxed);
+    let before = USED.fetch_add(bytes, Ordering::Relaxed);
+    reserve::note_used(usize::try_from(before + bytes).unwrap_or(0));
     let _ = REPORTED.try_with(|reported| reported.set(reported.get().wrapping_add(bytes)));
 }
 

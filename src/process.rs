@@ -85,6 +85,24 @@ pub(crate) fn allowed_memory() -> io::Result<usize> {
     Ok(limits.filter(|bytes| *bytes > 0).min().unwrap_or(usize::MAX))
 }
 
+/// Keeps `ulimit -d` from counting the `len` bytes at `address`. It counts private memory as soon as that is mapped, so the
+/// unused stacks of twenty waiting scripts would use up 300 MB.
+///
+/// # Safety
+/// The caller must own these pages, whose contents are lost.
+pub(crate) unsafe fn exempt_from_data_limit(address: usize, len: usize) {
+    let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: 0 };
+    // SAFETY: `limit` is a struct of the type the call fills in.
+    unsafe { libc::getrlimit(libc::RLIMIT_DATA, &mut limit) };
+    if limit.rlim_cur != libc::RLIM_INFINITY {
+        let flags = libc::MAP_FIXED | libc::MAP_SHARED | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+        // SAFETY: the new pages replace only the caller's.
+        let mapped =
+            unsafe { libc::mmap(address as _, len, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) };
+        assert_eq!(mapped.addr(), address, "mapped pages can be replaced");
+    }
+}
+
 /// The system's name, release and machine, as `uname` prints them.
 pub fn system() -> &'static str {
     static SYSTEM: LazyLock<String> = LazyLock::new(|| {

@@ -30,7 +30,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         seen = state.cluster.loads.waiting_changes();
         if state.cluster.is_on() {
             let storage = Storage::of(state, state.cluster.disk.free_bytes());
-            announcer.tell(&worker, kind::LOAD, &(Load::of(state), storage, Activity::of(state)));
+            // A witness is sent no data.
+            let room =
+                if state.config.flag(id::WITNESS) { usize::MAX } else { crate::memory::room_for_work() };
+            announcer.tell(&worker, kind::LOAD, &(Load::of(state), storage, Activity::of(state), room));
         }
     }
 }
@@ -51,7 +54,8 @@ async fn measure_disk(state: Arc<State>) {
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
     if let Ok((load, rest)) = postcard::take_from_bytes(payload) {
         let (storage, rest) = postcard::take_from_bytes(rest).ok().unzip();
-        let activity = rest.and_then(|rest| postcard::from_bytes(rest).ok());
-        state.cluster.loads.learn(node, load, storage, activity, state.cluster.now_ns());
+        let (activity, rest) = rest.and_then(|rest| postcard::take_from_bytes(rest).ok()).unzip();
+        let room = rest.and_then(|rest| postcard::from_bytes(rest).ok());
+        state.cluster.loads.learn(node, load, storage, activity, room, state.cluster.now_ns());
     }
 }

@@ -161,7 +161,7 @@ pub(crate) async fn asked(state: Arc<State>, sender: Sender, frame: Frame) {
         }
     };
     let checking = async {
-        while sender.closed().is_none() && client.inbox_bytes() <= MAX_BACKLOG_BYTES {
+        while sender.closed().is_none() && !client.is_closed() && client.inbox_bytes() <= MAX_BACKLOG_BYTES {
             sleep(RETRY_DELAY).await;
         }
     };

@@ -161,6 +161,7 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
     if from == to || (only_new && cx.keys.exists(to)) {
         return Ok(false);
     }
+    let _memory = cx.keys.grant_for_moving(from, false)?;
     if let Some(entry) = cx.keys.take(from) {
         cx.keys.insert(cx.keys.db, entry.renamed(to).with_lock(None));
     }
@@ -190,6 +191,7 @@ fn copy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let free = cx.keys.read(from).is_some() && (in_db(cx, db, |cx| !cx.keys.exists(to)) || replace);
     if free && let Some(entry) = cx.keys.peek(from) {
+        let _memory = cx.keys.grant_for_moving(from, true)?;
         let mut copy = entry.copy_as(to).with_lock(None);
         copy.set_clock(cx.keys.recorder().fresh(cx.keys.now_ms));
         cx.keys.insert(db, copy);
@@ -207,6 +209,7 @@ fn move_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::SAME_OBJECT);
     }
     let free = cx.keys.exists(key) && in_db(cx, db, |cx| !cx.keys.exists(key));
+    let _memory = free.then(|| cx.keys.grant_for_moving(key, false)).transpose()?;
     if free && let Some(entry) = cx.keys.take(key) {
         cx.keys.insert(db, entry.with_lock(None));
         cx.keys.modified(notify::GENERIC, "move_from", key);

@@ -24,6 +24,7 @@ const SHARDS: &[KeySpec] = spec::NOT_KEYS_ALL;
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("psubscribe", -2, Group::PubSub, psubscribe)
+        .fact(Fact::KeepsMemory)
         .in_proxy(InProxy::Subscribes(Kind::Pattern))
         .fact(Fact::OfSentinel)
         .fact(Fact::Subscribes)
@@ -108,6 +109,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("7.0.0", "shardchannel message", "Post a message to a shard channel."),
     command("ssubscribe", -2, Group::PubSub, ssubscribe)
+        .fact(Fact::KeepsMemory)
         .in_proxy(InProxy::Subscribes(Kind::Shard))
         .fact(Fact::Subscribes)
         .channels(Channels::All)
@@ -116,6 +118,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("7.0.0", "shardchannel [shardchannel ...]", "Listens for messages published to shard channels."),
     command("subscribe", -2, Group::PubSub, subscribe)
+        .fact(Fact::KeepsMemory)
         .in_proxy(InProxy::Subscribes(Kind::Channel))
         .fact(Fact::OfSentinel)
         .fact(Fact::Subscribes)

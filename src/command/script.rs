@@ -115,6 +115,7 @@ pub const COMMANDS: &[Command] = &[
                 .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
                 .doc("2.6.0", "", "Terminates a server-side Lua script during execution."),
             command("script|load", 3, Group::Scripting, script_load)
+                .fact(Fact::KeepsMemory)
                 .fact(Fact::Compiles)
                 .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Same))

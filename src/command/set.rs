@@ -267,6 +267,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         3 => Some(parse::non_negative(&args[2])?),
         _ => return Err(error::SYNTAX),
     };
+    let grants = cx.keys.grants();
     let Some(set) = cx.keys.update_as::<Set>(key)? else {
         if count.is_some() {
             cx.out.set(0);
@@ -294,6 +295,8 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             true
         }
         Some(count) => {
+            // Each member is copied as it is drawn, for the replicas, and to undo the command.
+            let _memory = grants.for_work(3 * count * (size_of::<Vec<u8>>() + set.weight() / set.len()))?;
             garbage = pop_some(cx.out, set, count, rng, set_limits(cx.state), tell);
             false
         }

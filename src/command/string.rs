@@ -547,7 +547,7 @@ fn append(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         Some(entry) => {
             let old = text(entry)?.len();
-            check_len(cx, old, tail.len())?;
+            let _memory = make_room(cx, key, old, tail.len())?;
             cx.keys.edit(key, tail.len(), |value| value.extend_from_slice(tail));
             old + tail.len()
         }
@@ -566,7 +566,7 @@ fn setrange(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.out.int(old.unwrap_or(0) as i64);
         return Ok(());
     }
-    check_len(cx, offset, value.len())?;
+    let _memory = make_room(cx, key, offset, value.len())?;
     if old.is_none() {
         cx.keys.put(key, Payload::text(b""), Extras::default());
     }
@@ -599,11 +599,10 @@ fn getrange(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// Rejects a string that would exceed the maximum length or the memory.
-fn check_len(cx: &Cx, len: usize, more: usize) -> Result<(), CmdError> {
+fn make_room(cx: &Cx, key: &[u8], len: usize, more: usize) -> Result<memory::Grant, CmdError> {
     let max = cx.state.config.size(id::PROTO_MAX_BULK_LEN);
     match len.checked_add(more) {
-        Some(len) if len <= max && memory::has_room(len) => Ok(()),
-        Some(len) if len <= max => Err(error::NO_ROOM),
+        Some(len) if len <= max => cx.keys.grant_for_editing(key, len),
         _ => Err(error::STRING_TOO_LONG),
     }
 }

@@ -36,6 +36,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("2.0.0", "", "Discards a transaction."),
     command("watch", -2, Group::Transactions, watch)
+        .fact(Fact::KeepsMemory)
         .fact(Fact::Watches)
         .flags(CONTROL.or(flag::NO_MULTI))
         .keys(spec::READ_META_ALL)

@@ -323,6 +323,10 @@ fn noting_input<T>(
 /// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts.
 async fn until_closed(stream: &mut Stream, input: &mut Vec<u8>, may_go_on: impl Fn(&Vec<u8>) -> bool) {
     while may_go_on(input) {
+        // The input grows, and is parsed at once later.
+        if input.len() > crate::memory::SMALL_BYTES.max(crate::memory::room_for_work() / 4) {
+            return;
+        }
         input.reserve(READ_ON_BYTES);
         let start = input.len();
         if poll_fn(|task| stream.poll_append(task, input)).await.is_err() || input.len() == start {

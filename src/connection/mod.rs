@@ -505,6 +505,8 @@ impl Connection {
 
     /// Publishes the connection's figures and accounts for its memory.
     fn account(&mut self) {
+        // Its requests have been answered, or wait for something that takes no further memory.
+        self.client.request.grant = memory::Grant::default();
         let figures = &self.client.shared.figures;
         figures.input.store(self.input.len().saturating_sub(self.codec.parsed()), Ordering::Relaxed);
         figures.input_spare.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
@@ -568,4 +570,14 @@ pub(crate) fn open_internal(
 fn note_too_much(worker: &Worker, client: &ClientShared) {
     worker.stats().input_limit_disconnections.add(1);
     tracing::warn!("closing client {} ({}) that reached max query buffer length", client.id, client.addr);
+}
+
+/// Records that a client is disconnected as the process has no memory for its input.
+fn note_no_memory(worker: &Worker, client: &ClientShared) {
+    worker.stats().evicted_clients.add(1);
+    tracing::warn!(
+        "closing client {} ({}): its input does not fit into the memory limit",
+        client.id,
+        client.addr
+    );
 }

@@ -1,10 +1,11 @@
 //! The steps of a connection's turn: read, run, send. None of them waits.
 
 use super::socket::Stream;
-use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_too_much};
+use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_no_memory, note_too_much};
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
+use crate::memory;
 use crate::process::uptime_ns;
 use crate::state::clients::client_flag;
 use crate::store::prepared::{Loan, MIN_LENT_BYTES};
@@ -28,6 +29,7 @@ const MAX_HELD_BYTES: usize = 4096;
 const MAX_IDLE_SCRATCH_BYTES: usize = 1 << 20;
 /// Maximum bytes of unread replies of a connection that has not authenticated.
 const UNAUTHENTICATED_OUTPUT: usize = 1024;
+const NO_MEMORY: &[u8] = b"-OOM the request does not fit into the memory limit of the process\r\n";
 
 impl Connection {
     /// Reads once, into the batch's `room` unless the connection has much input of its own. Returns how many bytes
@@ -62,10 +64,36 @@ impl Connection {
             let is_one_string = missing > READ_ON_BYTES && !self.waits() && self.codec.parsed() < start / 8;
             let is_last_step =
                 is_one_string && start + missing >= MIN_LENT_BYTES && missing <= step + step / 8;
-            self.input.reserve_exact(if is_last_step { missing + READ_ON_BYTES } else { step });
+            if !self.extend_input(if is_last_step { missing + READ_ON_BYTES } else { step }) {
+                self.refuse_input();
+                return 0;
+            }
         }
         let polled = self.stream.poll_append(&mut Context::from_waker(&self.waker), &mut self.input);
         self.count_read(polled, self.input.len() - start)
+    }
+
+    /// Makes room for `more` bytes of input, unless the process could not hold and parse them.
+    fn extend_input(&mut self, more: usize) -> bool {
+        // The list of arguments doubles, and may take more than they do. Input that waits is parsed at once later.
+        let for_arguments = if self.waits() { 4 * self.input.len() } else { 3 * self.codec.memory() };
+        let needed = more.max(self.codec.missing()) + for_arguments;
+        let is_small = self.input.len() + needed <= memory::SMALL_BYTES;
+        (is_small || needed <= memory::room_for_work()) && self.input.try_reserve_exact(more).is_ok()
+    }
+
+    /// Ends a connection whose input does not fit, with an error unless earlier requests are still unanswered.
+    #[cold]
+    fn refuse_input(&mut self) {
+        note_no_memory(&self.worker, &self.client.shared);
+        if self.waits() {
+            self.kill();
+        } else {
+            self.output.raw(&self.codec.error(NO_MEMORY));
+            self.client.close();
+        }
+        // Some input has to stay, so that the end of the connection reads what is still on its way.
+        self.input = vec![0];
     }
 
     /// Notes the outcome of a read that has brought `len` bytes, and returns that.
@@ -110,6 +138,10 @@ impl Connection {
             return self.kill();
         }
         if !runs_in_place {
+            // Its input was refused in the middle of a request, so nothing further can be parsed.
+            if self.client.is_closing() && !self.waits() {
+                return Turn::Close;
+            }
             return if runs { self.turn() } else { Turn::Done };
         }
         let worker = Rc::clone(&self.worker);

@@ -12,6 +12,7 @@ pub(crate) mod memory;
 pub mod min_replicas;
 mod pause;
 pub mod permission;
+pub(crate) mod process;
 pub(super) mod script;
 
 use super::client::{Client, Ending};
@@ -104,7 +105,11 @@ fn check(
     let is_over = features.any(Features::MEMORY) && memory::is_over(context);
     let is_full = is_over && !memory::evict_before(context, found)?;
     // Eviction takes time.
-    let features = if is_over { context.features() } else { features };
+    let features = if is_over {
+        context.features().with(Features::PROCESS_LIMIT, process::is_concerned(args))
+    } else {
+        features
+    };
     let row = found.map_or_else(|| table::find(args), Ok)?;
     let command = row.command;
     if memory::concerns_scripts(command) {
@@ -158,6 +163,9 @@ fn check(
     }
     if features.any(Features::PAUSE) {
         pause::admit(context, command, args)?;
+    }
+    if features.any(Features::PROCESS_LIMIT) || command.flags.has(flag::EXEC) {
+        process::admit(context, command, args)?;
     }
     Ok(row)
 }

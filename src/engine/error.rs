@@ -57,6 +57,11 @@ impl CmdError {
         self.of_script
     }
 
+    /// Whether a command has done nothing for lack of memory. Another node may have enough, and get another result.
+    pub(crate) fn is_lack_of_memory(&self) -> bool {
+        *self == TAKES_TOO_MUCH || *self == NO_ROOM
+    }
+
     /// The text, beginning with the code.
     pub fn text(&self) -> &[u8] {
         &self.text
@@ -150,6 +155,9 @@ pub(crate) const REPLY_TOO_LARGE: CmdError =
 /// A command, or the transaction before it, takes more memory than a request may.
 pub(crate) const TAKES_TOO_MUCH: CmdError =
     CmdError::new("OOM the command was not run, as it needs more memory than a request may take");
+/// The process has begun to use its reserve of memory.
+pub(crate) const PROCESS_IS_FULL: CmdError =
+    CmdError::new("OOM command not allowed, as the node is near the memory limit of its process");
 /// A source is followed (REPLICAOF).
 pub(crate) const READ_ONLY: CmdError = CmdError::new("READONLY You can't write against a read only replica.");
 /// Too few replicas are in sync; see `min-replicas-to-write`.

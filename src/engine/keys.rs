@@ -16,6 +16,7 @@ mod copied;
 mod effects;
 mod exported;
 mod fields;
+pub(crate) mod grants;
 mod hooks;
 mod long;
 mod restored;

@@ -3,7 +3,7 @@
 //! | stage | question | what acts there |
 //! |---|---|---|
 //! | [`table`] | Which command is it, and what does it need? | `rename-command`, database 0 on a cache's port |
-//! | [`admit`] | May it run now? | **ACLs**, `maxmemory` and the **quotas** of caches, subscribers' limits, a slow script, REPLICAOF, `min-replicas-to-write`, loading, snapshots and failing disks, CLIENT PAUSE, a node that is cut off |
+//! | [`admit`] | May it run now? | **ACLs**, `maxmemory`, the **quotas** of caches and the limit of the process, subscribers' limits, a slow script, REPLICAOF, `min-replicas-to-write`, loading, snapshots and failing disks, CLIENT PAUSE, a node that is cut off |
 //! | [`run`] | Which partitions does it lock? Later: does it block? | MULTI, scripts, blocking commands |
 //! | [`place`] | Where does it run? | forwarding, redirections, distributed transactions; before the locks, proxy mode |
 //! | [`keys`] | What happens to its keys before and after? | **warm mode**, the rules of caches, expiry, undo, effects for replicas and the log, events, client-side caching |
@@ -48,7 +48,7 @@ use table::command::flag;
 /// Runs one request.
 #[inline(always)]
 pub fn call(context: &mut RequestContext, args: Args, prefetched: &Prefetched) -> Flow {
-    let features = context.features();
+    let features = context.features().with(Features::PROCESS_LIMIT, admit::process::is_concerned(args));
     if features.any(Features::ALIASES) {
         return call_by_alias(context, features.without(Features::ALIASES), args, prefetched);
     }

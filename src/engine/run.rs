@@ -129,6 +129,10 @@ pub(crate) fn execute<'s>(
         }
         Err(refusal) => Err(refusal.into()),
     };
+    // It may have removed an expired key. A replica that ran it for that might have the memory to run it in full.
+    if result.as_ref().is_err_and(CmdError::is_lack_of_memory) {
+        keys.note_states();
+    }
     keys.after_command(context.client, command, args, result.is_ok());
     if let Err(error) = &result {
         context.out.truncate(mark);

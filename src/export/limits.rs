@@ -1,11 +1,16 @@
-//! Decides when a feed is given up, so that a slow or absent follower takes bounded memory.
+//! Decides when a feed is given up, so that slow or absent followers take bounded memory, each and all together.
 
 use crate::config::table::Id;
 use crate::config::{ClientClass, id};
+use crate::memory;
 use crate::state::State;
-use crate::state::export::{Phase, Status};
+use crate::state::export::{Feed, Phase, Status};
 
 const SECOND_NS: u64 = 1_000_000_000;
+/// The feeds of followers that are away may together keep `repl-backlog-size` so many times.
+const AWAY_BACKLOGS: usize = 2;
+/// How many such feeds there may be. Each goes on pulling from all nodes.
+const MAX_AWAY: usize = 16;
 
 /// The value of a `directive` that counts seconds, in ns.
 pub(super) fn nanos(state: &State, directive: Id) -> u64 {
@@ -30,6 +35,9 @@ impl Limits {
                 return Err("it has been away for longer than repl-backlog-ttl".into());
             }
         }
+        if waiting_bytes as usize > memory::request_limit(0) {
+            return Err("the process has no memory for the changes that wait for a transaction".into());
+        }
         let limit = state.config.output_limit(ClientClass::Replica);
         let unsent = status.end - status.sent + waiting_bytes;
         // As in Redis, a follower that resumes is not dropped for the backlog that it has come for.
@@ -44,4 +52,46 @@ impl Limits {
         }
         Ok(())
     }
+}
+
+/// Keeps all feeds of this node within their common bounds. A follower that is away gives way before one that is slow.
+pub(super) fn check_all(state: &State) {
+    let feeds = state.exports.feeds.lock();
+    let open = || feeds.iter().map(|feed| &**feed).filter(|feed| feed.status().ending.is_none());
+    let away = || open().filter(|feed| !feed.is_connected());
+    while away().count() > MAX_AWAY
+        && let Some(oldest) = away().next()
+    {
+        oldest.end("too many followers are away");
+    }
+    let held = bytes_of(open());
+    let most = memory::request_limit(held);
+    let for_away =
+        state.config.size(id::REPL_BACKLOG_SIZE).saturating_mul(AWAY_BACKLOGS).max(memory::ALWAYS_ALLOWED);
+    if held <= most && bytes_of(away()) <= for_away {
+        return;
+    }
+    open().for_each(|feed| feed.status().drop_acknowledged());
+    // A single one has its own limits, under which it may also keep what it had yet to be sent when it left.
+    while away().count() > 1
+        && bytes_of(away()) > for_away
+        && let Some(largest) = away().max_by_key(|feed| feed.status().kept_bytes())
+    {
+        largest.end("the followers that are away have together missed more than twice repl-backlog-size");
+    }
+    while bytes_of(open()) > most
+        && let Some(worst) = open().max_by_key(|feed| (!feed.is_connected(), feed.status().kept_bytes()))
+    {
+        worst.end("the changes that wait for followers take more than a third of the free memory");
+    }
+}
+
+fn bytes_of<'f>(feeds: impl Iterator<Item = &'f Feed>) -> usize {
+    feeds.map(|feed| feed.status().kept_bytes()).sum()
+}
+
+/// Fails unless the process can turn `bytes` of entries into commands, merge these and append them to a feed.
+pub(super) fn check_room(bytes: usize) -> Result<(), String> {
+    let fits = 4 * bytes <= memory::room_for_work().max(memory::SMALL_BYTES);
+    if fits { Ok(()) } else { Err(format!("the process has no memory for {bytes} bytes of changes")) }
 }

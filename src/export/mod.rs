@@ -52,6 +52,7 @@ pub(crate) async fn begin(worker: &Rc<Worker>, feed: &Arc<Feed>, options: Export
         // A follower that has not loaded its snapshot acknowledges offset 0, which must not satisfy WAIT.
         status.append_command(&["PING"]);
     });
+    limits::check_all(state);
     let (listed, settings) = (Listed::new(worker, feed), Settings::now(state));
     let (mut reply, positions) = Reply::for_follower(worker, feed, options).await?;
     let indexes = Indexes::after_snapshot(feed, std::mem::take(&mut reply.indexes));

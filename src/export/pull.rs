@@ -4,7 +4,7 @@
 
 use crate::cluster::link::{CallError, Frame, Sender};
 use crate::cluster::metadata::NodeId;
-use crate::memory::aside;
+use crate::memory::{self, aside};
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::export::Positions;
@@ -26,6 +26,8 @@ use tokio::time::timeout;
 /// it is made and read.
 const BUDGET_BYTES: usize = 8 << 20;
 const ENTRY_BYTES: usize = 2 << 10;
+/// An answer takes about one part in this many of the free memory at most.
+const ROOM_DIVISOR: usize = 64;
 /// How long a node waits for its replicas before it answers with nothing.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -123,7 +125,10 @@ async fn hand_out(state: &State, feed: u64, question: &Question) -> (Summary, Ve
         return Default::default();
     }
     let pulled = state.exports.taps.note_pull(feed, question.positions.clone(), state.cluster.now_ns());
-    let mut answer = Answer { room: BUDGET_BYTES, ..Answer::default() };
+    let mut answer = Answer {
+        room: (memory::room_for_work() / ROOM_DIVISOR).clamp(ENTRY_BYTES, BUDGET_BYTES),
+        ..Answer::default()
+    };
     for number in (0..=u8::MAX).map(|step| question.first.wrapping_add(step)) {
         // The next question comes soon enough for a partition that is in use.
         let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
@@ -182,7 +187,8 @@ impl Answer {
     /// Adds `entries` of a partition; false unless all fit.
     fn take<'e>(&mut self, number: u8, entries: impl Iterator<Item = (EntryId, &'e [u8])>) -> bool {
         for (id, effects) in entries {
-            if self.room == 0 {
+            // An entry is copied twice before it leaves.
+            if self.room == 0 || effects.len() > memory::SMALL_BYTES.max(memory::room_for_work() / 3) {
                 return false;
             }
             self.room = self.room.saturating_sub(effects.len() + ENTRY_BYTES);

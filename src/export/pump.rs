@@ -1,7 +1,7 @@
 //! The tasks that keep a feed current: one that pulls from each node, and one that watches over them.
 
 use super::indexes::Indexes;
-use super::limits::{Limits, nanos};
+use super::limits::{self, Limits, nanos};
 use super::merge::Merge;
 use super::pull::{self, Gaps, Question, Summary};
 use super::script::Translator;
@@ -26,6 +26,8 @@ use tokio::time::{sleep, timeout};
 /// The pause between two pulls from a node. It doubles while there is nothing.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(32);
+/// How many feeds pull from a node at once. Each answer takes memory at both nodes.
+const PULLS_AT_ONCE: usize = 2;
 /// How often the nodes and the limits are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the other nodes are asked for entries that a primary lacks, in ns.
@@ -91,6 +93,7 @@ async fn pull_from(worker: &Rc<Worker>, node: Option<NodeId>, pump: &RefCell<Pum
     let (state, feed) = (&*worker.state, Arc::clone(&pump.borrow().feed));
     let (mut first, mut pause) = (0, SHORTEST_PAUSE);
     while node.is_none_or(|node| state.cluster.local_map().serves(node)) {
+        let turn = state.exports.pulls.take(node, PULLS_AT_ONCE).await;
         let (question, asked_ns) = (pump.borrow().question(first), state.cluster.now_ns());
         let (summary, entries) = pull::ask(worker, node, feed.number, &question).await?;
         let taken =
@@ -99,7 +102,10 @@ async fn pull_from(worker: &Rc<Worker>, node: Option<NodeId>, pump: &RefCell<Pum
         taken.inspect_err(|why| feed.end(why))?;
         let is_awaited = feed.wanted_ns.get() > feed.status().as_of_ns;
         pause = if entries.is_empty() && !is_awaited { LONGEST_PAUSE.min(pause * 2) } else { SHORTEST_PAUSE };
-        drop(entries);
+        if !entries.is_empty() {
+            limits::check_all(state);
+        }
+        drop((entries, turn));
         match summary.next {
             Some(next) => first = next,
             None => _ = timeout(pause, feed.wanted_ns.wait_for(|wanted_ns| wanted_ns > asked_ns)).await,
@@ -126,6 +132,7 @@ impl Pump {
     ) -> Result<(), String> {
         self.feed.check()?;
         super::check_source(state, self.feed.dialect)?;
+        limits::check_room(entries.len())?;
         let has_settings = self.settings.send_changes(state, &self.feed)?;
         // Another node may have answered for a partition meanwhile.
         let is_as_asked =

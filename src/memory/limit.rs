@@ -44,9 +44,14 @@ pub(crate) fn system_limit() -> usize {
     known(&IN_MEMORY)
 }
 
+/// The memory that the system allows the process, with swap space, in bytes.
+pub(super) fn allowed() -> usize {
+    known(&ALLOWED)
+}
+
 /// What the system still allows the process, if the `held` bytes that it uses were free.
-fn spare(held: usize) -> usize {
-    known(&ALLOWED).saturating_sub(used().saturating_sub(held))
+pub(super) fn spare(held: usize) -> usize {
+    allowed().saturating_sub(used().saturating_sub(held))
 }
 
 /// The bytes that a reply or a script may take in all, of which it has `held` so far.

@@ -17,7 +17,10 @@ fn limit_under(root: &Path, listed: &str, hidden: &OnceLock<usize>) -> io::Resul
     let mut least = usize::MAX;
     for (controllers, group) in listed.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/")) {
         if controllers.is_empty() {
-            least = least.min(least_of(root, &directory(root, group), "memory.max")?);
+            // Above `memory.high` the process is not killed, but throttled until it hardly runs.
+            for name in ["memory.max", "memory.high"] {
+                least = least.min(least_of(root, &directory(root, group), name)?);
+            }
         } else if controllers.split(',').any(|name| name == "memory") {
             let mount = root.join("memory");
             let own = directory(&mount, group);
@@ -76,6 +79,8 @@ mod tests {
         assert_eq!(limit("5:cpu:/other\n0::/pod/own\n", &files), 700);
         assert_eq!(limit("0::/\n", &files), usize::MAX);
         assert_eq!(limit("0::/\n", &[("memory.max", "300")]), 300);
+        assert_eq!(limit("0::/pod/own\n", &[files[0], files[1], ("pod/own/memory.high", "600")]), 600);
+        assert_eq!(limit("0::/\n", &[("memory.max", "300"), ("memory.high", "max")]), 300);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use super::reconciler::{Position, Question};
 use crate::cluster::metadata::NodeId;
 use crate::engine::replay::Replayer;
 use crate::engine::table;
+use crate::memory;
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::state::log::item::Item;
@@ -23,8 +24,8 @@ pub enum Verdict {
     Applied,
     /// This node does not have the record's map yet.
     Early,
-    /// The sender is not this partition's primary, or the record does not follow the present state. It must not count
-    /// as arrived. Other partitions are not concerned.
+    /// The sender is not this partition's primary, the record does not follow the present state, or there is no memory
+    /// for it. It must not count as arrived. Other partitions are not concerned.
     Wrong,
 }
 
@@ -85,6 +86,10 @@ impl Follower {
         own.staged.follow(head.stream, &state.lazyfree);
         let is_synced = !own.is_whole && own.stream == head.stream;
         match record {
+            Record::Entry(_) | Record::Part(_) if own.is_whole && !has_memory_for(own, record, effects) => {
+                tracing::warn!("the process has no memory left for a change of partition {}", head.partition);
+                Verdict::Wrong
+            }
             Record::Entry(_) if own.is_whole && own.sequence + 1 == head.sequence => {
                 own.stream = head.stream;
                 // Whether there are in-sync replicas besides the primary and this node.
@@ -173,6 +178,16 @@ impl Follower {
         }
         Verdict::Applied
     }
+}
+
+/// Whether the process can apply and log a record. If not, the primary gives up this copy, which frees its memory.
+#[inline]
+fn has_memory_for(own: &Replication, record: Record, effects: &[u8]) -> bool {
+    let mut bytes = 2 * effects.len();
+    if matches!(record, Record::Entry(_)) && staged::refers(effects) {
+        bytes += own.staged.texts().map(|(_, text)| text.len()).sum::<usize>();
+    }
+    (bytes <= memory::SMALL_BYTES && !memory::is_short()) || bytes <= memory::room_for_replay()
 }
 
 /// Whether a [wrong](Verdict::Wrong) record is of an epoch or a stream that has ended. That is usual after a stall, and

@@ -205,7 +205,16 @@ impl ClientShared {
     }
 
     /// Puts a message into the connection's inbox and wakes its worker.
-    pub fn send(&self, mail: Mail) {
+    pub fn send(&self, mut mail: Mail) {
+        if let Mail::Push(bytes) = &mail
+            && (self.is_closed() || self.would_overflow(bytes.len()))
+        {
+            if self.closed.swap(true, Ordering::Relaxed) {
+                return;
+            }
+            tracing::warn!("closing client {} ({}): memory runs out for its messages", self.id, self.addr);
+            mail = Mail::Close;
+        }
         if let Mail::Push(bytes) = &mail {
             self.inbox_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
             self.pushes_sent.fetch_add(1, Ordering::Relaxed);
@@ -214,6 +223,16 @@ impl ClientShared {
         if !self.mail.swap(true, Ordering::AcqRel) {
             self.wake();
         }
+    }
+
+    /// Whether a push of `len` bytes is too much. One request can cause any number of them before their connection has a turn,
+    /// in which they are copied to its output.
+    #[inline]
+    fn would_overflow(&self, len: usize) -> bool {
+        /// Near the limit of the process, an inbox may still hold so many bytes.
+        const MIN_BYTES: usize = 64 << 10;
+        let bytes = self.inbox_bytes() + len;
+        bytes > MIN_BYTES && bytes > crate::memory::room_for_work() / 2
     }
 
     /// Sets or clears flags from [`client_flag`].

@@ -12,6 +12,8 @@ pub(crate) use feed::{Dialect, Feed, Phase, Status, write_command};
 pub(crate) use receipts::Receipts;
 pub(crate) use taps::{Positions, Taps};
 
+use crate::cluster::metadata::NodeId;
+use crate::state::sync::turns::Turns;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -34,6 +36,8 @@ pub(crate) struct Exports {
     pub(crate) resumed: AtomicU64,
     pub(crate) not_resumed: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
+    /// Turns to pull from each node, or from this one.
+    pub(crate) pulls: Turns<Option<NodeId>>,
 }
 
 impl Exports {

@@ -248,6 +248,19 @@ impl State {
         self.cluster.is_on() | self.log.is_on() | self.exports.taps.is_on()
     }
 
+    /// How often a change is copied on its way to the replicas, the log and followers, with its effect.
+    pub(crate) fn copies_of_a_change(&self) -> usize {
+        let replicas = if self.cluster.is_on() { self.cluster.map().copies.saturating_sub(1) } else { 0 };
+        let buffers = [self.writes_effects(), self.log.is_on(), self.exports.taps.is_on()];
+        replicas + buffers.into_iter().filter(|is_used| *is_used).count()
+    }
+
+    /// Whether any other node could receive, store and log so many `bytes`, as far as they have told.
+    pub(crate) fn fits_at_other_nodes(&self, bytes: usize) -> bool {
+        bytes <= crate::memory::ALWAYS_ALLOWED / 4
+            || bytes <= self.cluster.loads.least_room(self.cluster.now_ns()) / 3
+    }
+
     /// Whether replies may wait for something that can fail: for replicas, or for a sync of the log.
     #[inline(always)]
     pub(crate) fn confirms_replies(&self) -> bool {
@@ -318,7 +331,9 @@ impl State {
     #[cold]
     fn settle_trackers(&self) {
         self.tracking.settle();
-        let most = self.config.size(id::TRACKING_TABLE_MAX_KEYS);
+        // The limit counts keys, however long they are.
+        let most =
+            if crate::memory::is_critical() { 1 } else { self.config.size(id::TRACKING_TABLE_MAX_KEYS) };
         if self.tracking.is_over(most) {
             self.tracking.shrink(most, |number, visit| visit(&mut self.keyspace.enter(number)));
         }

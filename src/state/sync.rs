@@ -3,6 +3,7 @@
 pub mod event_count;
 pub mod lock;
 pub mod mailbox;
+pub(crate) mod turns;
 pub mod worker;
 
 /// What [`lock`] is made of. `tests/loom.rs` compiles the same file with loom's models of these.

@@ -134,6 +134,7 @@ async fn take_step(net: &Net, step: Step) -> Answer {
     if step.needs_memory && is_out_of_memory(worker, &step) {
         return Answer::NoMemory;
     }
+    let Some(_memory) = copy::grant_for(state, &step) else { return Answer::NoMemory };
     if state.snapshots.concern_requests() {
         match obstacle_to_writes(state, PartitionSet::ALL).filter(|_| step.writes) {
             // The coordinator tries again, until the partitions are handed over.
@@ -174,8 +175,9 @@ fn is_out_of_memory(worker: &Worker, step: &Step) -> bool {
 }
 
 fn is_full(worker: &Worker, db: usize) -> bool {
-    evict::is_over_for(&worker.state, db)
-        && evict::make_room_for(&worker.state, worker.stats(), unix_ms(), db, true) == Room::None
+    let exceeds_maxmemory = evict::is_over_for(&worker.state, db)
+        && evict::make_room_for(&worker.state, worker.stats(), unix_ms(), db, true) == Room::None;
+    exceeds_maxmemory || crate::memory::is_short()
 }
 
 /// Returns `answer` once the replicas have what it `waits` for, if the lease has lasted since `lease_epoch`.

@@ -93,6 +93,14 @@ impl Codec {
         }
     }
 
+    /// The memory of the parser, in bytes.
+    pub fn memory(&self) -> usize {
+        match self {
+            Codec::Resp(parser) => parser.memory(),
+            Codec::Memcache(_) => 0,
+        }
+    }
+
     /// Frees buffers larger than `keep` bytes. Call this between requests.
     pub fn shrink(&mut self, keep: usize) {
         if let Codec::Resp(parser) = self
@@ -135,13 +143,9 @@ mod tests {
         let request = [b"*10000\r\n".to_vec(), b"$1\r\nx\r\n".repeat(10_000)].concat();
         assert!(parser.parse(&request, &Limits::default()).unwrap().is_some());
         let mut codec = Codec::Resp(parser);
-        let memory = |codec: &Codec| match codec {
-            Codec::Resp(parser) => parser.memory(),
-            Codec::Memcache(_) => 0,
-        };
         codec.shrink(1 << 20);
-        assert!(memory(&codec) > 100_000);
+        assert!(codec.memory() > 100_000);
         codec.shrink(16 * 1024);
-        assert!(memory(&codec) < 16 * 1024);
+        assert!(codec.memory() < 16 * 1024);
     }
 }

@@ -26,13 +26,13 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                 Mail::Push(bytes) if client.request.blocked.is_some() => {
                     held.push((client.shared.pushes_received(), bytes));
                 }
-                Mail::Push(bytes) => out.raw(&bytes),
+                Mail::Push(bytes) => push(out, bytes),
                 Mail::Unblocked { reply, waits } => {
                     let is_silent = client.request.blocked.as_ref().is_some_and(|blocked| blocked.is_silent);
                     let before =
                         client.request.blocked.as_ref().map_or(0, |blocked| blocked.waiter.pushes_before());
                     let earlier = held.partition_point(|(number, _)| *number <= before);
-                    held.drain(..earlier).for_each(|(_, bytes)| out.raw(&bytes));
+                    held.drain(..earlier).for_each(|(_, bytes)| push(out, bytes));
                     // Any thread may have written the reply, also one without counters.
                     if !client.report.is_on() {
                         record::if_error(state, stats, client.db, &reply);
@@ -48,7 +48,7 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                     client.conditions.waits.append(waits);
                     client.commands += 1;
                     blocking::end(state, client);
-                    held.drain(..).for_each(|(_, bytes)| out.raw(&bytes));
+                    held.drain(..).for_each(|(_, bytes)| push(out, bytes));
                 }
                 Mail::AskAgain => blocking::ask_again(state, client),
                 Mail::Unblock(how) => {
@@ -85,10 +85,16 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
         }
         std::thread::yield_now();
     }
-    held.iter().for_each(|(_, bytes)| out.raw(bytes));
+    held.into_iter().for_each(|(_, bytes)| push(out, bytes));
     if state.upstreams.is_on() {
         upstream::relay_subscriptions(state, client);
     }
+}
+
+/// Appends a push. All subscribers share the memory of a long one.
+#[inline]
+fn push(out: &mut Output, bytes: Arc<[u8]>) {
+    if bytes.len() < Output::SHARE_MIN { out.raw(&bytes) } else { out.raw_shared(&Arc::new(bytes)) }
 }
 
 /// Answers a request whose work was done in a separate task, if it still waits. The work kept the node busy

@@ -129,10 +129,10 @@ impl Worker {
 
     /// Returns a stack for a turn that can pause.
     pub fn take_stack(&self) -> OwnStack {
-        self.own_stacks.borrow_mut().pop().unwrap_or_else(|| OwnStack {
-            stack: DefaultStack::new(OWN_STACK).expect("there is room for a stack"),
-            buffers: Box::default(),
-        })
+        self.own_stacks
+            .borrow_mut()
+            .pop()
+            .unwrap_or_else(|| OwnStack { stack: on_stack::new_stack(OWN_STACK), buffers: Box::default() })
     }
 
     /// Keeps a stack for the next turn that can pause.

@@ -6,11 +6,20 @@
 //! buffers are reused. A script in a distributed transaction also switches back whenever it waits for another node.
 
 use super::{Buffers, OwnStack, Worker};
+use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use std::future::poll_fn;
 use std::mem::ManuallyDrop;
 use std::rc::Rc;
 use std::task::Poll;
+
+/// A stack of so many `bytes`, which must be whole pages.
+pub(super) fn new_stack(bytes: usize) -> DefaultStack {
+    let stack = DefaultStack::new(bytes).expect("there is room for a stack");
+    // SAFETY: these are the pages of the stack above its guard, and nothing has used them.
+    unsafe { crate::process::exempt_from_data_limit(stack.base().get() - bytes, bytes) };
+    stack
+}
 
 /// Runs `work` with buffers and a function that lets others run.
 pub(crate) async fn run<R: 'static>(

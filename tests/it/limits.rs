@@ -1,5 +1,10 @@
 //! No request ends a node, and neither scripts nor unread replies make it evict keys.
 
+mod campaign;
+mod followers;
+mod process;
+mod requests;
+
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{command, eventually, node, raw, text};
 use shoal_testkit::resp::{Client, encode};
@@ -10,7 +15,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 
 /// Starts a node to which the system refuses more than `megabytes` of memory.
-fn capped(megabytes: u64, args: &[&str]) -> Server {
+pub(crate) fn capped(megabytes: u64, args: &[&str]) -> Server {
     let [port, memcached, bus] = [(); 3].map(|()| free_port().unwrap());
     let mut command = command();
     command.args(["--bind", "127.0.0.1", "--workers", "2", "--port", &port.to_string()]).args(args);
@@ -25,6 +30,19 @@ fn capped(megabytes: u64, args: &[&str]) -> Server {
     }
     let local = |port| Some(SocketAddr::from(([127, 0, 0, 1], port)));
     Server::other(command, local(port), local(memcached)).unwrap()
+}
+
+/// Starts a node for each of these limits, in one cluster if they are several.
+fn capped_cluster(megabytes: &[u64], args: &[&str]) -> Cluster {
+    let mut cluster = Cluster { nodes: vec![capped(megabytes[0], args)] };
+    let seed = cluster.nodes[0].resp_addr().to_string();
+    cluster
+        .nodes
+        .extend(megabytes[1..].iter().map(|limit| capped(*limit, &[args, &["--join", &seed]].concat())));
+    if megabytes.len() > 1 {
+        cluster.settle(megabytes.len());
+    }
+    cluster
 }
 
 fn figure(client: &mut Client, name: &str) -> usize {
@@ -154,10 +172,7 @@ fn a_reply_larger_than_memory_becomes_an_error() {
 
 #[test]
 fn a_reply_larger_than_memory_ends_no_node_of_a_cluster() {
-    let mut cluster = Cluster { nodes: vec![capped(400, &[])] };
-    let seed = cluster.nodes[0].resp_addr().to_string();
-    cluster.nodes.extend([(); 2].map(|()| capped(400, &["--join", &seed])));
-    cluster.settle(3);
+    let cluster = capped_cluster(&[400; 3], &[]);
     let client = &mut cluster.nodes[0].connect();
     let keys: Vec<String> = cluster.nodes.iter().map(|node| key_at(node, "k")).collect();
     ask_for_too_much(client, &keys[1]);

@@ -140,7 +140,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "connection-name",
             "Sets the connection name.",
         ),
-        sub("client|tracking", -3, tracking::tracking).in_proxy(InProxy::RefusedIf(|args| parse::is(&args[2], "on"), "the servers' keys cannot be tracked")).doc(
+        sub("client|tracking", -3, tracking::tracking).fact(Fact::KeepsMemory).in_proxy(InProxy::RefusedIf(|args| parse::is(&args[2], "on"), "the servers' keys cannot be tracked")).doc(
             "6.0.0",
             "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
             "Controls server-assisted client-side caching for the connection.",

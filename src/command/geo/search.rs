@@ -7,6 +7,7 @@ use super::{point, position, reply_distance, reply_point, unit};
 use crate::command::sorted_set::store;
 use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
+use crate::engine::keys::grants::Grants;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
@@ -203,6 +204,7 @@ fn geosearchstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn run(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     let source = if kind == (Kind { asked: Asked::Words, stores: true }) { 2 } else { 1 };
+    let grants = cx.keys.grants();
     // The source is read first, because members named as the centre are looked up while parsing.
     let zset = cx.keys.read_as::<ZSet>(&args[source])?;
     let query = Query::parse(args, kind, zset)?;
@@ -211,8 +213,9 @@ fn run(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     {
         return Err(error::SYNTAX);
     }
-    let found = zset.map_or_else(Vec::new, |zset| query.find(zset));
+    let found = zset.map_or(Ok(Vec::new()), |zset| query.find(zset, grants))?;
     if let Some(destination) = query.destination {
+        let _memory = grants.for_value(ZSet::weight_of(found.iter().map(|found| found.member)))?;
         let result = query.build(&found, destination, sorted_set_limits(cx.state));
         let event = if kind.asked == Asked::Words { "geosearchstore" } else { "georadiusstore" };
         store(cx, destination.key, result, event);
@@ -435,7 +438,7 @@ impl<'a> Query<'a> {
     }
 
     /// The results in the requested order.
-    fn find<'z>(&self, zset: &'z ZSet) -> Vec<Found<'z>> {
+    fn find<'z>(&self, zset: &'z ZSet, grants: Grants) -> Result<Vec<Found<'z>>, CmdError> {
         let enough = if self.any { self.count } else { usize::MAX };
         let inside = |(min, max): (f64, f64)| {
             let range = ScoreRange { min, max, min_exclusive: false, max_exclusive: true };
@@ -445,8 +448,15 @@ impl<'a> Query<'a> {
             let (distance_m, point) = self.search.measure(score)?;
             Some(Found { member, score, distance_m, point })
         };
-        let mut found: Vec<_> =
-            self.search.ranges().flat_map(inside).filter_map(measured).take(enough).collect();
+        let mut found = Vec::new();
+        for one in self.search.ranges().flat_map(inside).filter_map(measured).take(enough) {
+            if found.len() == found.capacity() {
+                // The list doubles, and sorting it takes half as much again.
+                let _memory = grants.for_work(3 * size_of_val(&found[..]))?;
+                found.reserve(1);
+            }
+            found.push(one);
+        }
         let nearest =
             |a: &Found, b: &Found| a.distance_m.partial_cmp(&b.distance_m).unwrap_or(Ordering::Equal);
         if self.sort != Sort::None {
@@ -456,7 +466,7 @@ impl<'a> Query<'a> {
         if self.count > 0 {
             found.truncate(self.count);
         }
-        found
+        Ok(found)
     }
 
     /// Builds a sorted set of the results.

@@ -297,6 +297,7 @@ fn sort(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut options = Options::parse(args, cx.command.flags.has(flag::WRITE), reads_all)?;
     let mut elements = Elements::default();
     let (script, mut ranged) = (cx.client.request.in_script, false);
+    let grants = cx.keys.grants();
     if let Some(entry) = cx.keys.read(&args[1]) {
         if matches!(entry.value(), ValueRef::Object(Object::Set(_))) {
             if options.unsorted && (options.store.is_some() || script) {
@@ -306,6 +307,10 @@ fn sort(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         } else {
             ranged = options.unsorted;
         }
+        let len = if let ValueRef::Object(object) = entry.value() { object.len() } else { 0 };
+        let loaded = if ranged { options.range(len).len() } else { len };
+        // Both lists double as they grow.
+        let _memory = grants.for_work(3 * loaded * (size_of::<Item>() + entry.weight() / len.max(1)))?;
         elements.load(entry, &options)?;
     }
     if !options.unsorted {
@@ -374,6 +379,7 @@ fn store(
     if too_long {
         return Err(crate::command::list::TOO_LONG);
     }
+    let _memory = cx.keys.grants().for_value(list.allocated_bytes())?;
     cx.out.int(list.len() as i64);
     if !list.is_empty() {
         cx.keys.put_object(destination, list.into_object(), None);

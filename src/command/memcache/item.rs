@@ -5,6 +5,7 @@
 use super::on_key;
 use crate::config::notify;
 use crate::engine::admit::memory::make_room;
+use crate::engine::admit::process::has_room_for_item;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Longs, Purpose, text};
 use crate::engine::memcache::configured_limits;
@@ -176,7 +177,7 @@ pub(super) fn store(
     storing: &Storing,
     answer: impl FnOnce(&mut Output, Result<&Stored, Fault>),
 ) -> Flow {
-    if !make_room(context) {
+    if !make_room(context) || !has_room_for_item(context.state, storing.data.len()) {
         return store_nothing(context, key, storing, |out| answer(out, Err(Fault::OutOfMemory)));
     }
     let Some(longs) = Longs::copy(&context.state.keyspace, key, storing.data.len(), [storing.data]) else {

@@ -98,6 +98,7 @@ pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
             .complexity("O(N)")
             .doc("6.0.0", "", "Saves the effective ACL rules in the configured ACL file."),
         sub("acl|setuser", -3, ADMIN, setuser)
+            .fact(Fact::KeepsMemory)
             .inspect(&NAMES_USER)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .complexity("O(N)")

@@ -14,6 +14,7 @@ use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
+use crate::memory::Grant;
 use crate::store::types::listpack::Element;
 use crate::store::types::set::{Set, SetLimits};
 use crate::store::value::Stored;
@@ -86,6 +87,12 @@ fn sources<'k>(keys: &'k mut Keys<'_>, names: Args) -> Result<Sources<'k>, CmdEr
     names.iter().map(|name| keys.peek_as(name)).collect()
 }
 
+/// The memory of a copy of each source, whose members may no longer be packed.
+fn weights(sources: &Sources<'_>) -> impl Iterator<Item = usize> {
+    const MEMBER_BYTES: usize = 32;
+    sources.iter().map(|set| set.map_or(0, |set| set.weight().max(set.len() * MEMBER_BYTES)))
+}
+
 /// Stores the set computed by the command `event` at `destination` and replies with its size.
 fn store(cx: &mut Cx, destination: &[u8], set: Set, event: &'static str) {
     cx.out.int(set.len() as i64);
@@ -131,7 +138,10 @@ fn sinter(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn sinterstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
     let mut result = None;
-    intersect(sources(cx.keys, args.from(2))?, |member| {
+    let grants = cx.keys.grants();
+    let sources = sources(cx.keys, args.from(2))?;
+    let _memory = grants.for_value(weights(&sources).min().unwrap_or(0))?;
+    intersect(sources, |member| {
         add(&mut result, member, limits);
         true
     });
@@ -184,10 +194,14 @@ fn union(sources: &Sources<'_>, limits: SetLimits) -> Set {
 /// SUNION key [key ...]
 fn sunion(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
+    let grants = cx.keys.grants();
     let sources = sources(cx.keys, args.from(1))?;
     match *sources {
         [Some(only)] => reply_all(cx.out, only),
-        _ => reply_all(cx.out, &union(&sources, limits)),
+        _ => {
+            let _memory = grants.for_work(weights(&sources).sum())?;
+            reply_all(cx.out, &union(&sources, limits));
+        }
     }
     Ok(())
 }
@@ -195,7 +209,11 @@ fn sunion(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// SUNIONSTORE destination key [key ...]
 fn sunionstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
-    let result = union(&sources(cx.keys, args.from(2))?, limits);
+    let grants = cx.keys.grants();
+    let sources = sources(cx.keys, args.from(2))?;
+    let _memory = grants.for_value(weights(&sources).sum())?;
+    let result = union(&sources, limits);
+    drop(sources);
     store(cx, &args[1], result, "sunionstore");
     Ok(())
 }
@@ -213,7 +231,10 @@ fn subtract<'a>(sources: &Sources<'a>, visit: impl FnMut(Element<'a>)) {
     let members = first.iter().flat_map(|set| set.iter());
     // Many small sets are merged, so that each member is looked up once and not in every one of them.
     let others_len: usize = others.iter().map(|set| set.len()).sum();
-    if others.len() > 2 && others_len < first.map_or(0, Set::len) {
+    if others.len() > 2
+        && others_len < first.map_or(0, Set::len)
+        && let Some(_memory) = Grant::of(others_len * 4 * size_of::<Element>())
+    {
         let gone: HashSet<Element<'a>, ahash::RandomState> =
             others.iter().flat_map(|set| set.iter()).collect();
         return members.filter(|member| !gone.contains(member)).for_each(visit);
@@ -239,9 +260,13 @@ fn sdiff(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn sdiffstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
     let mut result = Set::new();
-    subtract(&sources(cx.keys, args.from(2))?, |member| {
+    let grants = cx.keys.grants();
+    let sources = sources(cx.keys, args.from(2))?;
+    let _memory = grants.for_value(weights(&sources).next().unwrap_or(0))?;
+    subtract(&sources, |member| {
         result.add(member, limits);
     });
+    drop(sources);
     store(cx, &args[1], result, "sdiffstore");
     Ok(())
 }

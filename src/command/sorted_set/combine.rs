@@ -296,6 +296,7 @@ fn run(cx: &mut Cx, args: Args, operation: Operation, kind: Kind) -> Result<(), 
     };
     let count = count.ok_or(error::SYNTAX)?;
     // Redis checks the types of the sources before the options.
+    let grants = cx.keys.grants();
     let mut sources = sources(cx.keys, args.from(first).first(count))?;
     let options = Options::parse(args, first + count, count, operation, kind)?;
     let mut weights = options.weights;
@@ -309,6 +310,12 @@ fn run(cx: &mut Cx, args: Args, operation: Operation, kind: Kind) -> Result<(), 
         cx.out.int(count_common(&sources, options.limit) as i64);
         return Ok(());
     }
+    let most = match operation {
+        Operation::Union => sources.iter().map(|source| source.len()).sum(),
+        Operation::Intersection | Operation::Difference => sources[0].len(),
+    };
+    // A table that has just grown is less than half full, and then becomes a list.
+    let working = grants.for_work(most * 4 * size_of::<(Element, f64)>())?;
     let mut members = match operation {
         Operation::Union => union(&sources, &weights, options.aggregate),
         Operation::Intersection => intersection(&sources, &weights, options.aggregate),
@@ -318,7 +325,9 @@ fn run(cx: &mut Cx, args: Args, operation: Operation, kind: Kind) -> Result<(), 
         let by_score = a.1.partial_cmp(&b.1).unwrap_or(Ordering::Equal);
         by_score.then_with(|| a.0.cmp_text(b.0))
     });
+    drop(working);
     if kind == Kind::Store {
+        let _memory = grants.for_value(ZSet::weight_of(members.iter().map(|(member, _)| *member)))?;
         let result = build(&members, sorted_set_limits(cx.state));
         let event = match operation {
             Operation::Union => "zunionstore",

@@ -306,7 +306,9 @@ fn zrangestore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let query = Query::parse(args, Shape { by: None, reverse: None, source: 2, scores: false })?;
     let limits = sorted_set_limits(cx.state);
     let mut result = ZSet::new();
+    let grants = cx.keys.grants();
     if let Some(zset) = cx.keys.read_as::<ZSet>(&args[2])? {
+        let _memory = grants.for_value(ZSet::weight_of(query.select(zset).map(|(member, _)| member)))?;
         let members = query.select(zset);
         result.expect_members(members.len(), 0, limits);
         let mut buffer = itoa::Buffer::new();

@@ -8,7 +8,6 @@ use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Edit;
 use crate::engine::table::spec;
-use crate::memory;
 use crate::store::entry::Extras;
 use crate::store::types::bits::{self, Operation, Unit};
 use shoal_protocol::resp::Args;
@@ -81,9 +80,7 @@ pub(super) fn edit<R>(
     len: usize,
     change: impl FnOnce(&mut [u8]) -> R,
 ) -> Result<(R, bool), CmdError> {
-    if !memory::has_room(len) {
-        return Err(error::NO_ROOM);
-    }
+    let _memory = cx.keys.grant_for_editing(key, len)?;
     let Some(entry) = cx.keys.entry_mut(key) else {
         let mut bytes = vec![0; len];
         let result = change(&mut bytes);
@@ -214,6 +211,7 @@ fn bitop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         .map(|key| keys.peek(key).map_or(Ok(Text::Bytes(b"")), text))
         .collect::<Result<_, _>>()?;
     let texts: Vec<&[u8]> = texts.iter_mut().map(|text| text.bytes()).collect();
+    let _memory = keys.grants().for_value(texts.iter().map(|text| text.len()).max().unwrap_or(0))?;
     let result = bits::combine(operation, &texts);
     let (key, len) = (&args[2], result.len());
     if len > 0 {

@@ -63,7 +63,8 @@ pub(super) fn is_over(context: &RequestContext) -> bool {
 /// Evicts keys for a write if necessary; false if memory is used up and nothing may be evicted.
 #[inline]
 pub(crate) fn make_room(context: &mut RequestContext) -> bool {
-    !is_over(context) || evict_for(context, true)
+    let is_within_maxmemory = !is_over(context) || evict_for(context, true);
+    is_within_maxmemory && !crate::memory::is_short()
 }
 
 /// Evicts keys for a request that `grows` or does not; false if there are none to evict.

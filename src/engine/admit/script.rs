@@ -48,6 +48,7 @@ pub(crate) fn write(
     if needs_memory && (client.request.script_oom || evict::is_used_up(state, client.db)) {
         return Err(error::out_of_memory(state, client.db));
     }
+    super::process::admit_scripted(state, command, args, needs_memory)?;
     if has_written { Ok(()) } else { first_write(cx, command, args) }
 }
 

@@ -37,6 +37,8 @@ pub struct InFlight {
     pub(crate) len: Option<usize>,
     /// What is known of its first key, if it is of memcached.
     pub(crate) located: Option<Located>,
+    /// The memory for the large requests of the connection's turn, until they are answered.
+    pub(crate) grant: crate::memory::Grant,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
     /// Whether a script runs its current command.

@@ -33,6 +33,8 @@ pub(crate) enum Fact {
     CallsDigest,
     /// Calls a function of a library.
     CallsFunction,
+    /// Keeps its arguments outside the data, although `maxmemory` allows it as in Redis.
+    KeepsMemory,
     /// Compiles a script or a library.
     Compiles,
     /// Reads strings and nothing else, so it may get stale ones.

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const TOGETHER_MS: i64 = 60_000;
 /// The number of latest entries that a new denial may be added to.
 const LOOKED_AT: usize = 10;
+/// Longer texts are cut off, or a user without any rights could fill the memory.
+const MAX_TEXT_BYTES: usize = 16 << 10;
 
 /// The permission that was missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,7 +74,13 @@ pub struct Log {
 
 impl Log {
     /// Records a denial; at most `most` entries are kept.
-    pub fn add(&self, refusal: Refusal, client: String, now_ms: i64, most: usize) {
+    pub fn add(&self, mut refusal: Refusal, mut client: String, now_ms: i64, most: usize) {
+        for name in [&mut refusal.object, &mut refusal.user] {
+            name.truncate(MAX_TEXT_BYTES);
+            name.shrink_to_fit();
+        }
+        client.truncate(client.floor_char_boundary(MAX_TEXT_BYTES));
+        client.shrink_to_fit();
         self.counts[refusal.reason as usize].fetch_add(1, Ordering::Relaxed);
         let (next_id, entries) = &mut *self.entries.lock();
         let belongs = |entry: &Entry| entry.refusal == refusal && now_ms - entry.updated_ms <= TOGETHER_MS;

@@ -4,11 +4,12 @@
 //! ([`overflows`]). Checks of all connections run once a second ([`sweep`]), or when their memory exceeds
 //! `maxmemory-clients`.
 
-use super::{ClientShared, client_flag};
+use super::{ClientShared, Figures, client_flag};
 use crate::config::{ClientClass, id};
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::stats::WorkerStats;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Unsent replies up to this size, in bytes, are not subject to limits. A client can therefore still raise a
@@ -60,23 +61,30 @@ pub fn account(state: &State, stats: &WorkerStats, client: &ClientShared, bytes:
     if bytes > before && client_limit(state).is_some_and(|limit| total_memory(state) > limit) {
         evict_clients(state, stats);
     }
-    if bytes > before.max(FREE_BYTES) && crate::memory::is_crowded() {
-        close_slowest_reader(state, stats);
+    if bytes > before.max(FREE_BYTES) {
+        if crate::memory::is_critical() {
+            close_largest(state, stats, |figures| &figures.memory);
+        } else if crate::memory::is_crowded() {
+            close_largest(state, stats, |figures| &figures.output);
+        }
     }
 }
 
-/// Closes the connection with the most unread replies. These do not count against `maxmemory`, so without
-/// `maxmemory-clients` nothing else keeps them from using up the memory of the machine.
+/// Closes the connection with the most bytes by this `figure`. Without `maxmemory-clients`, nothing else keeps buffers from
+/// using up the memory of the process.
 #[cold]
-fn close_slowest_reader(state: &State, stats: &WorkerStats) {
-    let clients = state.clients.all().into_iter().filter(|client| !client.has_flag(client_flag::NO_EVICT));
-    let unread = clients.map(|client| (client.figures.output.load(Relaxed), client));
+fn close_largest(state: &State, stats: &WorkerStats, figure: fn(&Figures) -> &AtomicUsize) {
+    // CLIENT NO-EVICT cannot save a connection from the end of its node.
+    let is_exempt =
+        |client: &ClientShared| client.has_flag(client_flag::NO_EVICT) && !crate::memory::is_critical();
+    let clients = state.clients.all().into_iter().filter(|client| !is_exempt(client));
+    let sized = clients.map(|client| (figure(&client.figures).load(Relaxed), client));
     if let Some((bytes, client)) =
-        unread.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > FREE_BYTES)
+        sized.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > FREE_BYTES)
     {
         stats.evicted_clients.add(1);
         tracing::warn!(
-            "evicting client {} ({}): memory runs out, and it has {bytes} bytes unread",
+            "evicting client {} ({}): memory runs out, and it holds {bytes} bytes",
             client.id,
             client.addr
         );

@@ -17,7 +17,7 @@ const LIFE_NS: u64 = 3_000_000_000;
 /// The failure of a log that makes no progress.
 pub(crate) const HANGS: &str = "the disk does not respond";
 
-/// The figures of a node. Nodes exchange these, followed by their [`Storage`] and [`Activity`].
+/// The figures of a node. Nodes exchange these, followed by their [`Storage`], their [`Activity`] and their free memory.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub used_bytes: usize,
@@ -97,6 +97,7 @@ struct Told {
     load: Load,
     storage: Option<Storage>,
     activity: Option<Activity>,
+    room: Option<usize>,
     at_ns: u64,
 }
 
@@ -117,11 +118,12 @@ impl Loads {
         load: Load,
         storage: Option<Storage>,
         activity: Option<Activity>,
+        room: Option<usize>,
         now_ns: u64,
     ) {
         let mut all = self.told.lock();
         all.retain(|_, told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
-        all.insert(node, Told { load, storage, activity, at_ns: now_ns });
+        all.insert(node, Told { load, storage, activity, room, at_ns: now_ns });
     }
 
     /// The figures of `node`, if it has told them lately.
@@ -137,6 +139,13 @@ impl Loads {
     /// The same for its figures together with its activity.
     pub(crate) fn activity_of(&self, node: NodeId, now_ns: u64) -> Option<(Load, Option<Activity>)> {
         self.read(node, now_ns, |told| Some((told.load, told.activity.clone())))
+    }
+
+    /// The least free memory that the process of another node has lately had, in bytes.
+    pub(crate) fn least_room(&self, now_ns: u64) -> usize {
+        let all = self.told.lock();
+        let recent = all.values().filter(|told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
+        recent.filter_map(|told| told.room).min().unwrap_or(usize::MAX)
     }
 
     fn read<T>(&self, node: NodeId, now_ns: u64, read: impl FnOnce(&Told) -> Option<T>) -> Option<T> {

@@ -157,6 +157,9 @@ pub(crate) struct Status {
 impl Status {
     /// Adds commands.
     pub(crate) fn append(&mut self, mut bytes: &[u8]) {
+        if self.ending.is_some() {
+            return;
+        }
         let is_new_step =
             self.unacknowledged.back().is_none_or(|(_, at_ns)| self.as_of_ns - at_ns >= LAG_STEP_NS);
         if is_new_step && !bytes.is_empty() {
@@ -234,6 +237,16 @@ impl Status {
     pub(crate) fn unsent(&self) -> &[u8] {
         let at = (self.sent - self.start) as usize;
         self.blocks.get(at / BLOCK_BYTES).map_or(&[], |block| &block[at % BLOCK_BYTES..])
+    }
+
+    /// The memory of the commands that it keeps.
+    pub(crate) fn kept_bytes(&self) -> usize {
+        self.blocks.len() * BLOCK_BYTES
+    }
+
+    /// Drops what the follower has applied. Only one that restarts from an older file would ask for that again.
+    pub(crate) fn drop_acknowledged(&mut self) {
+        self.trim(self.sent.saturating_sub(self.acknowledged));
     }
 
     /// Keeps no more than about `bytes` of what has been sent.
@@ -318,7 +331,11 @@ impl Feed {
 
     /// Ends it, unless it has ended.
     pub(crate) fn end(&self, why: &str) {
-        self.change(|status| _ = status.ending.get_or_insert_with(|| why.into()));
+        self.change(|status| {
+            status.ending.get_or_insert_with(|| why.into());
+            // Its tasks notice that later, and other feeds may need the memory now.
+            status.blocks.clear();
+        });
     }
 }
 

@@ -92,10 +92,10 @@ impl Taps {
         });
         self.is_on.store(is_left, Ordering::Relaxed);
         let most = state.config.output_limit(ClientClass::Replica).hard_bytes;
-        if most > 0 && bytes > most {
+        if (most > 0 && bytes > most) || bytes > crate::memory::request_limit(bytes as usize) as u64 {
             tracing::warn!(
                 "{bytes} bytes of changes wait for the node of a follower, which is more than the client-output-buffer-limit \
-                 of replicas: they are dropped"
+                 of replicas or the free memory allows: they are dropped"
             );
             let progress = |positions: &Positions| positions.iter().map(|id| id.sequence).sum::<u64>();
             let slowest =

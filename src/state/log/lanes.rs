@@ -169,7 +169,7 @@ impl Record<'_> {
     pub(super) fn reserve(&mut self, more: usize) -> &mut Vec<u8> {
         let bytes = &mut self.records.bytes;
         if bytes.capacity() - bytes.len() < more {
-            aside(|| bytes.reserve(more));
+            aside(|| crate::memory::extend_capacity(bytes, more));
         }
         bytes
     }

@@ -289,5 +289,6 @@ pub(crate) fn number(out: &mut Vec<u8>, mut value: u64) {
 
 pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     number(out, value.len() as u64);
+    crate::memory::extend_capacity(out, value.len());
     out.extend_from_slice(value);
 }

@@ -50,7 +50,7 @@ impl Record {
             Record::Last(head) => (2, head),
             Record::Begin(head) => (3, head),
         };
-        out.reserve(RECORD_HEAD + effects.len());
+        crate::memory::extend_capacity(out, RECORD_HEAD + effects.len());
         let numbers = [head.epoch, head.sequence, head.stream, head.origin, effects.len() as u64];
         out.extend_from_slice(&[kind, head.partition]);
         out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());

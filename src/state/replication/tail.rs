@@ -64,6 +64,7 @@ impl Tail {
             for (number, text) in staged {
                 staged::write_text(&mut self.effects, number, text.len(), 0, text);
             }
+            crate::memory::extend_capacity(&mut self.effects, effects.len());
             self.effects.extend_from_slice(effects);
             self.entries.push_back((id, self.effects.len() - start));
         });

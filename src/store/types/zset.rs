@@ -422,6 +422,12 @@ impl ZSet {
         self.iter_ranks(self.score_ranks(range), reverse)
     }
 
+    /// About the memory that a sorted set of these `members` takes, in bytes.
+    pub(crate) fn weight_of<'m>(members: impl Iterator<Item = Element<'m>>) -> usize {
+        const MEMBER_BYTES: usize = 64;
+        members.map(|member| MEMBER_BYTES + member.text_len()).sum()
+    }
+
     /// Removes the members of a range of ranks; returns the number removed. Ranks past the end are ignored.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) -> usize {
         let end = ranks.end.min(self.len());

@@ -2,11 +2,12 @@
 
 use crate::command::stream::read::part_read;
 use crate::engine::keys::matches;
+use crate::memory::Grant;
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect;
-use crate::state::transaction::{CopiedKeys, Values, Wanted};
+use crate::state::transaction::{CopiedKeys, Step, Values, Wanted, Work};
 use crate::store::entry::{Entry, Payload, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::partial::excerpt;
@@ -15,6 +16,37 @@ use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
 use crate::store::value::Stored;
 use shoal_protocol::resp::OwnedArgs;
+
+/// Memory for the values that `step` copies or stores; `None` if this node or the coordinator may lack it.
+pub(super) fn grant_for(state: &State, step: &Step) -> Option<Grant> {
+    /// A value is encoded, made an effect, put into a message and decoded. A change is also prepared.
+    const COPIES: usize = 4;
+    let (mut read, mut written) = (0, 0);
+    for work in &step.work {
+        match work {
+            Work::Copy { wanted, values: Values::Whole, dbs } => read += weight(state, wanted, dbs),
+            Work::Apply(_, change) => written += change.effects.len(),
+            Work::Call(call) => written += call.args.as_args().extent(),
+            _ => {}
+        }
+    }
+    if read + written <= crate::memory::SMALL_BYTES {
+        return Some(Grant::default());
+    }
+    // The coordinator gets the values of other nodes too.
+    Grant::of((read + written) * COPIES + written * state.copies_of_a_change())
+        .filter(|_| state.fits_at_other_nodes(2 * read))
+}
+
+/// The memory of the values that are `wanted` by name.
+fn weight(state: &State, wanted: &Wanted, dbs: &[usize]) -> usize {
+    let Some(partition) = state.keyspace.enter_unless_scripted(wanted.partition) else { return 0 };
+    let tables = dbs.iter().filter_map(|db| partition.dbs.get(*db));
+    tables
+        .flat_map(|table| wanted.keys.iter().filter_map(|key| table.find(hash(key), key)))
+        .map(Entry::weight)
+        .sum()
+}
 
 /// The keys needed from a partition: those that are named, and those of the wanted databases that match the patterns.
 pub(super) fn wanted_of(

@@ -23,6 +23,8 @@ const EXCESS_DIVISOR: usize = 4;
 /// While partitions move, a limit may be exceeded by one part in this many before keys are evicted. A copy that is being
 /// replaced is there twice, and one that turns out not to fit has partly arrived.
 const MOVING_DIVISOR: usize = 16;
+/// A process with so much free memory counts as unlimited, which keeps its acknowledgements empty.
+const AMPLE_BYTES: u64 = 4 << 30;
 
 /// Which memory a new copy may take. Unless said otherwise, keys that can be evicted count as free memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -148,6 +150,14 @@ impl Fill {
 
 /// The bytes that copies with this `claim` may take; the greatest number if there is no limit.
 pub(crate) fn room(state: &State, claim: Claim) -> u64 {
+    let configured = room_by_settings(state, claim);
+    match crate::memory::room_for_data() as u64 {
+        in_process if in_process < AMPLE_BYTES && crate::memory::is_dedicated() => configured.min(in_process),
+        _ => configured,
+    }
+}
+
+fn room_by_settings(state: &State, claim: Claim) -> u64 {
     let max = state.config.size(id::MAXMEMORY) as u64;
     let mark = match claim {
         Claim::Extra | Claim::Free => return room_with_headroom(state, claim),

@@ -1,0 +1,112 @@
+//! Keeps requests within the memory limit of the process (`memory/reserve.rs`), whatever `maxmemory` says.
+//!
+//! A request is copied several times on its way, so a large one is counted before it runs. What a short request makes of
+//! large values is counted by its command (`keys/grants.rs`).
+
+use super::{Stop, commands};
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::error::{self, CmdError};
+use crate::engine::place;
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::facts::Fact;
+use crate::memory::{self, Grant, SMALL_BYTES};
+use crate::state::State;
+use crate::store::prepared::MIN_LENT_BYTES;
+use shoal_protocol::resp::Args;
+
+/// What an argument may take beyond its bytes: as a member, a key or a subscription, and in lists on its way.
+const ARGUMENT_BYTES: usize = 96;
+/// A line of MONITOR has up to four bytes for each one of the request, and is copied once.
+const MONITOR_COPIES: usize = 8;
+
+/// Whether [`admit`] has to look at a request.
+#[inline(always)]
+pub(in crate::engine) fn is_concerned(args: Args) -> bool {
+    memory::is_short() | (args.extent() > SMALL_BYTES)
+}
+
+/// Refuses a request for which the process has no memory, or holds it back until other large ones are done.
+#[inline(never)]
+pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
+    let (state, client) = (context.state, &*context.client);
+    if memory::is_short() {
+        // The changes of a pipeline may themselves be what fills the memory, until the replicas and the log have them.
+        if !client.is_peer() && !client.conditions.waits.is_empty() {
+            return Err(Stop::Hold(Flow::Contended));
+        }
+        if keeps_memory_here(context, command, args) {
+            return Err(error::PROCESS_IS_FULL.into());
+        }
+    }
+    let queue = client.multi.as_ref().filter(|_| command.flags.has(flag::EXEC));
+    let bytes = queue.map_or(args.extent(), |multi| multi.bytes);
+    if bytes <= SMALL_BYTES {
+        return Ok(());
+    }
+    let mut cost: usize =
+        commands(client, command, args).map(|(command, args)| cost(state, command, args)).sum();
+    if client.multi.is_none() && stays_in_its_input(command, args) {
+        cost -= bytes;
+    }
+    if cost > memory::room_for_work() || !state.fits_at_other_nodes(bytes) {
+        return Err(error::TAKES_TOO_MUCH.into());
+    }
+    // The client's node holds the grant of a forwarded request. One that blocks would hold it for ever.
+    if !client.shared.is_detached && !command.flags.has(flag::BLOCKING) {
+        let grant = Grant::in_turn(cost).ok_or(Stop::Hold(Flow::Reserved))?;
+        context.client.request.grant.join(grant);
+    }
+    Ok(())
+}
+
+/// Checks a write of a script. One that `may_be_stopped` is refused as a request would be, any other only to save the node.
+#[inline]
+pub(super) fn admit_scripted(
+    state: &State,
+    command: &Command,
+    args: Args,
+    may_be_stopped: bool,
+) -> Result<(), CmdError> {
+    if !is_concerned(args) {
+        return Ok(());
+    }
+    let is_full = if may_be_stopped { memory::is_short() } else { memory::is_critical() };
+    if is_full && command.flags.has(flag::DENYOOM) {
+        return Err(error::PROCESS_IS_FULL);
+    }
+    let fits = cost(state, command, args) <= memory::room_for_work().max(SMALL_BYTES);
+    if fits { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
+}
+
+/// Whether the process can store an item of memcached with so many `bytes`.
+#[inline]
+pub(crate) fn has_room_for_item(state: &State, bytes: usize) -> bool {
+    let copies = || state.copies_of_a_change() + usize::from(bytes < MIN_LENT_BYTES);
+    bytes <= SMALL_BYTES || bytes * copies() <= memory::room_for_work()
+}
+
+fn keeps_memory_here(context: &RequestContext, command: &Command, args: Args) -> bool {
+    let client = &*context.client;
+    if client.is_queueing(command) || command.is(Fact::KeepsMemory) {
+        return true;
+    }
+    commands(client, command, args).any(|(command, _)| command.flags.has(flag::DENYOOM))
+        && !place::runs_elsewhere(context, command, args)
+        && !context.state.upstreams.is_proxied(client.db)
+}
+
+/// The most memory that the arguments of a command take beyond the input, in bytes.
+fn cost(state: &State, command: &Command, args: Args) -> usize {
+    // A forwarded request is kept for a retry, and written to the link.
+    let forwarded = if state.cluster.is_on() || state.upstreams.is_on() { 2 } else { 0 };
+    // A read may be echoed, or quoted in an error.
+    let own = if command.flags.has(flag::WRITE) { 1 + state.copies_of_a_change() } else { 3 };
+    let monitored = if state.monitors.any() { MONITOR_COPIES } else { 0 };
+    args.extent() * (own + forwarded + monitored) + args.len() * ARGUMENT_BYTES
+}
+
+/// Whether a request stores one huge string, which needs no copy (`store/prepared.rs`).
+fn stays_in_its_input(command: &Command, args: Args) -> bool {
+    let least = MIN_LENT_BYTES.max(args.extent() - args.extent() / 32);
+    command.flags.has(flag::KEEPS_STRINGS) && args.iter().skip(2).any(|arg| arg.len() >= least)
+}

@@ -1,0 +1,85 @@
+//! Memory for commands that copy or combine values: a few bytes of request may ask for more than the process has.
+//!
+//! A command asks before it changes anything, and keeps the [`Grant`] until it returns.
+
+use super::Keys;
+use crate::engine::error::{CmdError, NO_ROOM, TAKES_TOO_MUCH};
+use crate::memory::{self, Grant, SMALL_BYTES};
+use crate::state::State;
+use crate::store::entry::{Entry, ValueRef};
+use std::sync::Arc;
+
+/// What a command asks for memory. It does not borrow the keys, so the command can hold values meanwhile.
+#[derive(Clone, Copy)]
+pub(crate) struct Grants<'s> {
+    state: &'s State,
+    is_replaying: bool,
+    /// Whether replicas and the log get the values that the command stores, instead of the command.
+    sends_values: bool,
+}
+
+impl<'s> Keys<'s> {
+    #[inline]
+    pub(crate) fn grants(&self) -> Grants<'s> {
+        let sends_values = self.held.len() > 1 || self.state.exports.taps.is_on() || self.is_copy();
+        Grants { state: self.state, is_replaying: self.is_replaying(), sends_values }
+    }
+
+    /// Memory to put the value of `key` under another key as well or, unless it `stays`, instead.
+    pub(crate) fn grant_for_moving(&self, key: &[u8], stays: bool) -> Result<Grant, CmdError> {
+        let Some(entry) = self.peek(key) else { return Ok(Grant::default()) };
+        let is_undoable = self.held.iter().any(|(_, partition)| partition.uncommitted.is_some());
+        // Keys share a long string.
+        let is_cloned = (stays || is_undoable) && matches!(entry.value(), ValueRef::Object(_));
+        self.grants().for_change(if is_cloned { entry.weight() } else { 0 }, entry.weight())
+    }
+
+    /// Memory to change the string at `key` in place, and to extend it to `len` bytes if it is shorter.
+    #[inline]
+    pub(crate) fn grant_for_editing(&self, key: &[u8], len: usize) -> Result<Grant, CmdError> {
+        let bytes = match self.peek(key).map(Entry::value) {
+            // A reply, a snapshot or another key keeps the old bytes. Their copy is copied again if it grows.
+            Some(ValueRef::Shared(text)) if Arc::strong_count(text) > 1 => {
+                text.len() + if len > text.len() { len } else { 0 }
+            }
+            Some(ValueRef::Shared(text)) if len <= text.capacity() => 0,
+            _ => len,
+        };
+        self.grants()
+            .for_change(bytes, 0)
+            .ok()
+            .filter(|_| self.is_replaying() || self.state.fits_at_other_nodes(bytes / 2))
+            .ok_or(NO_ROOM)
+    }
+}
+
+impl Grants<'_> {
+    /// Memory for temporary data of so many `bytes`.
+    #[inline]
+    pub(crate) fn for_work(self, bytes: usize) -> Result<Grant, CmdError> {
+        self.for_change(bytes, 0)
+    }
+
+    /// Memory for a new value of so many `bytes`.
+    #[inline]
+    pub(crate) fn for_value(self, bytes: usize) -> Result<Grant, CmdError> {
+        self.for_change(bytes, bytes)
+    }
+
+    /// Memory for a command that allocates `bytes` itself, and gives a key a value of `stored` bytes.
+    fn for_change(self, bytes: usize, stored: usize) -> Result<Grant, CmdError> {
+        if bytes.max(stored) <= SMALL_BYTES {
+            return Ok(Grant::default());
+        }
+        if self.is_replaying {
+            // These are upper bounds, which must not keep a node from loading what it has once held.
+            let fits = self.state.snapshots.is_loading() || bytes <= memory::room_for_replay();
+            return if fits { Ok(Grant::default()) } else { Err(TAKES_TOO_MUCH) };
+        }
+        let is_sent = self.sends_values && self.state.writes_effects();
+        // The value is encoded before it becomes an effect.
+        let sent = if is_sent { stored * (1 + self.state.copies_of_a_change()) } else { 0 };
+        let elsewhere = if is_sent { stored } else { bytes.min(stored) };
+        Grant::of(bytes + sent).filter(|_| self.state.fits_at_other_nodes(elsewhere)).ok_or(TAKES_TOO_MUCH)
+    }
+}

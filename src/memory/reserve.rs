@@ -1,0 +1,146 @@
+//! The last part of the process's memory limit, which data must leave free, and grants for large pieces of work.
+//!
+//! A failed allocation ends the process, and so does a control group at its limit. `maxmemory` alone prevents neither: it may
+//! be unset, it is checked only between requests, and it leaves out buffers. So the node gives way in stages:
+//!
+//! | free memory | the node |
+//! |---|---|
+//! | less than the reserve: it is *short* | refuses what would keep more memory. Reads and deletions go on |
+//! | less than half of it: it is *critical* | closes the connections that hold most, and makes no [`Grant`] |
+//! | less than a quarter | gives up the copies that other nodes write to |
+
+use super::limit::{allowed, spare};
+use super::used;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+/// Work that takes at most so many bytes is paid from the reserve, and not counted ahead.
+pub(crate) const SMALL_BYTES: usize = 256 << 10;
+/// The reserve is one part in this many of the limit. It also covers what the allocator wastes.
+const RESERVE_DIVISOR: usize = 8;
+const MAX_RESERVE_BYTES: usize = 1 << 30;
+
+static RESERVE: AtomicUsize = AtomicUsize::new(0);
+/// The used bytes above which memory is short.
+static SHORT_ABOVE: AtomicUsize = AtomicUsize::new(usize::MAX);
+/// Every request reads this, and would otherwise share the count's cache line with all threads that allocate.
+static IS_SHORT: crossbeam::utils::CachePadded<AtomicBool> =
+    crossbeam::utils::CachePadded::new(AtomicBool::new(false));
+/// The bytes of all grants.
+static GRANTED: AtomicUsize = AtomicUsize::new(0);
+
+/// Sizes the reserve for the present limit of the process, and for this `maxmemory`.
+pub(crate) fn size_reserve(maxmemory: usize) {
+    let reserve = reserve_for(allowed(), maxmemory);
+    RESERVE.store(reserve, Relaxed);
+    SHORT_ABOVE.store(allowed() - reserve, Relaxed);
+    note_used(used());
+}
+
+fn reserve_for(allowed: usize, maxmemory: usize) -> usize {
+    let usual = MAX_RESERVE_BYTES.min(allowed / RESERVE_DIVISOR);
+    // A cache must reach its `maxmemory`, or it would refuse writes instead of evicting.
+    if maxmemory < allowed { usual.min((allowed - maxmemory) / 2) } else { usual }
+}
+
+/// Notes that the process now uses so many `bytes`.
+#[inline]
+pub(super) fn note_used(bytes: usize) {
+    let is_short_now = bytes > SHORT_ABOVE.load(Relaxed);
+    if is_short() != is_short_now {
+        IS_SHORT.store(is_short_now, Relaxed);
+    }
+}
+
+/// Whether the process has begun to use its reserve.
+#[inline(always)]
+pub(crate) fn is_short() -> bool {
+    IS_SHORT.load(Relaxed)
+}
+
+/// Whether the process has used half of its reserve.
+#[inline]
+pub(crate) fn is_critical() -> bool {
+    is_short() && room_for_work() == 0
+}
+
+/// The bytes that are left until memory is short.
+pub(crate) fn room_for_data() -> usize {
+    spare(0).saturating_sub(RESERVE.load(Relaxed))
+}
+
+/// The bytes that are left until memory is critical.
+pub(crate) fn room_for_work() -> usize {
+    spare(0).saturating_sub(RESERVE.load(Relaxed) / 2)
+}
+
+/// The bytes that are left for changes which another node has already made.
+pub(crate) fn room_for_replay() -> usize {
+    spare(0).saturating_sub(RESERVE.load(Relaxed) / 4)
+}
+
+/// Memory that is promised to some work until this is dropped, so that other workers do not count on it too.
+#[derive(Default)]
+#[must_use = "the memory is promised only while the grant lives"]
+pub(crate) struct Grant(usize);
+
+impl Grant {
+    /// A grant of `bytes`, if they are free.
+    #[inline]
+    pub(crate) fn of(bytes: usize) -> Option<Grant> {
+        if bytes <= SMALL_BYTES { Some(Grant(0)) } else { Grant::within(bytes, room_for_work()) }
+    }
+
+    /// A grant for work that can wait for other grants to end. Such work leaves half of the room to work that cannot.
+    pub(crate) fn in_turn(bytes: usize) -> Option<Grant> {
+        Grant::within(bytes, bytes.max(room_for_work() / 2))
+    }
+
+    fn within(bytes: usize, room: usize) -> Option<Grant> {
+        let with_these = |granted: usize| granted.checked_add(bytes).filter(|all| *all <= room);
+        GRANTED.fetch_update(Relaxed, Relaxed, with_these).ok().map(|_| Grant(bytes))
+    }
+
+    /// Keeps `other` for as long as this one.
+    pub(crate) fn join(&mut self, mut other: Grant) {
+        self.0 += std::mem::take(&mut other.0);
+    }
+}
+
+impl Drop for Grant {
+    #[inline]
+    fn drop(&mut self) {
+        if self.0 != 0 {
+            GRANTED.fetch_sub(self.0, Relaxed);
+        }
+    }
+}
+
+/// Makes room for `more` bytes. A large buffer does not double, as the few bytes behind a large value would make it do.
+#[inline]
+pub(crate) fn extend_capacity(buffer: &mut Vec<u8>, more: usize) {
+    #[cold]
+    fn grow(buffer: &mut Vec<u8>, more: usize) {
+        if buffer.len() + more <= 4 * SMALL_BYTES {
+            buffer.reserve(more);
+        } else {
+            buffer.reserve_exact(more + buffer.len() / 4 + SMALL_BYTES / 4);
+        }
+    }
+    if buffer.capacity() - buffer.len() < more {
+        grow(buffer, more);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_lies_above_any_maxmemory_that_fits() {
+        for (maxmemory, reserve) in [(0, 100), (600, 100), (760, 20), (800, 100), (9000, 100)] {
+            assert_eq!(reserve_for(800, maxmemory), reserve, "{maxmemory}");
+        }
+        assert_eq!(reserve_for(64 << 30, 0), 1 << 30);
+    }
+}

@@ -1,0 +1,273 @@
+//! Sends drawn requests to nodes with a memory limit of 300 MB. No node may end, or have more than that resident, and each
+//! must start again from its log. CONTRIBUTING.md lists the variables.
+
+use super::capped_cluster;
+use super::requests::{self, Known, Requests, Words, words};
+use crate::harness::cluster::{Cluster, signal};
+use crate::harness::{eventually_within, text};
+use shoal_testkit::Server;
+use shoal_testkit::resp::{Client, encode};
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// The memory limit, and the `ulimit -d` that gives it.
+const LIMIT_MB: u64 = 300;
+const ULIMIT_MB: u64 = (LIMIT_MB + 64) * 4 / 3;
+/// How many connections stay open without reading.
+const LINGERING: usize = 24;
+const PATIENCE: Duration = Duration::from_secs(120);
+const SETTINGS: [&[&str]; 3] =
+    [&[], &["--maxmemory", "75%"], &["--maxmemory", "75%", "--maxmemory-policy", "allkeys-lru"]];
+
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(format!("SHOAL_LIMITS_{name}")).ok().map(|text| text.parse().expect(name))
+}
+
+#[test]
+fn drawn_requests_end_no_node() {
+    let (first, began) = (variable("FIRST").unwrap_or(0), Instant::now());
+    let duration = Duration::from_secs(variable("SECONDS").unwrap_or(0));
+    // Six seeds in a row have each setting on one node and on three.
+    let last = first + variable("SEEDS").unwrap_or(6);
+    (first..).take_while(|seed| *seed < last || began.elapsed() < duration).for_each(run);
+}
+
+fn run(seed: u64) {
+    let settings = SETTINGS[seed as usize % 3];
+    let args = [&["--appendonly", "yes", "--cluster-lease-time", "5000"], settings].concat();
+    let mut cluster = capped_cluster(&vec![ULIMIT_MB; if seed.is_multiple_of(2) { 1 } else { 3 }], &args);
+    let commands = requests::commands(&mut cluster.nodes[0].connect());
+    let (is_over, waited_ms) = (AtomicBool::new(false), AtomicU64::new(0));
+    let mut campaign = Campaign {
+        nodes: &cluster.nodes,
+        requests: Requests::new(seed),
+        lingering: VecDeque::new(),
+        story: Vec::new(),
+        succeeded: 0,
+    };
+    let outcome = std::thread::scope(|scope| {
+        scope.spawn(|| stand_by(&cluster.nodes, &is_over, &waited_ms));
+        let outcome =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| campaign.play(&commands, &waited_ms)));
+        is_over.store(true, Relaxed);
+        outcome
+    });
+    let Campaign { story, succeeded, .. } = campaign;
+    let Ok((longest_ms, cause)) = outcome else {
+        panic!(
+            "seed {seed}, after:\n{}\n{}",
+            story[story.len().saturating_sub(8)..].join("\n"),
+            last_lines(&cluster)
+        );
+    };
+    let peak_mb = cluster.nodes.iter().filter_map(peak_mb).max().unwrap_or(0);
+    println!(
+        "seed {seed}: {succeeded} of {} succeeded, {peak_mb} MB resident, a wait of {longest_ms} ms for {cause}",
+        story.len()
+    );
+    assert!(succeeded > story.len() / 8, "the requests hardly reach their commands");
+    assert!(longest_ms < variable("WAIT_MS").unwrap_or(u64::MAX), "a bystander has waited too long");
+    start_again(&mut cluster, seed);
+}
+
+struct Campaign<'n> {
+    nodes: &'n [Server],
+    requests: Requests,
+    lingering: VecDeque<TcpStream>,
+    /// What has been sent, and how much of it got no error.
+    story: Vec<String>,
+    succeeded: usize,
+}
+
+impl Campaign<'_> {
+    /// Returns the longest wait of the bystander in ms, and what was sent at that time.
+    fn play(&mut self, commands: &[Known], waited_ms: &AtomicU64) -> (u64, String) {
+        let mut longest = (0, String::new());
+        self.send(
+            &[words("FT.CREATE 1 PREFIX 1 hash: SCHEMA 1 AS body TEXT 2 AS tags TAG 3 AS n NUMERIC")],
+            true,
+        );
+        for step in 0..variable("STEPS").unwrap_or(300) as usize {
+            match self.requests.rng.u8(..100) {
+                _ if step < Requests::VALUES => self.make_value(step),
+                0..8 => {
+                    let number = self.requests.rng.usize(..Requests::VALUES);
+                    self.make_value(number);
+                }
+                8..10 => self.fill(),
+                10..13 => self.use_memcached(),
+                _ => {
+                    let at = self.requests.rng.usize(..commands.len());
+                    self.use_command(&commands[at]);
+                }
+            }
+            self.nodes.iter().for_each(assert_sound);
+            longest =
+                longest.max((waited_ms.swap(0, Relaxed), self.story.last().cloned().unwrap_or_default()));
+        }
+        self.lingering.clear();
+        longest
+    }
+
+    fn make_value(&mut self, number: usize) {
+        let requests = self.requests.value(number);
+        self.send(&requests, true);
+    }
+
+    /// Adds 40 MB of ordinary keys, or removes them.
+    fn fill(&mut self) {
+        let (batch, removes) = (self.requests.rng.u8(..8), self.requests.rng.u8(..4) == 0);
+        let request = |n| match format!("filler:{batch}:{n}") {
+            key if removes => words(&format!("DEL {key}")),
+            key => [words(&format!("SET {key}")), vec![self.requests.noise(20_000)]].concat(),
+        };
+        self.send(&Vec::from_iter((0..2000).map(request)), true);
+    }
+
+    /// Sends a command alone, in a pipeline, a transaction or a script, or from many clients that do not read.
+    fn use_command(&mut self, command: &Known) {
+        let request = self.requests.draw(command);
+        let bytes: usize = request.iter().map(|word| word.len() + 200).sum();
+        let times = ((60 << 20) / bytes).clamp(1, LINGERING);
+        match self.requests.rng.u8(..16) {
+            0 => self.send(&vec![request; times], !command.may_block),
+            1 => (0..times).for_each(|_| self.send(std::slice::from_ref(&request), false)),
+            2 | 3 => self.send(
+                &[vec![words("MULTI")], vec![request; times.min(3)], vec![words("EXEC")]].concat(),
+                true,
+            ),
+            4 | 5 => self.send(&[[words("EVAL return(redis.call(unpack(ARGV))) 0"), request].concat()], true),
+            _ => self.send(&[request], !command.may_block),
+        }
+    }
+
+    fn use_memcached(&mut self) {
+        let (key, value) =
+            (self.requests.pick(&["string:wide", "string:many", "item"]), self.requests.blob());
+        let store =
+            |verb| [format!("{verb} {key} 0 0 {}\r\n", value.len()).as_bytes(), &value, b"\r\n"].concat();
+        let request = match self.requests.pick(&["set", "append", "get", "gat 9000", "touch"]) {
+            verb @ ("set" | "append") => store(verb),
+            "touch" => {
+                (9000..9040).flat_map(|seconds| format!("touch {key} {seconds}\r\n").into_bytes()).collect()
+            }
+            verb => format!("{verb}{}\r\n", format!(" {key}").repeat(40)).into(),
+        };
+        self.story.push(format!("memcached: {}", request[..request.len().min(40)].escape_ascii()));
+        let node = &self.nodes[self.requests.rng.usize(..self.nodes.len())];
+        self.exchange(node.memcached_addr(), &request, true);
+    }
+
+    fn send(&mut self, requests: &[Words], reads: bool) {
+        let word = |word: &Vec<u8>| match word.len() {
+            ..80 => word.escape_ascii().to_string(),
+            len => format!("<{len} of {}>", word[..4].escape_ascii()),
+        };
+        let line = |all: &Words| {
+            format!("{} ({})", Vec::from_iter(all.iter().take(12).map(word)).join(" "), all.len())
+        };
+        let (lines, how) =
+            (Vec::from_iter(requests.iter().take(2).map(line)), if reads { "" } else { ", unread" });
+        self.story.push(format!("{}; {} in all{how}", lines.join("; "), requests.len()));
+        let node = &self.nodes[self.requests.rng.usize(..self.nodes.len())];
+        self.exchange(
+            node.resp_addr(),
+            &Vec::from_iter(requests.iter().map(|words| encode(words))).concat(),
+            reads,
+        );
+    }
+
+    /// Sends `bytes` on a connection of their own. The node may close that at any time.
+    fn exchange(&mut self, addr: SocketAddr, bytes: &[u8], reads: bool) {
+        let mut stream = TcpStream::connect(addr).expect("the node runs");
+        stream.set_read_timeout(Some(if reads { PATIENCE } else { Duration::from_millis(20) })).unwrap();
+        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        let _ =
+            stream.write_all(bytes).and_then(|()| stream.write_all(if reads { b"quit\r\n" } else { b"" }));
+        let mut buffer = vec![0; 1 << 18];
+        self.succeeded +=
+            usize::from(stream.peek(&mut buffer[..1]).is_ok_and(|len| len > 0) && buffer[0] != b'-');
+        if !reads {
+            self.lingering.push_front(stream);
+            return self.lingering.truncate(LINGERING);
+        }
+        loop {
+            match stream.read(&mut buffer) {
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                    panic!("a request has no reply")
+                }
+                Ok(0) | Err(_) => return,
+                Ok(_) => {}
+            }
+        }
+    }
+}
+
+/// Reads unrelated keys, and notes the longest wait. That is counted in the processor time of the busiest node, so other work
+/// on the machine does not lengthen it.
+fn stand_by(nodes: &[Server], is_over: &AtomicBool, waited_ms: &AtomicU64) {
+    let mut clients: Vec<Client> = nodes.iter().map(Server::connect).collect();
+    for turn in (0..).take_while(|_| !is_over.load(Relaxed)) {
+        let (client, began) = (&mut clients[turn % nodes.len()], Instant::now());
+        let before: Vec<u64> = nodes.iter().map(cpu_ms).collect();
+        let reply =
+            client.send(&["GET", &format!("bystander:{turn}")]).and_then(|()| client.recv_within(PATIENCE));
+        let used_ms =
+            nodes.iter().zip(before).map(|(node, before)| cpu_ms(node).saturating_sub(before)).max();
+        if !matches!(reply, Ok(Some(_))) {
+            return waited_ms.store(u64::MAX, Relaxed);
+        }
+        waited_ms.fetch_max(used_ms.unwrap_or(0).min(began.elapsed().as_millis() as u64), Relaxed);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn cpu_ms(node: &Server) -> u64 {
+    let figures = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).unwrap_or_default();
+    figures.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum()
+}
+
+/// The most memory that `node` has had resident, apart from its program; `None` if it has ended.
+fn peak_mb(node: &Server) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).ok()?;
+    let kb = |name| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
+    Some((kb("VmHWM:")? - kb("RssFile:")?) >> 10)
+}
+
+fn assert_sound(node: &Server) {
+    let peak_mb = peak_mb(node).unwrap_or_else(|| panic!("node {} has ended", node.resp_addr()));
+    assert!(peak_mb <= LIMIT_MB, "a container would have killed node {}, at {peak_mb} MB", node.resp_addr());
+}
+
+fn last_lines(cluster: &Cluster) -> String {
+    let of_node = |log: &str| {
+        let lines: Vec<_> = log.lines().map(|line| format!("{line:.200}")).collect();
+        lines[lines.len().saturating_sub(6)..].join("\n")
+    };
+    Vec::from_iter(cluster.logs().split("\n--- ").map(of_node)).join("\n---\n")
+}
+
+fn start_again(cluster: &mut Cluster, seed: u64) {
+    assert!(!cluster.logs().contains("panicked"), "seed {seed}: {}", cluster.logs());
+    cluster.nodes.iter().for_each(|node| signal(node, "KILL"));
+    for mut node in std::mem::take(&mut cluster.nodes) {
+        node.wait(PATIENCE).unwrap();
+        cluster.nodes.push(node.start_again().unwrap());
+    }
+    for node in &cluster.nodes {
+        eventually_within(PATIENCE, "the node serves again", || {
+            assert!(
+                peak_mb(node).is_some(),
+                "seed {seed}: a node does not start again\n{}",
+                last_lines(cluster)
+            );
+            let ask = |line| Client::connect(node.resp_addr()).and_then(|mut client| client.line(line));
+            ask("INFO persistence").is_ok_and(|info| text(&info).contains("\nloading:0"))
+                && ask("EXISTS a b c").is_ok_and(|reply| !reply.is_error())
+        });
+    }
+    cluster.nodes.iter().for_each(assert_sound);
+}

@@ -1,0 +1,160 @@
+//! Each of these ended a node that had a memory limit, with or without `maxmemory`.
+
+use super::{assert_out_of_memory, capped, capped_cluster, figure};
+use crate::harness::cluster::{key_at, signal};
+use crate::harness::{eventually, raw, text};
+use shoal_testkit::Value;
+use shoal_testkit::resp::{Client, PATIENCE};
+use std::io::{Read, Write};
+
+/// Sends `head`, with a new number for `#` and 100 KB for `@`, until that is refused; returns how often it was not.
+fn repeat_until_full(client: &mut Client, head: &[&str]) -> usize {
+    let padding = "x".repeat(100_000);
+    for number in 0..10_000 {
+        let words = head.iter().map(|word| word.replace('#', &number.to_string()).replace('@', &padding));
+        let reply = client.call(&Vec::from_iter(words)).expect(head[0]);
+        if reply.is_error() {
+            assert_out_of_memory(&reply, head[0]);
+            return number;
+        }
+    }
+    panic!("{head:?} is never refused");
+}
+
+#[test]
+fn a_node_without_maxmemory_refuses_writes_at_its_limit_and_starts_again() {
+    let mut node = capped(300, &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);
+    let client = &mut node.connect();
+    // A replay made the check for memory again, and left the command out without a word if that failed.
+    assert_eq!(client.line("SETRANGE large 50000000 x").unwrap(), Value::Int(50_000_001));
+    let count = repeat_until_full(client, &["SET", "key:#", "@"]);
+    assert!(count > 700, "only {count} keys fit");
+    let stored = node.connect_memcached().line(&format!("set item 0 0 900000\r\n{}", "x".repeat(900_000)));
+    assert!(stored.unwrap().starts_with("SERVER_ERROR out of memory"));
+    assert_eq!(text(&client.line("GET key:0").unwrap()).len(), 100_000);
+    (0..100).for_each(|key| assert_eq!(client.line(&format!("DEL key:{key}")).unwrap(), Value::Int(1)));
+    // This takes no memory, however large the string is.
+    assert_eq!(client.line("SETBIT large 400000000 1").unwrap(), Value::Int(0));
+    signal(&node, "KILL");
+    node.wait(PATIENCE).unwrap();
+    let node = node.start_again().unwrap();
+    eventually("it has loaded", || node.connect().line("GETBIT large 400000000").unwrap() == Value::Int(1));
+    assert_eq!(node.connect().line("DBSIZE").unwrap(), Value::Int(count as i64 - 99));
+}
+
+#[test]
+fn what_clients_keep_outside_the_data_is_bounded() {
+    for request in [&["SCRIPT", "LOAD", "return '#@'"][..], &["SUBSCRIBE", "#@"], &["WATCH", "#@"]] {
+        let node = capped(300, &["--maxmemory", "20mb"]);
+        repeat_until_full(&mut node.connect(), request);
+        assert_eq!(text(&node.connect().line("PING").unwrap()), "PONG");
+    }
+    let node = capped(300, &[]);
+    let (client, name) = (&mut node.connect(), "x".repeat(3 << 20));
+    (0..128).for_each(|n| assert!(client.call(&["AUTH", &format!("{n}{name}"), "no"]).unwrap().is_error()));
+    assert!(figure(client, "used_memory") < 20 << 20);
+}
+
+#[test]
+fn input_that_does_not_fit_is_refused() {
+    let node = capped(300, &[]);
+    for (head, body) in
+        [("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$400000000\r\n", "xxxxxx"), ("*99999999\r\n", "$0\r\n\r\n")]
+    {
+        let (mut stream, mut reply) = (raw(node.resp_addr()), [0; 5]);
+        let (mut sending, part) = (stream.try_clone().unwrap(), body.repeat(100_000));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                [head]
+                    .into_iter()
+                    .chain([&*part; 600])
+                    .try_for_each(|part| sending.write_all(part.as_bytes()))
+            });
+            stream.read_exact(&mut reply).unwrap();
+        });
+        assert_eq!(&reply, b"-OOM ");
+    }
+    // Each of these fits alone.
+    let unfinished = [&b"*2\r\n$4\r\nECHO\r\n$7000000\r\n"[..], &vec![b'x'; 6_900_000]].concat();
+    let streams: Vec<_> = (0..60).map(|_| raw(node.resp_addr())).collect();
+    streams.iter().for_each(|mut stream| _ = stream.write_all(&unfinished));
+    eventually("some are closed", || figure(&mut node.connect(), "evicted_clients") > 30);
+}
+
+#[test]
+fn large_requests_take_turns() {
+    let cluster = capped_cluster(&[400; 3], &["--cluster-lease-time", "5000"]);
+    let value = "x".repeat(2 << 20);
+    std::thread::scope(|scope| {
+        for (number, node) in cluster.nodes.iter().cycle().take(60).enumerate() {
+            let (key, value) = ((number % 6).to_string(), &value);
+            scope.spawn(move || assert_eq!(text(&node.connect().call(&["SET", &key, value]).unwrap()), "OK"));
+        }
+    });
+}
+
+#[test]
+fn a_copy_that_does_not_fit_is_not_begun() {
+    let node = capped(300, &[]);
+    let client = &mut node.connect();
+    let padding = "x".repeat(100_000);
+    for number in 0..550 {
+        let member = format!("{number}{padding}");
+        assert_eq!(client.call(&["SADD", "set", &member]).unwrap(), Value::Int(1));
+        assert_eq!(client.call(&["GEOADD", "sorted", "1", "1", &member]).unwrap(), Value::Int(1));
+    }
+    for line in [
+        "COPY set new",
+        "SUNIONSTORE new set",
+        "SINTERSTORE new set set",
+        "SDIFFSTORE new set",
+        "SUNION set none",
+        "SPOP set 400",
+        "SORT set ALPHA LIMIT 0 1",
+        "ZUNIONSTORE new 2 set sorted",
+        "ZRANGESTORE new sorted 0 -1",
+        "GEOSEARCHSTORE new sorted FROMLONLAT 1 1 BYRADIUS 1 km",
+    ] {
+        assert_out_of_memory(&client.line(line).expect(line), line);
+    }
+    // These touch little of the values.
+    for line in ["ZRANGESTORE new sorted 0 9", "SINTERSTORE new set none", "RENAME set other"] {
+        assert!(!client.line(line).unwrap().is_error(), "{line}");
+    }
+}
+
+#[test]
+fn a_message_is_not_copied_without_bound() {
+    let node = capped(300, &[]);
+    let (client, message) = (&mut node.connect(), "x".repeat(10 << 20));
+    let mut subscribers: Vec<Client> = (0..40).map(|_| node.connect()).collect();
+    subscribers.iter_mut().for_each(|subscriber| _ = subscriber.line("SUBSCRIBE news").unwrap());
+    assert_eq!(client.call(&["PUBLISH", "news", &message]).unwrap(), Value::Int(40));
+    subscribers.into_iter().for_each(|mut one| assert!(text(&one.recv().unwrap().items()[2]) == message));
+    // Each pattern gets a message of its own.
+    let mut greedy = node.connect();
+    (1..100).for_each(|stars| _ = greedy.call(&["PSUBSCRIBE", &"*".repeat(stars)]).unwrap());
+    assert!(client.call(&["PUBLISH", "other", &message]).unwrap().int().is_some());
+    assert!(greedy.closes());
+}
+
+#[test]
+fn a_replica_at_its_limit_gives_up_copies() {
+    let cluster = capped_cluster(&[2000, 250], &["--cluster-lease-time", "5000"]);
+    let (client, key) = (&mut cluster.nodes[0].connect(), key_at(&cluster.nodes[0], "queue"));
+    let job = "x".repeat(100_000);
+    for len in 1..=3000 {
+        assert_eq!(client.call(&["RPUSH", &key, &job]).unwrap(), Value::Int(len));
+    }
+    assert_eq!(cluster.nodes[1].connect().call(&["LLEN", &key]).unwrap(), Value::Int(3000));
+    cluster.await_that("the status tells", || cluster.status().contains("1 with fewer"));
+}
+
+#[test]
+fn scripts_that_wait_for_other_nodes_take_little_memory() {
+    let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
+    let script = "for i = 1, 4 do redis.call('INCR', i) end return 1";
+    let mut clients: Vec<Client> = (0..60).map(|_| cluster.nodes[0].connect()).collect();
+    clients.iter_mut().for_each(|client| client.send(&["EVAL", script, "0"]).unwrap());
+    clients.iter_mut().for_each(|client| assert_eq!(client.recv().unwrap(), Value::Int(1)));
+}
