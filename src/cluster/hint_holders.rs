@@ -54,8 +54,7 @@ pub(crate) fn is_gone(map: &Metadata, node: NodeId) -> bool {
 
 /// The hint holders that are down or have restarted. With one of these, a single further death may make successors wait.
 pub(crate) fn silent(map: &Metadata) -> VecSet<NodeId> {
-    let runs = |node: &NodeId, process: &u64| map.is_up(*node) && map.members[node].incarnation == *process;
-    map.keepers.iter().filter(|(node, process)| !runs(node, process)).map(|(node, _)| *node).collect()
+    map.keepers.iter().filter(|(node, process)| !map.runs(**node, **process)).map(|(node, _)| *node).collect()
 }
 
 /// The members that should be hint holders: the present ones if possible, spread over the zones.

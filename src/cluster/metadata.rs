@@ -239,6 +239,11 @@ impl Metadata {
         self.members.get(&node).is_some_and(|member| member.standing == Standing::Up)
     }
 
+    /// Whether this process of `node` is believed to run: it is neither down nor replaced.
+    pub(crate) fn runs(&self, node: NodeId, incarnation: u64) -> bool {
+        self.is_up(node) && self.members[&node].incarnation == incarnation
+    }
+
     /// Whether `node` is a member that holds data and is believed to serve.
     pub fn serves(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(Member::serves)

@@ -36,7 +36,7 @@ impl Unfinished {
 
     /// Whether the process that carries it out is down, or has been replaced.
     pub(crate) fn has_lost_its_node(&self, map: &Metadata) -> bool {
-        !map.is_up(self.node) || map.members[&self.node].incarnation != self.incarnation
+        !map.runs(self.node, self.incarnation)
     }
 
     /// The settings that store the record and `table`.

@@ -170,7 +170,7 @@ fn shutdown(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// TIME
 fn time(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    let now = Duration::from_nanos(crate::state::unix_ns().max(0) as u64);
+    let now = crate::state::time::unix_time();
     // Time advances during a script only once it has exceeded its time limit, and a second, so that one that
     // waits will end.
     let began = Duration::from_millis(cx.keys.now_ms.max(0) as u64);

@@ -23,7 +23,6 @@ use crate::state::stats::command_log::{CommandLog, Logged, shorten};
 use crate::state::stats::histogram::Histogram;
 use shoal_protocol::resp::{Args, OwnedArgs, Span};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// What a command cost.
 #[derive(Clone, Copy, Debug)]
@@ -372,7 +371,7 @@ fn show(state: &State, client: &Client, args: Args, hidden: &dyn Fn(usize) -> bo
 }
 
 fn tell(state: &State, db: usize, addr: &str, args: Args, hidden: &dyn Fn(usize) -> bool) {
-    let now = Duration::from_nanos(crate::state::unix_ns().max(0) as u64);
+    let now = crate::state::time::unix_time();
     let mut line = format!("+{}.{:06} [{db} {addr}]", now.as_secs(), now.subsec_micros()).into_bytes();
     for (at, arg) in args.iter().enumerate() {
         line.extend_from_slice(b" \"");

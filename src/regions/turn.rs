@@ -44,7 +44,8 @@ impl Drop for Turn {
 pub(crate) async fn await_free(net: &Net, concerns_sharding: bool) -> Result<Arc<Metadata>, String> {
     let state = &*net.worker().state;
     if concerns_sharding && state.cluster.map().is_founded() {
-        when_served(net, || async { Ok(is_up_to_date(state).then_some(())) }).await?;
+        when_served(net, || async { Ok(state.cluster.is_up_to_date(&state.cluster.map()).then_some(())) })
+            .await?;
     }
     let mut patience = Patience::new(net);
     loop {
@@ -76,18 +77,10 @@ pub(crate) async fn await_spread(net: &Net, version: u64, dbs: &[usize]) -> Resu
     Ok(())
 }
 
-/// Whether this node's map is the cluster's, and not one from its disk or from before it was cut off.
-fn is_up_to_date(state: &State) -> bool {
-    state.cluster.has_lease() && state.cluster.is_known_to(&state.cluster.map())
-}
-
 /// Whether this node can be expected to take the steps of a change now.
 fn is_able(state: &State) -> bool {
-    is_up_to_date(state) && !state.cluster.is_closing() && state.cluster.local_map().is_all_served()
-}
-
-fn own_incarnation(state: &State) -> u64 {
-    state.cluster.identity().map_or(0, |identity| identity.incarnation)
+    let cluster = &state.cluster;
+    cluster.is_up_to_date(&cluster.map()) && !cluster.is_closing() && cluster.local_map().is_all_served()
 }
 
 impl Turn {
@@ -101,7 +94,9 @@ impl Turn {
     /// Takes the turn over from the task that `record`, which is that of `map`, names, if that task is gone.
     pub(crate) async fn take_over(net: &Net, map: &Metadata, record: &Unfinished) -> Option<Turn> {
         let state = &*net.worker().state;
-        let is_gone = if (record.node, record.incarnation) == (state.cluster.me(), own_incarnation(state)) {
+        let is_own =
+            record.node == state.cluster.me() && Some(record.incarnation) == state.cluster.incarnation();
+        let is_gone = if is_own {
             !state.regions.tasks.lock().contains(&record.task)
         } else {
             record.has_lost_its_node(map)
@@ -122,7 +117,7 @@ impl Turn {
         let state = &*net.worker().state;
         let turn = Turn { net: Rc::clone(net), task: fastrand::u64(..) };
         state.regions.tasks.lock().push(turn.task);
-        let (node, incarnation) = (state.cluster.me(), own_incarnation(state));
+        let (node, incarnation) = (state.cluster.me(), state.cluster.incarnation().unwrap_or(0));
         let record = Unfinished { task: turn.task, node, incarnation, request, gathered };
         let is_taken = turn.propose(map, record.stored_with(&Regions::of(map))).await?;
         Ok(is_taken.then_some(turn))

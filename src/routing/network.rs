@@ -87,6 +87,6 @@ impl Network for Links {
     }
 
     fn unix_ns(&self) -> u64 {
-        crate::state::unix_ns().max(0) as u64
+        crate::state::time::unix_time().as_nanos() as u64
     }
 }

@@ -206,6 +206,11 @@ impl Cluster {
         Some(Identity { tls: self.tls.read().clone(), ..identity })
     }
 
+    /// The number of this process among those of its node, once it has credentials.
+    pub(crate) fn incarnation(&self) -> Option<u64> {
+        self.identity.read().as_ref().map(|identity| identity.incarnation)
+    }
+
     /// Sets whether and how new links are encrypted.
     pub fn encrypt(&self, tls: Option<Tls>) {
         *self.tls.write() = tls;

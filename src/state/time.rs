@@ -7,7 +7,7 @@
 use crate::process::uptime_ns;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The value of [`BASE_NS`] while the system's clock is used.
 const NO_BASE: i64 = i64::MIN;
@@ -35,6 +35,11 @@ pub fn unix_ns() -> i64 {
         base_ns => base_ns.saturating_add_unsigned(uptime_ns()),
     };
     now_ns.saturating_add(moved_ns())
+}
+
+/// The same as the time since 1970.
+pub(crate) fn unix_time() -> Duration {
+    Duration::from_nanos(unix_ns().max(0) as u64)
 }
 
 /// How far the clock is shifted, in ns.

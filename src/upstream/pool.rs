@@ -9,9 +9,11 @@ use crate::client::pipeline::{Dialect, Failure, Pipeline, Purpose};
 use crate::client::{Address, Endpoint};
 use crate::config::passwords;
 use crate::config::upstream::{Kind, Settings};
+use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
 use crate::state::upstream::Upstream;
+use crate::state::warm::ServerId;
 use crate::worker::tasks::spawn_local;
 use smallvec::{SmallVec, smallvec};
 use std::cell::{Cell, Ref, RefCell};
@@ -111,6 +113,8 @@ pub(crate) struct Pool {
     /// Whether a server has answered in RESP2 where RESP3 was asked for.
     pub(super) lacks_resp3: Rc<Cell<bool>>,
     pub(super) commands: KnownCommands,
+    /// For the servers that are known to have lost keys, the Unix time in ms until which they may have.
+    pub(super) lossy_until_ms: RefCell<VecMap<ServerId, i64>>,
 }
 
 impl Pool {
@@ -125,6 +129,7 @@ impl Pool {
             rearranged: watch::Sender::new(()),
             lacks_resp3: Rc::default(),
             commands: KnownCommands::default(),
+            lossy_until_ms: RefCell::default(),
             servers: RefCell::default(),
             slots: settings.kind.is_discovered().then(|| Slots::new(settings.servers.len())),
             upstream,

@@ -73,7 +73,7 @@ impl Holding {
         unreplicated: u64,
         now_ns: u64,
     ) {
-        let is_limited = Scope::all(state).next().is_some();
+        let is_limited = Scope::is_any_limited(state);
         let before = self.counted.replace((map.version, is_limited));
         if before != self.counted {
             self.has_predecessor |= has_predecessor(state, map, me, before.is_none());
@@ -116,7 +116,7 @@ impl Holding {
 
     /// The settings that write off the members that have been away for too long, and that remove outdated marks.
     pub(super) fn write_offs(&self, state: &State, map: &Metadata, now_ns: u64) -> Settings {
-        let is_limited = Scope::all(state).next().is_some();
+        let is_limited = Scope::is_any_limited(state);
         let overdue =
             self.awaited.iter().filter(|(_, since_ns)| is_limited && is_overdue(state, **since_ns, now_ns));
         let members = overdue.filter_map(|(node, _)| map.members.get(node));

@@ -59,7 +59,7 @@ pub(crate) async fn finish_abandoned(worker: Rc<Worker>) {
             cluster.newer(map.version).await;
             continue;
         };
-        if cluster.has_lease() && cluster.is_known_to(&map) {
+        if cluster.is_up_to_date(&map) {
             sighting.note(&record, &map, unix_ms());
         }
         if let Some(turn) = Turn::take_over(&net, &map, &record).await {

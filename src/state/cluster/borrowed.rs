@@ -159,8 +159,7 @@ pub(crate) fn without(mut map: Metadata, me: NodeId) -> Metadata {
 impl Cluster {
     /// Whether `map` is borrowed: it names an earlier process of this node.
     pub(crate) fn is_borrowed(&self, map: &Metadata) -> bool {
-        let process = self.identity.read().as_ref().map(|identity| identity.incarnation);
-        map.members.get(&self.me()).zip(process).is_some_and(|(me, process)| me.incarnation != process)
+        map.members.get(&self.me()).zip(self.incarnation()).is_some_and(|(me, own)| me.incarnation != own)
     }
 
     /// [`Cluster::note_settled`] for a borrowed map. The node [is learning](Cluster::is_learning) still, and changes no setting.

@@ -119,7 +119,12 @@ impl Cluster {
     /// Whether `map` names this process as a member, and is therefore later than all that the node had on its disk.
     pub(crate) fn is_known_to(&self, map: &Metadata) -> bool {
         let known = map.members.get(&self.me()).map(|member| member.incarnation);
-        known.is_some() && known == self.identity().map(|own| own.incarnation)
+        known.is_some() && known == self.incarnation()
+    }
+
+    /// Whether this node's `map` is the cluster's, and not one from its disk or from before it was cut off.
+    pub(crate) fn is_up_to_date(&self, map: &Metadata) -> bool {
+        self.has_lease() && self.is_known_to(map)
     }
 
     /// Has all members agree on `settings`.

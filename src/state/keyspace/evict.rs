@@ -243,7 +243,7 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     let Some(mut pool) = eviction.pool.try_lock() else {
         return if eviction.stuck_under.load(Relaxed) == policy { Room::None } else { Room::Wanted };
     };
-    let spared = if scope.evicts(state) { copies::spared(state, scope) } else { 0 };
+    let spared = if scope.evicts(state) { copies::grant_excess(state, scope) } else { 0 };
     let excess = || excess().saturating_sub(spared);
     // The previous eviction may have left an excess that is tolerated.
     let is_borne = now_ms < eviction.borne_until_ms.load(Relaxed);
@@ -494,7 +494,7 @@ fn take_owed(state: &State, scope: Scope) -> usize {
             .filter(|max| *max != 0)
             .map_or(0, |max| node_bytes(state).saturating_sub(max))
     };
-    let excess = scope.excess(state).max(of_node()).saturating_sub(copies::spared(state, scope));
+    let excess = scope.excess(state).max(of_node()).saturating_sub(copies::grant_excess(state, scope));
     let part = (excess / (state.config.size(id::COPIES) + 1)).max(scope.limit(state) / SMALL_EXCESS_DIVISOR);
     let all = all.min(excess);
     if all > part {

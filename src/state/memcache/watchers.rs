@@ -3,7 +3,7 @@
 //! Lines have memcached's format: `ts=<Unix time> gid=<number> type=<what> ...`.
 
 use crate::state::clients::{ClientShared, Mail, client_flag};
-use crate::state::unix_ns;
+use crate::state::time::unix_time;
 use crate::store::entry::{Entry, Mark, ValueRef};
 use crate::store::table::Keyed;
 use parking_lot::RwLock;
@@ -12,7 +12,6 @@ use shoal_protocol::resp::Output;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::Duration;
 
 /// The number of unread bytes beyond which a connection misses lines.
 const BACKLOG: usize = 256 * 1024;
@@ -122,7 +121,7 @@ impl Watchers {
     }
 
     fn tell(&self, topic: Topic, what: impl Display, key: Option<&[u8]>, more: impl Display) {
-        let at = Duration::from_nanos(unix_ns().max(0) as u64);
+        let at = unix_time();
         let mut line = Output::default();
         let gid = self.lines.fetch_add(1, Ordering::Relaxed) + 1;
         // Memcached does not pad the fraction with leading zeros either.

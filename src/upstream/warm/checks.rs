@@ -8,11 +8,10 @@ use crate::config::upstream::Kind;
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::stats::WorkerStats;
-use crate::state::warm::{Fetch, Fetches, Outcome, Refusal, ServerId};
+use crate::state::warm::{Fetch, Fetches, Outcome, Refusal};
 use crate::state::{State, unix_ms};
 use crate::transaction::Net;
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target};
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -91,15 +90,14 @@ pub(super) async fn at_redis(state: &State, pool: Rc<Pool>, target: &Target, fet
 /// The outcome of the check of a key that none of the `asked` servers has, which were given all keys from `mirrored_ms` on.
 /// A server that has restarted or evicted may have lost it, and then the snapshot has the last copy.
 pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) -> Outcome {
-    // A server that is known to have lost keys is not asked again for each of them.
-    thread_local!(static KNOWN_MS: RefCell<Vec<(ServerId, i64)>> = const { RefCell::new(Vec::new()) });
     let kept = Outcome::Lacking { is_deleted: false };
     if asked.is_empty() || mirrored_ms == 0 {
         return kept;
     }
     for target in asked {
         let server = identity(pool, target);
-        if KNOWN_MS.with_borrow(|known| known.iter().any(|it| it.0 == server && it.1 > mirrored_ms)) {
+        // A server that is known to have lost keys is not asked again for each of them.
+        if pool.lossy_until_ms.borrow().get(&server).is_some_and(|until_ms| *until_ms > mirrored_ms) {
             return kept;
         }
         let Ok(past) = past_of(pool, target).await else {
@@ -107,10 +105,7 @@ pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) ->
         };
         let intact_ms = past.started_ms.filter(|_| past.evictions == Some(0)).unwrap_or(i64::MAX);
         if intact_ms > mirrored_ms {
-            KNOWN_MS.with_borrow_mut(|known| {
-                known.retain(|(other, _)| *other != server);
-                known.push((server, intact_ms));
-            });
+            pool.lossy_until_ms.borrow_mut().insert(server, intact_ms);
             return kept;
         }
     }

@@ -77,8 +77,9 @@ impl Copies {
     }
 }
 
-/// By how many bytes `scope` may exceed its limit without evicting, as copies are about to free that much.
-pub(super) fn spared(state: &State, scope: Scope) -> usize {
+/// Grants `scope` some bytes beyond its limit without evicting, as copies are about to free that much. The first call under a
+/// lowered limit fixes how many, since a write may come before the reconciler has seen that limit.
+pub(super) fn grant_excess(state: &State, scope: Scope) -> usize {
     let (copies, limit) = (&state.eviction.copies, scope.limit(state));
     let moving = if copies.are_moving.load(Relaxed) { limit / MOVING_DIVISOR } else { 0 };
     if scope != Scope::Shared {
@@ -161,7 +162,7 @@ pub(crate) fn room(state: &State, claim: Claim) -> u64 {
 
 fn room_with_headroom(state: &State, claim: Claim) -> u64 {
     let on_disk = state.cluster.disk.free_bytes().filter(|_| state.log.is_on() || has_rules(&state.config));
-    if on_disk.is_none() && Scope::all(state).next().is_none() {
+    if on_disk.is_none() && !Scope::is_any_limited(state) {
         return u64::MAX;
     }
     let bytes = node_bytes(state);

@@ -76,6 +76,11 @@ impl Scope {
         members(state.caches.limited()).map(Scope::Cache).chain(shared)
     }
 
+    /// Whether any scope has a limit.
+    pub(crate) fn is_any_limited(state: &State) -> bool {
+        Scope::all(state).next().is_some()
+    }
+
     /// Databases among which its own are.
     pub(super) fn range(self, state: &State) -> Range<usize> {
         match self {
