@@ -22,13 +22,16 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(state: Arc<State>) {
     let mut absence = Absence::default();
     let mut swept: Option<Instant> = None;
+    let mut has_warned = false;
     loop {
         tokio::time::sleep(until_due(INTERVAL)).await;
         let Some(unleased) = absence.look(&state) else {
-            swept = None;
+            (swept, has_warned) = (None, false);
             continue;
         };
-        if swept.is_none() {
+        // A new node fails health checks too, but logs by itself what it waits for.
+        if !has_warned && !absence.is_of_new_node(&state) {
+            has_warned = true;
             tracing::warn!("this node is cut off: it fails health checks, and lets its clients go");
         }
         if swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {

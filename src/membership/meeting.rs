@@ -14,7 +14,7 @@ use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, HANDSHAKE_TIMEOUT, Purpose};
 use crate::worker::tasks::spawn_local;
 use serde::{Deserialize, Serialize};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 use std::time::Duration;
@@ -53,9 +53,14 @@ impl Membership {
     }
 
     /// Takes up the meetings of an earlier process that has begun to join.
-    pub(super) fn recall_meetings(&self) {
-        let seeds = std::fs::read_to_string(self.dir.join(SEEDS_FILE)).unwrap_or_default();
-        self.met.borrow_mut().extend(seeds.lines().map(String::from));
+    pub(super) fn recall_meetings(&self) -> Result<(), String> {
+        let path = self.dir.join(SEEDS_FILE);
+        match std::fs::read_to_string(&path) {
+            Ok(seeds) => self.met.borrow_mut().extend(seeds.lines().map(String::from)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
+        }
+        Ok(())
     }
 
     /// Removes the file of seeds, as this node is a member now, or alone.

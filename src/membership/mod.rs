@@ -250,8 +250,10 @@ impl Membership {
         spawn_local(Rc::clone(&self).recover_for_admins());
         spawn_local(Rc::clone(&self).watch_zones());
         spawn_local(crate::transport::renewal::run(Arc::clone(&self.state)));
-        if setup.owner.is_some() {
-            self.recall_meetings();
+        if setup.owner.is_some()
+            && let Err(why) = self.recall_meetings()
+        {
+            return self.state.fail(format!("{why}. Remove the file, and name a member in `join`"));
         }
         if !setup.join.is_empty() || !self.met.borrow().is_empty() {
             self.join(&setup.join).await;

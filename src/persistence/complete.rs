@@ -42,7 +42,7 @@ pub(super) fn is_noted(state: &State) -> bool {
 /// Removes the note, as writes may follow from now on.
 pub(super) fn forget(state: &State) -> Result<(), String> {
     let path = note_path(state);
-    if !path.exists() {
+    if path.try_exists().is_ok_and(|exists| !exists) {
         return Ok(());
     }
     fs::remove_file(&path)

@@ -153,6 +153,14 @@ fn a_meeting_goes_on_after_a_restart() {
     assert!(reply.is_none_or(|reply| reply.is_error()));
     host.kill();
     host.args.clear();
+    let path = host.dir.join("shoal-cluster.seeds");
+    let sample = include_str!("samples/shoal-cluster-1.seeds")
+        .replace("127.0.0.1:6379", &seed.resp_addr().to_string());
+    assert_eq!(std::fs::read_to_string(&path).expect("it names the seed"), sample);
+    // A file that could not be read counted as missing, so the node waited for ever again.
+    std::fs::write(&path, b"\xff").expect("written");
+    assert!(host.refuses_to_start().contains("shoal-cluster.seeds"), "{}", host.log());
+    std::fs::write(&path, sample).expect("written");
     host.spawn();
     cluster.await_that("it has joined", || says(&mut host.server().connect(), "GET k") == r#""v""#);
 }

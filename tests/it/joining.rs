@@ -216,10 +216,7 @@ fn start_together(values: [Option<&str>; 3]) -> Option<Vec<Host>> {
         host.args.extend(["--join".into(), seeds.clone()]);
     }
     hosts.iter_mut().for_each(Host::spawn);
-    harness::eventually_within(ENDS, "all have joined", || {
-        let status = says(&mut hosts[0].server().connect(), "CLUSTER STATUS");
-        status.contains("left to do: nothing") && status.matches("  up  ").count() == 3
-    });
+    harness::eventually_within(ENDS, "all have joined", || hosts[0].sees_at_rest(3));
     Some(hosts)
 }
 
@@ -249,9 +246,23 @@ fn a_backup_comes_before_a_log() {
     hosts[1].kill();
     hosts.iter_mut().for_each(|host| host.args.extend(["--join".into(), seeds.clone()]));
     hosts.iter_mut().for_each(Host::spawn);
-    harness::eventually_within(ENDS, "both have joined", || {
-        let status = says(&mut hosts[1].server().connect(), "CLUSTER STATUS");
-        status.contains("left to do: nothing") && status.matches("  up  ").count() == 2
-    });
+    harness::eventually_within(ENDS, "both have joined", || hosts[1].sees_at_rest(2));
     assert_eq!(says(&mut hosts[1].server().connect(), "GET k"), r#""saved""#);
+}
+
+/// It logged that it was cut off, from a cluster that did not exist yet.
+#[test]
+fn a_node_that_waits_for_a_founder_is_not_said_to_be_cut_off() {
+    const WARNING: &str = "this node is cut off";
+    let lease = ["--cluster-lease-time", "2000"];
+    let (Some(mut founder), Some(mut early)) = (Host::new(&lease), Host::new(&lease)) else { return };
+    early.args.extend(["--join".into(), founder.place.addr.to_string()]);
+    early.spawn();
+    let ping = || says(&mut early.server().connect(), "PING");
+    harness::eventually_within(ENDS, "it fails health checks", || ping().starts_with("-CLUSTERDOWN"));
+    founder.spawn();
+    harness::eventually_within(ENDS, "it has joined", || ping() == "+PONG");
+    assert!(!early.log().contains(WARNING), "{}", early.log());
+    founder.kill();
+    harness::eventually_within(ENDS, "it is cut off", || early.log().contains(WARNING));
 }

@@ -14,6 +14,8 @@ const MAX_STEP: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct Absence {
     length: Duration,
+    /// The part of it in which the node had yet to find a cluster.
+    searching: Duration,
     lease_epoch: u64,
     seen_ns: u64,
 }
@@ -31,6 +33,8 @@ impl Absence {
         } else {
             self.length += MAX_STEP.min(Duration::from_nanos(now_ns.saturating_sub(self.seen_ns)));
         }
+        let has_cluster = cluster.identity.read().as_ref().is_some_and(|identity| identity.cluster != 0);
+        self.searching = if has_cluster { self.searching.min(self.length) } else { self.length };
         self.lease_epoch = lease_epoch;
         self.seen_ns = now_ns;
         let is_cut_off = self.length >= ELECTION_TIME + cluster.lease_time();
@@ -38,6 +42,11 @@ impl Absence {
             state.config.switches.set(Features::CUT_OFF, is_cut_off);
         }
         is_cut_off.then_some(self.length)
+    }
+
+    /// Whether the node would not be cut off but for the time that it has waited for a cluster to join.
+    pub(crate) fn is_of_new_node(&self, state: &State) -> bool {
+        self.length < self.searching + ELECTION_TIME + state.cluster.lease_time()
     }
 }
 

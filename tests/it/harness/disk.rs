@@ -146,6 +146,12 @@ impl Host {
         self.server.as_ref().expect("it runs")
     }
 
+    /// Whether its status says that so many members are `up`, and that nothing is left to move.
+    pub fn sees_at_rest(&self, up: usize) -> bool {
+        let status = says(&mut self.server().connect(), "CLUSTER STATUS");
+        status.contains("left to do: nothing") && status.matches("  up  ").count() == up
+    }
+
     /// Kills the process.
     pub fn kill(&mut self) {
         self.server = None;
@@ -197,6 +203,16 @@ impl Host {
     /// Makes the sample of this name the node's log.
     pub fn restore_log(&self, sample: &str) {
         copy_log(&Path::new(SAMPLES).join(sample), &self.dir.join(LOG_DIR));
+    }
+
+    /// Makes the node's `file` the sample of this name.
+    pub fn keep_file(&self, file: &str, sample: &str) {
+        fs::copy(self.dir.join(file), Path::new(SAMPLES).join(sample)).expect("copied");
+    }
+
+    /// Makes the sample of this name the node's `file`.
+    pub fn restore_file(&self, file: &str, sample: &str) {
+        fs::copy(Path::new(SAMPLES).join(sample), self.dir.join(file)).expect("copied");
     }
 
     /// The files of the log's records.

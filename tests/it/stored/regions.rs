@@ -72,7 +72,7 @@ fn write_samples_of_member() -> Option<()> {
     let records = fs::read(&host.records()[0]).expect("a log");
     assert!(records.windows(effect.len()).any(|bytes| bytes == effect), "no commit in one phase");
     host.keep_log(LOG);
-    fs::copy(host.dir.join("dump.rdb"), sample(SNAPSHOT)).expect("a snapshot");
+    host.keep_file("dump.rdb", SNAPSHOT);
     gzip("-9nc", &host.dir.join("shoal-cluster.redb"), &sample(METADATA));
     Some(())
 }
@@ -88,7 +88,7 @@ fn the_snapshot_and_the_log_of_a_member_with_regions() {
         if has_log {
             host.restore_log(LOG);
         } else {
-            fs::copy(sample(SNAPSHOT), host.dir.join("dump.rdb")).expect("a sample");
+            host.restore_file("dump.rdb", SNAPSHOT);
         }
         if is_member {
             gzip("-dc", &sample(METADATA), &host.dir.join("shoal-cluster.redb"));
