@@ -296,10 +296,45 @@ fn quotas_hold_as_much_when_one_node_gets_more_memory_or_less() {
     );
     write_sessions(&mut cluster.nodes[0].connect(), 0..950);
     for mb in [70, 20] {
-        let reply = cluster.nodes[0].connect().line(&format!("CONFIG SET maxmemory {mb}mb")).unwrap();
-        assert_eq!(reply.to_string(), "+OK");
-        cluster.await_that("the limit is known", || cluster.status().contains(&format!(" {mb} MB")));
-        cluster.settle(3);
+        set_limit(&cluster, 0, mb);
         assert_keys(&cluster, 950);
     }
+}
+
+/// The quota grew only with the node's copies, of which it had all before. But it now served four fifths of the keys.
+#[test]
+fn a_quota_without_replicas_grows_with_the_partitions_that_a_node_serves() {
+    let cache = ["--cache", "pages", "db=0", "maxmemory=3mb", "policy=allkeys-lru", "replicated=no"];
+    let cluster = Cluster::start_with(
+        2,
+        &[&["--cluster-lease-time", "5000", "--maxmemory", "40mb"], &cache[..]].concat(),
+    );
+    let mut client = cluster.nodes[0].connect();
+    write_sessions(&mut client, 0..1100);
+    set_limit(&cluster, 0, 160);
+    write_sessions(&mut client, 1100..1200);
+    assert_keys(&cluster, 1200);
+}
+
+#[test]
+fn a_small_node_whose_limit_is_lowered_evicts_nothing_that_fits_elsewhere() {
+    let directives =
+        ["--cluster-lease-time", "5000", "--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
+    let cluster = Cluster::start_with(4, &directives);
+    let mut client = cluster.nodes[0].connect();
+    (0..65).for_each(|batch| write_sessions(&mut client, batch * 100..(batch + 1) * 100));
+    set_limit(&cluster, 3, 10);
+    let small = &cluster.nodes[3];
+    cluster.await_that("it is within its limit", || {
+        used_memory(small) < (10 << 20) + figure(small, "mem_not_counted_for_evict")
+    });
+    assert_keys(&cluster, 6500);
+}
+
+/// Gives the node `at` a limit of so many MB, and waits until the partitions are placed for that.
+fn set_limit(cluster: &Cluster, at: usize, mb: usize) {
+    let reply = cluster.nodes[at].connect().line(&format!("CONFIG SET maxmemory {mb}mb")).unwrap();
+    assert_eq!(reply.to_string(), "+OK");
+    cluster.await_that("the limit is known", || cluster.status().contains(&format!(" {mb} MB")));
+    cluster.settle(cluster.nodes.len());
 }

@@ -53,6 +53,8 @@ pub(super) struct Holding {
     pub(super) held: usize,
     pub(super) involved: usize,
     share: usize,
+    /// How many partitions it should serve when all members are there.
+    served_share: usize,
     usual: usize,
     due: usize,
     /// By how many copies `due` may be too low.
@@ -148,18 +150,19 @@ impl Holding {
         if self.is_at_rest && !self.is_sparing {
             self.when_at_rest = Some(self.held);
         }
-        let share_among = |nodes: &[NodeId]| {
+        let share_among = |nodes: &[NodeId], copies: usize| {
             let partitions = map.partitions.len();
-            let shares = capacity::shares(map, nodes, partitions * map.copies.min(nodes.len()), partitions);
+            let shares = capacity::shares(map, nodes, partitions * copies.min(nodes.len()), partitions);
             shares.get(&me).copied().unwrap_or(0)
         };
-        self.share = share_among(&holders);
+        self.share = share_among(&holders, map.copies);
+        self.served_share = share_among(&holders, 1);
         // A node that has just come holds nothing, although no copy is missing.
         self.usual = self.held_when_complete().unwrap_or(0).max(self.share);
         let expected: Vec<NodeId> =
             holders.into_iter().filter(|node| !absence::is_written_off(map, *node)).collect();
         // If its share is about what it was, even one more copy is another node's.
-        let share = share_among(&expected);
+        let share = share_among(&expected, map.copies);
         let before = self.when_at_rest.filter(|held| held + UNEVEN_COPIES >= share);
         (self.due, self.doubt) = before.map_or((share, UNEVEN_COPIES), |held| (held, 0));
         // The primary must have the partition, and be going to keep it.
@@ -223,17 +226,21 @@ impl Holding {
         is_replicated: bool,
     ) -> Option<u64> {
         let own_quota = state.caches.quota(db) as u64;
-        let for_size = self.for_larger_share(map, own_quota);
+        // A share that has just shrunk is still here.
+        let share = if self.is_at_rest { self.share } else { self.share.max(self.usual.min(self.involved)) };
+        let for_size = for_larger_share(map, own_quota, share, map.copies);
         let quota = own_quota.saturating_add(for_size);
-        let mut count = self.involved;
+        let (mut count, mut least) = (self.involved, for_size);
         if !is_replicated {
             // Only primaries have its keys.
             let led = map.partitions.iter().filter(|a| a.primary() == Some(me) || a.hand_over == Some(me));
             let stands_in = self.is_short_of_primaries || !self.is_at_rest;
             count = if stands_in { led.count() * map.copies } else { 0 };
+            // A node that has a copy of every partition still serves more of them for more memory.
+            least = least.max(for_larger_share(map, own_quota, self.served_share, 1));
         }
         if count <= self.usual.min(self.due) {
-            return Some(for_size);
+            return Some(least);
         }
         // A queue may be one key, so numbers of partitions say little. Another node has had one quota at most.
         let mut measured = 0;
@@ -252,17 +259,16 @@ impl Holding {
         };
         // Once a member is written off, only what cannot be evicted needs more room.
         let for_others = beyond(self.due).max(copies::kept_in_cache(state, db, beyond(self.usual)));
-        Some(for_size.saturating_add(for_others))
+        Some(for_size.saturating_add(for_others).max(least))
     }
+}
 
-    /// By how many bytes a `quota` grows at a node that has more memory than others, and so more than an even share of each cache.
-    fn for_larger_share(&self, map: &Metadata, quota: u64) -> u64 {
-        let holders = absence::holders(map).len().max(1);
-        let even = (map.partitions.len() * map.copies.min(holders)).div_ceil(holders).max(1);
-        // A share that has just shrunk is still here.
-        let count = if self.is_at_rest { self.share } else { self.share.max(self.usual.min(self.involved)) };
-        (u128::from(quota) * count.saturating_sub(even) as u128 / even as u128) as u64
-    }
+/// By how many bytes a `quota` grows at a node that has more memory than others, and so more than an even `share` of a cache
+/// with so many `copies`.
+fn for_larger_share(map: &Metadata, quota: u64, share: usize, copies: usize) -> u64 {
+    let holders = absence::holders(map).len().max(1);
+    let even = (map.partitions.len() * copies.min(holders)).div_ceil(holders).max(1);
+    (u128::from(quota) * share.saturating_sub(even) as u128 / even as u128) as u64
 }
 
 /// Whether the map tells of a process that had no higher limit than node `me`, and whose copies it may get. In the first map that
