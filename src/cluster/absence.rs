@@ -76,6 +76,15 @@ mod tests {
     }
 
     #[test]
+    fn the_sample_is_read() {
+        let (mut map, sample) = (three(), include_bytes!("../../tests/it/samples/written-off-1.record"));
+        admit(&mut map, Member { incarnation: 3000, ..member(4) });
+        map.apply(Change::Down(4));
+        map.apply(Change::Set(vec![Key::WrittenOff(4).entry(Some(sample.to_vec()))]));
+        assert!(is_written_off(&map, 4));
+    }
+
+    #[test]
     fn nobody_waits_for_a_member_whose_address_another_has_taken() {
         let mut map = three();
         map.apply(Change::Down(3));

@@ -78,3 +78,17 @@ pub(crate) fn current(map: &Metadata) -> VecMap<NodeId, Record> {
 pub fn is_on(map: &Metadata, node: NodeId) -> bool {
     current(map).contains_key(&node)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::Change;
+
+    #[test]
+    fn the_sample_is_read() {
+        let (mut map, sample) =
+            (Metadata::default(), include_bytes!("../../tests/it/samples/probation-1.record"));
+        map.apply(Change::Set(vec![Key::Probation(1).entry(Some(sample.to_vec()))]));
+        assert_eq!(records(&map)[&1], Record { losses: 3, probations: 2, cause: Some(Cause::Slow) });
+    }
+}

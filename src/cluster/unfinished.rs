@@ -110,6 +110,16 @@ mod tests {
     }
 
     #[test]
+    fn the_sample_is_read() {
+        let (mut map, sample) =
+            (Metadata::default(), include_bytes!("../../tests/it/samples/unfinished-1.record"));
+        assert!(is_accepted(&mut map, vec![Key::Unfinished.entry(Some(sample.to_vec()))]));
+        let request = ["CACHE", "DROP", "jobs"].map(Vec::from).into();
+        let record = Unfinished { task: 1000, node: 2, incarnation: 3000, request, gathered: vec![4] };
+        assert_eq!(Unfinished::of(&map), Some(record));
+    }
+
+    #[test]
     fn its_end_dissolves_only_its_own_regions() {
         let (mut map, mut table) = (Metadata::default(), Regions::default());
         for (db, prefix) in [(2, ""), (3, ""), (3, "jobs:")] {

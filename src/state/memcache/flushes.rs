@@ -45,3 +45,15 @@ impl State {
         flushes.extend(valid.copied());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sample_is_read() {
+        let sample = include_bytes!("../../../tests/it/samples/flushes-1.record");
+        let settings = Stored::from([Key::DelayedFlushes.entry(Some(sample.to_vec()))]);
+        assert_eq!(schedule(&settings), [(2, 4_102_444_800_000)]);
+    }
+}
