@@ -118,6 +118,7 @@ fn replace(keys: &mut Keys, key: &[u8], document: Json, event: &'static str) {
     let expires_at = keys.peek(key).and_then(|entry| entry.expires_at());
     keys.put_object(key, document.into_object(), expires_at);
     keys.modified(notify::MODULE, event, key);
+    keys.note_replaced(key);
 }
 
 /// The document with `value` at `path`; `None` if there is nothing to do.
@@ -209,6 +210,7 @@ fn json_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         if existed {
             keys.discard(key, cx.state.config.flag(id::LAZYFREE_LAZY_USER_DEL));
             keys.modified(notify::MODULE, "json.del", key);
+            keys.note_replaced(key);
         }
         keys.note_delete(key, existed);
         return reply::count(cx.out, existed.into());

@@ -28,7 +28,7 @@ pub(super) enum Touch {
     Edited,
     /// It has changed the value in another way.
     Changed,
-    /// It has stored a string, or deleted the key.
+    /// It has stored a string or a whole document, or deleted the key.
     Replaced,
 }
 
@@ -183,11 +183,20 @@ impl Keys<'_> {
     fn note_written(&mut self, key: &[u8], touch: Touch) {
         let db = self.db;
         if let Some(at) = self.warm_at(db, key) {
-            if touch == Touch::Edited && self.held[at].1.suspects(db, key) {
-                self.rare().written.edited_suspects.insert((db, key.into()));
-            }
             let (known, _) = self.rare().written.keys.entry((db, key.into())).or_insert((touch, None));
             *known = touch.max(*known);
+            if touch == Touch::Edited && *known != Touch::Replaced && self.held[at].1.suspects(db, key) {
+                self.rare().written.edited_suspects.insert((db, key.into()));
+            }
+        }
+    }
+
+    /// Notes that nothing is left of the old value of `key`, although the command has announced the same event as for an edit.
+    pub(crate) fn note_replaced(&mut self, key: &[u8]) {
+        let db = self.db;
+        if self.has_written() && self.rare().written.keys.contains_key(&(db, key.into())) {
+            self.rare().written.edited_suspects.remove(&(db, key.into()));
+            self.note_written(key, Touch::Replaced);
         }
     }
 

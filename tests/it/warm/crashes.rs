@@ -1,5 +1,9 @@
 //! A node that starts from a snapshot has older keys than the servers, and must not write those back.
 
+mod failovers;
+mod modules;
+mod stored;
+
 use super::relay::{Mode, Relay};
 use super::{
     COPY_ALL, ask, assert_refused, await_sync, check, contents, figure, memcached, redis, run, set_upstream,
@@ -30,6 +34,16 @@ fn host(kind: &str, old: SocketAddr) -> Option<Host> {
     Host::new(&Vec::from_iter(directives.split(' ')))
 }
 
+/// So many of them in front of a Redis, which run and have joined the first.
+fn started(nodes: usize, old: SocketAddr) -> Option<Vec<Host>> {
+    let mut hosts = (0..nodes).map(|_| host("redis", old)).collect::<Option<Vec<_>>>()?;
+    let seed = hosts[0].place.addr.to_string();
+    hosts[1..].iter_mut().for_each(|host| host.args.extend(["--join".into(), seed.clone()]));
+    hosts.iter_mut().for_each(Host::spawn);
+    await_status(&hosts);
+    Some(hosts)
+}
+
 fn edit_all(host: &Host, element: &str) {
     EDITS.iter().for_each(|edit| run(host.server(), &[&edit.replace('#', element)]));
 }
@@ -46,11 +60,8 @@ fn crash(hosts: &mut [Host]) {
 /// Waits until the `hosts` serve all keys, and nothing moves.
 fn await_status(hosts: &[Host]) {
     let is_settled = |host: &Host| {
-        let mut client = host.server().connect();
-        let status = says(&mut client, "CLUSTER STATUS");
-        let is_whole =
-            status.contains("left to do: nothing") && status.matches("  up  ").count() == hosts.len();
-        (hosts.len() == 1 || is_whole) && says(&mut client, "DBSIZE").starts_with(':')
+        (hosts.len() == 1 || host.sees_at_rest(hosts.len()))
+            && says(&mut host.server().connect(), "DBSIZE").starts_with(':')
     };
     eventually_within(Duration::from_secs(60), "the nodes serve", || hosts.iter().all(is_settled));
 }
@@ -58,14 +69,7 @@ fn await_status(hosts: &[Host]) {
 /// The next write sent the snapshot's value with its own change, and the elements in between were lost on both sides.
 fn later_writes_and_deletes_outlast_a_crash(nodes: usize) {
     let old = redis();
-    let Some(mut hosts) = (0..nodes).map(|_| host("redis", old.resp_addr())).collect::<Option<Vec<_>>>()
-    else {
-        return;
-    };
-    let seed = hosts[0].place.addr.to_string();
-    hosts[1..].iter_mut().for_each(|host| host.args.extend(["--join".into(), seed.clone()]));
-    hosts.iter_mut().for_each(Host::spawn);
-    await_status(&hosts);
+    let Some(mut hosts) = started(nodes, old.resp_addr()) else { return };
     edit_all(&hosts[0], "1");
     // These lie in all partitions, also in those that are handed over right after the restart.
     let unread = 0..1000;
@@ -190,28 +194,55 @@ fn edits_are_withheld_if_either_side_may_be_right() {
     }
 }
 
+/// Kills a node and its server, so late that the uptime of the next server shows a restart.
+fn kill_both(host: &mut Host, old: &mut Host) {
+    let mut client = host.server().connect();
+    let mut second = || text(&client.line("TIME").expect("a reply").items()[0]);
+    let began = second();
+    eventually("a second passes", || second() != began);
+    host.kill();
+    old.kill();
+}
+
 /// After a power cut, the values of the server's older file replaced those of the snapshot.
 #[test]
 fn a_server_that_has_restarted_replaces_no_value() {
     let Some(mut old) = Host::new(&[]) else { return };
     let Some(mut host) = host("redis", old.place.addr) else { return };
     old.start();
-    let mut client = host.start();
+    host.start();
     run(host.server(), &["RPUSH same 1", "RPUSH newer 1"]);
     await_sync(from_ref(host.server()));
     run(old.server(), &["SAVE"]);
     run(host.server(), &["RPUSH newer 2"]);
     await_sync(from_ref(host.server()));
     run(host.server(), &["SAVE"]);
-    let mut second = || text(&client.line("TIME").expect("a reply").items()[0]);
-    let began = second();
-    eventually("a second passes", || second() != began);
-    host.kill();
-    old.kill();
+    kill_both(&mut host, &mut old);
     let mut theirs = old.start();
     check(&mut host.start(), &[("RPUSH newer 3", ":3"), ("RPUSH same 2", ":2")]);
     check(&mut theirs, &[("LLEN newer", ":1"), ("LLEN same", ":2")]);
     eventually("it is logged", || host.log().contains("may have the later value"));
+}
+
+/// Streams with the same entries counted as equal, so the next edit undid what consumers had done since the snapshot.
+#[test]
+fn a_server_that_has_restarted_keeps_the_progress_of_consumers() {
+    let Some(mut old) = Host::new(&[]) else { return };
+    let Some(mut host) = host("redis", old.place.addr) else { return };
+    old.start();
+    host.start();
+    for request in ["XADD # 1-0 f v", "XGROUP CREATE # g 0", "XREADGROUP GROUP g c STREAMS # >"] {
+        run(host.server(), &[&request.replace('#', "same"), &request.replace('#', "done")]);
+    }
+    await_sync(from_ref(host.server()));
+    run(host.server(), &["SAVE", "XACK done g 1-0"]);
+    await_sync(from_ref(host.server()));
+    run(old.server(), &["SAVE"]);
+    kill_both(&mut host, &mut old);
+    let mut theirs = old.start();
+    host.start();
+    run(host.server(), &["XADD same 2-0 f v", "XADD done 2-0 f v"]);
+    check(&mut theirs, &[("XLEN same", ":2"), ("XPENDING done g - + 9", "[]")]);
 }
 
 /// One withheld key kept all later snapshots of its partition from being checked.

@@ -7,9 +7,10 @@ use crate::state::warm::payment::Change;
 use crate::state::warm::{Fetch, Fetches, Refusal};
 use crate::state::{State, unix_ms};
 use crate::store::digest::Digest;
-use crate::store::entry::Entry;
+use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
+use crate::store::value::Object;
 
 /// How many keys are checked at once in the background.
 const BATCH_KEYS: usize = 64;
@@ -56,7 +57,7 @@ impl Partition {
     /// Ends the check of a key for which upstream has `found` a value that may be older or later. The key is withheld if the
     /// two values differ.
     pub(super) fn keep_own_value(&mut self, state: &State, db: usize, found: &Entry) {
-        let (key, contents) = (found.key(), |entry: &Entry| (Digest::of_value(entry), entry.client_flags()));
+        let key = found.key();
         if self.dbs[db].find(hash(key), key).is_some_and(|own| contents(own) == contents(found)) {
             self.notes(state, db).clear_suspect(key);
         } else {
@@ -140,4 +141,19 @@ impl Partition {
         }
         !keys.iter().any(|key| self.awaits_check(db, key))
     }
+}
+
+/// What is equal for two copies of a value. Times are left out, as they differ between servers.
+fn contents(entry: &Entry) -> impl PartialEq + use<> {
+    // A digest has only the entries of a stream, and not how far they have been read and acknowledged.
+    let progress = if let ValueRef::Object(Object::Stream(stream)) = entry.value() {
+        let groups = stream.groups().iter().map(|(name, group)| {
+            let pending = group.pending().iter().map(|(id, pending)| (*id, pending.consumer.clone()));
+            (name.clone(), group.last_id, Vec::from_iter(pending))
+        });
+        Some((stream.last_id, Vec::from_iter(groups)))
+    } else {
+        None
+    };
+    (Digest::of_value(entry), entry.client_flags(), progress)
 }
