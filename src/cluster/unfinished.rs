@@ -36,7 +36,7 @@ impl Unfinished {
 
     /// Whether the process that carries it out is down, or has been replaced.
     pub(crate) fn has_lost_its_node(&self, map: &Metadata) -> bool {
-        !map.is_up(self.node) || map.members[&self.node].incarnation != self.incarnation
+        !map.runs(self.node, self.incarnation)
     }
 
     /// The settings that store the record and `table`.
@@ -107,6 +107,16 @@ mod tests {
         assert!(is_accepted(&mut map, by(2).stored_with(&table)));
         assert!(!is_accepted(&mut map, by(1).ended_with(table)));
         assert_eq!(Unfinished::of(&map), Some(by(2)));
+    }
+
+    #[test]
+    fn the_sample_is_read() {
+        let (mut map, sample) =
+            (Metadata::default(), include_bytes!("../../tests/it/samples/unfinished-1.record"));
+        assert!(is_accepted(&mut map, vec![Key::Unfinished.entry(Some(sample.to_vec()))]));
+        let request = ["CACHE", "DROP", "jobs"].map(Vec::from).into();
+        let record = Unfinished { task: 1000, node: 2, incarnation: 3000, request, gathered: vec![4] };
+        assert_eq!(Unfinished::of(&map), Some(record));
     }
 
     #[test]
