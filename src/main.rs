@@ -36,7 +36,7 @@ fn main() -> ExitCode {
 
 fn run() -> Result<(), Error> {
     memory::dedicate();
-    // SAFETY: that is the global allocator, and no thread has been started.
+    // SAFETY: that is the global allocator, no thread has been started, and nothing large is allocated.
     unsafe { memory::Mimalloc::install() };
     let config = match shoal::node::check::parse_command_line(std::env::args_os().skip(1))? {
         Startup::Print(text) => {

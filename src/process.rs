@@ -74,15 +74,37 @@ pub(crate) fn allowed_memory() -> io::Result<usize> {
     // SAFETY: `machine` is a struct of the type the call fills in.
     unsafe { libc::sysinfo(&mut machine) };
     let machine = (machine.totalram + machine.totalswap) as usize * machine.mem_unit as usize;
-    let resources = [libc::RLIMIT_DATA, libc::RLIMIT_AS].map(|resource| {
+    // These count what is mapped: also stacks, and the allocator's segments of 32 MB however little they hold.
+    let resources =
+        mapping_limits().into_iter().flatten().map(|bytes| (bytes / 4 * 3).saturating_sub(64 << 20).max(1));
+    let limits = resources.chain([machine, groups::memory_limit()?]);
+    Ok(limits.filter(|bytes| *bytes > 0).min().unwrap_or(usize::MAX))
+}
+
+/// The limits of `ulimit -d` and `ulimit -v`, in bytes.
+pub(crate) fn mapping_limits() -> [Option<usize>; 2] {
+    [libc::RLIMIT_DATA, libc::RLIMIT_AS].map(|resource| {
         let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: 0 };
         // SAFETY: `limit` is a struct of the type the call fills in.
         unsafe { libc::getrlimit(resource, &mut limit) };
-        // These count what is mapped: also stacks, and the allocator's segments of 32 MB however little they hold.
-        usize::try_from(limit.rlim_cur).map_or(0, |bytes| (bytes / 4 * 3).saturating_sub(64 << 20).max(1))
-    });
-    let limits = resources.into_iter().chain([machine, groups::memory_limit()?]);
-    Ok(limits.filter(|bytes| *bytes > 0).min().unwrap_or(usize::MAX))
+        usize::try_from(limit.rlim_cur).ok().filter(|_| limit.rlim_cur != libc::RLIM_INFINITY)
+    })
+}
+
+/// What the system counts against the limits of the process, in bytes.
+pub(crate) struct Footprint {
+    /// Without the pages of files, which the system can take back.
+    pub(crate) resident: usize,
+    /// What `ulimit -d` still allows it to map.
+    pub(crate) mappable: usize,
+}
+
+/// The present [`Footprint`], if the system tells it.
+pub(crate) fn footprint() -> Option<Footprint> {
+    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let field = |at| Some(text.split(' ').nth(at)?.parse::<usize>().ok()? * page_bytes());
+    let mappable = mapping_limits()[0].unwrap_or(usize::MAX).saturating_sub(field(5)?);
+    Some(Footprint { resident: field(1)?.saturating_sub(field(2)?), mappable })
 }
 
 /// Keeps `ulimit -d` from counting the `len` bytes at `address`. It counts private memory as soon as that is mapped, so the
@@ -91,10 +113,7 @@ pub(crate) fn allowed_memory() -> io::Result<usize> {
 /// # Safety
 /// The caller must own these pages, whose contents are lost.
 pub(crate) unsafe fn exempt_from_data_limit(address: usize, len: usize) {
-    let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: 0 };
-    // SAFETY: `limit` is a struct of the type the call fills in.
-    unsafe { libc::getrlimit(libc::RLIMIT_DATA, &mut limit) };
-    if limit.rlim_cur != libc::RLIM_INFINITY {
+    if let [Some(_), _] = mapping_limits() {
         let flags = libc::MAP_FIXED | libc::MAP_SHARED | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
         // SAFETY: the new pages replace only the caller's.
         let mapped =

@@ -79,7 +79,7 @@ impl Connection {
         let for_arguments = if self.waits() { 4 * self.input.len() } else { 3 * self.codec.memory() };
         let needed = more.max(self.codec.missing()) + for_arguments;
         let is_small = self.input.len() + needed <= memory::SMALL_BYTES;
-        (is_small || needed <= memory::room_for_work()) && self.input.try_reserve_exact(more).is_ok()
+        (is_small || needed <= memory::room_before(more)) && self.input.try_reserve_exact(more).is_ok()
     }
 
     /// Ends a connection whose input does not fit, with an error unless earlier requests are still unanswered.

@@ -56,7 +56,7 @@ pub(super) fn spare(held: usize) -> usize {
 
 /// The bytes that a reply or a script may take in all, of which it has `held` so far.
 pub(crate) fn request_limit(held: usize) -> usize {
-    limit(spare(held), counted())
+    limit(spare(held).saturating_sub(super::reserve::waste()), counted())
 }
 
 fn limit(spare: usize, data: usize) -> usize {

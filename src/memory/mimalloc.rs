@@ -5,6 +5,8 @@
 //! segments go to *arenas* that all threads share. The segments of a thread that has ended are *abandoned*, until a thread
 //! that needs one, or the main thread, adopts them.
 
+mod mapped;
+
 use super::Occupancy;
 use ::mimalloc::MiMalloc;
 use libmimalloc_sys as mi;
@@ -34,20 +36,26 @@ unsafe extern "C" {
     fn _mi_segment_collect(segment: *mut c_void, force: bool);
 }
 
-/// mimalloc, but a huge block that grows is not resident twice.
+/// mimalloc, but a huge block that grows is not resident twice, and a process with little memory keeps no large free blocks.
 #[doc(hidden)]
 pub struct Mimalloc;
 
-// SAFETY: all blocks are mimalloc's, and `realloc` keeps their contents.
+// SAFETY: a block's layout tells whether it is mimalloc's or mapped, and `realloc` keeps their contents.
 unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if mapped::takes(layout.size(), layout.align()) {
+            return mapped::map(layout.size());
+        }
         // SAFETY: the caller's contract is the same.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if mapped::takes(layout.size(), layout.align()) {
+            return mapped::map(layout.size());
+        }
         // SAFETY: the caller's contract is the same.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
@@ -55,13 +63,22 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         // SAFETY: the caller's contract is the same.
-        unsafe { MiMalloc.dealloc(at, layout) }
+        unsafe {
+            if mapped::takes(layout.size(), layout.align()) {
+                mapped::unmap(at, layout.size())
+            } else {
+                MiMalloc.dealloc(at, layout)
+            }
+        }
     }
 
     #[inline]
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller's contract is the same, and the block is live.
         unsafe {
+            if mapped::takes(layout.size().max(size), layout.align()) {
+                return mapped::resize(at, layout, size);
+            }
             if layout.size() >= HUGE_BYTES && size > mi::mi_usable_size(at.cast()) {
                 return grow_huge(at, layout, size);
             }
@@ -97,8 +114,10 @@ impl Mimalloc {
     /// Lets the node of this process defragment its memory, and store huge strings where they have arrived.
     ///
     /// # Safety
-    /// The global allocator must be `Counting<Mimalloc>`, and no other thread may run yet.
+    /// The global allocator must be `Counting<Mimalloc>`, no other thread may run yet, and no block may have 256 KB.
     pub unsafe fn install() {
+        // SAFETY: the caller's promise.
+        unsafe { mapped::begin() };
         IS_INSTALLED.store(true, Ordering::Relaxed);
         if !is_known() {
             return;

@@ -16,10 +16,17 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// Work that takes at most so many bytes is paid from the reserve, and not counted ahead.
 pub(crate) const SMALL_BYTES: usize = 256 << 10;
-/// The reserve is one part in this many of the limit. It also covers what the allocator wastes.
+/// The reserve is one part in this many of the limit.
 const RESERVE_DIVISOR: usize = 8;
 const MAX_RESERVE_BYTES: usize = 1 << 30;
+/// The waste is measured again before work of so many bytes, and once the used memory has changed by as much.
+const MEASURED_BYTES: usize = 4 << 20;
+/// The allocator may map this much for the smallest block.
+const SEGMENT_BYTES: usize = 32 << 20;
 
+/// See [`waste`]; and the used bytes when that was measured.
+static WASTE: AtomicUsize = AtomicUsize::new(0);
+static MEASURED_AT: AtomicUsize = AtomicUsize::new(0);
 static RESERVE: AtomicUsize = AtomicUsize::new(0);
 /// The used bytes above which memory is short.
 static SHORT_ABOVE: AtomicUsize = AtomicUsize::new(usize::MAX);
@@ -29,12 +36,29 @@ static IS_SHORT: crossbeam::utils::CachePadded<AtomicBool> =
 /// The bytes of all grants.
 static GRANTED: AtomicUsize = AtomicUsize::new(0);
 
-/// Sizes the reserve for the present limit of the process, and for this `maxmemory`.
+/// Sizes the reserve for the present limit of the process, and for this `maxmemory`. Call it several times a second.
 pub(crate) fn size_reserve(maxmemory: usize) {
     let reserve = reserve_for(allowed(), maxmemory);
     RESERVE.store(reserve, Relaxed);
-    SHORT_ABOVE.store(allowed() - reserve, Relaxed);
+    // An idle node measures nothing, unless it waits for the allocator to return memory.
+    if used().abs_diff(MEASURED_AT.load(Relaxed)) > MEASURED_BYTES || waste() > reserve / 4 {
+        measure_waste();
+    }
+    SHORT_ABOVE.store(allowed().saturating_sub(reserve.max(waste() + reserve / 2)), Relaxed);
     note_used(used());
+}
+
+/// The memory that the system counts beyond what is used, in bytes: mostly freed blocks that the allocator still has.
+pub(super) fn waste() -> usize {
+    WASTE.load(Relaxed)
+}
+
+fn measure_waste() {
+    // The memory of a program that embeds the node is not the node's to judge.
+    let Some(footprint) = super::is_dedicated().then(crate::process::footprint).flatten() else { return };
+    let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
+    WASTE.store(footprint.resident.max(unmappable).saturating_sub(used()), Relaxed);
+    MEASURED_AT.store(used(), Relaxed);
 }
 
 fn reserve_for(allowed: usize, maxmemory: usize) -> usize {
@@ -66,17 +90,26 @@ pub(crate) fn is_critical() -> bool {
 
 /// The bytes that are left until memory is short.
 pub(crate) fn room_for_data() -> usize {
-    spare(0).saturating_sub(RESERVE.load(Relaxed))
+    SHORT_ABOVE.load(Relaxed).saturating_sub(used())
 }
 
 /// The bytes that are left until memory is critical.
 pub(crate) fn room_for_work() -> usize {
-    spare(0).saturating_sub(RESERVE.load(Relaxed) / 2)
+    let reserve = RESERVE.load(Relaxed);
+    spare(0).saturating_sub((reserve / 2).max(waste() + reserve / 4))
+}
+
+/// [`room_for_work`], as exact as work of so many `bytes` needs it.
+pub(crate) fn room_before(bytes: usize) -> usize {
+    if bytes > MEASURED_BYTES {
+        measure_waste();
+    }
+    room_for_work()
 }
 
 /// The bytes that are left for changes which another node has already made.
 pub(crate) fn room_for_replay() -> usize {
-    spare(0).saturating_sub(RESERVE.load(Relaxed) / 4)
+    spare(0).saturating_sub((RESERVE.load(Relaxed) / 4).max(waste()))
 }
 
 /// Memory that is promised to some work until this is dropped, so that other workers do not count on it too.
@@ -88,7 +121,7 @@ impl Grant {
     /// A grant of `bytes`, if they are free.
     #[inline]
     pub(crate) fn of(bytes: usize) -> Option<Grant> {
-        if bytes <= SMALL_BYTES { Some(Grant(0)) } else { Grant::within(bytes, room_for_work()) }
+        if bytes <= SMALL_BYTES { Some(Grant(0)) } else { Grant::within(bytes, room_before(bytes)) }
     }
 
     /// A grant for work that can wait for other grants to end. Such work leaves half of the room to work that cannot.

@@ -21,8 +21,10 @@ pub(crate) fn capped(megabytes: u64, args: &[&str]) -> Server {
     command.args(["--bind", "127.0.0.1", "--workers", "2", "--port", &port.to_string()]).args(args);
     command.args(["--memcached-port", &memcached.to_string(), "--cluster-port", &bus.to_string()]);
     let limit = libc::rlimit { rlim_cur: megabytes << 20, rlim_max: megabytes << 20 };
-    // SAFETY: the closure makes one system call, which only reads `limit`.
+    // SAFETY: each closure makes one system call, which reads at most `limit`.
     unsafe {
+        // Panics and failed allocations then show in the log.
+        command.pre_exec(|| if libc::dup2(1, 2) < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) });
         command.pre_exec(move || match libc::setrlimit(libc::RLIMIT_DATA, &limit) {
             0 => Ok(()),
             _ => Err(std::io::Error::last_os_error()),

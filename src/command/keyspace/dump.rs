@@ -232,6 +232,7 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     entry.set_clock(cx.keys.recorder().restored(options.idle_seconds, options.frequency, now_ms));
     cx.keys.insert(cx.keys.db, entry);
     cx.keys.modified(notify::GENERIC, "restore", key);
+    cx.keys.note_replaced(key);
     Ok(())
 }
 

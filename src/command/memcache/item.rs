@@ -452,8 +452,7 @@ pub(super) fn expire(keys: &mut Keys, key: &[u8], expires_at: Option<i64>) {
     if expires_at.is_some_and(|at_ms| at_ms <= keys.now_ms) {
         discard_expired(keys, key);
     } else if keys.set_expiry(key, expires_at) {
-        let event = if expires_at.is_some() { "expire" } else { "persist" };
-        keys.announce(notify::GENERIC, event, key);
+        keys.announce_expiry(key, expires_at);
     }
 }
 

@@ -48,11 +48,11 @@ pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args)
     if client.multi.is_none() && stays_in_its_input(command, args) {
         cost -= bytes;
     }
-    if cost > memory::room_for_work() || !state.fits_at_other_nodes(bytes) {
+    if cost > memory::room_before(cost) || !state.fits_at_other_nodes(bytes) {
         return Err(error::TAKES_TOO_MUCH.into());
     }
     // The client's node holds the grant of a forwarded request. One that blocks would hold it for ever.
-    if !client.shared.is_detached && !command.flags.has(flag::BLOCKING) {
+    if !client.is_peer() && !client.shared.is_detached && !command.flags.has(flag::BLOCKING) {
         let grant = Grant::in_turn(cost).ok_or(Stop::Hold(Flow::Reserved))?;
         context.client.request.grant.join(grant);
     }

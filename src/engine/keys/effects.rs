@@ -1,6 +1,7 @@
 //! Writes the effects of commands for the replicas of the held partitions.
 
 use super::Keys;
+use crate::config::notify;
 use crate::engine::replay;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Databases};
@@ -9,6 +10,7 @@ use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
 use crate::state::replication::completions::Attempt;
 use crate::state::replication::{exported, logged};
+use crate::store::entry::{Entry, ValueRef};
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -69,6 +71,23 @@ impl<'a> Keys<'a> {
             return self.replicate_as(words.into_iter(), key);
         }
         self.replicate_as(args, key);
+    }
+
+    /// Announces a new expiry that no command describes, and that keeps the key's version. Replicas are not sent a long
+    /// string again for it: a pipeline of such requests would take gigabytes.
+    pub(crate) fn announce_expiry(&mut self, key: &[u8], expires_at: Option<i64>) {
+        let is_only_change = self.state.writes_effects() && !self.has_changed();
+        self.announce(notify::GENERIC, if expires_at.is_some() { "expire" } else { "persist" }, key);
+        let is_long = |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_));
+        if !is_only_change || !self.peek(key).is_some_and(is_long) {
+            return;
+        }
+        match expires_at.map(|at_ms| at_ms.to_string()) {
+            Some(at_ms) => self.replicate_as([b"PEXPIREAT", key, at_ms.as_bytes()].into_iter(), key),
+            None => self.replicate_as([b"PERSIST", key].into_iter(), key),
+        }
+        let db = self.db;
+        self.enter(key).0.note_attachment(db, key);
     }
 
     fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {

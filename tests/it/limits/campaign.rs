@@ -238,6 +238,11 @@ fn peak_mb(node: &Server) -> Option<u64> {
 }
 
 fn assert_sound(node: &Server) {
+    // A panic in a command ends only its connection.
+    let log = std::fs::read_to_string(node.dir().join("log")).unwrap_or_default();
+    if let Some(at) = log.find("panicked at").or_else(|| log.find("memory allocation of")) {
+        panic!("node {}: {:.3000}", node.resp_addr(), &log[at..]);
+    }
     let peak_mb = peak_mb(node).unwrap_or_else(|| panic!("node {} has ended", node.resp_addr()));
     assert!(peak_mb <= LIMIT_MB, "a container would have killed node {}, at {peak_mb} MB", node.resp_addr());
 }
@@ -251,7 +256,6 @@ fn last_lines(cluster: &Cluster) -> String {
 }
 
 fn start_again(cluster: &mut Cluster, seed: u64) {
-    assert!(!cluster.logs().contains("panicked"), "seed {seed}: {}", cluster.logs());
     cluster.nodes.iter().for_each(|node| signal(node, "KILL"));
     for mut node in std::mem::take(&mut cluster.nodes) {
         node.wait(PATIENCE).unwrap();

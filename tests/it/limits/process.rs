@@ -158,3 +158,19 @@ fn scripts_that_wait_for_other_nodes_take_little_memory() {
     clients.iter_mut().for_each(|client| client.send(&["EVAL", script, "0"]).unwrap());
     clients.iter_mut().for_each(|client| assert_eq!(client.recv().unwrap(), Value::Int(1)));
 }
+
+#[test]
+fn a_touch_does_not_log_the_value_again() {
+    let mut node = capped(300, &["--appendonly", "yes"]);
+    node.connect().line("SETRANGE item 20000000 x").unwrap();
+    let version = node.connect_memcached().line("mg item c").unwrap();
+    let (mut stream, mut replies) = (raw(node.memcached_addr()), String::new());
+    write!(stream, "{}quit\r\n", "touch item 0\r\ntouch item 9000\r\n".repeat(50)).unwrap();
+    stream.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, "TOUCHED\r\n".repeat(100));
+    signal(&node, "KILL");
+    node.wait(PATIENCE).unwrap();
+    let node = node.start_again().unwrap();
+    eventually("it has its expiry", || node.connect().line("TTL item").unwrap().int() > Some(8000));
+    assert_eq!(node.connect_memcached().line("mg item c").unwrap(), version);
+}
