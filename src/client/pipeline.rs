@@ -32,6 +32,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_UNSENT_BYTES: usize = 256 << 20;
 const MAX_WAITING: usize = 1 << 20;
 
+/// Whether no request may be queued behind so many `unsent` bytes.
+fn is_too_much(unsent: usize) -> bool {
+    unsent > MAX_UNSENT_BYTES || !crate::memory::may_copy(unsent)
+}
+
 /// What a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
@@ -235,7 +240,7 @@ impl Pipeline {
         let refusal = match &queue.down {
             _ if stats.is_down() => Some(Failure::new(false, stats.why_down.lock().as_str())),
             Some((until, failure)) if ticket.asked < *until => Some(failure.clone()),
-            _ if end - queue.sent > MAX_UNSENT_BYTES || queue.waiting.len() > MAX_WAITING => {
+            _ if is_too_much(end - queue.sent) || queue.waiting.len() > MAX_WAITING => {
                 Some(Failure::new(false, format!("{name}: too many requests are waiting")))
             }
             _ => None,

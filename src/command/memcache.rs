@@ -175,7 +175,9 @@ fn needs_confirmation(context: &RequestContext) -> bool {
 /// whole.
 #[inline]
 fn is_full(context: &RequestContext) -> bool {
-    context.out.len() >= MAX_OUTPUT_BYTES && !context.client.is_peer()
+    // Changes take memory until the replicas and the log have them.
+    let holds_memory = crate::memory::is_short() && !context.client.conditions.waits.is_empty();
+    (context.out.len() >= MAX_OUTPUT_BYTES || holds_memory) && !context.client.is_peer()
 }
 
 fn ran(context: &mut RequestContext, flow: Flow) -> Flow {

@@ -44,6 +44,10 @@ impl Connection {
         self.was_parked = false;
         self.client.stopwatch.has_waited = true;
         let blocks = self.client.pipeline.longest_wait().map(|timeout| (uptime_ns(), timeout));
+        // Other clients must not wait for memory as long as this one waits for a key.
+        if blocks.is_some() {
+            self.client.request.grant = Default::default();
+        }
         if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
         }

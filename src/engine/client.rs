@@ -361,7 +361,10 @@ impl Client {
         let prefixes = self.tracking.as_ref().map_or(0, |tracked| tracked.tracker.prefixes.len());
         let subscriptions: usize =
             [Kind::Channel, Kind::Pattern, Kind::Shard].map(|kind| self.subscriptions.len(kind)).iter().sum();
-        multi + NAME * (self.watching.keys.len() + subscriptions) + PREFIX * prefixes
+        let waiter = self.request.blocked.as_ref().map(|blocked| &blocked.waiter);
+        let blocked = waiter.map_or(0, |waiter| waiter.request.memory() + NAME * waiter.keys.len());
+        let queued = multi + blocked;
+        queued + NAME * (self.watching.keys.len() + subscriptions) + PREFIX * prefixes
     }
 
     /// Whether the client runs on this machine.

@@ -56,7 +56,7 @@ pub struct Replayer {
     pub(crate) records: bool,
 }
 
-/// An effect that cannot be decoded, or for which there is no memory: the copy is useless from here on.
+/// An effect that cannot be decoded: the copy is useless from here on.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BadEffect;
 
@@ -287,10 +287,8 @@ impl Replayer {
         let (client, out) = (&mut self.client, &mut self.out);
         let mut cx =
             Cx { state, stats, client, keys: &mut keys, out, clock, pause: None, command: row.command };
-        // A command that fails here for another reason failed on the primary, too.
-        if super::reply::run_bounded(&mut cx, args).is_err_and(|error| error.is_lack_of_memory()) {
-            return None;
-        }
+        // A command that fails here failed on the primary, too.
+        let _ = super::reply::run_bounded(&mut cx, args);
         if self.records {
             keys.note_effects(row.command, args);
         }

@@ -90,8 +90,7 @@ fn bytes_of<'f>(feeds: impl Iterator<Item = &'f Feed>) -> usize {
     feeds.map(|feed| feed.status().kept_bytes()).sum()
 }
 
-/// Fails unless the process can turn `bytes` of entries into commands, merge these and append them to a feed.
-pub(super) fn check_room(bytes: usize) -> Result<(), String> {
-    let fits = 4 * bytes <= memory::room_for_work().max(memory::SMALL_BYTES);
-    if fits { Ok(()) } else { Err(format!("the process has no memory for {bytes} bytes of changes")) }
+/// Whether the process can turn `bytes` of entries into commands, merge these and append them to a feed.
+pub(super) fn has_room_for(bytes: usize) -> bool {
+    3 * bytes <= memory::room_for_work().max(memory::SMALL_BYTES)
 }

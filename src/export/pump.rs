@@ -96,6 +96,13 @@ async fn pull_from(worker: &Rc<Worker>, node: Option<NodeId>, pump: &RefCell<Pum
         let turn = state.exports.pulls.take(node, PULLS_AT_ONCE).await;
         let (question, asked_ns) = (pump.borrow().question(first), state.cluster.now_ns());
         let (summary, entries) = pull::ask(worker, node, feed.number, &question).await?;
+        if !limits::has_room_for(entries.len()) {
+            // The positions have not moved, so the same entries come again.
+            drop((entries, turn));
+            limits::check_all(state);
+            sleep(LOOK_INTERVAL).await;
+            continue;
+        }
         let taken =
             crate::memory::aside(|| pump.borrow_mut().take(state, &question, asked_ns, &summary, &entries));
         // The merge is of no use after a failure, so no other task may add to the feed.
@@ -132,7 +139,6 @@ impl Pump {
     ) -> Result<(), String> {
         self.feed.check()?;
         super::check_source(state, self.feed.dialect)?;
-        limits::check_room(entries.len())?;
         let has_settings = self.settings.send_changes(state, &self.feed)?;
         // Another node may have answered for a partition meanwhile.
         let is_as_asked =

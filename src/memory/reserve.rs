@@ -38,13 +38,19 @@ static GRANTED: AtomicUsize = AtomicUsize::new(0);
 
 /// Sizes the reserve for the present limit of the process, and for this `maxmemory`. Call it several times a second.
 pub(crate) fn size_reserve(maxmemory: usize) {
+    // The memory of a program that embeds the node is not the node's to judge.
+    if !super::is_dedicated() {
+        return;
+    }
     let reserve = reserve_for(allowed(), maxmemory);
     RESERVE.store(reserve, Relaxed);
     // An idle node measures nothing, unless it waits for the allocator to return memory.
     if used().abs_diff(MEASURED_AT.load(Relaxed)) > MEASURED_BYTES || waste() > reserve / 4 {
         measure_waste();
     }
-    SHORT_ABOVE.store(allowed().saturating_sub(reserve.max(waste() + reserve / 2)), Relaxed);
+    // A full cache reuses what it frees, so waste does not stop its writes.
+    let least = if maxmemory < allowed() { maxmemory + reserve / 2 } else { 0 };
+    SHORT_ABOVE.store(allowed().saturating_sub(reserve.max(waste() + reserve / 2)).max(least), Relaxed);
     note_used(used());
 }
 
@@ -54,7 +60,6 @@ pub(super) fn waste() -> usize {
 }
 
 fn measure_waste() {
-    // The memory of a program that embeds the node is not the node's to judge.
     let Some(footprint) = super::is_dedicated().then(crate::process::footprint).flatten() else { return };
     let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
     WASTE.store(footprint.resident.max(unmappable).saturating_sub(used()), Relaxed);
@@ -124,9 +129,10 @@ impl Grant {
         if bytes <= SMALL_BYTES { Some(Grant(0)) } else { Grant::within(bytes, room_before(bytes)) }
     }
 
-    /// A grant for work that can wait for other grants to end. Such work leaves half of the room to work that cannot.
+    /// A grant for work that can wait for other grants to end. Such work leaves most of the room to work that cannot.
     pub(crate) fn in_turn(bytes: usize) -> Option<Grant> {
-        Grant::within(bytes, bytes.max(room_for_work() / 2))
+        let room = room_for_work();
+        Grant::within(bytes, room.min(bytes + room / 4))
     }
 
     fn within(bytes: usize, room: usize) -> Option<Grant> {

@@ -195,6 +195,7 @@ pub(crate) fn run_all(context: &mut RequestContext, is_transaction: bool, reques
     }
     let mut multi = Multi::default();
     for args in requests {
+        multi.bytes += args.memory();
         match table::find(args.as_args()) {
             Ok(row) => multi.queue.push((row, args.clone())),
             Err(_) => multi.aborted = true,

@@ -281,6 +281,11 @@ impl Gateway {
     }
 
     async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        /// A reply that the socket takes at once. A longer one stays here until it is read, and counts for no connection.
+        const SHORT_BYTES: usize = 16 << 10;
+        if bytes.len() > SHORT_BYTES && crate::memory::is_critical() {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         tokio::select! {
             biased;
             sent = timeout(IDLE_TIMEOUT, self.stream.write_all(bytes)) => sent?,

@@ -240,7 +240,7 @@ impl Elements {
             };
             if options.alpha {
                 let found = by.value(keys, &bytes[start..end], |value| value.map(<[u8]>::to_vec));
-                if growth.exceeded_limit().is_some() {
+                if growth.exceeded_limit().is_some() && !keys.grants().is_settled() {
                     return Err(error::TAKES_TOO_MUCH);
                 }
                 let from = bytes.len();
@@ -371,7 +371,7 @@ fn store(
         }
         for get in gets {
             get.value(cx.keys, element, |value| push(value.unwrap_or(b"")));
-            if growth.exceeded_limit().is_some() {
+            if growth.exceeded_limit().is_some() && !cx.keys.grants().is_settled() {
                 return Err(error::TAKES_TOO_MUCH);
             }
         }

@@ -7,9 +7,10 @@ use super::{Stop, commands};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::{self, CmdError};
 use crate::engine::place;
-use crate::engine::table::command::{Command, flag};
+use crate::engine::table::command::{Command, Group, flag};
 use crate::engine::table::facts::Fact;
 use crate::memory::{self, Grant, SMALL_BYTES};
+use crate::process::uptime_ns;
 use crate::state::State;
 use crate::store::prepared::MIN_LENT_BYTES;
 use shoal_protocol::resp::Args;
@@ -18,6 +19,10 @@ use shoal_protocol::resp::Args;
 const ARGUMENT_BYTES: usize = 96;
 /// A line of MONITOR has up to four bytes for each one of the request, and is copied once.
 const MONITOR_COPIES: usize = 8;
+/// What a connection may say about itself while memory is short.
+const MAX_NAME_BYTES: usize = 4 << 10;
+/// How long a request waits for memory, in ns.
+const PATIENCE_NS: u64 = 10_000_000_000;
 
 /// Whether [`admit`] has to look at a request.
 #[inline(always)]
@@ -28,6 +33,24 @@ pub(in crate::engine) fn is_concerned(args: Args) -> bool {
 /// Refuses a request for which the process has no memory, or holds it back until other large ones are done.
 #[inline(never)]
 pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
+    let since_ns = context.client.request.lacks_memory_since_ns.take();
+    let (error, may_pass) = match try_admit(context, command, args) {
+        Ok(true) => return Ok(()),
+        Ok(false) => (error::TAKES_TOO_MUCH, true),
+        // An import ends at its first error.
+        Err(Stop::Refuse(error)) => (error, context.client.is_importer() && !context.client.is_peer()),
+        Err(hold) => return Err(hold),
+    };
+    let since_ns = since_ns.unwrap_or_else(uptime_ns);
+    if !may_pass || uptime_ns() - since_ns > PATIENCE_NS {
+        return Err(error.into());
+    }
+    context.client.request.lacks_memory_since_ns = Some(since_ns);
+    Err(Stop::Hold(Flow::Reserved))
+}
+
+/// False if the request would fit but for the grants of others.
+fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<bool, Stop> {
     let (state, client) = (context.state, &*context.client);
     if memory::is_short() {
         // The changes of a pipeline may themselves be what fills the memory, until the replicas and the log have them.
@@ -41,7 +64,7 @@ pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args)
     let queue = client.multi.as_ref().filter(|_| command.flags.has(flag::EXEC));
     let bytes = queue.map_or(args.extent(), |multi| multi.bytes);
     if bytes <= SMALL_BYTES {
-        return Ok(());
+        return Ok(true);
     }
     let mut cost: usize =
         commands(client, command, args).map(|(command, args)| cost(state, command, args)).sum();
@@ -51,12 +74,12 @@ pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args)
     if cost > memory::room_before(cost) || !state.fits_at_other_nodes(bytes) {
         return Err(error::TAKES_TOO_MUCH.into());
     }
-    // The client's node holds the grant of a forwarded request. One that blocks would hold it for ever.
-    if !client.is_peer() && !client.shared.is_detached && !command.flags.has(flag::BLOCKING) {
-        let grant = Grant::in_turn(cost).ok_or(Stop::Hold(Flow::Reserved))?;
+    // The client's node holds the grant of a forwarded request.
+    if !client.is_peer() && !client.shared.is_detached {
+        let Some(grant) = Grant::in_turn(cost) else { return Ok(false) };
         context.client.request.grant.join(grant);
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Checks a write of a script. One that `may_be_stopped` is refused as a request would be, any other only to save the node.
@@ -87,7 +110,9 @@ pub(crate) fn has_room_for_item(state: &State, bytes: usize) -> bool {
 
 fn keeps_memory_here(context: &RequestContext, command: &Command, args: Args) -> bool {
     let client = &*context.client;
-    if client.is_queueing(command) || command.is(Fact::KeepsMemory) {
+    // Libraries name their connections as they open them, and must still be able to.
+    let is_long_name = command.group == Group::Connection && args.extent() > MAX_NAME_BYTES;
+    if client.is_queueing(command) || command.is(Fact::KeepsMemory) || is_long_name {
         return true;
     }
     commands(client, command, args).any(|(command, _)| command.flags.has(flag::DENYOOM))

@@ -39,6 +39,8 @@ pub struct InFlight {
     pub(crate) located: Option<Located>,
     /// The memory for the large requests of the connection's turn, until they are answered.
     pub(crate) grant: crate::memory::Grant,
+    /// Since when it waits for memory.
+    pub(crate) lacks_memory_since_ns: Option<u64>,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
     /// Whether a script runs its current command.

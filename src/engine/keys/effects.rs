@@ -10,7 +10,7 @@ use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
 use crate::state::replication::completions::Attempt;
 use crate::state::replication::{exported, logged};
-use crate::store::entry::{Entry, ValueRef};
+use crate::store::entry::{Entry, Mark, ValueRef};
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -78,7 +78,8 @@ impl<'a> Keys<'a> {
     pub(crate) fn announce_expiry(&mut self, key: &[u8], expires_at: Option<i64>) {
         let is_only_change = self.state.writes_effects() && !self.has_changed();
         self.announce(notify::GENERIC, if expires_at.is_some() { "expire" } else { "persist" }, key);
-        let is_long = |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_));
+        // A command would not tell that a client has won the right to refresh the value.
+        let is_long = |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_)) && !entry.is_marked(Mark::Won);
         if !is_only_change || !self.peek(key).is_some_and(is_long) {
             return;
         }
@@ -166,11 +167,14 @@ impl<'a> Keys<'a> {
         let (cover, mut is_recorded) = (self.rare.as_ref().and_then(|rare| rare.cover), true);
         let shares = self.rare.as_ref().and_then(|rare| rare.shares.as_ref());
         let is_one = self.held.len() == 1;
+        // An answer is joined and kept, and travels like a change. Without its record, a retry gets UNKNOWN.
+        let fits = out.len() < Output::SHARE_MIN
+            || out.len() * (3 + self.state.copies_of_a_change()) <= crate::memory::room_for_work();
         for (number, partition) in &mut self.held {
             let is_covered = cover.is_none_or(|cover| cover.contains(*number));
             let Some(own) = partition.replication.as_mut().filter(|_| is_covered) else { continue };
             let has_changed = self.dirty > 0 || !own.effects().is_empty();
-            if !has_changed && out.len() > MAX_READ_BYTES {
+            if !has_changed && (out.len() > MAX_READ_BYTES || !fits) {
                 is_recorded = !attempt.is_followed;
             } else if has_changed || attempt.is_followed {
                 let join = || Cow::Owned(out.chunks().collect::<Vec<_>>().concat());
@@ -181,6 +185,7 @@ impl<'a> Keys<'a> {
                     }
                     // The partitions' entries may be lost separately.
                     (_, None) if !is_one => None,
+                    _ if !fits => None,
                     (answer, _) => Some(answer.map_or_else(join, Cow::Borrowed)),
                 };
                 own.complete(attempt.request, answer.as_deref());

@@ -4,7 +4,7 @@
 
 use super::Keys;
 use crate::engine::error::{CmdError, NO_ROOM, TAKES_TOO_MUCH};
-use crate::memory::{self, Grant, SMALL_BYTES};
+use crate::memory::{Grant, SMALL_BYTES};
 use crate::state::State;
 use crate::store::entry::{Entry, ValueRef};
 use std::sync::Arc;
@@ -48,12 +48,17 @@ impl<'s> Keys<'s> {
         self.grants()
             .for_change(bytes, 0)
             .ok()
-            .filter(|_| self.is_replaying() || self.state.fits_at_other_nodes(bytes / 2))
+            .filter(|_| self.grants().is_settled() || self.state.fits_at_other_nodes(bytes / 2))
             .ok_or(NO_ROOM)
     }
 }
 
 impl Grants<'_> {
+    /// Whether the command has already run at a primary or before a restart, so that nothing may refuse it.
+    pub(crate) fn is_settled(self) -> bool {
+        self.is_replaying || self.state.snapshots.is_loading()
+    }
+
     /// Memory for temporary data of so many `bytes`.
     #[inline]
     pub(crate) fn for_work(self, bytes: usize) -> Result<Grant, CmdError> {
@@ -68,13 +73,8 @@ impl Grants<'_> {
 
     /// Memory for a command that allocates `bytes` itself, and gives a key a value of `stored` bytes.
     fn for_change(self, bytes: usize, stored: usize) -> Result<Grant, CmdError> {
-        if bytes.max(stored) <= SMALL_BYTES {
+        if bytes.max(stored) <= SMALL_BYTES || self.is_settled() {
             return Ok(Grant::default());
-        }
-        if self.is_replaying {
-            // These are upper bounds, which must not keep a node from loading what it has once held.
-            let fits = self.state.snapshots.is_loading() || bytes <= memory::room_for_replay();
-            return if fits { Ok(Grant::default()) } else { Err(TAKES_TOO_MUCH) };
         }
         let is_sent = self.sends_values && self.state.writes_effects();
         // The value is encoded before it becomes an effect.

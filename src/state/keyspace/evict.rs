@@ -152,9 +152,9 @@ pub(crate) fn is_used_up(state: &State, db: usize) -> bool {
     is_stuck(state, Scope::Cache(db))
 }
 
-/// Whether the node or the cache with database `db` is full, and has nothing to evict.
+/// Whether the node or the cache with database `db` is full and has nothing to evict, or the process is near its limit.
 pub(crate) fn has_no_room(state: &State, db: usize) -> bool {
-    is_stuck(state, if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) })
+    crate::memory::is_short() || is_stuck(state, if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) })
 }
 
 /// Whether a value in database `db` that has this `weight` may take `more` bytes at once. A short request can ask for so much

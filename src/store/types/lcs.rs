@@ -101,9 +101,7 @@ impl Table {
 
     fn fill(a: &[u8], b: &[u8], max_bytes: u64) -> Result<Self, TooLarge> {
         let cells = Self::check(a, b, max_bytes)?;
-        if !memory::has_room(cells * 4) {
-            return Err(TooLarge);
-        }
+        let _memory = memory::Grant::of(cells * 4).ok_or(TooLarge)?;
         let mut cells = vec![0; cells];
         let width = b.len() + 1;
         for (i, &byte) in a.iter().enumerate() {

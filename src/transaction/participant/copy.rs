@@ -26,7 +26,8 @@ pub(super) fn grant_for(state: &State, step: &Step) -> Option<Grant> {
         match work {
             Work::Copy { wanted, values: Values::Whole, dbs } => read += weight(state, wanted, dbs),
             Work::Apply(_, change) => written += change.effects.len(),
-            Work::Call(call) => written += call.args.as_args().extent(),
+            // At the coordinator, the request has a grant of its own.
+            Work::Call(call) if step.id.node != state.cluster.me() => written += call.args.as_args().extent(),
             _ => {}
         }
     }

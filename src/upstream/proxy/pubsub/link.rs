@@ -229,7 +229,8 @@ impl Link {
         }
         self.phase.set(Phase::Listening);
         // A new connection loses messages, so a busy server gets more time than for a request.
-        (client.timeout, client.max_reply_bytes) = (client.timeout + HEARTBEAT * 2, MAX_MESSAGE_BYTES);
+        client.timeout += HEARTBEAT * 2;
+        client.max_reply_bytes = MAX_MESSAGE_BYTES.min(crate::memory::request_limit(0));
         let (mut heard, mut beaten) = (Instant::now(), Instant::now());
         loop {
             if beaten.elapsed() >= HEARTBEAT {
