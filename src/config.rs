@@ -591,12 +591,24 @@ impl Config {
         self.check_caches().map_err(Error::Conflict)
     }
 
-    /// Checks that other nodes could reach this one, and that its Unix sockets differ. A lone node starts without that.
+    /// Checks that other nodes could reach this one, and that no file has two uses. A lone node may start without that.
     fn check_listeners(&self) -> Result<(), Error> {
         let is_cluster_port = |port: &Id| {
             *port != id::CLUSTER_PORT && self.cluster_port().map(i64::from) == Some(self.int(*port))
         };
-        let socket = self.path(id::UNIXSOCKET);
+        let files = [
+            id::UNIXSOCKET,
+            id::MEMCACHED_UNIXSOCKET,
+            id::LOGFILE,
+            id::PIDFILE,
+            id::DBFILENAME,
+            id::APPENDDIRNAME,
+        ];
+        let shared = files.iter().enumerate().find_map(|(at, file)| {
+            let path = self.path(*file).filter(|path| path != Path::new("/dev/null"))?;
+            let other = files[at + 1..].iter().find(|other| self.path(**other).as_ref() == Some(&path))?;
+            Some((file.name(), other.name()))
+        });
         Err(Error::Conflict(if let Some(port) = PORTS.into_iter().find(is_cluster_port) {
             let (name, number) = (port.name(), self.int(port));
             format!(
@@ -604,8 +616,8 @@ impl Config {
             )
         } else if self.cluster_port().is_none() && !self.text(id::JOIN).is_empty() {
             NO_CLUSTER_PORT.into()
-        } else if socket.is_some() && socket == self.path(id::MEMCACHED_UNIXSOCKET) {
-            "unixsocket and memcached-unixsocket are the same file: one of them must change".into()
+        } else if let Some((file, other)) = shared {
+            format!("{file} and {other} are the same file: one of them must change")
         } else {
             return Ok(());
         }))

@@ -30,6 +30,8 @@ const IGNORED: [&str; 3] = ["list-max-ziplist-entries", "list-max-ziplist-value"
 /// Directives that have no row in the table.
 const NOT_ROWS: [&str; 5] = ["user", "include", "rename-command", "loadmodule", "sentinel"];
 
+const LATE_COMMENT: &str = "a comment must be on a line of its own";
+
 /// Reads a file into a configuration and stores its path there.
 pub(super) fn load(config: &mut Config, path: &Path) -> Result<(), Error> {
     config.file =
@@ -56,7 +58,8 @@ fn load_lines(
     depth: usize,
     place: impl Fn(usize) -> Place,
 ) -> Result<(), Error> {
-    for (number, line) in encoding::plain(text).split(|&b| b == b'\n').enumerate() {
+    let text = encoding::plain(text);
+    for (number, line) in text.split(|&b| b == b'\n').enumerate() {
         let line = line.trim_ascii();
         if line.is_empty() || line[0] == b'#' {
             continue;
@@ -76,6 +79,9 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
     let Some((name, given)) = words.split_first() else { return Ok(()) };
     if let Some(id) = Id::find(name) {
         return assign(config, id, given).map_err(|reason| {
+            if given.iter().skip(1).any(|word| begins_comment(id, word)) {
+                return bad(place, words, LATE_COMMENT, "");
+            }
             let (reason, expected) = (String::from(reason), id.row().kind.expected());
             // The reason for an invalid word may already list all valid ones.
             let is_named = expected.split_once(" of ").is_some_and(|(_, all)| reason.ends_with(all));
@@ -146,6 +152,11 @@ pub(super) fn words_of(place: &Place, line: &[u8]) -> Result<Vec<String>, Error>
     Ok(words.iter().map(|word| to_text(word)).collect())
 }
 
+/// Whether a word in the value of a directive seems to begin a comment. A message must not tell how a password begins.
+fn begins_comment(id: Id, word: &str) -> bool {
+    word == "#" || word.starts_with('#') && !id.row().sensitive
+}
+
 /// Sets a directive to the words of a line.
 fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<(), super::Reason> {
     if given.is_empty() && id != id::SAVE {
@@ -159,6 +170,12 @@ fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<(), super::Re
         }
         _ => given.to_vec(),
     };
+    // These take any word, so each word of a comment would be another address or name.
+    if [id::BIND, id::ADMIN_HOSTS, id::SENTINEL_MASTER_NAMES].contains(&id)
+        && words.iter().any(|word| begins_comment(id, word))
+    {
+        return Err(LATE_COMMENT.into());
+    }
     if id == id::SAVE && !given.is_empty() && words != [""] {
         let so_far = config.text(id::SAVE);
         words.splice(0..0, so_far.split_ascii_whitespace().map(String::from));

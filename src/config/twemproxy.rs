@@ -41,7 +41,8 @@ struct Pool {
     upstream: Overrides,
 }
 
-/// Whether a file is twemproxy's, by its lines. The name alone does not tell, as a redis.conf may have any.
+/// Whether a file is twemproxy's, by its lines. The name alone does not tell, as a redis.conf may have any. But
+/// it decides for a file without lines, which a failed template leaves.
 pub(super) fn is_its_file(path: &Path) -> bool {
     let is_yaml =
         path.extension().is_some_and(|it| it.eq_ignore_ascii_case("yml") || it.eq_ignore_ascii_case("yaml"));
@@ -49,6 +50,10 @@ pub(super) fn is_its_file(path: &Path) -> bool {
     let Some(Ok(text)) = path.is_file().then(|| read(path)) else { return false };
     let mut first_words =
         text.lines().filter_map(|line| line.split_whitespace().next()).filter(|word| !word.starts_with('#'));
+    if first_words.clone().next().is_none() {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        return is_yaml || name.contains("nutcracker") || name.contains("twemproxy");
+    }
     first_words.clone().any(|word| word.starts_with("servers:"))
         || is_yaml
             && first_words.next().is_some_and(|word| !file::is_directive(word.trim_matches(['"', '\''])))

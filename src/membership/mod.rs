@@ -42,7 +42,7 @@ use crate::transport::control::{ControlLinks, Incoming};
 use crate::worker::tasks::{erased, spawn_local};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-pub(crate) use setup::{Setup, set_up};
+pub(crate) use setup::{Setup, probe, set_up};
 use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

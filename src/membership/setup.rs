@@ -2,7 +2,7 @@
 
 use crate::cluster::consensus::{self, Owner, StoreError};
 use crate::cluster::metadata::NodeId;
-use crate::config::id;
+use crate::config::{Config, id};
 use crate::error::Error;
 use crate::server::listeners::{self, Unavailable};
 use crate::state::State;
@@ -28,6 +28,23 @@ impl Setup {
     }
 }
 
+/// The port for other nodes, if the node does not start without it.
+fn needed_port(config: &Config, is_member: bool) -> Result<Option<u16>, Error> {
+    let is_needed = config.int(id::CLUSTER_PORT) != 0 || !config.text(id::JOIN).is_empty() || is_member;
+    let port = || config.cluster_port().ok_or_else(|| Error::Conflict(crate::config::NO_CLUSTER_PORT.into()));
+    is_needed.then(port).transpose()
+}
+
+/// Checks that a member could write its file, which a node that runs has locked. Returns the port that [`set_up`] needs.
+pub(crate) fn probe(config: &Config) -> Result<Option<u16>, Error> {
+    let path = consensus::file_in(&PathBuf::from(&*config.text(id::DIR)));
+    let is_member = path.exists();
+    if is_member || !config.text(id::JOIN).is_empty() {
+        crate::persistence::file::probe_writing(&path).map_err(|source| Error::Write { path, source })?;
+    }
+    needed_port(config, is_member)
+}
+
 /// Opens the ports for other nodes, as far as `config` asks for them.
 pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     let config = &state.config;
@@ -44,14 +61,11 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
         consensus::erase(&dir).map_err(unusable)?;
         owner = None;
     }
-    let is_wanted = config.int(id::CLUSTER_PORT) != 0 || !join.is_empty() || owner.is_some();
+    let is_wanted = needed_port(config, owner.is_some())?.is_some();
     let port = config.cluster_port();
     let listeners = match port.map(|port| listeners::open_all(config, id::CLUSTER_PORT, port, 1, &[])) {
         Some(Ok((_, mut sockets))) => sockets.pop().unwrap_or_default(),
         Some(Err(unavailable)) if is_wanted => return Err(unavailable.into()),
-        None if is_wanted => {
-            return Err(Error::Conflict(crate::config::NO_CLUSTER_PORT.into()));
-        }
         // Without the port other nodes cannot join this one, which may be intended.
         Some(Err(Unavailable { directive, address, source })) => {
             tracing::warn!(

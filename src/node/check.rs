@@ -1,46 +1,64 @@
-//! The part of `--check-config` that takes more than the directives: users, renamed commands, and the files that a start reads.
+//! What stops a start, found without one: `--check-config`.
+//!
+//! A start and the check read their files by the same function, [`load`]. What a start goes on to take, the check only probes: the
+//! node that is to be restarted may still have its ports, sockets and data.
 
+use super::{must_be_reached, service};
 use crate::command::server::acl;
-use crate::config::table::Id;
 use crate::config::{self, Config, Startup, id};
 use crate::engine::table::rename;
 use crate::error::Error;
-use crate::server::tls;
+use crate::persistence::{self, file};
+use crate::server::{listeners, tls, unix};
 use crate::state::State;
 use crate::state::memcache::logins;
 use std::ffi::OsString;
 
-/// [`config::parse_command_line`] for the `shoal` program, whose `--check-config` finds what would stop a start.
+/// [`config::parse_command_line`] for the `shoal` program, whose `--check-config` finds what would stop a start. Call this before
+/// starting threads, as the check obeys `run-as-user`.
 pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<Startup, Error> {
     config::parse_and_check(args, check)
 }
 
-/// Returns a line for each file that is missing. That is no error, as configurations are often checked on another machine.
+/// The state and the TLS setup of a node with `config`, from the files that it names. This changes nothing outside the process.
+pub(super) fn load(config: Config, workers: usize) -> Result<(State, tls::Tls), Error> {
+    rename::check(&config)?;
+    config.check_caches().map_err(Error::Conflict)?;
+    let (tls, upstream_tls) = (tls::load(&config)?, tls::for_upstreams(&config)?);
+    let state = State::new(config, workers, acl::catalogue());
+    acl::load_users(&state)?;
+    state.memcache.logins.replace(logins::Lines::read(&state.config)?);
+    *state.upstreams.tls.write() = upstream_tls;
+    Ok((state, tls))
+}
+
+/// Goes through the steps of a start, in their order. Returns a line for each thing that it cannot judge.
 fn check(config: Config) -> Result<String, Error> {
-    let state = State::new(config, 1, acl::catalogue());
-    let (config, mut remarks) = (&state.config, String::new());
-    let mut are_there = |files: &[Id]| {
-        let before = remarks.len();
-        for (name, path) in files.iter().filter_map(|file| Some((file.name(), config.path(*file)?))) {
-            if let Err(why) = std::fs::File::open(&path) {
-                remarks += &format!(
-                    "Warning: {name} was not checked, and may keep the node from starting: {}: {why}\n",
-                    path.display()
-                );
-            }
+    must_be_reached(&config)?;
+    if let Some(path) = config.path(id::LOGFILE) {
+        file::probe_writing(&path).map_err(|source| Error::Write { path, source })?;
+    }
+    service::switch_user(&config)?;
+    let (state, _) = load(config, 1)?;
+    let config = &state.config;
+    let cluster_port = crate::membership::probe(config)?;
+    let mut taken = Vec::from_iter(listeners::probe(config, cluster_port)?.iter().map(ToString::to_string));
+    for directive in [id::UNIXSOCKET, id::MEMCACHED_UNIXSOCKET] {
+        let Some(path) = config.path(directive) else { continue };
+        let address = path.display().to_string();
+        match unix::probe(config, &path) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => taken.push(address),
+            probed => probed.map_err(|source| Error::Listen {
+                directive: directive.name().into(),
+                address,
+                source,
+            })?,
         }
-        remarks.len() == before
-    };
-    rename::check(config)?;
-    if are_there(&tls::reload::FILES) && are_there(&[id::TLS_CA_CERT_DIR]) {
-        tls::load(config)?;
-        tls::for_upstreams(config)?;
     }
-    if are_there(&[id::ACLFILE]) {
-        acl::load_users(&state)?;
-    }
-    if are_there(&[id::MEMCACHED_AUTH_FILE]) {
-        logins::Lines::read(config)?;
+    let mut remarks = persistence::start::probe(&state).map_err(Error::Failed)?;
+    if !taken.is_empty() {
+        remarks +=
+            &format!("Warning: the node starts only once these are no longer in use: {}\n", taken.join(", "));
     }
     Ok(remarks)
 }

@@ -16,7 +16,6 @@ use crate::broadcast::{sentinel, settings, subscriptions};
 use crate::cache::host::Host;
 use crate::cache::{self, Cache, Handles, Key, Settings, typed};
 use crate::config::{Config, id};
-use crate::engine::table::rename;
 use crate::error::Error;
 use crate::membership;
 use crate::persistence::{self, claim, stop};
@@ -27,7 +26,6 @@ use crate::server::listen::Arrival;
 use crate::server::listeners::{Listeners, Unavailable, note_open};
 use crate::server::{listen, tls, unix};
 use crate::state::State;
-use crate::state::memcache::logins;
 use crate::state::snapshots::Stop;
 use crate::state::sync::worker::become_worker;
 use crate::transaction::participant;
@@ -107,32 +105,27 @@ impl Node {
 
     /// Starts the threads of a node. The channel is closed once they have loaded its data, or have given that up.
     fn launch(config: Config) -> Result<(Node, mpsc::Receiver<()>), Error> {
-        rename::check(&config)?;
-        config.check_caches().map_err(Error::Conflict)?;
         if let Err(error) = reconfigure::apply_oom_score(&config) {
             tracing::warn!("cannot adjust the OOM score: {error}");
         }
         let workers = config.workers();
-        let (tls, upstream_tls) = (tls::load(&config)?, tls::for_upstreams(&config)?);
+        membership::hash_seed::set(&config);
+        let (state, tls) = check::load(config, workers)?;
+        let state = Arc::new(state);
         // Before any port is open, so that nobody takes a node that is refused for one that runs.
-        let claim = claim::at_start(&config).map_err(Error::Conflict)?;
+        let claim = claim::at_start(&state.config).map_err(Error::Conflict)?;
         // The ports come first: if another node has them, the Unix sockets are its own, too.
         let listeners = Arc::new(Listeners::new(workers));
-        listeners.move_to(listeners.open(&config, |_| true)?);
-        let (sockets, unix_paths) = open_unix_sockets(&config, workers)?;
-        membership::hash_seed::set(&config);
-        let state = Arc::new(State::new(config, workers, crate::command::server::acl::catalogue()));
+        listeners.move_to(listeners.open(&state.config, |_| true)?);
+        let (sockets, unix_paths) = open_unix_sockets(&state.config, workers)?;
         claim::adopt(&state, claim);
         if !crate::memory::is_dedicated() {
             state.usage.embed();
         }
-        crate::command::server::acl::load_users(&state)?;
         crate::command::server::declared::note_start(&state);
-        state.memcache.logins.replace(logins::Lines::read(&state.config)?);
         reconfigure::install(&state, &listeners);
         state.clients.hang_up_with(crate::connection::socket::hang_up);
         tls.install(&state, &listeners, &mut state.certificates.source.lock());
-        *state.upstreams.tls.write() = upstream_tls;
         let setup = membership::set_up(&state)?;
         state.declared.set_applying(setup.cluster().is_some());
         // A member opens the ports of caches once it knows which caches the cluster has.

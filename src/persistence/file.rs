@@ -49,7 +49,7 @@ pub(crate) fn discard(path: &Path) {
 }
 
 /// Creates a temporary file in the directory of `path`.
-pub(super) fn create_beside(path: &Path) -> io::Result<(File, PathBuf)> {
+pub(crate) fn create_beside(path: &Path) -> io::Result<(File, PathBuf)> {
     let mut name = std::ffi::OsString::from(format!("{PREFIX}{:0DIGITS$x}-", fastrand::u32(..)));
     name.push(path.file_name().unwrap_or_default());
     let temporary = path.with_file_name(name);
@@ -63,6 +63,22 @@ pub(super) fn create_beside(path: &Path) -> io::Result<(File, PathBuf)> {
 pub(super) fn probe(path: &Path) -> io::Result<()> {
     let (_file, temporary) = create_beside(path)?;
     fs::remove_file(temporary)
+}
+
+/// Checks that `path` can be written in place or created, and leaves it as it is.
+pub(crate) fn probe_writing(path: &Path) -> io::Result<()> {
+    // Opening a pipe would wait for its reader, and closing it might end that.
+    if path.metadata().is_ok_and(|found| std::os::unix::fs::FileTypeExt::is_fifo(&found.file_type())) {
+        return Ok(());
+    }
+    let names_directory = path.as_os_str().as_bytes().ends_with(b"/");
+    match File::options().append(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !names_directory => match path.read_link() {
+            Ok(target) => probe_writing(&directory_of(path).join(target)),
+            Err(_) => probe(path),
+        },
+        opened => opened.map(drop),
+    }
 }
 
 pub(super) fn directory_of(path: &Path) -> &Path {

@@ -64,6 +64,25 @@ pub(crate) fn file(state: &State, path: &Path, source: Source<'_>, on_aux: OnAux
     read(state, BufReader::with_capacity(BUFFER_BYTES, file), Source { name, bytes, ..source }, on_aux)
 }
 
+/// Reads the file at `path` to its end, without decoding or keeping its keys.
+pub(super) fn probe(state: &State, path: &Path) -> Result<(), String> {
+    let read = || -> Result<(), String> {
+        let file = File::open(path).map_err(|error| error.to_string())?;
+        let mut reader = reader(state, BufReader::with_capacity(BUFFER_BYTES, file))?;
+        while reader.next().map_err(|error| error.to_string())?.is_some() {}
+        Ok(())
+    };
+    read().map_err(|why| format!("cannot load {}: {why}", path.display()))
+}
+
+/// A reader of `input` that is as strict as the directives say.
+fn reader<R: BufRead>(state: &State, input: R) -> Result<FileReader<R>, String> {
+    let any_version = state.config.choice(id::RDB_VERSION_CHECK) == "relaxed";
+    let leniency = Leniency { any_version, any_checksum: !state.config.flag(id::RDBCHECKSUM) };
+    let reader = FileReader::open_leniently(input, leniency).map_err(|error| error.to_string())?;
+    Ok(reader.skipping_unknown(state.config.flag(id::SKIP_UNKNOWN_TYPES)))
+}
+
 /// Loads the file at the beginning of `input`, and leaves there what follows it. The error names the file, the offset and
 /// the cause; some keys may have been loaded by then.
 pub(crate) fn read(
@@ -153,10 +172,7 @@ impl Loader<'_> {
 
     fn read(&self, input: impl BufRead, batches: Sender<Batch>, on_aux: OnAux<'_>) -> Result<(), String> {
         let (state, Source { name, bytes, .. }) = (self.state, self.source);
-        let any_version = state.config.choice(id::RDB_VERSION_CHECK) == "relaxed";
-        let leniency = Leniency { any_version, any_checksum: !state.config.flag(id::RDBCHECKSUM) };
-        let reader = FileReader::open_leniently(input, leniency).map_err(|error| error.to_string())?;
-        let mut reader = reader.skipping_unknown(state.config.flag(id::SKIP_UNKNOWN_TYPES));
+        let mut reader = reader(state, input)?;
         let mut told = Instant::now();
         while let Some(item) = reader.next().map_err(|error| error.to_string())? {
             self.check_going_on()?;

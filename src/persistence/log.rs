@@ -202,6 +202,24 @@ pub(crate) fn prepare_directory(config: &Config) -> std::io::Result<()> {
     Directory::of(config).create()
 }
 
+/// Checks that the log could be written, without taking it from a node that runs.
+pub(super) fn probe(config: &Config) -> Result<(), String> {
+    let directory = Directory::of(config);
+    let probe = || {
+        if directory.path.symlink_metadata().is_err() {
+            // A file beside the missing directory shows that this could be made, and that the names are not too long.
+            let manifest = directory.manifest_path();
+            return super::file::probe(
+                &directory.path.with_file_name(manifest.file_name().unwrap_or_default()),
+            );
+        }
+        super::file::probe(&directory.manifest_path())?;
+        let last = directory.files()?.into_iter().map(|(number, _)| number).max();
+        super::file::probe_writing(&directory.records_path(last.unwrap_or(0)))
+    };
+    probe().map_err(|error| format!("cannot write the append-only log in {directory}: {error}"))
+}
+
 /// Whether a log that is on has to follow a change of `dir`. It is an error if it cannot.
 pub(crate) fn prepare_move(state: &State) -> std::io::Result<bool> {
     let directory = Directory::of(&state.config);

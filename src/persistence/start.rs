@@ -4,6 +4,7 @@ use super::load::{self, Source};
 use super::log::newest::{self, Newest};
 use super::log::{self, replay::Replay};
 use super::{aside, complete, origin, spare};
+use crate::cluster::consensus;
 use crate::config::{Config, id};
 use crate::engine::replay::Replayer;
 use crate::state::State;
@@ -30,14 +31,8 @@ pub(crate) fn prepare(state: &State) {
     if logged.is_none() && log::size(&state.config) > 0 {
         newest::warn_of_unloaded_log();
     }
-    if has_rules(&state.config)
-        && let Err(error) = super::file::probe(&path)
-    {
-        tracing::warn!(
-            "save is set, but {} cannot be written: {error}. A lone node does not stop on SIGTERM then, and writes \
-             may get MISCONF once a snapshot is due. Choose another dir, or set save \"\"",
-            path.display()
-        );
+    if let Some(warning) = unsavable(&state.config) {
+        tracing::warn!("{warning}");
     }
     match std::fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound && logged.is_none() => {}
@@ -51,6 +46,37 @@ pub(crate) fn prepare(state: &State) {
             state.snapshots.set(Condition::Loading, true);
         }
     }
+}
+
+/// The warning for a node that could not save the snapshots that it is to.
+fn unsavable(config: &Config) -> Option<String> {
+    let path = has_rules(config).then(|| path(config))?;
+    let error = super::file::probe(&path).err()?;
+    Some(format!(
+        "save is set, but {} cannot be written: {error}. A lone node does not stop on SIGTERM then, and writes \
+         may get MISCONF once a snapshot is due. Choose another dir, or set save \"\"",
+        path.display()
+    ))
+}
+
+/// Checks what [`restore`] needs, short of loading the data: a node that runs may leave no memory for that. Returns lines of remarks.
+pub(crate) fn probe(state: &State) -> Result<String, String> {
+    let (config, path) = (&state.config, path(&state.config));
+    let is_logged = config.flag(id::APPENDONLY);
+    if is_logged {
+        log::probe(config)?;
+        newest::choose(config, consensus::file_in(super::file::directory_of(&path)).exists())?;
+    }
+    let has_log = newest::may_be_log(config) && log::size(config) > 0;
+    let has_snapshot = path.try_exists().unwrap_or(state.keeps_data());
+    if has_snapshot && !has_log {
+        load::probe(state, &path)?;
+    }
+    let mut remarks = unsavable(config).map_or(String::new(), |warning| format!("Warning: {warning}\n"));
+    if has_log || has_snapshot {
+        remarks += "The data in dir was not loaded: a start also needs it to be intact, and to fit into maxmemory.\n";
+    }
+    Ok(remarks)
 }
 
 /// Loads the data of a node that is a member of `cluster`, or of none, and opens the log. If it cannot, the node fails.

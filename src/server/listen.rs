@@ -30,6 +30,14 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 /// must not itself share (`shares`), so that it fails if another process listens there, even one that starts
 /// at the same moment.
 pub fn bind(addr: SocketAddr, backlog: i32, shares: bool) -> io::Result<std::net::TcpListener> {
+    let socket = bound(addr, shares)?;
+    socket.listen(backlog)?;
+    socket.set_reuse_port(true)?;
+    Ok(socket.into())
+}
+
+/// A socket at `addr`. Until it listens, it takes no connection and keeps no node from starting.
+pub(super) fn bound(addr: SocketAddr, shares: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(socket2::Protocol::TCP))?;
     if addr.is_ipv6() {
         socket.set_only_v6(true)?;
@@ -38,9 +46,7 @@ pub fn bind(addr: SocketAddr, backlog: i32, shares: bool) -> io::Result<std::net
     socket.set_reuse_port(shares)?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
-    socket.listen(backlog)?;
-    socket.set_reuse_port(true)?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 /// How long a client may take for the TLS handshake.

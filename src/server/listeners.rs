@@ -215,11 +215,50 @@ pub fn open_all(
     workers: usize,
     own: &[SocketAddr],
 ) -> Result<(Vec<SocketAddr>, Vec<Vec<Socket>>), Unavailable> {
-    let mut found = Vec::new();
     let mut sockets: Vec<Vec<Socket>> = (0..workers).map(|_| Vec::new()).collect();
     let backlog = config.int(id::TCP_BACKLOG) as i32;
+    let found = at_each_address(config, directive, port, |at| open_one(at, backlog, own, &mut sockets))?;
+    Ok((found, sockets))
+}
+
+/// Checks that the ports for clients and a `cluster_port` could be opened. Returns the addresses at which a process listens now.
+pub(crate) fn probe(config: &Config, cluster_port: Option<u16>) -> Result<Vec<SocketAddr>, Unavailable> {
+    let mut ports = Vec::from(PORTS.map(|(directive, _)| (directive, config.int(directive) as u16)));
+    ports.extend(cluster_port.map(|port| (id::CLUSTER_PORT, port)));
+    for cache in config.named_caches().iter() {
+        ports.extend(cache.ports().filter_map(|port| Some((id::CACHE, config.cache_port(port)?))));
+    }
+    let (mut own, mut taken) = (Vec::new(), Vec::new());
+    for (directive, port) in ports.into_iter().filter(|(_, port)| *port != 0) {
+        at_each_address(config, directive, port, |at| {
+            if let Some(other) = own.iter().find(|other| overlap(**other, at)) {
+                return Err(io::Error::new(
+                    io::ErrorKind::AddrInUse,
+                    format!("the node also listens on {other}"),
+                ));
+            }
+            let is_taken = process::listening(port).iter().any(|other| overlap(*other, at));
+            match listen::bound(if is_taken { SocketAddr::new(at.ip(), 0) } else { at }, false) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => taken.push(at),
+                bound => bound.map(|_| taken.extend(is_taken.then_some(at)))?,
+            }
+            own.push(at);
+            Ok(())
+        })?;
+    }
+    Ok(taken)
+}
+
+/// Calls `open` for `port` at every configured address. Returns those at which it has succeeded.
+fn at_each_address(
+    config: &Config,
+    directive: Id,
+    port: u16,
+    mut open: impl FnMut(SocketAddr) -> io::Result<()>,
+) -> Result<Vec<SocketAddr>, Unavailable> {
+    let mut found = Vec::new();
     for address in config.bind_addresses() {
-        match open_one(&address.address, port, backlog, own, &mut sockets) {
+        match resolve(&address.address, port).and_then(|at| open(at).map(|()| at)) {
             Ok(at) => found.push(at),
             Err(error) if address.optional && error.kind() != io::ErrorKind::AddrInUse => {}
             Err(source) => {
@@ -228,34 +267,31 @@ pub fn open_all(
             }
         }
     }
-    Ok((found, sockets))
+    Ok(found)
 }
 
-/// Opens a socket at the same address for every worker.
-fn open_one(
-    host: &str,
-    port: u16,
-    backlog: i32,
-    own: &[SocketAddr],
-    sockets: &mut [Vec<Socket>],
-) -> io::Result<SocketAddr> {
+fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     let host = match host {
         "*" => "0.0.0.0",
         "::*" => "::",
         host => host,
     };
-    let at = (host, port).to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
+    (host, port).to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into())
+}
+
+/// Opens a socket at the same address for every worker.
+fn open_one(at: SocketAddr, backlog: i32, own: &[SocketAddr], sockets: &mut [Vec<Socket>]) -> io::Result<()> {
     // Only sockets that share their port can overlap this node's own, and the kernel would let them share it
     // with another process as well.
     let is_own = own.iter().any(|own| overlap(*own, at));
     let is_foreign = |other: &SocketAddr| !own.iter().any(|own| own.ip() == other.ip());
-    if is_own && process::listening(port).iter().any(|other| overlap(*other, at) && is_foreign(other)) {
+    if is_own && process::listening(at.port()).iter().any(|other| overlap(*other, at) && is_foreign(other)) {
         return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
     }
     for (index, worker) in sockets.iter_mut().enumerate() {
         worker.push(listen::bind(at, backlog, is_own || index > 0)?);
     }
-    Ok(at)
+    Ok(())
 }
 
 /// Whether sockets at both addresses could accept the same connection.

@@ -282,19 +282,3 @@ fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
     }
     assert_nothing_lost(&mut site.connect(1), "w", &written);
 }
-
-/// These were called correct, so the operator learned of them only once the first node was down.
-#[test]
-fn the_check_of_a_configuration_finds_what_would_stop_a_start() {
-    for (args, passes, part) in [
-        ("--user app on +@reed", false, "+@reed"),
-        ("--rename-command gett other", false, "there is no command gett"),
-        ("--tls-cluster yes", false, "tls-cert-file"),
-        ("--aclfile /there/is/none", true, "aclfile was not checked"),
-        ("--user default on >old --requirepass new", true, "no effect here: requirepass"),
-    ] {
-        let ended = harness::command().arg("--check-config").args(args.split(' ')).output().unwrap();
-        let said = String::from_utf8_lossy(if passes { &ended.stdout } else { &ended.stderr });
-        assert!(ended.status.success() == passes && said.contains(part), "{ended:?}");
-    }
-}

@@ -5,6 +5,7 @@ mod admission;
 mod append_log;
 mod batches;
 mod caches;
+mod check_config;
 mod clocks;
 mod cluster;
 mod cluster_admin;

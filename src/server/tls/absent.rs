@@ -38,10 +38,8 @@ pub(crate) fn for_upstreams(config: &Config) -> Result<Option<TlsConnector>, Err
 }
 
 pub(crate) mod reload {
-    use super::{Id, Listeners, State};
+    use super::{Listeners, State};
     use std::sync::Arc;
-
-    pub(crate) const FILES: [Id; 0] = [];
 
     pub(crate) async fn run(_: Arc<State>, _: Arc<Listeners>) {}
 }

@@ -94,7 +94,9 @@ fn each_setting_is_taken_or_named() {
     ] {
         assert_has(&read(format!("{POOL}{more}"), &[]), part);
     }
-    assert_has(&read("---", &[]), "expected names of pools");
+    for without_pools in ["---", "", "# generated\n"] {
+        assert_has(&read(without_pools, &[]), "expected names of pools");
+    }
     assert_has(&read(format!("{POOL}  preconnect: true"), &["--check-config"]), "no effect here: preconnect");
 }
 
@@ -104,5 +106,4 @@ fn what_only_looks_like_twemproxy_is_read_as_directives() {
         &read("# note\nrequirepass a:b\nupstream redis a:6379:1 b:6379", &[]),
         r#"("requirepass", "a:b")"#,
     );
-    assert_has(&read("", &[]), r#"("cache", "")"#);
 }
