@@ -24,6 +24,7 @@ pub(crate) mod allowance;
 pub(crate) mod cache;
 mod command_line;
 mod complaint;
+pub(crate) mod damage;
 mod encoding;
 pub(crate) mod features;
 mod file;
@@ -99,6 +100,8 @@ pub struct Config {
     named_later: [bool; COUNT],
     /// What was given without effect, besides directives that have none.
     ignored: Vec<String>,
+    /// What suggests that one of its files is incomplete.
+    pub(crate) damage: damage::Damage,
     /// Whether `cluster-port` 0 means none.
     pub(crate) stays_alone: bool,
     /// The caches of the directives, if a program opens others. Then a cache stays although no directive names it.
@@ -172,6 +175,7 @@ impl Default for Config {
             named: [false; COUNT],
             named_later: [false; COUNT],
             ignored: Vec::new(),
+            damage: Default::default(),
             stays_alone: false,
             declared_caches: None,
             modules: Vec::new(),

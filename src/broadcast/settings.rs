@@ -46,6 +46,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         }
         if state.cluster.take_founded() || is_unshared {
             // Share this node's settings before applying the map's, which do not include them yet.
+            state.declared.update(|declared| declared.has_founded = true);
             share(state).await;
             continue;
         }

@@ -59,9 +59,12 @@ pub(crate) struct Refusal {
     pub(crate) why: Reason,
     /// The fingerprint of the value that it was to replace. Once that has changed, the later wish counts.
     pub(crate) replaces: Option<u64>,
+    /// The fingerprint that the files had before it. A record has no place for that, so it is stored under [`Key::Former`].
+    #[serde(skip)]
+    pub(crate) former: Option<u64>,
 }
 
-/// The reason in a [`Refusal`]. It is stored as its text.
+/// The reason in a [`Refusal`]. It is stored as its text, so those of the variants must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub(crate) enum Reason {
@@ -69,6 +72,12 @@ pub(crate) enum Reason {
     Unanswered,
     /// The edit has not been made.
     Refused(String),
+    /// It may come from a broken file, and waits for the other members.
+    Held,
+    /// It would be held, but nothing is left to do. It is remembered so that the repair of the file is no edit.
+    Overtaken,
+    /// The node has joined with other rules for a user than the cluster has.
+    Brought,
 }
 
 impl Reason {
@@ -76,13 +85,24 @@ impl Reason {
         match self {
             Reason::Unanswered => "the cluster has not answered",
             Reason::Refused(why) => why,
+            Reason::Held => {
+                "it is held until the other members have started with the same edit, as a file may be incomplete"
+            }
+            Reason::Overtaken => "the cluster has decided on it since",
+            Reason::Brought => "the node has joined with it, which counts once all members have",
         }
+    }
+
+    /// Whether an attempt has failed, as opposed to none being due.
+    pub(crate) fn is_failure(&self) -> bool {
+        matches!(self, Reason::Unanswered | Reason::Refused(_))
     }
 }
 
 impl From<String> for Reason {
     fn from(text: String) -> Reason {
-        if text == Reason::Unanswered.text() { Reason::Unanswered } else { Reason::Refused(text) }
+        let fixed = [Reason::Unanswered, Reason::Held, Reason::Overtaken, Reason::Brought];
+        fixed.into_iter().find(|reason| reason.text() == text).unwrap_or(Reason::Refused(text))
     }
 }
 
@@ -95,18 +115,37 @@ impl From<Reason> for String {
 impl Record {
     /// The record of `node`. A new member has none, nor has one that has only run 0.1.0.
     pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Record> {
-        map.decoded(Key::Declared(node))
+        let mut record: Record = map.decoded(Key::Declared(node))?;
+        let former: BTreeMap<Item, u64> = map.decoded(Key::Former(node)).unwrap_or_default();
+        record.refused.iter_mut().for_each(|(item, refusal)| refusal.former = former.get(item).copied());
+        Some(record)
     }
 
     /// The settings that make this the record of `node`, and remove those of former members.
     pub(crate) fn settings(&self, map: &Metadata, node: NodeId) -> Vec<Entry> {
         let own = Key::Declared(node).entry(postcard::to_stdvec(self).ok());
-        Record::of_former_members(map).chain([own]).collect()
+        let former: BTreeMap<_, _> =
+            self.refused.iter().filter_map(|(item, refusal)| Some((item, refusal.former?))).collect_tree();
+        let former = postcard::to_stdvec(&former).ok().filter(|_| !former.is_empty());
+        let changed =
+            (map.value(Key::Former(node)) != former.as_deref()).then(|| Key::Former(node).entry(former));
+        Record::of_former_members(map).chain([own]).chain(changed).collect()
     }
 
     /// The settings that remove the records of former members.
     pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
-        map.of_former_members(Family::Declared)
+        map.of_former_members(Family::Declared).chain(map.of_former_members(Family::Former))
+    }
+
+    /// Whether these files have a value for `item`, and not the one with this `fingerprint`.
+    pub(crate) fn disputes(&self, item: &Item, fingerprint: Option<&u64>) -> bool {
+        self.fingerprints.get(item).is_some_and(|own| Some(own) != fingerprint)
+    }
+
+    /// The edits that have yet to take effect.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = (&Item, &Reason)> {
+        let reasons = self.refused.iter().map(|(item, refusal)| (item, &refusal.why));
+        reasons.filter(|(_, why)| **why != Reason::Overtaken)
     }
 
     /// The items that have changed, if the files now have these `fingerprints`.
@@ -117,11 +156,43 @@ impl Record {
     }
 }
 
+/// What has made a user. It is noted once a member's files have that user, and outlasts that member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Origin {
+    File,
+    /// ACL SAVE or CONFIG REWRITE has put it into the file.
+    Command,
+}
+
+impl Origin {
+    pub(crate) fn key(user: &[u8]) -> Key<'static> {
+        Key::Origin(fingerprint(user))
+    }
+
+    pub(crate) fn of(map: &Metadata, user: &[u8]) -> Option<Origin> {
+        map.decoded(Origin::key(user))
+    }
+
+    pub(crate) fn entry(self, user: &[u8]) -> Entry {
+        Origin::key(user).entry(postcard::to_stdvec(&self).ok())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    #[test]
+    fn stored_reasons_origins_and_former_values_keep_their_meaning() {
+        let stored = postcard::from_bytes(include_bytes!("../../tests/it/samples/files-1.reasons"));
+        let reasons = [Reason::Held, Reason::Overtaken, Reason::Brought];
+        assert_eq!(
+            stored,
+            Ok((reasons, [Origin::File, Origin::Command], BTreeMap::from([(Item::Password, 7_u64)])))
+        );
+    }
 
     #[test]
     fn a_stored_record_is_read_and_only_what_has_changed_is_an_edit() {

@@ -53,6 +53,10 @@ pub(crate) enum Key<'a> {
     WrittenOff(NodeId),
     /// The shared settings that a node's files declare: `declared.rs`.
     Declared(NodeId),
+    /// What they declared before the edits that are not in effect: `declared.rs`.
+    Former(NodeId),
+    /// Whether a file or a command has made a user, by the fingerprint of its name: `declared.rs`.
+    Origin(u64),
     /// Set while a node cannot store changes: `disks.rs`.
     FailingDisk(NodeId),
     /// How often a node has failed lately, and whether it is on probation: `probation.rs`.
@@ -80,6 +84,8 @@ pub(crate) enum Family {
     Shortage,
     WrittenOff,
     Declared,
+    Former,
+    Origin,
     FailingDisk,
     Probation,
     Disk,
@@ -140,6 +146,7 @@ impl<'a> Key<'a> {
             Key::Capacity(node)
             | Key::WrittenOff(node)
             | Key::Declared(node)
+            | Key::Former(node)
             | Key::FailingDisk(node)
             | Key::Probation(node)
             | Key::Disk(node)
@@ -173,6 +180,8 @@ impl fmt::Display for Key<'_> {
             Key::Shortage(partition) => write!(f, "{}{partition}", Family::Shortage.prefix()),
             Key::WrittenOff(node) => write!(f, "{}{node}", Family::WrittenOff.prefix()),
             Key::Declared(node) => write!(f, "{}{node}", Family::Declared.prefix()),
+            Key::Former(node) => write!(f, "{}{node}", Family::Former.prefix()),
+            Key::Origin(user) => write!(f, "{}{user}", Family::Origin.prefix()),
             Key::FailingDisk(node) => write!(f, "{}{node}", Family::FailingDisk.prefix()),
             Key::Probation(node) => write!(f, "{}{node}", Family::Probation.prefix()),
             Key::Disk(node) => write!(f, "{}{node}", Family::Disk.prefix()),
@@ -193,11 +202,13 @@ impl fmt::Display for Key<'_> {
 }
 
 impl Family {
-    const ALL: [Family; 11] = [
+    const ALL: [Family; 13] = [
         Family::Capacity,
         Family::Shortage,
         Family::WrittenOff,
         Family::Declared,
+        Family::Former,
+        Family::Origin,
         Family::FailingDisk,
         Family::Probation,
         Family::Disk,
@@ -218,6 +229,8 @@ impl Family {
             Family::Shortage => "no room for ",
             Family::WrittenOff => "written off ",
             Family::Declared => "configuration of ",
+            Family::Former => "former configuration of ",
+            Family::Origin => "origin of user ",
             Family::FailingDisk => "failing disk of ",
             Family::Probation => "probation of ",
             Family::Disk => "disk of ",
@@ -235,6 +248,8 @@ impl Family {
             Family::Shortage => Key::Shortage(rest.parse().ok()?),
             Family::WrittenOff => Key::WrittenOff(rest.parse().ok()?),
             Family::Declared => Key::Declared(rest.parse().ok()?),
+            Family::Former => Key::Former(rest.parse().ok()?),
+            Family::Origin => Key::Origin(rest.parse().ok()?),
             Family::FailingDisk => Key::FailingDisk(rest.parse().ok()?),
             Family::Probation => Key::Probation(rest.parse().ok()?),
             Family::Disk => Key::Disk(rest.parse().ok()?),
@@ -297,7 +312,7 @@ mod tests {
     use crate::state::cluster::announced::TOLD;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 27] = [
+    const STORED: [(Key, &str); 29] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -316,6 +331,8 @@ mod tests {
         (Key::Shortage(255), "no room for 255"),
         (Key::WrittenOff(26), "written off 26"),
         (Key::Declared(26), "configuration of 26"),
+        (Key::Former(26), "former configuration of 26"),
+        (Key::Origin(26), "origin of user 26"),
         (Key::FailingDisk(26), "failing disk of 26"),
         (Key::Probation(26), "probation of 26"),
         (Key::Disk(26), "disk of 26"),

@@ -1,9 +1,12 @@
 //! Applies to the cluster what the operator has edited in this node's files since its last start.
 //!
 //! The node first takes the cluster's settings like any member, and then changes them as a client would (`edits/apply.rs`). Its
-//! record in the metadata (`cluster/declared.rs`) is renewed only after that, so a crash in between loses no edit.
+//! record in the metadata (`cluster/declared.rs`) is renewed only after that, so a crash in between loses no edit. What may come
+//! from a broken file waits for the other members (`edits/hold.rs`).
 
 mod apply;
+mod hold;
+mod users;
 
 use crate::broadcast::settings;
 use crate::cache::host::Host;
@@ -16,6 +19,7 @@ use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::worker::Worker;
 use apply::{Applier, is_of_upstream};
+use hold::Comparison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,40 +36,52 @@ type Pending = BTreeMap<Item, Refusal>;
 /// Applies the edits, and then keeps this node's record up to date, for ever.
 pub(super) async fn run(worker: Rc<Worker>, host: Arc<Host>) {
     let (state, cluster) = (&*worker.state, &worker.state.cluster);
-    cluster.settled(1).await;
     let is_returning = state.declared.is_applying();
+    // A user that a new node brings must not log in before the others know it.
+    if cluster.is_on() && !users::unshared(state, &cluster.map()).is_empty() {
+        state.declared.set_applying(true);
+    }
+    cluster.settled(1).await;
     // Most starts have no edits, and their clients need not wait for a leader.
-    if edits(state).is_empty() {
+    if edits(state).is_empty() && users::unshared(state, &cluster.map()).is_empty() {
         state.declared.set_applying(false);
     }
     await_present_settings(state).await;
-    let record = Record::of(&cluster.map(), cluster.me());
-    if is_returning && record.is_none() {
-        warn_of_differences(state);
-    }
-    let mut pending = record.map(|record| record.refused).unwrap_or_default();
+    let mut pending = match Record::of(&cluster.map(), cluster.me()) {
+        Some(record) => since(state, record),
+        None if is_returning => {
+            warn_of_differences(state);
+            Pending::new()
+        }
+        // Where a founder differs from its files, a command has changed it.
+        None if state.declared.get().has_founded => Pending::new(),
+        None => brought(state),
+    };
     drop_superseded(state, &mut pending);
     // A new cache may need one of the new databases.
     raise_databases(&worker).await;
-    attempt(&worker, &host, edits(state), &mut pending).await;
+    attempt(&worker, &host, &mut pending, true).await;
     let (mut delay, mut due) = (RETRY_DELAYS.0, Instant::now() + RETRY_DELAYS.0);
     loop {
         let (version, revision) = (cluster.map().version, state.declared.revision.get());
         cluster.settled(version).await;
         drop_superseded(state, &mut pending);
-        if !pending.is_empty() && Instant::now() >= due {
-            attempt(&worker, &host, BTreeSet::new(), &mut pending).await;
+        let retries = has_failure(&pending) && Instant::now() >= due;
+        attempt(&worker, &host, &mut pending, retries).await;
+        if retries {
             delay = RETRY_DELAYS.1.min(2 * delay);
             due = Instant::now() + delay;
         }
-        let is_current = publish(&worker, &pending).await && raise_databases(&worker).await;
+        let is_current = publish(&worker, &pending).await
+            && raise_databases(&worker).await
+            && users::reconcile(&worker).await;
         restore_password(state);
         state.declared.note_disagreeing(files::disagreeing(state, &cluster.map()));
         state.declared.set_applying(false);
         tokio::select! {
             () = cluster.newer(version) => {}
             () = state.declared.revision.wait_for(|now| now != revision) => {}
-            () = sleep_until(due), if !pending.is_empty() => {}
+            () = sleep_until(due), if has_failure(&pending) => {}
             () = sleep(RETRY_DELAYS.0), if !is_current => {}
         }
     }
@@ -97,48 +113,119 @@ fn warn_of_differences(state: &State) {
     }
 }
 
-/// Tries to apply new `edits` and those that are `pending`, logs the outcomes, and leaves the failed ones pending.
-async fn attempt(worker: &Rc<Worker>, host: &Host, mut edits: BTreeSet<Item>, pending: &mut Pending) {
+/// The edits of a member that had this `record`: the earlier ones, and what has changed since.
+fn since(state: &State, record: Record) -> Pending {
+    let (map, wanted, edits) = (state.cluster.map(), state.declared.get(), edits(state));
+    let (present, now) = (in_effect(state, &map), wanted.fingerprints());
+    let (changed, mut pending) = (record.edits(&now), record.refused);
+    // An earlier edit of the upstream that is void must not take the new ones with it.
+    let earlier: Pending = changed.iter().filter_map(|item| pending.remove_entry(item)).collect_tree();
+    drop_superseded(state, &mut pending);
+    for item in changed {
+        let former = match earlier.get(&item) {
+            Some(Refusal { why: Reason::Held | Reason::Overtaken, former, .. }) => *former,
+            _ => record.fingerprints.get(&item).copied(),
+        };
+        // The broken file has changed nothing, so the repaired one must not undo what commands have set.
+        if former == now.get(&item).copied() {
+            continue;
+        }
+        // Usually the first node to restart has applied it for all.
+        let is_done = wanted.values.get(&item) == present.get(&item) && is_agreed(&map, &item);
+        let why = if edits.contains(&item) && !is_done { Reason::Unanswered } else { Reason::Overtaken };
+        let replaces = present.get(&item).map(|value| fingerprint(value));
+        pending.insert(item, Refusal { why, replaces, former });
+    }
+    pending
+}
+
+/// The users for which a new member has other rules than its cluster. Its files may be outdated, or the first of a new generation.
+fn brought(state: &State) -> Pending {
+    let (map, wanted) = (state.cluster.map(), state.declared.get());
+    let present = in_effect(state, &map);
+    let is_brought = |item: &&Item| {
+        matches!(item, Item::User(_) | Item::Password) && wanted.values.get(item) != present.get(item)
+    };
+    let waiting = |item: &Item| {
+        let replaces = present.get(item).map(|value| fingerprint(value));
+        (item.clone(), Refusal { why: Reason::Brought, replaces, former: None })
+    };
+    wanted.named.iter().filter(is_brought).map(waiting).collect_tree()
+}
+
+fn has_failure(pending: &Pending) -> bool {
+    pending.values().any(|refusal| refusal.why.is_failure())
+}
+
+/// Tries to apply the `pending` edits, logs the outcomes, and leaves the rest pending. Unless it `retries`, it
+/// acts only if an edit has no more to wait for.
+async fn attempt(worker: &Rc<Worker>, host: &Host, pending: &mut Pending, retries: bool) {
+    if pending.is_empty() {
+        return;
+    }
     let (state, map) = (&*worker.state, worker.state.cluster.map());
-    let (wanted, present, earlier) = (state.declared.get(), in_effect(state, &map), std::mem::take(pending));
-    // Usually the first node to restart has applied them for all.
-    edits.retain(|item| wanted.values.get(item) != present.get(item) || !is_agreed(&map, item));
-    edits.extend(earlier.keys().cloned());
-    let edits = Vec::from_iter(edits);
-    let mut failures = Applier { worker, host, wanted: &wanted, present: &present }.apply(&edits).await;
+    let (wanted, present, files) =
+        (state.declared.get(), in_effect(state, &map), Comparison::of(state, &map));
+    let open = pending.iter().filter(|(item, refusal)| match refusal.why {
+        Reason::Overtaken => false,
+        Reason::Brought => files.is_brought_by_all(item),
+        _ => true,
+    });
+    let edits = Vec::from_iter(open.map(|(item, _)| item.clone()));
+    let applier = Applier { worker, host, wanted: &wanted, present: &present };
+    let held = applier.with_dependents(&edits, files.held(&edits, &wanted.values, &present));
+    let free = Vec::from_iter(edits.iter().filter(|item| !held.contains(item)).cloned());
+    if !retries && free.iter().all(|item| pending[item].why.is_failure()) {
+        return;
+    }
+    let mut failures = applier.apply(&free).await;
+    failures.extend(held.into_iter().map(|item| (item, Reason::Held)));
     for item in edits {
         let how = if wanted.named.contains(&item) { "has changed in" } else { "is gone from" };
+        let earlier = pending.remove(&item).expect("the edits are pending");
         let Some(why) = failures.remove(&item) else {
             tracing::info!("{item} {how} this node's files: that now applies to the whole cluster");
             continue;
         };
-        let earlier = earlier.get(&item);
-        if earlier.is_none_or(|earlier| earlier.why != why) {
+        if earlier.why != why || why == Reason::Unanswered {
             tracing::warn!("{item} {how} this node's files, but that is not in effect yet: {}", why.text());
         }
-        let replaces =
-            earlier.map_or(present.get(&item).map(|value| fingerprint(value)), |earlier| earlier.replaces);
-        pending.insert(item, Refusal { why, replaces });
+        pending.insert(item, Refusal { why, ..earlier });
     }
 }
 
-/// Drops the edits of items that a command or another node's files have changed since, or that the files no longer have.
+/// Gives up the edits of items that a command or another node's files have changed since, or that the files no longer have.
 fn drop_superseded(state: &State, pending: &mut Pending) {
     if pending.is_empty() {
         return;
     }
-    let (present, wanted) = (in_effect(state, &state.cluster.map()), state.declared.get().values);
-    let mut has_other_upstream = false;
-    pending.retain(|item, refusal| {
-        if present.get(item) == wanted.get(item) {
-            // Without an answer from the cluster, this node alone may have the new value.
-            return refusal.why == Reason::Unanswered;
-        }
-        let is_open = present.get(item).map(|value| fingerprint(value)) == refusal.replaces;
-        has_other_upstream |= !is_open && is_of_upstream(item);
-        is_open
+    let map = state.cluster.map();
+    let (present, wanted, files) =
+        (in_effect(state, &map), state.declared.get().values, Comparison::of(state, &map));
+    let is_done = |item: &Item| present.get(item) == wanted.get(item);
+    let has_other_value = |item: &Item, refusal: &Refusal| {
+        !is_done(item) && present.get(item).map(|value| fingerprint(value)) != refusal.replaces
+    };
+    let has_other_upstream = pending.iter().any(|(item, refusal)| {
+        is_of_upstream(item) && refusal.why != Reason::Overtaken && has_other_value(item, refusal)
     });
-    pending.retain(|item, _| !(has_other_upstream && is_of_upstream(item)));
+    pending.retain(|item, refusal| {
+        let is_superseded = has_other_value(item, refusal) || has_other_upstream && is_of_upstream(item);
+        let is_open = !is_superseded && !is_done(item);
+        match refusal.why {
+            // Without an answer from the cluster, this node alone may have the new value.
+            Reason::Unanswered => !is_superseded,
+            Reason::Refused(_) => is_open,
+            Reason::Brought => is_open && !files.is_old_news(item),
+            Reason::Held if is_open => true,
+            Reason::Held | Reason::Overtaken => {
+                refusal.why = Reason::Overtaken;
+                let is_completed =
+                    is_done(item) && refusal.replaces == refusal.former && !files.is_disputed(item);
+                files.is_unconfirmed(item) && !is_completed && (files.is_gone(item) || !is_done(item))
+            }
+        }
+    });
 }
 
 /// Shows the `requirepass` of the files once it holds. The node has cleared it while the cluster had another password.

@@ -2,6 +2,7 @@
 
 use super::sync::event_count::EventCount;
 use crate::cluster::declared::{Item, Values, fingerprint};
+use crate::config::damage::Damage;
 use crate::ordered::CollectTree;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,12 @@ pub(crate) struct Declaration {
     pub(crate) named: BTreeSet<Item>,
     /// The text of `requirepass`. The values have only its digest.
     pub(crate) password: String,
+    /// The users that are in the files only because this process has written them there.
+    pub(crate) saved: BTreeSet<Item>,
+    /// Whether the cluster has its first settings from this process.
+    pub(crate) has_founded: bool,
+    /// What suggested at the start that a file is incomplete.
+    pub(crate) damage: Damage,
 }
 
 impl Declaration {

@@ -1,7 +1,9 @@
 //! An operator edits the files of a cluster's nodes, and restarts them. Such edits used to be ignored: a user who was removed from
 //! every file could still log in.
 
+mod broken;
 mod model;
+mod replaced;
 
 use crate::harness::cluster::{SETTLES, Writer, assert_nothing_lost};
 use crate::harness::{self, text};
@@ -58,7 +60,8 @@ impl Site {
     fn spawn(&mut self, at: usize) {
         let (seat, seed, mut command) = (&self.seats[at], &self.seats[0].place, harness::command());
         seat.place.tell(command.arg(seat.dir.join("shoal.conf")));
-        command.args(["--workers", "1", "--logfile", "node.log", "--cluster-lease-time", "2000"]);
+        let lease_ms = std::env::var("SHOAL_EDITS_LEASE_MS").unwrap_or_else(|_| "2000".into());
+        command.args(["--workers", "1", "--logfile", "node.log", "--cluster-lease-time", &lease_ms]);
         command.args(["--admin-port", &seat.admin_port.to_string()]).args(self.flags);
         if at > 0 {
             command.args(["--join", &format!("{}@{}", seed.addr, seed.cluster_port)]);
@@ -67,11 +70,22 @@ impl Site {
         self.seats[at].server = Some(started.unwrap_or_else(|error| panic!("{error}\n{}", self.logs())));
     }
 
-    fn restart(&mut self, at: usize) {
+    fn stop(&mut self, at: usize) {
         self.await_health(at, "safe");
         let mut server = self.seats[at].server.take().unwrap();
         harness::cluster::signal(&server, "TERM");
         assert!(server.wait(SETTLES).unwrap().success(), "{}", self.logs());
+    }
+
+    /// Takes a node out for good. The later ones move up.
+    fn retire(&mut self, at: usize) {
+        self.stop(at);
+        let forget = format!("CLUSTER FORGET {}", self.seats.remove(at).place.addr);
+        self.await_that(|| self.ask(0, &forget), |seen| seen == "+OK");
+    }
+
+    fn restart(&mut self, at: usize) {
+        self.stop(at);
         self.spawn(at);
         self.await_health(at, "ready");
     }
@@ -163,25 +177,31 @@ fn users_follow_the_acl_file_and_what_a_command_has_loaded_or_saved_is_no_edit()
     let after = users.replace(">old", ">new") + &many;
     site.write_all("users.acl", &after);
     site.restart(2);
+    site.all_say("AUTH u299 word", "OK");
+    site.all_say("CLUSTER STATUS", "user app, user leaver: it is held");
+    site.await_named("user leaver", &[2]);
+    site.restart(1);
+    site.all_say("AUTH leaver word", "OK");
+    site.restart(0);
     site.all_say("AUTH leaver word", "WRONGPASS");
     site.all_say("AUTH app old", "WRONGPASS");
     for login in ["app new", "u299 word", "guest word"] {
         site.all_say(&format!("AUTH {login}"), "OK");
     }
     assert!(!leaver.line("PING").is_ok_and(|reply| !reply.is_error()));
-    site.await_named("user leaver", &[0, 1]);
-    site.all_say("INFO cluster", "cluster_files_disagree:2");
+    site.all_say("INFO cluster", "cluster_files_disagree:0");
     site.all_say("CLUSTER STATUS", "than the files of all nodes: user guest");
     assert!(site.logs().contains("user leaver is gone from this node's files"));
 
     // The file is as it was at the last start, but the node has loaded another one since.
-    site.write(0, "users.acl", &format!("{before}user brief on >word\n"));
+    site.write(0, "users.acl", &format!("{after}user brief on >word\n"));
     assert_eq!(site.ask(0, "ACL LOAD"), "+OK");
     site.all_say("AUTH brief word", "OK");
     assert_eq!(site.ask(1, "ACL SAVE"), "+OK");
     site.await_named("user brief", &[2]);
-    site.write(0, "users.acl", &before);
+    site.write_all("users.acl", &after);
     site.restart(0);
+    site.all_say("AUTH brief word", "OK");
     site.restart(1);
     site.all_say("AUTH brief word", "WRONGPASS");
 }
@@ -226,7 +246,10 @@ fn a_password_is_removed_only_by_all_and_edits_of_several_nodes_add_up() {
     let renamed = format!("{open}maxmemory 400mb\ncache new db=9 maxmemory=300mb\n");
     site.write(2, "shoal.conf", &renamed);
     site.restart(2);
-    site.all_say("CLUSTER STATUS", "requirepass: the cluster keeps its users and passwords until");
+    site.all_say(
+        "CLUSTER STATUS",
+        "user app, requirepass, db of cache new, maxmemory of cache new, db of cache old: it is held",
+    );
     site.all_say("AUTH default wrong", "WRONGPASS");
     site.all_say("AUTH app word", "OK");
     site.all_say("CACHE LIST", "old");
@@ -247,14 +270,14 @@ fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
     site.write_all(
         "shoal.conf",
         "databases 32\nmaxmemory 400mb\nmaxmemory-policy allkeys-lfu\ncopies 3\nlfu-log-factor 77\ncache a db=1 maxmemory=300mb policy=noeviction\n\
-         cache b db=2 replicated=no\ncache q db=4 sharded=no\ncache high db=20",
+         cache b db=2 replicated=no\ncache c db=3\ncache q db=4 sharded=no\ncache high db=20",
     );
     let writer = Writer::start("w".into(), site.seats[0].place.addr, 20);
     site.restart(2);
     site.all_say("CONFIG GET lfu-log-factor", "77");
     // It would evict from the cache whose own policy waits with its quota.
     site.all_say("CONFIG GET maxmemory-policy", "noeviction");
-    site.all_say("CONFIG GET cache", "maxmemory=10mb tombstone=5s b db=2 q db=4 sharded=no\"");
+    site.all_say("CONFIG GET cache", "maxmemory=10mb tombstone=5s b db=2 c db=3 q db=4 sharded=no\"");
     site.all_say("CLUSTER STATUS", "policy of cache a: the quotas of the caches add up to 300mb");
     site.all_say("CLUSTER STATUS", "of 3 copies each");
     site.all_say("SELECT 20", "out of range");
@@ -265,7 +288,7 @@ fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
     site.restart(0);
     site.all_say(
         "CONFIG GET cache",
-        "maxmemory=300mb policy=noeviction tombstone=5s b db=2 q db=4 sharded=no high db=20",
+        "maxmemory=300mb policy=noeviction tombstone=5s b db=2 c db=3 q db=4 sharded=no high db=20",
     );
     site.all_say("CLUSTER STATUS", "is not in effect: replicated of cache b");
     site.all_say("CONFIG GET maxmemory-policy", "allkeys-lfu");
@@ -273,8 +296,10 @@ fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
     assert_eq!(pipeline(&mut site.connect(1), fill(31)), ["+OK"; 51]);
 
     site.all_say("CACHE FLUSH b", "OK");
+    let file = std::fs::read_to_string(site.seats[0].dir.join("shoal.conf")).unwrap();
+    site.write_all("shoal.conf", &file.replace("cache c db=3", ""));
     site.crash();
-    site.all_say("CONFIG GET cache", "b db=2 replicated=no");
+    site.all_say("CONFIG GET cache", "b db=2 replicated=no q db=4");
     site.all_say("INFO cluster", "cluster_files_disagree:0");
     let exists = format!("EXISTS{}", (0..50).map(|nth| format!(" k{nth}")).collect::<String>());
     for db in [1, 3, 4, 31] {

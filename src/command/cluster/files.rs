@@ -1,6 +1,6 @@
 //! Whose files disagree with those of other members, or with the cluster: for CLUSTER STATUS and INFO.
 
-use crate::cluster::declared::{Item, Record, Values, fingerprint};
+use crate::cluster::declared::{Item, Origin, Reason, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::server::declared;
 use crate::ordered::{CollectTree, VecMap, VecSet};
@@ -33,7 +33,9 @@ impl Records {
         let mut items: BTreeSet<_> =
             self.0.values().flat_map(|record| record.fingerprints.keys()).collect_tree();
         // Who keeps users in files wants to know of any others.
-        if items.iter().any(|item| matches!(item, Item::User(_))) {
+        let is_from_file =
+            |item: &Item| matches!(item, Item::User(name) if Origin::of(map, name) == Some(Origin::File));
+        if items.iter().any(|item| matches!(item, Item::User(_))) || in_effect.keys().any(is_from_file) {
             items.extend(in_effect.keys().filter(|item| matches!(item, Item::User(name) if name != DEFAULT)));
         }
         for item in items {
@@ -58,6 +60,16 @@ impl Records {
         found
     }
 
+    /// What to do about the `held` edits of the member with this `record`.
+    fn advice(&self, map: &Metadata, record: &Record, held: &[&Item]) -> String {
+        let disputes =
+            |theirs: &Record| held.iter().any(|item| theirs.disputes(item, record.fingerprints.get(item)));
+        let awaited = self.0.iter().filter(|(_, theirs)| disputes(theirs));
+        let names = Vec::from_iter(awaited.map(|(node, _)| map.name(*node))).join(", ");
+        let others = if names.is_empty() { names } else { format!("edit and restart {names}, ") };
+        format!(". Repair the file, {others}or make the change by a command")
+    }
+
     /// The highest `databases` of any member, and the members that keep the cluster from having so many.
     fn lacking_databases(&self, state: &State, map: &Metadata) -> (usize, Vec<NodeId>) {
         let own = |node: &NodeId| self.0.get(node).map_or(state.keyspace.databases(), |own| own.databases);
@@ -70,7 +82,7 @@ impl Records {
 pub(crate) fn disagreeing(state: &State, map: &Metadata) -> usize {
     let records = Records::of(map);
     let mut nodes = VecSet::from_iter(records.lacking_databases(state, map).1);
-    nodes.extend(records.0.iter().filter(|(_, own)| !own.refused.is_empty()).map(|(node, _)| node));
+    nodes.extend(records.0.iter().filter(|(_, own)| own.waiting().next().is_some()).map(|(node, _)| node));
     // This runs for each new map, and the files are usually equal.
     if records.0.values().zip(records.0.values().skip(1)).any(|(one, next)| one != next) {
         nodes.extend(records.differences(map, &declared::in_effect(state, map)).disputed.keys());
@@ -91,14 +103,14 @@ pub(super) fn describe(state: &State, map: &Metadata, text: &mut String) {
     }
     for (node, record) in &records.0 {
         let mut by_reason: BTreeMap<&str, Vec<&Item>> = BTreeMap::new();
-        record
-            .refused
-            .iter()
-            .for_each(|(item, refusal)| by_reason.entry(refusal.why.text()).or_default().push(item));
+        record.waiting().for_each(|(item, why)| by_reason.entry(why.text()).or_default().push(item));
         for (why, items) in by_reason {
+            let advice =
+                if why == Reason::Held.text() { records.advice(map, record, &items) } else { String::new() };
             let (node, items) = (map.name(*node), listed(&items));
-            *text +=
-                &format!("WARNING: an edit in the files of node {node} is not in effect: {items}: {why}\n");
+            *text += &format!(
+                "WARNING: an edit in the files of node {node} is not in effect: {items}: {why}{advice}\n"
+            );
         }
     }
     let (most, lacking) = records.lacking_databases(state, map);

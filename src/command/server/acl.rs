@@ -134,6 +134,7 @@ pub fn catalogue() -> Catalogue {
 /// Creates the users defined in the configuration or in the ACL file. Called when a node starts.
 pub fn load_users(state: &State) -> Result<(), Error> {
     let lines = state.config.users();
+    state.declared.update(|declared| declared.damage = state.config.damage);
     if let Some(path) = acl_file::path(&state.config) {
         if !lines.is_empty() {
             let text =
@@ -142,6 +143,7 @@ pub fn load_users(state: &State) -> Result<(), Error> {
         }
         let text = acl_file::read(&path).map_err(|source| Error::Read { path, source })?;
         let users = parse_file(state, &text).map_err(Error::Conflict)?;
+        state.declared.update(|declared| declared.damage = declared.damage.with(&text));
         state.acl.replace(users, all_channels(state));
         return Ok(());
     }
@@ -560,6 +562,11 @@ const NO_FILE: CmdError = CmdError::new(
      configuration.",
 );
 
+const EMPTY_FILE: CmdError = CmdError::new(
+    "ERR The ACL file has no users, and would leave all nodes of the cluster open. If you mean that, give it the line \
+     'user default on nopass ~* &* +@all'",
+);
+
 /// ACL LOAD
 fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     shared_settings::must_be_known(cx.state)?;
@@ -568,6 +575,10 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         CmdError::with(format!("ERR Error loading ACLs, opening file '{}': {error}", path.display()))
     })?;
     let users = parse_file(cx.state, &text).map_err(|errors| CmdError::with(format!("ERR {errors}")))?;
+    if users.is_empty() && cx.state.cluster.map().members.len() > 1 && !settings_of_users(cx.state).is_empty()
+    {
+        return Err(EMPTY_FILE);
+    }
     let alone = cx.state.cluster.open.users.lock();
     let Changed { gone, changed } = cx.state.acl.replace(users, all_channels(cx.state));
     gone.iter().for_each(|user| end_connections(cx, user));
@@ -656,7 +667,7 @@ fn save(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
         ));
     }
-    super::declared::note_users(cx.state, true);
+    super::declared::note_saved_users(cx.state, true);
     cx.out.ok();
     Ok(())
 }

@@ -34,13 +34,22 @@ pub(super) fn note_users(state: &State, define_default: bool) {
     });
 }
 
+/// [`note_users`] after a command has written them to a file.
+pub(super) fn note_saved_users(state: &State, define_default: bool) {
+    let users = own_users(state).into_keys();
+    state
+        .declared
+        .update(|declared| declared.saved.extend(users.filter(|user| !declared.named.contains(user))));
+    note_users(state, define_default);
+}
+
 /// Notes that CONFIG REWRITE has written the present directives, and perhaps `user_lines` for all users.
 pub(super) fn note_rewrite(state: &State, user_lines: bool) {
     let config = &state.config;
     note_directives(state, |id| config.overrides_file(id));
     let define_default = user_lines || state.declared.get().named.contains(&Item::User(DEFAULT.to_vec()));
     if acl_file::path(config).is_none() && (define_default || !config.overrides_file(id::REQUIREPASS)) {
-        note_users(state, define_default);
+        note_saved_users(state, define_default);
     }
 }
 

@@ -12,14 +12,14 @@ use crate::command::server::shared_settings;
 use crate::config::cache::Caches;
 use crate::config::table::Id;
 use crate::config::{id, to_bytes, upstream};
-use crate::ordered::{VecMap, VecSet};
+use crate::ordered::{CollectTree, VecMap, VecSet};
 use crate::state::acl::DEFAULT;
 use crate::state::acl::edit::Edit;
 use crate::state::declared::Declaration;
 use crate::text::error_code::ErrorCode;
 use crate::worker::Worker;
 use shoal_protocol::resp::Reply;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// Edits that take effect together or not at all.
@@ -50,8 +50,19 @@ pub(super) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Applies as many of the `edits` as possible, and returns the others with the reasons.
-    pub(super) async fn apply(&self, edits: &[Item]) -> BTreeMap<Item, Reason> {
+    /// The `held` ones among the `edits`, and those that must not take effect without them.
+    pub(super) fn with_dependents(&self, edits: &[Item], held: Vec<&Item>) -> BTreeSet<Item> {
+        let mut held: BTreeSet<Item> = held.into_iter().cloned().collect_tree();
+        for (group, mut items) in self.groups(edits) {
+            items.retain(|item| group != Group::Users || is_of_default_user(item));
+            if items.iter().any(|item| held.contains(item)) {
+                held.extend(items.into_iter().cloned());
+            }
+        }
+        held
+    }
+
+    fn groups<'e>(&self, edits: &'e [Item]) -> BTreeMap<Group<'_>, Vec<&'e Item>> {
         let mut groups: BTreeMap<Group, Vec<&Item>> = BTreeMap::new();
         for (group, item) in edits.iter().filter_map(|item| Some((self.group_of(item)?, item))) {
             groups.entry(group).or_default().push(item);
@@ -65,7 +76,12 @@ impl Applier<'_> {
                 groups.entry(Group::Overrides).or_default().extend(items);
             }
         }
-        let mut outcomes = Vec::new();
+        groups
+    }
+
+    /// Applies as many of the `edits` as possible, and returns the others with the reasons.
+    pub(super) async fn apply(&self, edits: &[Item]) -> BTreeMap<Item, Reason> {
+        let (mut groups, mut outcomes) = (self.groups(edits), Vec::new());
         if let Some(mut users) = groups.remove(&Group::Users) {
             if let Err(why) = self.check_default_user(&users) {
                 // The users that are gone were probably in the same missing file.
