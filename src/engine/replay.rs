@@ -20,11 +20,12 @@ use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
 use crate::state::warm::record::Record;
-use crate::store::entry::{Entry, Extras};
+use crate::store::entry::{Entry, Extras, Payload};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use shoal_protocol::resp::{Args, Output, Proto};
 
+pub(crate) mod ahead;
 mod staged;
 #[cfg(test)]
 mod tests;
@@ -355,7 +356,10 @@ fn attach(partition: &mut Partition, Attach { db, key, cas, attachment }: Attach
 /// The entry that `put` sets; `None` if its value is damaged.
 #[inline]
 fn entry_of(state: &State, put: &Put<'_>, now_ms: i64) -> Option<Entry> {
-    let mut entry = put.entry(|| encoding::limits(state))?;
+    let mut entry = match ahead::take(put) {
+        Some(object) => put.entry_with(Payload::Object(object)),
+        None => put.entry(|| encoding::limits(state))?,
+    };
     Recorder::of(state, put.db).adopt(&mut entry, now_ms);
     Some(entry)
 }

@@ -10,12 +10,14 @@ use super::follower::{Follower, Verdict, is_late};
 use crate::cluster::disks;
 use crate::cluster::link::{Frame, Sender};
 use crate::engine::admit::disk::saves_key;
+use crate::engine::replay::ahead;
 use crate::state::log::{Goal, Log};
 use crate::state::replication::{Acknowledgement, Head, REFUSALS_SINCE, Record, Refused, effect};
 use crate::store::hasher::hash;
 use crate::worker::prefetch::Expected;
 use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, tasks};
+use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -25,6 +27,8 @@ use std::time::{Duration, Instant};
 const MAX_UNWRITTEN_BYTES: u64 = 256 << 20;
 /// How often a node whose log cannot be written checks whether it may go on, and how many times.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// How long a value that was decoded ahead waits for the entry that finishes its transaction.
+const OFFER_TIME: Duration = Duration::from_secs(10);
 const RETRIES: usize = 1000;
 /// For how long parts of a full sync are applied before clients have a turn: at least, and at most.
 const MIN_SLICE: Duration = Duration::from_micros(200);
@@ -194,7 +198,8 @@ impl Applier {
     }
 
     /// Applies all records that fit, and returns whether they end a full sync; `None` at one that cannot be read.
-    async fn apply(&self, mut records: &[u8]) -> Option<bool> {
+    async fn apply(&self, payload: &Bytes) -> Option<bool> {
+        let mut records = &payload[..];
         let mut ends_sync = false;
         let (state, mut expected, mut rest) = (&self.worker.state, Expected::default(), records);
         while let Some((record, effects)) = Record::read(&mut rest) {
@@ -204,6 +209,14 @@ impl Applier {
         while !records.is_empty() {
             expected.begin_next(state);
             let (record, effects) = Record::read(&mut records)?;
+            if effects.len() >= ahead::MIN_BYTES
+                && let Some(offer) = Box::pin(ahead::decode(state, payload.slice_ref(effects))).await
+            {
+                spawn_local(async move {
+                    tokio::time::sleep(OFFER_TIME).await;
+                    drop(offer);
+                });
+            }
             if state.snapshots.concern_requests()
                 && let (Record::Entry(head), Some((db, key))) = (record, effect::first_key(effects))
             {

@@ -1,5 +1,6 @@
 //! Locks and signals between threads and tasks.
 
+pub(crate) mod elsewhere;
 pub mod event_count;
 pub mod lock;
 pub mod mailbox;

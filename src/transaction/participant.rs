@@ -111,7 +111,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
     }
 }
 
-async fn take_step(net: &Net, step: Step) -> Answer {
+async fn take_step(net: &Net, mut step: Step) -> Answer {
     let worker = net.worker();
     let (state, cluster) = (&*worker.state, &worker.state.cluster);
     if step.under().0 != state.keyspace.regions_version() {
@@ -144,6 +144,7 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         }
         step::help_snapshot(net, &step).await;
     }
+    let _offers = step::decode_ahead(net, &mut step).await;
     if state.warm.is_on() {
         match Box::pin(warm::fetch_for(net, &step)).await {
             Ok(fetches) => client.request.fetches = fetches,

@@ -23,6 +23,7 @@ use crate::state::transaction::{PartitionChange, TransactionId};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
 use crate::store::table::Keyed;
+use crate::store::value::Object;
 
 /// The kinds of effects, stored in their first byte. Those from 32 on are in `staged.rs`.
 ///
@@ -83,6 +84,9 @@ use kind::{
     REMOVE, SWAP,
 };
 
+/// Room for the short effects that follow a long one, for which the whole buffer would be copied again.
+const LATER_EFFECTS_BYTES: usize = 1024;
+
 /// Writes the effect of a command that ran at `now_ms` on database `db`.
 pub fn write_command<'a>(
     out: &mut Vec<u8>,
@@ -117,15 +121,29 @@ pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
         ValueRef::Inline(text) => bytes(out, text),
         ValueRef::Shared(text) => bytes(out, text),
         ValueRef::Int(n) => bytes(out, itoa::Buffer::new().format(n).as_bytes()),
-        object @ ValueRef::Object(_) => {
-            let mut value = Vec::new();
-            crate::memory::aside(|| rdb::append_value(object, false, &mut value));
-            bytes(out, &value);
-        }
+        ValueRef::Object(object) => write_object(out, object),
     }
     if entry.is_attached() {
         write_attach(out, db, entry);
     }
+}
+
+/// Writes the length and the bytes of `object`. It is encoded in place, as each copy of a large one holds up its worker.
+fn write_object(out: &mut Vec<u8>, object: &Object) {
+    let start = out.len();
+    // The weight mostly has as many digits as the length, and then nothing has to move.
+    number(out, object.weight() as u64);
+    let value_at = out.len();
+    crate::memory::aside(|| {
+        // Other types take far less than their weight, or make their own room.
+        if matches!(object, Object::List(_) | Object::Stream(_)) {
+            out.reserve(object.weight());
+        }
+        rdb::append_value(ValueRef::Object(object), false, out);
+    });
+    let mut len = Vec::new();
+    number(&mut len, (out.len() - value_at) as u64);
+    out.splice(start..value_at, len);
 }
 
 /// Writes the effect that gives a key the version, the tags and the lock of `entry`.
@@ -202,7 +220,12 @@ pub fn write_prepare(out: &mut Vec<u8>, id: TransactionId, decider: u8, change: 
     out.push(PREPARE);
     transaction(out, id);
     out.push(decider);
-    bytes(out, &postcard::to_stdvec(change).unwrap_or_default());
+    // The change may hold a large value, so it is measured first and then copied only once.
+    let len = postcard::serialize_with_flavor(change, postcard::ser_flavors::Size::default())
+        .expect("it only counts");
+    number(out, len as u64);
+    out.reserve(len + LATER_EFFECTS_BYTES);
+    postcard::to_io(change, out).expect("memory takes all bytes");
 }
 
 /// Writes the effect that names the `partners` of the change that has just been prepared.

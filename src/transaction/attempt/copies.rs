@@ -7,7 +7,7 @@
 use super::{Abort, Attempt, Pending, Reply, Request};
 use crate::engine::client::Client;
 use crate::engine::keys::{Fetched, Needed, Routed};
-use crate::engine::replay::Replayer;
+use crate::engine::replay::{Replayer, ahead};
 use crate::engine::run;
 use crate::engine::table;
 use crate::engine::table::command::{Group, flag};
@@ -76,12 +76,16 @@ impl Attempt {
         needed.extend(named);
         let mut values = request.values();
         let Ran { reply, changes, .. } = loop {
-            let copies = self.fetch(&request, &needed, &values).await?;
+            let mut copies = self.fetch(&request, &needed, &values).await?;
             let state = Arc::clone(&self.net().worker().state);
+            let mut offers = Vec::new();
+            for copy in copies.iter_mut().filter(|copy| copy.effects.len() >= ahead::MIN_BYTES) {
+                offers.push(Box::pin(ahead::decode_lent(&state, &mut Rc::make_mut(copy).effects)).await);
+            }
             // The command looks for its keys by the node's sharding.
             let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
             let ran = self.run_on_scratch(&request, &needed, &copies);
-            drop(kept);
+            drop((kept, offers));
             if !ran.missed.is_empty() {
                 needed.extend(ran.missed);
             } else if ran.has_put && values != Values::Whole {
@@ -206,6 +210,10 @@ impl Attempt {
             let Some(own) = copy.replication.take() else { continue };
             has_put |= own.has_put;
             let (effects, keys) = own.into_effects();
+            // Freeing a large collection here would hold up the worker.
+            if effects.len() >= ahead::MIN_BYTES {
+                copy.empty(&state.lazyfree);
+            }
             if !effects.is_empty() {
                 changes.insert(number, PartitionChange { effects, keys, ..empty.clone() });
             }

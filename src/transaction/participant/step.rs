@@ -7,7 +7,7 @@ use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
 use crate::engine::keys::Routed;
 use crate::engine::keys::tracking::Tracked;
-use crate::engine::replay::Replayer;
+use crate::engine::replay::{Replayer, ahead};
 use crate::engine::table::needs::reach;
 use crate::engine::{encoding, run, table};
 use crate::state::keyspace::Held;
@@ -60,6 +60,19 @@ pub(super) async fn help_snapshot(net: &Net, step: &Step) {
             net.sleep(Duration::ZERO).await;
         }
     }
+}
+
+/// Decodes the large values that `step` will store, while others go on.
+pub(super) async fn decode_ahead(net: &Net, step: &mut Step) -> Vec<ahead::Offer> {
+    let mut offers = Vec::new();
+    for work in &mut step.work {
+        if let Work::Apply(_, change) = work
+            && change.effects.len() >= ahead::MIN_BYTES
+        {
+            offers.extend(Box::pin(ahead::decode_lent(&net.worker().state, &mut change.effects)).await);
+        }
+    }
+    offers
 }
 
 /// Reserves the partitions that `step` wants; an error is the answer to it.

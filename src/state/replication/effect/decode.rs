@@ -277,13 +277,19 @@ impl<'a> Put<'a> {
             kind::PUT_RAW => Payload::Inline(value),
             _ => Payload::string(value),
         };
+        Some(self.entry_with(payload))
+    }
+
+    /// The entry that it sets, given its decoded value.
+    #[inline(always)]
+    pub(crate) fn entry_with(&self, payload: Payload<'_>) -> Entry {
         let mut entry = Entry::new(self.key, payload, self.extras);
         entry.set_clock(self.clock);
         entry.set_marks(self.marks);
-        if self.kind == kind::PUT_RAW && value.len() <= INLINE_MAX {
+        if self.kind == kind::PUT_RAW && self.value.len() <= INLINE_MAX {
             entry.set_raw();
         }
-        Some(entry)
+        entry
     }
 }
 
