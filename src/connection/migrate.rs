@@ -9,10 +9,12 @@ use super::Batches;
 use crate::client::{self, Address, ClientError, Endpoint};
 use crate::engine::client::Client;
 use crate::engine::client::job::Migration;
-use crate::engine::error::CmdError;
+use crate::engine::error::{self, CmdError};
+use crate::memory;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;
 use crate::state::unix_ms;
+use crate::text::number::parse_i64;
 use crate::worker::Worker;
 use crate::worker::mail;
 use crate::worker::tasks::spawn_local;
@@ -30,6 +32,10 @@ const ATTEMPTS: usize = 100;
 /// After this many attempts, the node's clients are kept from writing, each time for `PAUSE_MS`.
 const PATIENT_ATTEMPTS: usize = 3;
 const PAUSE_MS: i64 = 20;
+/// How many keys are asked for before their values are read.
+const KEYS_AT_ONCE: usize = 16;
+/// How often a value is in memory on its way: as a reply, as a request, and in a buffer that doubles when it grows.
+const COPIES: usize = 4;
 /// How long an idle connection to another server is kept for further keys.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -114,6 +120,7 @@ async fn carry(batches: &Rc<Batches>, waiter: &Waiter, migration: &Migration) ->
             let now_ms = unix_ms();
             worker.state.pause.begin(Paused::Writes, now_ms + PAUSE_MS, now_ms);
         }
+        found.clear();
         found = own.read(&keys).await?;
     }
     Err(RESTLESS)
@@ -151,19 +158,45 @@ impl Own {
     /// Reads `keys` and watches them from then on.
     async fn read(&mut self, keys: &[&[u8]]) -> Result<Vec<Found>, CmdError> {
         self.0.queue([&b"WATCH"[..]].into_iter().chain(keys.iter().copied()));
-        for key in keys {
-            self.0.queue([b"DUMP", *key]);
-            self.0.queue([b"PTTL", *key]);
-        }
-        let replies = self.own_replies().await?;
-        let found = replies[1..].chunks(2).map(|pair| match pair {
-            // If the key expires between the two requests, its time is -2.
-            [Reply::Bulk(value), Reply::Int(ttl_ms @ (-1 | 0..))] => {
-                Some((value.clone(), if *ttl_ms < 0 { 0 } else { *ttl_ms.max(&1) }))
+        self.own_replies().await?;
+        let mut found = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
+        for some in keys.chunks(KEYS_AT_ONCE) {
+            for key in some {
+                self.0.queue([b"DUMP", *key]);
+                self.0.queue([b"PTTL", *key]);
             }
-            _ => None,
-        });
-        Ok(found.collect())
+            self.0.send().await.map_err(failed)?;
+            for _ in some {
+                bytes += self.next_bulk_len().await?;
+                if !memory::has_room(COPIES * bytes) {
+                    return Err(error::TAKES_TOO_MUCH);
+                }
+                let value = self.0.receive().await.map_err(failed)?;
+                found.push(match (value, self.0.receive().await.map_err(failed)?) {
+                    (Reply::Error(text), _) | (_, Reply::Error(text)) => {
+                        return Err(CmdError::quoting(&[&text]));
+                    }
+                    (Reply::Bulk(value), Reply::Int(-1)) => Some((value, 0)),
+                    (Reply::Bulk(value), Reply::Int(ttl_ms @ 0..)) => Some((value, ttl_ms.max(1))),
+                    // If the key expires between the two requests, its time is -2.
+                    _ => None,
+                });
+            }
+        }
+        Ok(found)
+    }
+
+    /// The length of the next reply if it is a string, or else 0. Only its first line needs to have arrived.
+    async fn next_bulk_len(&mut self) -> Result<usize, CmdError> {
+        loop {
+            let input = self.0.input();
+            if let Some(end) = memchr::memchr(b'\r', input) {
+                let len = input[..end].strip_prefix(b"$").and_then(parse_i64);
+                return Ok(len.and_then(|len| usize::try_from(len).ok()).unwrap_or(0));
+            }
+            self.0.fill().await.map_err(failed)?;
+        }
     }
 
     /// Removes `keys` unless one of them has changed since they were read; returns whether it did.

@@ -592,6 +592,13 @@ impl<'a> Keys<'a> {
         if is(self.at) { Some(self.at) } else { is(self.at + 1).then_some(self.at + 1) }
     }
 
+    /// The table of `key`, and the key's hash.
+    pub(super) fn table_of(&mut self, key: &[u8]) -> (&mut crate::store::db::Db, u32) {
+        let db = self.db;
+        let (partition, h) = self.enter(key);
+        (&mut partition.dbs[db], h)
+    }
+
     /// The index of `key`'s partition among those held, and the key's hash.
     #[inline]
     fn held_at(&self, key: &[u8]) -> Option<(usize, u32)> {

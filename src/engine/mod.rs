@@ -44,6 +44,7 @@ use keys::{Keys, Located, Longs, Routed};
 use shoal_protocol::resp::Args;
 use table::Row;
 use table::command::flag;
+use table::facts::Fact;
 
 /// Runs one request.
 #[inline(always)]
@@ -102,6 +103,8 @@ fn call_by_own_name(
         run::exec::call(context, row, args)
     } else if flags.has(flag::SCRIPT) {
         run::scripted::call(context, row, args, prefetched.key)
+    } else if row.command.is(Fact::Dumps) {
+        run::dump::call(context, row, args, prefetched.key)
     } else if Longs::are_copied_ahead(context.state, row.command, args) {
         run::with_long_strings(context, row, args, prefetched.key)
     } else {

@@ -161,6 +161,7 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
             }
             Some(Item::Indexes(_) | Item::ModuleData(_)) => {}
             Some(Item::Skipped(unknown)) => state.note_skipped(&unknown),
+            Some(Item::Decoded(_)) => unreachable!("this reader decodes nothing"),
             Some(Item::Keys(batch)) if is_shoal => part.commands = parcels(&batch),
             Some(Item::Keys(batch)) => {
                 for key in batch.decode(limits) {

@@ -46,7 +46,7 @@ fn description(path: &Path, cluster: u64) -> Result<Option<Description>, String>
     let mut reader =
         FileReader::open_leniently(input, leniency).map_err(|error| failed(&error))?.skipping_unknown(true);
     // The field precedes the libraries and the keys.
-    while let Some(Item::Aux { name, value }) = reader.next().map_err(|error| failed(&error))? {
+    while let Some(Item::Aux { name, value }) = reader.next_field().map_err(|error| failed(&error))? {
         if name == restored::FIELD {
             let description = Description::read(&value).map_err(|why| failed(&why))?;
             return Ok(Some(description).filter(|description| description.cluster == cluster));

@@ -8,6 +8,7 @@ use crate::config::allowance::{self, Allowance};
 use crate::config::cache::{Caches, MAX_CACHES, POLICIES};
 use crate::config::id;
 use crate::config::table::Id;
+use crate::engine::encoding;
 use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::evict::Scope;
@@ -18,7 +19,7 @@ use crate::state::snapshots::Load;
 use crate::state::{State, unix_ms};
 use crate::store::db::Tombstone;
 use crate::store::rdb::Leniency;
-use crate::store::rdb::file::{Access, Batch, FileReader, Item, Key, indexes, quoted, tombstones};
+use crate::store::rdb::file::{Access, Batch, FileError, FileReader, Item, Key, indexes, quoted, tombstones};
 use crate::store::table::Keyed;
 use crossbeam::channel::{Sender, bounded};
 use std::fs::File;
@@ -110,7 +111,11 @@ pub(crate) fn read(
     let (batches, queue) = bounded::<Batch>(2 * threads);
     std::thread::scope(|scope| {
         for (queue, loader) in std::iter::repeat_n((queue, &loader), threads) {
-            let decode = move || queue.iter().for_each(|batch| loader.note(loader.decode(&batch)));
+            let decode = move || {
+                for batch in queue {
+                    loader.note(loader.store(&mut batch.decode(&encoding::limits(state))));
+                }
+            };
             let thread = std::thread::Builder::new().name("load".into()).spawn_scoped(scope, decode);
             loader.note(thread.map(drop).map_err(|error| format!("cannot start a thread: {error}")));
         }
@@ -134,6 +139,17 @@ pub(crate) fn read(
         "DB loaded from disk: {seconds:.3} seconds, {keys} keys of {name}; {expired} more had expired"
     );
     Ok(())
+}
+
+/// The next item of `reader`, which decodes a value itself if there may be no room to have it wait in a batch.
+pub(super) fn next_item(
+    state: &State,
+    reader: &mut FileReader<impl BufRead>,
+) -> Result<Option<Item>, FileError> {
+    // Each thread has one batch and two that wait, and a batch may have twice the capacity that it needs.
+    let share = crate::memory::request_limit(0) / (2 * (3 * state.config.workers() + 1));
+    reader.decode_beyond(share.max(BUFFER_BYTES), encoding::limits(state));
+    reader.next()
 }
 
 struct Loader<'a> {
@@ -174,10 +190,14 @@ impl Loader<'_> {
         let (state, Source { name, bytes, .. }) = (self.state, self.source);
         let mut reader = reader(state, input)?;
         let mut told = Instant::now();
-        while let Some(item) = reader.next().map_err(|error| error.to_string())? {
+        while let Some(item) = next_item(state, &mut reader).map_err(|error| error.to_string())? {
             self.check_going_on()?;
             let done = match item {
                 Item::Keys(batch) => batches.send(batch).map_err(|_| "no thread is left to decode it".into()),
+                Item::Decoded(key) => {
+                    self.store(&mut std::iter::once(Ok(key)))?;
+                    Ok(())
+                }
                 Item::Aux { name, value } => self.field(&name, &value, on_aux),
                 Item::Skipped(unknown) => {
                     state.note_skipped(&unknown);
@@ -343,12 +363,11 @@ impl Loader<'_> {
         ))
     }
 
-    fn decode(&self, batch: &Batch) -> Result<(), String> {
+    fn store(&self, keys: &mut dyn Iterator<Item = Result<Key, FileError>>) -> Result<(), String> {
         let (config, now_ms, mut counts) = (&self.state.config, unix_ms(), Load::default());
-        let limits = crate::engine::encoding::limits(self.state);
         let limit = config.size(id::MAXMEMORY);
         let keeps_expired = self.source.keeps_expired || config.flag(id::IMPORT_MODE);
-        for key in batch.decode(&limits) {
+        for key in keys {
             self.check_going_on()?;
             let mut key = key.map_err(|error| error.to_string())?;
             let offset = key.offset;

@@ -22,6 +22,7 @@ use crate::store::rdb::file::Version;
 use crate::transport::data::NOT_UNDERSTOOD;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, unbounded};
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -179,14 +180,28 @@ impl<'a> Session<'a> {
         let mut snapshot = self.cut(turn, scope, feed)?;
         let most = self.state.config.output_limit(ClientClass::Replica).hard_bytes as usize;
         // A client that reads slowly must not keep writes waiting.
-        let is_too_slow = || most > 0 && self.state.snapshots.backlog.load(Ordering::Relaxed) > most;
+        let is_too_slow = || {
+            let backlog = self.state.snapshots.backlog.load(Ordering::Relaxed);
+            (most > 0 && backlog > most) || !crate::memory::has_room(backlog / 2)
+        };
         loop {
             let mut chunk = Vec::new();
-            let has_more = snapshot.fill(&mut chunk);
-            let Some((Ask::Read, reply)) = self.next(&is_too_slow) else {
+            let filled = snapshot.fill(&mut chunk);
+            let has_more = filled.inspect_err(|why| tracing::warn!("cannot send a snapshot: {why}")).ok()?;
+            let checked = Cell::new(Instant::now());
+            let is_over = || {
+                snapshot.note_standstill(checked.replace(Instant::now()).elapsed());
+                is_too_slow() || snapshot.outbox.is_closed()
+            };
+            let Some((Ask::Read, reply)) = self.next(&is_over) else {
+                if snapshot.outbox.is_closed() {
+                    // The next chunk fails, and says why.
+                    continue;
+                }
                 if is_too_slow() {
                     tracing::warn!(
-                        "a client reads a snapshot so slowly that the client-output-buffer-limit of replicas is reached"
+                        "a client reads a snapshot so slowly that the client-output-buffer-limit of replicas is reached, \
+                         or memory runs out"
                     );
                 }
                 return None;

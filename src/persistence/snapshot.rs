@@ -18,6 +18,7 @@ use crate::state::snapshots::{Condition, Turn};
 use crate::state::{State, unix_ms};
 use crate::store::db::Outbox;
 use crate::store::rdb::file::{Access, FileWriter, Style, Version};
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -38,6 +39,10 @@ const YOUNG_NS: u64 = 100_000_000;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// With fewer partitions left to walk than these, the walk pauses between steps, so that clients get their locks.
 const FEW_PARTITIONS: usize = 4;
+/// A write that has no room to encode a large value waits for the disk, but only this long for anything else.
+const MAX_HOLD_UP: Duration = Duration::from_secs(5);
+const NO_ROOM: &str =
+    "a large value has changed before it was saved, and there is no memory for a copy of it";
 
 /// The name and the value of a field.
 pub(crate) type Aux = (Vec<u8>, Vec<u8>);
@@ -71,6 +76,10 @@ pub(crate) struct Snapshot<'a> {
     pub(super) changes: u64,
     /// The partitions that the walk is not done with, the next one first.
     pending: VecDeque<u8>,
+    /// The partition of the last step.
+    last: u8,
+    /// For how long the snapshot has stood still while a write waited for it.
+    held_up: Cell<Duration>,
     /// What `rdb-key-save-delay` asks for, for the keys so far.
     delay: Duration,
     _turn: Turn<'a>,
@@ -169,7 +178,9 @@ impl<'a> Snapshot<'a> {
             pending.push_back(*number);
         }
         let most = match scope {
-            Scope::Copies => BACKLOG_BYTES.max(crate::memory::used() / BACKLOG_SHARE),
+            Scope::Copies => {
+                BACKLOG_BYTES.max(crate::memory::used() / BACKLOG_SHARE).min(crate::memory::request_limit(0))
+            }
             Scope::Served { .. } | Scope::Followed { .. } => usize::MAX,
         };
         state.snapshots.max_backlog.store(most, Ordering::Relaxed);
@@ -186,6 +197,8 @@ impl<'a> Snapshot<'a> {
             served,
             changes,
             pending,
+            last: 0,
+            held_up: Cell::default(),
             delay: Duration::ZERO,
             _turn: turn,
         })
@@ -201,7 +214,7 @@ impl<'a> Snapshot<'a> {
         let mut chunk = Vec::new();
         loop {
             chunk.clear();
-            let has_more = self.fill(&mut chunk);
+            let has_more = self.fill(&mut chunk)?;
             writer.keys(&chunk)?;
             if !has_more {
                 return writer.finish().map(drop);
@@ -213,12 +226,15 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Appends the next keys to `out`, if there are any for now; returns whether more will follow.
-    pub(super) fn fill(&mut self, out: &mut Vec<u8>) -> bool {
+    pub(super) fn fill(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
+        if self.outbox.is_closed() {
+            return Err(io::Error::new(io::ErrorKind::OutOfMemory, NO_ROOM));
+        }
         if !self.delay.is_zero() {
             let began = Instant::now();
             sleep(self.delay.min(LONG_DELAY));
             self.delay = self.delay.saturating_sub(began.elapsed());
-            return true;
+            return Ok(true);
         }
         let (snapshots, delay_us) = (&self.state.snapshots, self.state.config.size(id::RDB_KEY_SAVE_DELAY));
         let (backlog, enough) =
@@ -231,7 +247,10 @@ impl<'a> Snapshot<'a> {
             if !self.outbox.take(out) && !self.step(out) {
                 // A table that was cleared is on its way to the outbox, or back.
                 sleep(LONG_DELAY);
-                self.pending.extend(0..=u8::MAX);
+                self.note_standstill(LONG_DELAY);
+                if self.pending.is_empty() {
+                    self.pending.extend(0..=u8::MAX);
+                }
                 break;
             }
         }
@@ -239,12 +258,51 @@ impl<'a> Snapshot<'a> {
         let saved = status.keys_total - self.outbox.left();
         self.delay = Duration::from_micros((delay_us * (saved - status.keys_saved)) as u64);
         (status.keys_saved, status.peak_backlog) = (saved, status.peak_backlog.max(backlog));
-        !self.outbox.is_done() || !self.delay.is_zero()
+        Ok(!self.outbox.is_done() || !self.delay.is_zero())
+    }
+
+    /// Notes that nothing could be saved for this `time`. The snapshot is given up before that holds up a write for long.
+    pub(super) fn note_standstill(&self, time: Duration) {
+        let is_awaited = self.outbox.holds_up_write() || self.state.snapshots.are_behind();
+        let held_up = if is_awaited { self.held_up.get() + time } else { Duration::ZERO };
+        self.held_up.set(held_up);
+        if held_up > MAX_HOLD_UP {
+            self.outbox.give_up();
+        }
+    }
+
+    /// Takes a step with the large value whose record is open; false if no partition has its table.
+    fn step_within_record(&mut self, out: &mut Vec<u8>) -> bool {
+        let mut has_more = false;
+        for offset in 0..=u8::MAX {
+            let number = self.last.wrapping_add(offset);
+            let Some(mut partition) = self.state.keyspace.try_enter(number) else {
+                has_more = true;
+                continue;
+            };
+            let found = partition.dbs.iter().position(|db| db.has_open_record());
+            if let Some(db) = found {
+                self.last = number;
+                partition.dbs[db].save_some(out);
+                if !partition.dbs[db].has_open_record() {
+                    return true;
+                }
+                has_more = true;
+                break;
+            }
+        }
+        // Clients need the partition, too.
+        sleep(SHORT_DELAY);
+        has_more
     }
 
     /// Takes a step in the next partition; false if none is left.
     fn step(&mut self, out: &mut Vec<u8>) -> bool {
+        if self.outbox.is_within_record() {
+            return self.step_within_record(out);
+        }
         let Some(number) = self.pending.pop_front() else { return false };
+        self.last = number;
         if let Some(mut partition) = self.state.keyspace.try_enter(number) {
             let Some(db) = partition.dbs.iter().position(|db| db.has_more_to_save()) else { return true };
             partition.dbs[db].save_some(out);

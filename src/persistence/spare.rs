@@ -92,7 +92,8 @@ fn read(
     let mut reader = FileReader::open_leniently(input, leniency)
         .map_err(|error| error.to_string())?
         .skipping_unknown(true);
-    while let Some(item) = reader.next().map_err(|error| error.to_string())? {
+    while let Some(item) = super::load::next_item(state, &mut reader).map_err(|error| error.to_string())? {
+        let mut keys = Vec::new();
         match item {
             _ if state.is_stopping() => return Err("the node stops".into()),
             Item::Aux { name, value } if name == restored::FIELD => {
@@ -109,23 +110,22 @@ fn read(
                     }
                 }
             }
-            Item::Keys(batch) => {
-                for key in batch.decode(&limits) {
-                    let Key { db, mut entry, access: Access { idle_s, frequency }, displaced, .. } =
-                        key.map_err(|error| error.to_string())?;
-                    let number =
-                        displaced.unwrap_or_else(|| description.sharding.partition_of(db, entry.key()));
-                    let Some(dbs) = copies.get_mut(&number) else { continue };
-                    entry.set_clock(Recorder::of(state, db).restored(idle_s, frequency, now_ms));
-                    if entry.cas() != 0 {
-                        state.versions.observe(number, entry.cas());
-                    }
-                    dbs.get_mut(db).ok_or("a key is in a database beyond `databases`")?.insert(entry, now_ms);
-                }
-                crate::memory::report();
-            }
+            Item::Keys(batch) => keys.extend(batch.decode(&limits)),
+            Item::Decoded(key) => keys.push(Ok(key)),
             _ => {}
         }
+        for key in keys {
+            let Key { db, mut entry, access: Access { idle_s, frequency }, displaced, .. } =
+                key.map_err(|error| error.to_string())?;
+            let number = displaced.unwrap_or_else(|| description.sharding.partition_of(db, entry.key()));
+            let Some(dbs) = copies.get_mut(&number) else { continue };
+            entry.set_clock(Recorder::of(state, db).restored(idle_s, frequency, now_ms));
+            if entry.cas() != 0 {
+                state.versions.observe(number, entry.cas());
+            }
+            dbs.get_mut(db).ok_or("a key is in a database beyond `databases`")?.insert(entry, now_ms);
+        }
+        crate::memory::report();
     }
     Ok((description, copies))
 }

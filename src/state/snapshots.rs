@@ -29,6 +29,8 @@ pub(crate) enum Condition {
     Held = 8,
     /// The append-only log cannot be written: writes are refused.
     Unlogged = 16,
+    /// A large value is being dumped: writes may have to help with that.
+    Dumping = 32,
 }
 
 /// What a client's command leaves to a task.
@@ -228,6 +230,28 @@ pub(crate) struct Snapshots {
     pub(crate) requests: Mailbox<Request>,
     /// Counts the changes of the conditions.
     changes: EventCount,
+    /// The number of [`DumpNotice`]s.
+    dumps: Arc<Mutex<usize>>,
+}
+
+/// Keeps [`Condition::Dumping`] on until it is dropped.
+pub(crate) struct DumpNotice {
+    switches: Switches,
+    dumps: Arc<Mutex<usize>>,
+}
+
+impl DumpNotice {
+    fn count(&self, change: isize) {
+        let mut dumps = self.dumps.lock();
+        *dumps = dumps.wrapping_add_signed(change);
+        self.switches.set(Features(Condition::Dumping as u32), *dumps > 0);
+    }
+}
+
+impl Drop for DumpNotice {
+    fn drop(&mut self) {
+        self.count(-1);
+    }
 }
 
 /// The right to take a snapshot, until it is dropped.
@@ -260,6 +284,17 @@ impl Snapshots {
         let has_held = self.switches.set(Features(condition as u32), holds);
         self.changes.increase();
         has_held
+    }
+
+    pub(crate) fn announce_dump(&self) -> DumpNotice {
+        let notice = DumpNotice { switches: self.switches.clone(), dumps: Arc::clone(&self.dumps) };
+        notice.count(1);
+        notice
+    }
+
+    /// Whether a write may have to encode its value first, for a snapshot or a dump.
+    pub(crate) fn need_old_values(&self) -> bool {
+        self.is(Condition::Walking) || self.is(Condition::Dumping)
     }
 
     pub(crate) fn is_loading(&self) -> bool {

@@ -11,6 +11,7 @@
 
 mod attached;
 mod defrag;
+mod dumping;
 mod ghosts;
 mod index;
 mod sample;
@@ -18,6 +19,7 @@ mod saving;
 mod search;
 
 pub(crate) use defrag::Visit;
+pub(crate) use dumping::Dumping;
 pub(crate) use index::Query;
 
 use super::attachment::{Attachment, Tags};
@@ -95,6 +97,8 @@ pub struct Db {
     removals: Option<Box<Removals>>,
     /// Present while a snapshot needs some of the entries.
     saving: Option<Box<saving::Saving>>,
+    /// Present while large values are dumped.
+    dumps: Option<Box<dumping::Dumps>>,
     /// Present while it has search indexes.
     search: Option<Box<search::Indexes>>,
     /// Present once anybody wants to know: see [`Db::bytes`].
@@ -364,7 +368,7 @@ impl Db {
 
     /// Removes and returns the first entry with key hash `h` that `test` accepts.
     pub fn remove_if(&mut self, h: u32, mut test: impl FnMut(&Entry) -> bool) -> Option<Entry> {
-        if self.is_saving() && self.table.with_hash(h).any(&mut test) {
+        if self.is_encoding() && self.table.with_hash(h).any(&mut test) {
             self.preserve(h);
         }
         self.take_back();

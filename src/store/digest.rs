@@ -5,6 +5,7 @@
 
 use super::entry::{Entry, ValueRef};
 use super::table::Keyed;
+use super::types::json::{Json, TextWriter};
 use super::types::listpack::Element;
 use super::types::stream::StreamId;
 use super::value::Object;
@@ -87,7 +88,7 @@ impl Digest {
                 }
             }
             // Redis leaves out the contents of modules' values, so that copies which differ would look alike.
-            ValueRef::Object(Object::Json(document)) => self.mix(&document.root().text()),
+            ValueRef::Object(Object::Json(document)) => self.mix_document(document),
             ValueRef::Object(Object::Bloom(filter)) => {
                 self.mix(&filter.header().encode());
                 filter.links().iter().flat_map(|link| link.bits.chunks()).for_each(|chunk| self.mix(chunk));
@@ -109,6 +110,21 @@ impl Digest {
 
     fn mix_element(&mut self, element: Element<'_>) {
         self.mix(element.as_bytes(&mut itoa::Buffer::new()));
+    }
+
+    /// [`Digest::mix`] for the text of `document`, for all of which there may be no memory.
+    fn mix_document(&mut self, document: &Json) {
+        const PART_BYTES: usize = 256 << 10;
+        let mut text = TextWriter::new(document.clone());
+        let mut hash = Sha1::new();
+        let mut is_last = false;
+        while !is_last {
+            let mut part = Vec::new();
+            is_last = text.write(&mut part, PART_BYTES);
+            hash.update(part);
+        }
+        self.add(Digest(hash.finalize().into()));
+        self.0 = Sha1::digest(self.0).into();
     }
 
     /// Adds `bytes` to a sequence.

@@ -16,11 +16,13 @@
 //! Keys and expiries are not part of this format, but of whole files (`file.rs`). Invariant: untrusted bytes are rejected or become a value
 //! that satisfies all invariants of its type; they never cause a panic or excessive memory use.
 
+mod dump;
 pub mod file;
 mod legacy;
 mod lzf;
 mod modules;
 mod read;
+mod room;
 mod streams;
 mod write;
 
@@ -28,10 +30,12 @@ use std::borrow::Cow;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
+pub(crate) use self::dump::Dump;
 #[doc(hidden)]
 pub use self::modules::check::check as check_modules;
 pub(crate) use self::modules::{flaw_of_document, is_filter, is_of_module};
 pub use self::read::Reader;
+pub(crate) use self::room::Room;
 pub use self::write::Writer;
 use super::entry::ValueRef;
 use super::types::Limits;
@@ -55,6 +59,8 @@ const RELEASED_VERSION: u16 = 14;
 const VALKEY_VERSION: u16 = 80;
 /// The newest version that can be read.
 const NEWEST_VERSION: u16 = 81;
+/// About what an element of a block takes in a table, besides its bytes.
+const ELEMENT_BYTES: usize = 64;
 static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 // First bytes of strings in special encodings.
@@ -142,21 +148,7 @@ pub enum Value {
 /// Serialises a value for DUMP.
 pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
     let mut out = Vec::new();
-    match value {
-        // The listpack type of sets would need version 11.
-        ValueRef::Object(Object::Set(set)) if set.as_listpack().is_some() => {
-            write_members(set, &mut Writer::new(&mut out, true));
-        }
-        value => append_value(value, true, &mut out),
-    }
-    let version = match out[0] {
-        kind::HASH_EXPIRING => VALKEY_VERSION,
-        kind::STREAM_3 => CONSUMERS_VERSION,
-        kind::STREAM_5 => RELEASED_VERSION,
-        _ => VERSION,
-    };
-    out.extend(version.to_le_bytes());
-    out.extend(CRC64.checksum(&out).to_le_bytes());
+    Dump::of(value).write(value, usize::MAX, &mut out);
     out
 }
 
@@ -171,8 +163,18 @@ pub struct Leniency {
 
 /// Deserialises a value written by DUMP, of this or another server.
 pub fn restore(payload: &[u8], limits: &Limits, leniency: Leniency) -> Result<Value, RestoreError> {
+    restore_within(payload, limits, leniency, &Room::unlimited())
+}
+
+/// [`restore`], which also fails if the value exceeds `room`.
+pub(crate) fn restore_within(
+    payload: &[u8],
+    limits: &Limits,
+    leniency: Leniency,
+    room: &Room,
+) -> Result<Value, RestoreError> {
     let (body, version) = split_footer(payload, leniency).ok_or(RestoreError::Footer)?;
-    let mut reader = Reader::new(body);
+    let mut reader = Reader::within(body, room);
     read_value(&mut reader, version, limits).filter(|_| reader.is_done()).ok_or(RestoreError::Format)
 }
 
@@ -201,11 +203,18 @@ pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 
 /// Deserialises the result of FUNCTION DUMP, of this or another server.
 pub fn restore_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
+    restore_libraries_within(payload, &Room::unlimited())
+}
+
+/// [`restore_libraries`], which also fails if the sources exceed `room`.
+pub(crate) fn restore_libraries_within(payload: &[u8], room: &Room) -> Result<Vec<Vec<u8>>, RestoreError> {
     let (body, _) = split_footer(payload, Leniency::default()).ok_or(RestoreError::Footer)?;
-    let mut reader = Reader::new(body);
-    let mut sources = Vec::new();
+    let mut reader = Reader::within(body, room);
+    let mut sources: Vec<Vec<u8>> = Vec::new();
     while !reader.is_done() {
         let source = reader.byte().filter(|&code| code == LIBRARY).and_then(|_| reader.string());
+        // The list doubles when it grows.
+        reader.afford(0, 2 * size_of_val(&sources[..])).ok_or(RestoreError::Format)?;
         sources.push(source.ok_or(RestoreError::Format)?.into_owned());
     }
     Ok(sources)
@@ -361,10 +370,10 @@ fn read_list(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<List>
             }
             return (!list.is_empty()).then_some(list);
         }
-        kind::LIST_ZIPLIST => listpacks.push(legacy::ziplist(&read_packable(reader)?)?),
+        kind::LIST_ZIPLIST => listpacks.push(read_legacy(legacy::ziplist, reader)?),
         kind::LIST_OF_ZIPLISTS => {
             for _ in 0..reader.length()? {
-                listpacks.push(legacy::ziplist(&read_packable(reader)?)?);
+                listpacks.push(read_legacy(legacy::ziplist, reader)?);
             }
         }
         _ => {
@@ -384,17 +393,24 @@ fn read_list(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<List>
 
 fn read_set(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<Set> {
     match kind {
-        kind::SET_INTSET => Set::from_intset(IntSet::from_bytes(&reader.string()?)?, limits.set),
+        kind::SET_INTSET => {
+            let ints = IntSet::from_bytes(&reader.string()?)?;
+            reader.afford(0, ints.len() * ELEMENT_BYTES)?;
+            Set::from_intset(ints, limits.set)
+        }
         kind::SET_PACK => Set::from_listpack(read_listpack(reader)?, limits.set),
         _ => {
-            let len = reader.length()?;
-            let mut set = Set::for_members(&read_packable(&mut reader.clone())?, len as usize, limits.set);
-            for _ in 0..len {
+            let len = reader.length().filter(|len| *len > 0)?;
+            let first = read_packable(reader)?;
+            let mut set = Set::for_members(&first, len as usize, limits.set);
+            set.add(&*first, limits.set);
+            drop(first);
+            for _ in 1..len {
                 if !set.add(&*read_packable(reader)?, limits.set) {
                     return None;
                 }
             }
-            (!set.is_empty()).then_some(set)
+            Some(set)
         }
     }
 }
@@ -402,7 +418,7 @@ fn read_set(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<Set> {
 fn read_zset(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<ZSet> {
     match kind {
         kind::ZSET_PACK => ZSet::from_listpack(&read_listpack(reader)?, limits.zset),
-        kind::ZSET_ZIPLIST => ZSet::from_listpack(&legacy::ziplist(&read_packable(reader)?)?, limits.zset),
+        kind::ZSET_ZIPLIST => ZSet::from_listpack(&read_legacy(legacy::ziplist, reader)?, limits.zset),
         _ => {
             let mut zset = ZSet::new();
             let len = reader.length()?;
@@ -423,8 +439,8 @@ fn read_zset(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<ZSet>
 fn read_hash(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<Hash> {
     match kind {
         kind::HASH_PACK => Hash::from_listpack(read_listpack(reader)?, limits.hash),
-        kind::HASH_ZIPLIST => Hash::from_listpack(legacy::ziplist(&read_packable(reader)?)?, limits.hash),
-        kind::HASH_ZIPMAP => Hash::from_listpack(legacy::zipmap(&read_packable(reader)?)?, limits.hash),
+        kind::HASH_ZIPLIST => Hash::from_listpack(read_legacy(legacy::ziplist, reader)?, limits.hash),
+        kind::HASH_ZIPMAP => Hash::from_listpack(read_legacy(legacy::zipmap, reader)?, limits.hash),
         _ => {
             let mut hash = Hash::new();
             let len = reader.length()?;
@@ -496,8 +512,18 @@ fn add_field(
     Some(())
 }
 
+/// Reads a listpack that may become a table.
 fn read_listpack(reader: &mut Reader<'_>) -> Option<Listpack> {
-    Listpack::from_bytes(&reader.string()?)
+    let listpack = Listpack::from_bytes(&reader.string()?)?;
+    reader.afford(0, listpack.byte_len() + listpack.len() * ELEMENT_BYTES).map(|()| listpack)
+}
+
+/// Reads a block of an older format, which `convert` makes a listpack of.
+fn read_legacy(convert: fn(&[u8]) -> Option<Listpack>, reader: &mut Reader<'_>) -> Option<Listpack> {
+    let block = read_packable(reader)?;
+    reader.afford(0, 3 * block.len())?;
+    let listpack = convert(&block)?;
+    reader.afford(0, listpack.byte_len() + listpack.len() * ELEMENT_BYTES).map(|()| listpack)
 }
 
 /// Reads a string that is certain to fit into a listpack, alone or split into its elements.

@@ -35,9 +35,14 @@ fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let parcel = match args.len() {
         4 => Cow::Borrowed(&args[3]),
+        _ if !crate::memory::has_room(args.extent()) => return Err(error::TAKES_TOO_MUCH),
         _ => Cow::Owned(args.from(3).iter().collect::<Vec<_>>().concat()),
     };
-    let contents = Parcel::open(&parcel, &encoding::limits(cx.state));
+    let room = cx.keys.room_for_payload();
+    let contents = Parcel::open(&parcel, &encoding::limits(cx.state), &room);
+    if room.is_exceeded() {
+        return Err(error::TAKES_TOO_MUCH);
+    }
     let outcome = match contents.map_err(|why| CmdError::with(format!("ERR {why}")))? {
         Contents::Key(entry, _) if entry.key() != key => {
             return Err(CmdError::new("ERR the parcel is that of another key"));

@@ -6,12 +6,14 @@ use crate::engine::client::job::{self, BackgroundJob};
 use crate::engine::encoding;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
+use crate::engine::run;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
+use crate::store::db::Dumping;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Payload};
 use crate::store::rdb::{self, Leniency, RestoreError, Value};
 use shoal_protocol::resp::Args;
@@ -31,6 +33,7 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("dump", 2, Group::Generic, dump)
+        .fact(Fact::Dumps)
         .flags(flag::READONLY)
         .keys(spec::READ)
         .categories(category::KEYSPACE)
@@ -70,11 +73,22 @@ pub const COMMANDS: &[Command] = &[
 
 /// DUMP key
 fn dump(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    match cx.keys.read(&args[1]) {
-        // Other workers would evict keys to make room for the dump.
-        Some(entry) => cx.out.bulk(&crate::memory::aside(|| rdb::dump(entry.value()))),
-        None => cx.out.null(),
+    let sliced = run::dump::begun(cx.client, &args[1]);
+    let parts = match (&sliced, cx.keys.read(&args[1])) {
+        (Some(dumping), _) => dumping.lock().take_parts(),
+        (None, Some(entry)) => Dumping::at_once(entry.value()).take_parts(),
+        (None, None) => {
+            cx.out.null();
+            return Ok(());
+        }
+    };
+    let parts = parts.ok_or(error::TAKES_TOO_MUCH)?;
+    cx.out.raw(format!("${}\r\n", parts.iter().map(Vec::len).sum::<usize>()).as_bytes());
+    for part in parts {
+        // Only what is copied counts towards the limit for all replies of a transaction.
+        if sliced.is_some() { cx.out.raw_shared(&Arc::new(part)) } else { cx.out.raw(&part) }
     }
+    cx.out.raw(b"\r\n");
     Ok(())
 }
 
@@ -198,19 +212,23 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         any_version: cx.state.config.choice(id::RDB_VERSION_CHECK) == "relaxed",
         any_checksum: cx.state.skip_checksums.load(Ordering::Relaxed),
     };
+    let room = cx.keys.room_for_payload();
     let value =
-        rdb::restore(&args[3], &encoding::limits(cx.state), leniency).map_err(|error| match error {
-            RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
-            RestoreError::Format if let Some(name) = rdb::file::unknown_type(&args[3]) => CmdError::with(
-                format!("ERR Bad data format: Shoal cannot hold this value of the type {name}"),
-            ),
-            RestoreError::Format
-                if let [kind, value @ ..] = &args[3]
-                    && let Some(why) = rdb::flaw_of_document(*kind, rdb::Reader::new(value)) =>
-            {
-                CmdError::with(format!("ERR Bad data format: invalid JSON: {why}"))
+        rdb::restore_within(&args[3], &encoding::limits(cx.state), leniency, &room).map_err(|error| {
+            match error {
+                _ if room.is_exceeded() => error::TAKES_TOO_MUCH,
+                RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
+                RestoreError::Format if let Some(name) = rdb::file::unknown_type(&args[3]) => CmdError::with(
+                    format!("ERR Bad data format: Shoal cannot hold this value of the type {name}"),
+                ),
+                RestoreError::Format
+                    if let [kind, value @ ..] = &args[3]
+                        && let Some(why) = rdb::flaw_of_document(*kind, rdb::Reader::new(value)) =>
+                {
+                    CmdError::with(format!("ERR Bad data format: invalid JSON: {why}"))
+                }
+                RestoreError::Format => CmdError::new("ERR Bad data format"),
             }
-            RestoreError::Format => CmdError::new("ERR Bad data format"),
         })?;
     cx.out.ok();
     if expires_at.is_some_and(|at_ms| cx.keys.is_past(at_ms)) {

@@ -549,7 +549,9 @@ fn function_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
         ));
     }
-    let sources = rdb::restore_libraries(&args[2]).map_err(|error| match error {
+    let room = cx.keys.room_for_payload();
+    let sources = rdb::restore_libraries_within(&args[2], &room).map_err(|error| match error {
+        _ if room.is_exceeded() => crate::engine::error::TAKES_TOO_MUCH,
         rdb::RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
         rdb::RestoreError::Format => CmdError::new("ERR failed loading the given functions payload"),
     })?;

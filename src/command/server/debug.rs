@@ -19,7 +19,7 @@ use crate::state::snapshots::{Job, Reload};
 use crate::store::digest::Digest;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::hasher::hash;
-use crate::store::rdb::{self, Leniency, Value};
+use crate::store::rdb::{self, Dump, Leniency, Value};
 use crate::store::table::Keyed;
 use crate::store::value::Object;
 use crate::text::number::{parse_f64, parse_memory};
@@ -234,9 +234,7 @@ fn object(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         let (value, clock) = (entry.value(), entry.clock());
         let mut text = format!("Value at:{entry:p} refcount:1 encoding:{}", entry.encoding());
         if !fast {
-            let mut bytes = Vec::new();
-            rdb::append_value(value, true, &mut bytes);
-            text.push_str(&format!(" serializedlength:{}", bytes.len() - 1));
+            text.push_str(&format!(" serializedlength:{}", serialized_len(value)));
         }
         // The clock is written in both ways, of which the eviction policy makes one meaningful.
         text.push_str(&format!(
@@ -261,6 +259,21 @@ fn object(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     });
     cx.out.simple(text.ok_or(error::NO_SUCH_KEY)?);
     Ok(())
+}
+
+/// The length of `value` in a file. A large one is measured in parts, as there may be no memory for all of it.
+fn serialized_len(value: ValueRef<'_>) -> usize {
+    let mut part = Vec::new();
+    if !Dump::is_long(value) {
+        rdb::append_value(value, true, &mut part);
+        return part.len() - 1;
+    }
+    let mut dump = Dump::of(value);
+    let mut len = 0;
+    while !dump.write(value, Dump::STEP_BYTES, &mut part) {
+        len += part.len();
+    }
+    len + part.len() - Dump::FRAME_BYTES
 }
 
 /// DEBUG DIGEST

@@ -82,7 +82,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
             _ => {}
         }
     }
-    if client.is_queueing(command) || !state.snapshots.is(Condition::Walking) {
+    if client.is_queueing(command) || !state.snapshots.need_old_values() {
         return Ok(());
     }
     for (command, args) in all().filter(|request| request.0.flags.has(flag::WRITE) || may_write(*request)) {
@@ -121,5 +121,5 @@ pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, arg
 /// [`saves_large_value`] for the key of database `db` that has the hash `h` and lies in `partition`.
 pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> bool {
     let step = |mut partition: Guard<'_>| partition.dbs.get_mut(db).is_some_and(|db| db.preserve_some(h));
-    state.snapshots.is(Condition::Walking) && state.keyspace.try_enter(partition).is_none_or(step)
+    state.snapshots.need_old_values() && state.keyspace.try_enter(partition).is_none_or(step)
 }

@@ -4,8 +4,18 @@ use super::Keys;
 use crate::config::notify;
 use crate::store::db::Tombstone;
 use crate::store::entry::Entry;
+use crate::store::rdb::Room;
 
 impl Keys<'_> {
+    /// The memory for decoding a payload. One that a primary or a log has accepted is never refused.
+    pub(crate) fn room_for_payload(&self) -> Room {
+        if self.is_replaying() || self.state.snapshots.is_loading() {
+            return Room::unlimited();
+        }
+        // The value is encoded again as an effect, which is copied to the log and to each replica.
+        Room::with_copies(if self.state.writes_effects() { 3 } else { 0 })
+    }
+
     /// Makes `entry` that of `key`, with its version. Unless it `replaces`, a key that exists or has a tombstone stays as
     /// it is, and the result is false.
     pub(crate) fn restore(&mut self, key: &[u8], entry: Entry, replaces: bool) -> bool {

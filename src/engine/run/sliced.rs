@@ -32,6 +32,8 @@ const UNFINISHED: &[u8] = b"*1\r\n";
 /// How far a request has come.
 #[derive(Default)]
 pub(crate) struct Progress {
+    /// All that DUMP needs: it has no walk.
+    pub(super) dump: Option<super::dump::Begun>,
     /// The request of a later round.
     later: Option<OwnedArgs>,
     walk: Option<Box<dyn Walk>>,

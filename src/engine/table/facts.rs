@@ -29,6 +29,8 @@ pub(crate) enum Fact {
     Peeks,
     /// Runs in slices, outside transactions and scripts.
     Sliced,
+    /// Answers with the dump of its key, which is made in slices if it is large.
+    Dumps,
     /// Calls a script by its digest.
     CallsDigest,
     /// Calls a function of a library.

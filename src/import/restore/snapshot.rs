@@ -124,6 +124,7 @@ impl Snapshot {
                 }
                 Item::ModuleData(module) => self.modules.push(module),
                 Item::Skipped(_) => {}
+                Item::Decoded(_) => unreachable!("this reader decodes nothing"),
                 Item::Keys(batch) => {
                     self.longest = batch.undecoded().fold(self.longest, |most, (_, key)| most.max(key.len()));
                     for key in batch.decode(&limits) {

@@ -149,6 +149,7 @@ fn read(
     let mut packer = Packer { batches: BTreeMap::new(), bytes: 0, keys: 0, horizon_ms, sender };
     share.file.read(skips_unknown, bar, |item| {
         match item {
+            Item::Decoded(_) => unreachable!("this reader decodes nothing"),
             Item::Keys(batch) => {
                 for (db, encoded) in batch.undecoded() {
                     let key = encoded.key().ok_or("it has changed since it was checked")?;

@@ -17,6 +17,8 @@ const NAME_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 5;
 /// What a disk writes as a whole or not at all.
 const SECTOR_BYTES: u64 = 512;
+/// How much memory a reader keeps after a large record. The data that follows may need the rest.
+const KEPT_BYTES: usize = 4 << 20;
 /// How much is examined behind a bad record.
 const EXAMINED_BYTES: u64 = 64 << 20;
 
@@ -128,6 +130,7 @@ impl<R: Read> Records<R> {
             return if left == 0 { Ok(None) } else { Err(CUT) };
         }
         self.bytes.resize(RECORD_HEAD, 0);
+        self.bytes.shrink_to(KEPT_BYTES);
         self.input.read_exact(&mut self.bytes)?;
         let Some(len) = checked_length(&self.bytes, self.offset) else {
             return Err(self.examine("a record's length does not match its checksum")?);
@@ -135,6 +138,7 @@ impl<R: Read> Records<R> {
         if len > left - RECORD_HEAD as u64 {
             return Err(CUT);
         }
+        self.bytes.reserve_exact(len as usize);
         self.bytes.resize(RECORD_HEAD + len as usize, 0);
         self.input.read_exact(&mut self.bytes[RECORD_HEAD..])?;
         if !is_intact(&self.bytes, &self.bytes[RECORD_HEAD..], self.offset) {

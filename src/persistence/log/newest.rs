@@ -174,7 +174,7 @@ fn is_later(snapshot: &Path, files: &[PathBuf]) -> io::Result<bool> {
 /// The time that an RDB file gives for itself, rounded down to seconds. Whatever is wrong with it shows when it is loaded.
 pub(in crate::persistence) fn time_of_cut(path: &Path) -> Option<SystemTime> {
     let mut reader = FileReader::open(BufReader::new(File::open(path).ok()?)).ok()?;
-    while let Item::Aux { name, value } = reader.next().ok()?? {
+    while let Item::Aux { name, value } = reader.next_field().ok()?? {
         if name == b"ctime" {
             let seconds = std::str::from_utf8(&value).ok()?.parse().ok()?;
             return SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds));

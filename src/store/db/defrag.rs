@@ -44,12 +44,12 @@ impl Db {
     }
 
     fn defragment_entries(&mut self, cursor: &mut u128, open: &mut Option<Open>, mover: &mut Mover) -> bool {
-        let is_saving = self.is_saving();
-        self.table.defragment(cursor, !is_saving && self.pruning.is_none(), mover, |entry, mover| {
+        let is_encoding = self.is_encoding();
+        self.table.defragment(cursor, !is_encoding && self.pruning.is_none(), mover, |entry, mover| {
             let (hits, mut at) = (mover.moves.hits, Position::default());
             entry.defragment(mover);
             let is_done =
-                entry.object_mut().is_none_or(|object| object.defragment(&mut at, !is_saving, mover));
+                entry.object_mut().is_none_or(|object| object.defragment(&mut at, !is_encoding, mover));
             let is_hit = mover.moves.hits > hits;
             mover.moves.key_hits += u64::from(is_hit);
             mover.moves.key_misses += u64::from(is_done && !is_hit);
@@ -63,7 +63,7 @@ impl Db {
     /// Goes on with the collection that is `open`, if there is one.
     fn finish_open(&mut self, open: &mut Option<Open>, mover: &mut Mover) {
         let Some(Open { h, mut at, is_hit }) = open.take() else { return };
-        let (hits, may_merge) = (mover.moves.hits, !self.is_saving());
+        let (hits, may_merge) = (mover.moves.hits, !self.is_encoding());
         let same = self.table.alike_mut(h).iter_mut().filter(|entry| hash(entry.key()) == h);
         let object = same.filter_map(|entry| entry.object_mut()).max_by_key(|object| object.len());
         let is_done = object.is_none_or(|object| object.defragment(&mut at, may_merge, mover));

@@ -2,27 +2,27 @@
 //!
 //! A walk encodes the entries, segment by segment. Whatever is about to change an entry that the walk has not passed
 //! encodes it first, and notes its hash so that the walk skips it ([`Db::preserve`]). A large collection is encoded in
-//! steps; a change of it has to wait for the rest. Of a large document or filter, a frozen copy is encoded instead.
-//! A table that is dropped leaves its entries to the walk. The table
-//! of the remains is saved in the same way, but only its tombstones are written.
+//! steps; a change of it has to wait for the rest, and one that can neither wait nor find room ends the snapshot. Of a long
+//! string, document or filter, a frozen copy is encoded instead. A table that is dropped leaves its entries to the walk. The
+//! table of the remains is saved in the same way, but only its tombstones are written.
 //!
 //! Invariant: every entry that was there at the cut is encoded once, as it was then, and no other is.
 
+mod outbox;
+
+pub(crate) use outbox::Outbox;
+
 use super::{Db, is_stale};
-use crate::memory::aside;
+use crate::memory::{self, aside};
 use crate::store::entry::{Entry, ValueRef};
-use crate::store::extra::{Extra, ExtraCounts};
+use crate::store::extra::Extra;
 use crate::store::hasher::hash;
-use crate::store::long::Long;
-use crate::store::rdb::file::{self, Access, Record, Style};
+use crate::store::rdb::file::{self, Record};
 use crate::store::table::{Keyed, Segments, Table};
-use crate::store::value::Object;
 use hashbrown::HashSet;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
+use outbox::{Frozen, Piece};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 
 /// A step ends once it has written this many bytes, and so many are passed on at once.
 const STEP_BYTES: usize = 16 << 10;
@@ -31,39 +31,6 @@ const LARGE_LEN: usize = 1024;
 const LARGE_BYTES: usize = 128 << 10;
 /// Longer strings are not encoded under the partition's lock.
 const LONG_BYTES: usize = 32 << 10;
-
-/// The partition into which a key of a database is loaded unless the file names another.
-type Place = dyn Fn(usize, &[u8]) -> u8 + Send + Sync;
-
-/// Where the tables of one snapshot leave what the walk has not encoded itself.
-pub(crate) struct Outbox {
-    style: Style,
-    /// Interprets the access bits of an entry of a database.
-    access: Box<dyn Fn(usize, u32) -> Access + Send + Sync>,
-    place: Box<Place>,
-    pieces: Mutex<VecDeque<Piece>>,
-    /// The bytes of the encoded pieces.
-    backlog: Arc<AtomicUsize>,
-    /// The number of tables that are not complete, and of the entries that they have yet to begin.
-    tables: AtomicUsize,
-    left: AtomicUsize,
-    is_closed: AtomicBool,
-    omits_placeholders: AtomicBool,
-    omits_modules: AtomicBool,
-    /// How many of the entries so far have each [`Extra`].
-    extras: [AtomicUsize; Extra::ALL.len()],
-}
-
-enum Piece {
-    /// A database's number and whole records.
-    Records(Vec<u8>),
-    /// The same, but for the string that ends the last record. It `is_held` if the entry is about to let go of it.
-    Text { head: Vec<u8>, record: Record, text: Arc<Long>, is_held: bool },
-    /// The same for a frozen object, which is taken in steps. `head` is empty after the first.
-    Frozen { head: Vec<u8>, record: Record, object: Object },
-    /// A table that was dropped.
-    Orphan(Box<Db>),
-}
 
 /// What has been saved of a table.
 pub(super) struct Saving {
@@ -82,7 +49,7 @@ pub(super) struct Saving {
     /// The number of entries that have not been begun, and that number when the outbox was last told.
     left: usize,
     told: usize,
-    /// The large collections that have been begun.
+    /// The large values that have been begun.
     large: Vec<Large>,
     /// Records for the outbox.
     out: Vec<u8>,
@@ -92,122 +59,17 @@ struct Large {
     h: u32,
     key: Box<[u8]>,
     record: Record,
-    out: Vec<u8>,
+    /// The number of its record in the outbox.
+    number: u64,
 }
 
-impl Piece {
-    /// The memory that only the snapshot needs.
-    fn bytes(&self) -> usize {
-        match self {
-            Piece::Records(records) => records.len(),
-            Piece::Text { head, text, is_held, .. } => head.len() + if *is_held { text.len() } else { 0 },
-            Piece::Frozen { .. } | Piece::Orphan(_) => 0,
-        }
-    }
-}
-
-impl Outbox {
-    /// An empty one, which keeps the number of bytes that wait in it in `backlog`.
-    pub(crate) fn new(
-        style: Style,
-        access: impl Fn(usize, u32) -> Access + Send + Sync + 'static,
-        place: impl Fn(usize, &[u8]) -> u8 + Send + Sync + 'static,
-        backlog: Arc<AtomicUsize>,
-    ) -> Arc<Outbox> {
-        let (tables, left, is_closed) = Default::default();
-        Arc::new(Outbox {
-            style,
-            access: Box::new(access),
-            place: Box::new(place),
-            pieces: Mutex::default(),
-            backlog,
-            tables,
-            left,
-            is_closed,
-            omits_placeholders: AtomicBool::new(false),
-            omits_modules: AtomicBool::new(false),
-            extras: Default::default(),
-        })
-    }
-
-    /// How many of the entries so far have each [`Extra`].
-    pub(crate) fn extras(&self) -> ExtraCounts {
-        self.extras.each_ref().map(|count| count.load(Relaxed) as u64)
-    }
-
-    /// Leaves out the entries that only hold a lock. A replica would take them for keys, as it lets none expire.
-    pub(crate) fn omit_placeholders(&self) {
-        self.omits_placeholders.store(true, Relaxed);
-    }
-
-    /// Leaves out the keys for which Redis needs a module.
-    pub(crate) fn omit_modules(&self) {
-        self.omits_modules.store(true, Relaxed);
-    }
-
-    /// Whether what has been taken ends within a record. Nothing but the next piece may follow it then.
-    pub(crate) fn is_within_record(&self) -> bool {
-        matches!(self.pieces.lock().front(), Some(Piece::Frozen { head, .. }) if head.is_empty())
-    }
-
-    /// About how many entries have yet to be encoded.
-    pub(crate) fn left(&self) -> usize {
-        self.left.load(Relaxed)
-    }
-
-    /// Whether all tables are complete, and everything has been taken.
-    pub(crate) fn is_done(&self) -> bool {
-        self.tables.load(Acquire) == 0 && self.pieces.lock().is_empty()
-    }
-
-    /// Appends the oldest piece to `out`; false if there is none.
-    pub(crate) fn take(&self, out: &mut Vec<u8>) -> bool {
-        let Some(piece) = self.pieces.lock().pop_front() else { return false };
-        self.backlog.fetch_sub(piece.bytes(), Relaxed);
-        match piece {
-            Piece::Records(records) if out.is_empty() => *out = records,
-            Piece::Records(records) => aside(|| out.extend(records)),
-            Piece::Text { head, mut record, text, .. } => {
-                out.extend(head);
-                aside(|| record.write(ValueRef::Shared(&text), usize::MAX, out));
-            }
-            Piece::Frozen { mut head, mut record, object } => {
-                out.append(&mut head);
-                if !aside(|| record.write(ValueRef::Object(&object), out.len() + STEP_BYTES, out)) {
-                    self.pieces.lock().push_front(Piece::Frozen { head, record, object });
-                }
-            }
-            Piece::Orphan(mut db) => {
-                db.save_some(out);
-                if db.saving.is_some() {
-                    self.add(Piece::Orphan(db));
-                }
-            }
-        }
-        true
-    }
-
-    /// Ends the snapshot. Tables forget it when they next notice.
-    pub(crate) fn close(&self) {
-        let mut pieces = self.pieces.lock();
-        self.is_closed.store(true, Release);
-        self.backlog.store(0, Relaxed);
-        let dropped = std::mem::take(&mut *pieces);
-        drop(pieces);
-        drop(dropped);
-    }
-
-    fn is_closed(&self) -> bool {
-        self.is_closed.load(Acquire)
-    }
-
-    fn add(&self, piece: Piece) {
-        let mut pieces = self.pieces.lock();
-        if !self.is_closed() {
-            self.backlog.fetch_add(piece.bytes(), Relaxed);
-            pieces.push_back(piece);
-        }
-    }
+/// How much of a large value has to be encoded before its entry changes.
+#[derive(Clone, Copy, PartialEq)]
+enum Ahead {
+    Nothing,
+    /// One step, if there is room. The change waits for the rest.
+    Step,
+    All,
 }
 
 impl Db {
@@ -247,58 +109,83 @@ impl Db {
         self.saving.is_some()
     }
 
+    /// Whether a snapshot or a dump may be in the middle of a value.
+    pub(super) fn is_encoding(&self) -> bool {
+        self.is_saving() || self.is_dumping(|_| true)
+    }
+
     /// Whether [`Db::save_some`] has more to do, with the keys or with their remains.
     pub(crate) fn has_more_to_save(&self) -> bool {
         self.is_saving() || self.remains().is_some_and(Db::is_saving)
+    }
+
+    /// Whether it has the value within whose record the snapshot stands, and more of that to encode.
+    pub(crate) fn has_open_record(&self) -> bool {
+        let saving = self.saving.as_ref().filter(|saving| !saving.large.is_empty());
+        saving.and_then(|saving| saving.outbox.open_record()).is_some_and(|number| self.has_record(number))
+    }
+
+    fn has_record(&self, number: u64) -> bool {
+        self.saving.as_ref().is_some_and(|saving| saving.large.iter().any(|large| large.number == number))
     }
 
     /// Must be called before an entry with hash `h` is added, changed or removed.
     #[inline(always)]
     pub(crate) fn preserve(&mut self, h: u32) {
         if self.saving.is_some() {
-            self.save_ahead(h, usize::MAX);
+            self.save_ahead(h, Ahead::All);
         }
+        while self.dumps.is_some() && self.dump_ahead(h) {}
     }
 
     /// [`Db::preserve`] before a change that leaves the value alone: a large one need not be complete.
     #[inline(always)]
     pub(super) fn preserve_all_but_value(&mut self, h: u32) {
         if self.saving.is_some() {
-            self.save_ahead(h, 0);
+            self.save_ahead(h, Ahead::Nothing);
         }
     }
 
-    /// Takes a step of [`Db::preserve`]; returns whether that has more to do.
+    /// Takes a step of [`Db::preserve`], if there is room; returns whether that has more to do.
     pub(crate) fn preserve_some(&mut self, h: u32) -> bool {
-        self.save_ahead(h, STEP_BYTES);
-        self.saving.as_ref().is_some_and(|saving| saving.large.iter().any(|large| large.h == h))
+        self.save_ahead(h, Ahead::Step);
+        self.dump_ahead(h);
+        self.is_dumping(|other| other == h)
+            || self.saving.as_ref().is_some_and(|saving| saving.large.iter().any(|large| large.h == h))
     }
 
     #[cold]
-    fn save_ahead(&mut self, h: u32, bytes: usize) {
+    fn save_ahead(&mut self, h: u32, ahead: Ahead) {
         self.with_saving(|saving, table| {
             if saving.segments.of(h) >= saving.passed && saving.left > 0 && saving.begun.insert(h) {
                 table.with_hash(h).for_each(|entry| saving.begin(entry, true));
             }
-            saving.go_on(table, |large| large.h == h, bytes);
+            saving.encode_ahead(table, h, ahead);
             if saving.out.len() >= STEP_BYTES {
                 saving.pass_on();
             }
         });
     }
 
-    /// Takes a step of the walk, and appends what that has encoded to `out`.
+    /// Takes a step of the walk, and appends what that has encoded to `out`. Within a record, it only goes on with that, for
+    /// the outbox.
     pub(crate) fn save_some(&mut self, out: &mut Vec<u8>) {
         self.with_saving(|saving, table| {
-            out.append(&mut std::mem::take(&mut saving.out));
-            if let Some(h) = saving.large.first().map(|large| large.h) {
-                return saving.go_on(table, |large| large.h == h, STEP_BYTES);
+            if saving.outbox.is_within_record() {
+                let open = saving.outbox.open_record();
+                if let Some(at) = saving.large.iter().position(|large| Some(large.number) == open) {
+                    saving.go_on(table, at, 8 * STEP_BYTES);
+                }
+                return;
             }
-            file::select(saving.db, out);
-            std::mem::swap(&mut saving.out, out);
-            saving.walk(table);
-            std::mem::swap(&mut saving.out, out);
-            saving.tell_progress();
+            out.append(&mut std::mem::take(&mut saving.out));
+            if saving.left > 0 {
+                file::select(saving.db, out);
+                std::mem::swap(&mut saving.out, out);
+                saving.walk(table);
+                std::mem::swap(&mut saving.out, out);
+                saving.tell_progress();
+            }
         });
         if let Some(remains) = self.remains.as_mut().filter(|_| self.saving.is_none()) {
             remains.save_some(out);
@@ -320,9 +207,9 @@ impl Db {
     /// Gives the entries to a snapshot that still needs some of them. Only for a database that is being dropped.
     pub(super) fn leave_to_snapshot(&mut self) {
         if let Some(saving) = self.saving.take().filter(|saving| !saving.outbox.is_closed()) {
-            let (outbox, mut orphan) = (Arc::clone(&saving.outbox), Box::<Db>::default());
+            let (outbox, mut orphan) = (Arc::clone(&saving.outbox), Db::default());
             (orphan.table, orphan.saving) = (std::mem::take(&mut self.table), Some(saving));
-            outbox.add(Piece::Orphan(orphan));
+            outbox.adopt(orphan);
         }
     }
 }
@@ -384,40 +271,53 @@ impl Saving {
             }
             Record::begin(entry, (outbox.access)(db, entry.clock()), displaced, outbox.style, out)
         };
-        let mut out = Vec::new();
-        match entry.value() {
-            ValueRef::Shared(text) if text.len() > LONG_BYTES => {
-                let record = begin(&mut out);
-                outbox.add(Piece::Text { head: out, record, text: Arc::clone(text), is_held: will_change });
-            }
+        let frozen = match entry.value() {
+            // A change in place copies a string that is shared. Without ample room for that, it stays with its entry.
+            ValueRef::Shared(text) if text.len() > LONG_BYTES => memory::has_room(2 * text.len())
+                .then(|| Frozen::Text { text: Arc::clone(text), is_held: will_change }),
             ValueRef::Object(object) if object.len() > LARGE_LEN || object.memory_bytes() > LARGE_BYTES => {
-                let record = begin(&mut out);
-                match object.freeze() {
-                    Some(object) => outbox.add(Piece::Frozen { head: out, record, object }),
-                    None => {
-                        self.large.push(Large { h: hash(entry.key()), key: entry.key().into(), record, out })
-                    }
-                }
+                object.freeze().map(Frozen::Object)
             }
-            value => _ = begin(&mut self.out).write(value, usize::MAX, &mut self.out),
+            value => {
+                begin(&mut self.out).write(value, usize::MAX, &mut self.out);
+                return;
+            }
+        };
+        let mut head = Vec::new();
+        let record = begin(&mut head);
+        match frozen {
+            Some(value) => outbox.add(Piece::Frozen { head, record: Box::new(record), value }),
+            None => {
+                let number = outbox.add_large(head);
+                self.large.push(Large { h: hash(entry.key()), key: entry.key().into(), record, number });
+            }
         }
     }
 
-    /// Encodes about `bytes` more of each large collection that is `wanted`.
-    fn go_on(&mut self, table: &Table<Entry>, wanted: impl Fn(&Large) -> bool, bytes: usize) {
-        self.large.retain_mut(|large| {
-            if !wanted(large) {
-                return true;
+    /// Encodes what a change needs of the large values with hash `h`.
+    fn encode_ahead(&mut self, table: &Table<Entry>, h: u32, ahead: Ahead) {
+        while let Some(at) = self.large.iter().position(|large| large.h == h) {
+            match ahead {
+                Ahead::Step if self.outbox.admits_part(true) => return self.go_on(table, at, STEP_BYTES),
+                Ahead::Step | Ahead::Nothing => return,
+                Ahead::All if self.outbox.admits_part(false) => self.go_on(table, at, STEP_BYTES),
+                Ahead::All => return self.outbox.give_up(),
             }
-            let entry =
-                table.find_hashed(large.h, &large.key).expect("an entry is complete before it is removed");
-            let is_complete =
-                large.record.write(entry.value(), large.out.len().saturating_add(bytes), &mut large.out);
-            if is_complete {
-                self.outbox.add(Piece::Records(std::mem::take(&mut large.out)));
-            }
-            !is_complete
-        });
+        }
+    }
+
+    /// Encodes about `bytes` more of the large value `at` this index.
+    fn go_on(&mut self, table: &Table<Entry>, at: usize, bytes: usize) {
+        let large = &mut self.large[at];
+        let entry =
+            table.find_hashed(large.h, &large.key).expect("an entry is complete before it is removed");
+        let mut part = Vec::new();
+        let is_complete = large.record.write(entry.value(), bytes, &mut part);
+        // A copy has no spare capacity, which the outbox would not count.
+        self.outbox.add_part(large.number, part.as_slice().into(), is_complete);
+        if is_complete {
+            self.large.swap_remove(at);
+        }
     }
 
     fn pass_on(&mut self) {
@@ -441,10 +341,11 @@ mod tests {
     use crate::store::defrag::Mover;
     use crate::store::digest::Digest;
     use crate::store::entry::{Extras, Payload};
-    use crate::store::rdb::file::{FileReader, FileWriter, Item, Version};
+    use crate::store::rdb::file::{Access, FileReader, FileWriter, Item, Style, Version};
     use crate::store::types::Limits;
     use crate::store::types::bloom::{Bloom, Header};
     use crate::store::types::set::Set;
+    use crate::store::value::Object;
 
     fn change(db: &mut Db, keys: usize, random: &mut fastrand::Rng) {
         let (key, limits) = (format!("key {}", random.usize(..keys)).into_bytes(), Limits::default());

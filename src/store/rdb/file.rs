@@ -5,7 +5,8 @@
 //! item = opcode and its operands, or: type u8 | key | value
 //! ```
 //!
-//! [`FileReader`] only finds where each key ends, and hands the keys out in batches that any thread can decode.
+//! [`FileReader`] only finds where each key ends, and hands the keys out in batches that any thread can decode. It can
+//! be told to decode long values itself as it reads them, so that they are not in memory twice.
 //! [`Record`] encodes a key, in steps if it is large, and [`FileWriter`] makes a file of records.
 //!
 //! What only Shoal knows of a key is in a field named `shoal-key` before it, which the others skip: a version byte, then
@@ -121,6 +122,8 @@ pub(crate) enum Cause {
     Io(io::Error),
     /// It ends too early.
     Cut,
+    /// A value is too long for a batch. The reader then decodes it itself.
+    TooLong,
     /// It does not begin as an RDB file does.
     NotRdb,
     /// The server that it is named after, and its version.
@@ -145,6 +148,7 @@ impl fmt::Display for Cause {
         match self {
             Cause::Io(error) => write!(f, "{error}"),
             Cause::Cut => write!(f, "unexpected end of file: it is truncated, or a length in it is corrupt"),
+            Cause::TooLong => write!(f, "a value is too long for a batch"),
             Cause::NotRdb => {
                 write!(f, "not an RDB file: it begins with neither REDIS nor VALKEY and a version")
             }

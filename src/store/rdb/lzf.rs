@@ -10,10 +10,10 @@
 //! times the size of the input, whichever is smaller.
 
 const MAX_LITERALS: usize = 32;
-const MAX_DISTANCE: usize = 1 << 13;
+pub(super) const MAX_DISTANCE: usize = 1 << 13;
 const MAX_MATCH: usize = 264;
 /// Maximum number of output bytes per input byte: three input bytes encode the longest match.
-const MAX_GROWTH: usize = MAX_MATCH / 3;
+pub(super) const MAX_GROWTH: usize = MAX_MATCH / 3;
 /// Minimum number of saved bytes that makes compression worthwhile.
 const MIN_GAIN: usize = 4;
 /// Number of bytes copied at once where there is room: copying a constant number takes no call.
@@ -54,43 +54,56 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
         at += len;
         literals_from = at;
     }
+    if out.len() + input.len() - literals_from > limit {
+        return None;
+    }
     push_literals(&mut out, &input[literals_from..]);
     (out.len() <= limit).then_some(out)
 }
 
-/// Compresses the input that lies in `pieces`, each by itself; `None` if the result would exceed `limit` bytes.
-pub(super) fn compress_pieces<'p>(pieces: impl Iterator<Item = &'p [u8]>, limit: usize) -> Option<Vec<u8>> {
-    let (mut out, mut previous) = (Vec::new(), (&[][..], 0..0));
-    for piece in pieces {
-        let start = out.len();
-        // All unwritten chunks of a filter are the same piece.
-        if std::ptr::eq(piece, previous.0) {
-            out.extend_from_within(previous.1);
-        } else if let Some(packed) = compress(piece) {
-            out.extend(packed);
-        } else {
-            push_literals(&mut out, piece);
+/// Compresses the pieces of a string, each by itself. The results together are the compressed string.
+#[derive(Default)]
+pub(super) struct Packer {
+    /// The last piece, and its result. Most pieces of a sparse filter or bitmap are the same zeros.
+    piece: Vec<u8>,
+    packed: Vec<u8>,
+}
+
+impl Packer {
+    pub(super) fn pack(&mut self, piece: &[u8]) -> &[u8] {
+        if self.piece != piece {
+            piece.clone_into(&mut self.piece);
+            self.packed = compress(piece).unwrap_or_default();
+            if self.packed.is_empty() {
+                push_literals(&mut self.packed, piece);
+            }
         }
-        if out.len() > limit {
-            return None;
-        }
-        previous = (piece, start..out.len());
+        &self.packed
     }
-    Some(out)
 }
 
 /// Decompresses `input`; `None` unless the result is exactly `len` bytes long.
-pub fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
+pub fn decompress(input: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > input.len().saturating_mul(MAX_GROWTH) {
         return None;
     }
     let mut out = vec![0; len];
-    let mut at = 0;
+    (expand(input, &mut out, 0)? == (input.len(), len)).then_some(out)
+}
+
+/// Decompresses into `out` from `at` on, until either ends or would end within a run. Returns the positions in both; `None`
+/// if the input is invalid.
+pub(super) fn expand(whole: &[u8], out: &mut [u8], mut at: usize) -> Option<(usize, usize)> {
+    let mut input = whole;
+    let len = out.len();
     while let Some((&control, rest)) = input.split_first() {
         let control = usize::from(control);
         if control < MAX_LITERALS {
-            let (literals, behind) = rest.split_at_checked(control + 1)?;
             let room = out.get_mut(at..)?;
+            if control >= rest.len().min(room.len()) {
+                break;
+            }
+            let (literals, behind) = rest.split_at(control + 1);
             match (room.first_chunk_mut::<BLOCK>(), rest.first_chunk::<BLOCK>()) {
                 (Some(room), Some(block)) => *room = *block,
                 _ => room.get_mut(..literals.len())?.copy_from_slice(literals),
@@ -98,14 +111,17 @@ pub fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
             at += literals.len();
             input = behind;
         } else {
-            let (extra, rest) = if control >> 5 == 7 { rest.split_first()? } else { (&0, rest) };
-            let (&low, rest) = rest.split_first()?;
+            let (extra, low, rest) = match (control >> 5, rest) {
+                (7, [extra, low, rest @ ..]) => (extra, *low, rest),
+                (..7, [low, rest @ ..]) => (&0, *low, rest),
+                _ => break,
+            };
             let count = (control >> 5) + usize::from(*extra) + 2;
             let distance = ((control & 0x1f) << 8 | usize::from(low)) + 1;
             let from = at.checked_sub(distance)?;
             let end = at + count;
             if end > len {
-                return None;
+                break;
             }
             if count <= BLOCK && distance >= BLOCK && at + BLOCK <= len {
                 out.copy_within(from..from + BLOCK, at);
@@ -120,7 +136,7 @@ pub fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
             input = rest;
         }
     }
-    (at == len).then_some(out)
+    Some((whole.len() - input.len(), at))
 }
 
 /// Number of bytes at the start of `a` that are also at the start of `b`, which is not shorter.

@@ -9,8 +9,9 @@
 
 pub(super) mod check;
 
+use super::write::LongString;
 use super::{Reader, Writer, kind};
-use crate::store::types::bloom::{Bloom, Header, Link, MAX_BYTES, MAX_LINKS, Shape};
+use crate::store::types::bloom::{Bits, Bloom, CHUNK_BYTES, Header, Link, MAX_BYTES, MAX_LINKS, Shape};
 use crate::store::types::json::{Json, JsonError, TextWriter};
 use crate::store::value::{Object, Stored};
 use std::borrow::Cow;
@@ -62,7 +63,13 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Option<Object> {
 }
 
 fn read_document(version: u64, reader: &mut Reader<'_>) -> Option<Json> {
+    if version == 3 && reader.is_of_stream() {
+        let mut pieces = field(code::STRING, reader)?.pieces()?;
+        return Json::parse_pieces(&mut |text| pieces.next().map(|piece| text.extend_from_slice(piece)));
+    }
     let encoded = string(reader)?;
+    // A short number takes more memory than text.
+    reader.afford(0, 3 * encoded.len())?;
     // Version 2 may have two more strings, which are no part of the document.
     if version == 2 && unsigned::<u64>(reader)? != 0 {
         string(reader).and_then(|_| string(reader))?;
@@ -76,7 +83,8 @@ fn decode_document(version: u64, encoded: &[u8]) -> Result<Json, JsonError> {
 
 /// Why a `value` of this `kind` is refused, if it is a document. Valkey stores some that are not valid JSON.
 pub(crate) fn flaw_of_document(kind: u8, mut value: Reader<'_>) -> Option<JsonError> {
-    let id = value.length().filter(|id| kind == kind::MODULE && id & !VERSION_MASK == JSON)?;
+    let id =
+        value.length().filter(|id| kind == kind::MODULE && is_known(*id) && id & !VERSION_MASK == JSON)?;
     decode_document(id & VERSION_MASK, &string(&mut value)?).err()
 }
 
@@ -89,20 +97,22 @@ fn read_filter(version: u64, reader: &mut Reader<'_>) -> Option<Bloom> {
     for _ in 0..count {
         let (capacity, error_rate, hashes) = (unsigned(reader)?, double(reader)?, unsigned(reader)?);
         let (bits_per_item, bits, power) = (double(reader)?, unsigned::<u64>(reader)?, unsigned(reader)?);
+        let pieces = field(code::STRING, reader)?.pieces()?;
+        let len = pieces.left;
         // Before the bits are unpacked.
-        left = left.checked_sub(bits / 8)?;
-        let content = string(reader)?;
-        let (bytes, items) = (content.len() as u64, unsigned(reader)?);
+        left = left.checked_sub(len as u64)?;
+        reader.afford(0, len)?;
+        let mut content = Bits::new(len);
+        pieces.for_each(|at, piece| content.write(at, piece))?;
+        let (bytes, items) = (len as u64, unsigned(reader)?);
         let shape = Shape { bytes, bits, items, error_rate, bits_per_item, hashes, capacity, power };
         header.links.push(Some(shape).filter(Shape::is_valid)?);
+        // Copies for the log and for replicas leave out the zeros of a sparse link.
+        reader.afford(if is_sparse(&shape) { content.written_bytes() } else { len }, 0)?;
         contents.push(content);
     }
-    let (mut filter, mut offset) = (Bloom::new(&header)?, 0);
-    for content in contents {
-        filter.write(offset, &content).ok()?;
-        offset += content.len() as u64;
-    }
-    Some(filter)
+    let mut contents = contents.into_iter();
+    Bloom::assemble(&header, |_, _| contents.next().expect("each link has its bits"))
 }
 
 /// Passes the code of a field, if it is this one.
@@ -125,9 +135,9 @@ pub(super) fn string<'a>(reader: &mut Reader<'a>) -> Option<Cow<'a, [u8]>> {
 /// How far a value has been written.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// Of a filter: the next link, and its next chunk.
+    /// Of a filter: the next link, and how far its bits have been written.
     link: usize,
-    chunk: usize,
+    bits: LongString,
     /// Whether all parts go into one buffer, which would be copied again and again as it grows.
     is_whole: bool,
     /// Of a document: the rest of its text.
@@ -151,7 +161,8 @@ impl Progress {
         match (is_first, is_last) {
             (true, true) => writer.string(&part),
             (true, false) => {
-                self.begin_string(document.text_len(), writer);
+                self.expect(document.text_len(), writer);
+                writer.length(document.text_len());
                 writer.bytes(&part);
             }
             (false, _) => writer.bytes(&part),
@@ -164,7 +175,7 @@ impl Progress {
 
     /// Writes the next part of `filter`; `None` if that was the last.
     pub(super) fn write_filter(&mut self, filter: &Bloom, writer: &mut Writer<'_>) -> Option<()> {
-        if (self.link, self.chunk) == (0, 0) {
+        if self.link == 0 && self.bits.is_new() {
             let Header { items, options, expansion, links } = filter.header();
             writer.length((BLOOM | 4) as usize);
             write_unsigned(&[items, links.len() as u64, options.into(), expansion.into()], writer);
@@ -173,35 +184,34 @@ impl Progress {
             writer.byte(code::END);
             return None;
         };
-        let mut is_packed = false;
-        if self.chunk == 0 {
+        // Any writer compresses a sparse link, as it may stand for gigabytes of zeros that take no memory.
+        let max_packed = if is_sparse(shape) { bits.len() / 2 } else { 0 };
+        if self.bits.is_new() {
             write_shape(shape, writer);
             writer.byte(code::STRING);
-            is_packed = shape.items <= shape.capacity / SPARSE && writer.packed(bits.chunks(), bits.len());
-            if !is_packed {
-                self.begin_string(bits.len(), writer);
+            if !is_sparse(shape) {
+                self.expect(bits.len(), writer);
             }
         }
-        if !is_packed {
-            writer.bytes(bits.chunk(self.chunk));
-            self.chunk += 1;
-        }
-        if is_packed || self.chunk == bits.chunk_count() {
+        if self.bits.write_pieces(bits.len(), |at| bits.chunk(at / CHUNK_BYTES), max_packed, writer) {
             write_unsigned(&[shape.items], writer);
-            (self.link, self.chunk) = (self.link + 1, 0);
+            self.link += 1;
         }
         Some(())
     }
 
-    /// Begins a string of `len` bytes that is written in parts.
-    fn begin_string(&self, len: usize, writer: &mut Writer<'_>) {
-        /// Room for the last fields, and the footer of a dump.
-        const END_BYTES: usize = 32;
-        writer.length(len);
+    /// Prepares for a string of `len` bytes that is written in parts.
+    fn expect(&self, len: usize, writer: &mut Writer<'_>) {
+        /// Room for its length, the last fields, and the footer of a dump.
+        const END_BYTES: usize = 48;
         if self.is_whole {
             writer.reserve(len + END_BYTES);
         }
     }
+}
+
+fn is_sparse(shape: &Shape) -> bool {
+    shape.items <= shape.capacity / SPARSE
 }
 
 /// Writes the type of a value, and all the parts that `write` gives.

@@ -13,7 +13,7 @@ use crate::store::types::listpack::Listpack;
 use crate::store::types::stream::{Group, Producers, Stream, StreamId};
 use std::collections::BTreeMap;
 
-fn raw_id(id: StreamId) -> [u8; 16] {
+pub(super) fn raw_id(id: StreamId) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&id.ms.to_be_bytes());
     bytes[8..].copy_from_slice(&id.seq.to_be_bytes());
@@ -34,7 +34,7 @@ pub fn write(stream: &Stream, writer: &mut Writer<'_>) {
     write_rest(version, stream, writer);
 }
 
-pub(super) fn write_node((first, listpack): (StreamId, Listpack), writer: &mut Writer<'_>) {
+fn write_node((first, listpack): (StreamId, Listpack), writer: &mut Writer<'_>) {
     writer.string(&raw_id(first));
     writer.string(listpack.as_bytes());
 }
@@ -75,7 +75,7 @@ pub(super) fn write_rest(version: u8, stream: &Stream, writer: &mut Writer<'_>) 
 }
 
 /// The oldest version that can store the stream, but not older than the second.
-fn version_for(stream: &Stream) -> u8 {
+pub(super) fn version_for(stream: &Stream) -> u8 {
     if stream.producers.is_some() || stream.groups().values().any(|group| group.released_len() > 0) {
         kind::STREAM_5
     } else if stream.groups().values().any(|group| !group.consumers().is_empty()) {
@@ -169,9 +169,23 @@ pub fn read(version: u8, reader: &mut Reader<'_>) -> Option<Stream> {
 
 /// Reads the nodes of a stream, and takes the `rest` from [`exact_rest`].
 pub(super) fn read_exact(reader: &mut Reader<'_>, rest: &[u8]) -> Option<Stream> {
-    let mut rest = Reader::new(rest);
+    let mut rest = reader.nested(rest);
     let version = rest.byte().filter(|version| matches!(*version, kind::STREAM_3 | kind::STREAM_5))?;
-    read_rest(version, read_nodes(reader)?, &mut rest)
+    let nodes = read_nodes(reader)?;
+    if reader.is_of_stream() {
+        skip_rest(reader)?;
+    }
+    read_rest(version, nodes, &mut rest)
+}
+
+/// Passes what follows the nodes in the second version.
+fn skip_rest(reader: &mut Reader<'_>) -> Option<()> {
+    (0..8).try_for_each(|_| reader.length().map(drop))?;
+    for _ in 0..reader.length()? {
+        reader.string()?;
+        read_group(kind::STREAM_2, reader)?;
+    }
+    Some(())
 }
 
 fn read_nodes(reader: &mut Reader<'_>) -> Option<Vec<(StreamId, Listpack)>> {
@@ -223,6 +237,8 @@ fn read_group(version: u8, reader: &mut Reader<'_>) -> Option<Group> {
     for _ in 0..reader.length()? {
         let id = read_raw_id(&reader.array::<16>()?)?;
         pending.insert(id, (reader.time_ms()?, reader.length()?));
+        // Each entry is yet to be filed under its group and its consumer.
+        reader.afford(2 * size_of::<StreamId>(), pending.len() * super::ELEMENT_BYTES)?;
     }
     for _ in 0..reader.length()? {
         let name = reader.string()?.into_owned();

@@ -8,17 +8,112 @@ use crate::text::number::parse_i64;
 const MAX_NUMBER_LEN: usize = 11;
 /// Maximum length of strings that are never compressed.
 const MAX_UNCOMPRESSED_LEN: usize = 20;
+/// A longer string is written in pieces, if its value is written in steps.
+const MAX_AT_ONCE_BYTES: usize = 1 << 20;
+const PIECE_BYTES: usize = 64 << 10;
 
 /// Writes a serialised value.
 pub struct Writer<'o> {
     out: &'o mut Vec<u8>,
     compress: bool,
+    /// The bytes that have been read for compression, which takes time however little it writes.
+    scanned: usize,
+}
+
+/// How far a string has been written that is too long for one step.
+///
+/// Its compressed length precedes it. So it is compressed twice, piece by piece: to measure it, and to write it.
+#[derive(Default)]
+pub(super) struct LongString {
+    stage: Stage,
+    /// The bytes that this stage has passed.
+    at: usize,
+    packer: lzf::Packer,
+}
+
+#[derive(Clone, Copy, Default)]
+enum Stage {
+    #[default]
+    New,
+    /// The compressed length so far.
+    Measuring(usize),
+    Packing,
+    Copying,
+}
+
+impl LongString {
+    /// Whether nothing of a string has been handled yet.
+    pub(super) fn is_new(&self) -> bool {
+        matches!(self.stage, Stage::New)
+    }
+
+    /// Takes a step with `text`, or writes all of a short one; returns whether it is complete.
+    #[inline]
+    pub(super) fn write(&mut self, text: &[u8], writer: &mut Writer<'_>) -> bool {
+        if text.len() <= MAX_AT_ONCE_BYTES {
+            writer.string(text);
+            return true;
+        }
+        let max_packed = if writer.compress { text.len() / 16 * 15 } else { 0 };
+        self.write_pieces(text.len(), |at| &text[at..text.len().min(at + PIECE_BYTES)], max_packed, writer)
+    }
+
+    /// Takes a step with a string of `len` bytes, which is compressed if that takes at most `max_packed`. Returns whether
+    /// it is complete; the next string may follow then.
+    pub(super) fn write_pieces<'p>(
+        &mut self,
+        len: usize,
+        piece_at: impl Fn(usize) -> &'p [u8],
+        max_packed: usize,
+        writer: &mut Writer<'_>,
+    ) -> bool {
+        match self.stage {
+            Stage::New => self.stage = Stage::Measuring(0),
+            Stage::Measuring(packed)
+                if packed > max_packed || max_packed == 0 || len <= MAX_UNCOMPRESSED_LEN =>
+            {
+                writer.length(len);
+                self.begin(Stage::Copying);
+            }
+            Stage::Measuring(packed) if self.at == len => {
+                writer.begin_compressed(packed, len);
+                self.begin(Stage::Packing);
+            }
+            Stage::Packing | Stage::Copying if self.at == len => {
+                self.begin(Stage::New);
+                return true;
+            }
+            stage => {
+                let piece = piece_at(self.at);
+                self.at += piece.len();
+                writer.scanned += piece.len();
+                match stage {
+                    Stage::Measuring(packed) => {
+                        self.stage = Stage::Measuring(packed + self.packer.pack(piece).len())
+                    }
+                    Stage::Packing => writer.bytes(self.packer.pack(piece)),
+                    _ => writer.bytes(piece),
+                }
+            }
+        }
+        false
+    }
+
+    fn begin(&mut self, stage: Stage) {
+        self.stage = stage;
+        self.at = 0;
+    }
 }
 
 impl<'o> Writer<'o> {
     /// Creates a writer that appends to `out` and optionally compresses long strings.
     pub fn new(out: &'o mut Vec<u8>, compress: bool) -> Self {
-        Self { out, compress }
+        Self { out, compress, scanned: 0 }
+    }
+
+    /// The length of the output, plus the bytes that have been read for compression.
+    pub(super) fn effort(&self) -> usize {
+        self.out.len() + self.scanned
     }
 
     /// Writes a byte.
@@ -56,7 +151,9 @@ impl<'o> Writer<'o> {
             && text.len() > MAX_UNCOMPRESSED_LEN
             && let Some(packed) = lzf::compress(text)
         {
-            return self.compressed(&packed, text.len());
+            self.scanned += text.len();
+            self.begin_compressed(packed.len(), text.len());
+            return self.bytes(&packed);
         }
         self.length(text.len());
         self.out.extend_from_slice(text);
@@ -71,18 +168,10 @@ impl<'o> Writer<'o> {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Writes a string of `len` bytes that lies in `pieces`, if compression halves it; returns whether it has. This holds
-    /// for any writer, as the pieces may stand for gigabytes of zeros that take no memory.
-    pub(super) fn packed<'p>(&mut self, pieces: impl Iterator<Item = &'p [u8]>, len: usize) -> bool {
-        let packed = (len > MAX_UNCOMPRESSED_LEN).then(|| lzf::compress_pieces(pieces, len / 2)).flatten();
-        packed.map(|packed| self.compressed(&packed, len)).is_some()
-    }
-
-    fn compressed(&mut self, packed: &[u8], len: usize) {
+    fn begin_compressed(&mut self, packed_len: usize, len: usize) {
         self.byte(LZF);
-        self.length(packed.len());
+        self.length(packed_len);
         self.length(len);
-        self.bytes(packed);
     }
 
     /// Writes a binary double.

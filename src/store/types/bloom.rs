@@ -10,6 +10,7 @@ mod header;
 mod link;
 mod parts;
 
+pub(crate) use bits::{Bits, CHUNK_BYTES};
 pub(crate) use header::Header;
 pub(crate) use link::{Link, Shape};
 pub(crate) use parts::{Checkpoint, LooseBits};
@@ -17,7 +18,6 @@ pub(crate) use parts::{Checkpoint, LooseBits};
 use crate::memory::taken;
 use crate::store::defrag::{Mover, Position};
 use crate::store::journal::Journal;
-use bits::Bits;
 use link::Hashes;
 
 /// The most bytes of bits that a filter may have. A whole one has to fit into a record, whose length has 32 bits.
@@ -76,7 +76,7 @@ impl Bloom {
     }
 
     /// `bits` gets the number of each link, and its length.
-    fn assemble(header: &Header, mut bits: impl FnMut(usize, usize) -> Bits) -> Option<Bloom> {
+    pub(crate) fn assemble(header: &Header, mut bits: impl FnMut(usize, usize) -> Bits) -> Option<Bloom> {
         let link =
             |(nth, shape): (usize, &Shape)| Link { shape: *shape, bits: bits(nth, shape.bytes as usize) };
         let links = header.is_valid().then(|| header.links.iter().enumerate().map(link).collect())?;

@@ -20,7 +20,7 @@ mod tests;
 use super::listpack::{self, Draft, Element, Listpack};
 use crate::store::defrag::{Mover, Position};
 use crate::store::journal::{Journal, Name};
-use crate::store::table::Step;
+use crate::store::table::{Keyed, Step};
 use field::Field;
 use fields::Fields;
 use std::collections::HashSet;
@@ -383,6 +383,17 @@ impl Hash {
     pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
         let Form::Table(fields) = &self.form else { return None };
         fields.table().keys_in(segment)
+    }
+
+    /// The names, values and expiries in a segment of a table, from the `nth` on; `None` after the last segment.
+    pub(crate) fn fields_in(
+        &self,
+        segment: usize,
+        nth: usize,
+    ) -> Option<impl Iterator<Item = (&[u8], &[u8], Option<u64>)>> {
+        let Form::Table(fields) = &self.form else { return None };
+        let rest = fields.table().segment(segment)?[nth..].iter();
+        Some(rest.map(|field| (field.key(), field.value(), field.expiry_ms())))
     }
 
     /// The value and the expiry of a field of a large hash, even if it is hidden.

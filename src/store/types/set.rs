@@ -17,7 +17,7 @@ use super::member::Member;
 use crate::store::defrag::{Mover, Position};
 use crate::store::hasher::hash;
 use crate::store::journal::{Journal, Name};
-use crate::store::table::{Step, Table};
+use crate::store::table::{Keyed, Step, Table};
 use crate::text::number::parse_i64;
 use std::collections::HashSet;
 
@@ -278,6 +278,12 @@ impl Set {
     pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
         let Form::Table(members) = &self.form else { return None };
         members.table.keys_in(segment)
+    }
+
+    /// The members in a segment of a table, from the `nth` on; `None` after the last segment.
+    pub(crate) fn members_in(&self, segment: usize, nth: usize) -> Option<impl Iterator<Item = &[u8]>> {
+        let Form::Table(members) = &self.form else { return None };
+        Some(members.table.segment(segment)?[nth..].iter().map(Keyed::key))
     }
 
     // Random members.

@@ -11,7 +11,7 @@ use crate::state::transaction::{CopiedKeys, Step, Values, Wanted, Work};
 use crate::store::entry::{Entry, Payload, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::partial::excerpt;
-use crate::store::table::Keyed;
+use crate::store::table::{Keyed, Place};
 use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
 use crate::store::value::Stored;
@@ -113,9 +113,12 @@ pub(super) fn copy_keys(
 pub(super) fn touch_keys(state: &State, partition: &mut Partition, wanted: &Wanted, now_ms: i64) {
     let (db, recorder) = (wanted.reads.db, Recorder::of(state, wanted.reads.db));
     for key in &wanted.keys {
-        let Some(entry) = partition.dbs.get_mut(db).and_then(|table| table.find_mut(hash(key), key)) else {
-            continue;
-        };
-        recorder.read(entry, now_ms);
+        // Not `find_mut`, for which a snapshot would encode a whole queue at once.
+        if let Some(table) = partition.dbs.get_mut(db)
+            && let Some(place) = table.locate_near(hash(key), key, Place::NOWHERE)
+            && let Some(entry) = table.entry_to_stamp(place)
+        {
+            recorder.read(entry, now_ms);
+        }
     }
 }

@@ -71,28 +71,41 @@ impl Batch {
     /// Decodes the keys. Like Redis, it skips empty collections, which some of its versions have written.
     pub(crate) fn decode(&self, limits: &Limits) -> impl Iterator<Item = Result<Key, FileError>> {
         self.frames.iter().filter_map(move |frame| {
-            let offset = self.start + frame.at as u64;
-            let encoded = self.encoded(frame);
-            let decoded = encoded.decode(limits).map_err(|cause| FileError { offset, cause });
-            let key = |entry| Key {
-                db: frame.db,
-                entry,
-                access: frame.access,
-                displaced: encoded.displaced(),
-                offset,
-            };
-            decoded.map(|entry| entry.map(key)).transpose()
+            let reader = Reader::new(&self.bytes[frame.at..frame.end]);
+            frame.decode(self.version, self.start + frame.at as u64, reader, limits).transpose()
         })
     }
 
     /// The keys as they are encoded, each with its database.
     pub(crate) fn undecoded(&self) -> impl Iterator<Item = (usize, Encoded<'_>)> {
-        self.frames.iter().map(|frame| (frame.db, self.encoded(frame)))
+        self.frames
+            .iter()
+            .map(|frame| (frame.db, frame.encoded(self.version, &self.bytes[frame.at..frame.end])))
+    }
+}
+
+impl Frame {
+    /// Decodes its key, which lies at `offset` and is the input of `reader`; `None` for an empty collection.
+    pub(super) fn decode(
+        &self,
+        version: Version,
+        offset: u64,
+        reader: Reader<'_>,
+        limits: &Limits,
+    ) -> Result<Option<Key>, FileError> {
+        let encoded = self.encoded(version, &[]);
+        let entry = encoded.decode(reader, limits).map_err(|cause| FileError { offset, cause })?;
+        Ok(entry.map(|entry| Key {
+            db: self.db,
+            entry,
+            access: self.access,
+            displaced: encoded.displaced(),
+            offset,
+        }))
     }
 
-    fn encoded<'a>(&'a self, frame: &'a Frame) -> Encoded<'a> {
-        let Frame { at, end, expires_at, access, ref field, .. } = *frame;
-        Encoded { version: self.version, expires_at, access, field, bytes: &self.bytes[at..end] }
+    fn encoded<'a>(&'a self, version: Version, bytes: &'a [u8]) -> Encoded<'a> {
+        Encoded { version, expires_at: self.expires_at, access: self.access, field: &self.field, bytes }
     }
 }
 
@@ -104,7 +117,7 @@ impl<'a> Encoded<'a> {
 
     /// The partition that a region had put it into.
     pub(crate) fn displaced(&self) -> Option<u8> {
-        read_own(self.field)?.displaced
+        read_own(Reader::new(self.field))?.displaced
     }
 
     /// Its length in bytes.
@@ -117,16 +130,18 @@ impl<'a> Encoded<'a> {
         rdb::has_expiring_fields(self.bytes)
     }
 
-    /// Its entry; `None` for an empty collection.
-    pub(super) fn decode(&self, limits: &Limits) -> Result<Option<Entry>, Cause> {
-        let mut reader = Reader::new(self.bytes);
+    /// Its entry, whose type, name and value `reader` has; `None` for an empty collection.
+    pub(super) fn decode(&self, mut reader: Reader<'_>, limits: &Limits) -> Result<Option<Entry>, Cause> {
         let kind = reader.byte().ok_or(Cause::Cut)?;
         let key = reader.string().filter(|key| u32::try_from(key.len()).is_ok());
         let key = key.ok_or_else(|| Cause::Corrupt("the name of a key is invalid".into()))?;
-        let own = read_own(self.field).ok_or_else(|| {
+        let own = read_own(reader.nested(self.field)).ok_or_else(|| {
             Cause::Unsupported(format!("the shoal-key field of key {} is corrupt or too new", quoted(&key)))
         })?;
-        let (extras, value) = (Extras { expires_at: self.expires_at, ..own.extras }, reader.clone());
+        let extras = Extras { expires_at: self.expires_at, ..own.extras };
+        // A value that fails is read again to find out why, which a stream does not allow.
+        let is_of_stream = reader.is_of_stream();
+        let value = if is_of_stream { Reader::new(&[]) } else { reader.clone() };
         let of_object = |object| Entry::new(&key, Payload::Object(object), extras);
         let entry = match (kind, &own.stream) {
             (kind::STRING, _) => reader.string().map(|text| match text.len() {
@@ -145,6 +160,7 @@ impl<'a> Encoded<'a> {
         let invalid = || {
             let why =
                 rdb::flaw_of_document(kind, value).map(|why| format!(" JSON: {why}")).unwrap_or_default();
+            let why = if is_of_stream { ", or there is no memory for it" } else { &why };
             Cause::Corrupt(format!("the value of key {} (type {kind}) is invalid{why}", quoted(&key)))
         };
         let mut entry = entry.ok_or_else(invalid)?;
@@ -163,8 +179,8 @@ impl<'a> Encoded<'a> {
     }
 }
 
-fn read_own(field: &[u8]) -> Option<Own<'_>> {
-    let (mut own, mut reader) = (Own::default(), Reader::new(field));
+fn read_own(mut reader: Reader<'_>) -> Option<Own<'_>> {
+    let mut own = Own::default();
     if reader.byte().is_some_and(|version| version != KEY_FIELD_VERSION) {
         return None;
     }

@@ -1,6 +1,6 @@
 //! What must hold for any bytes that are read as a file. The fuzz target and a property test both check it.
 
-use super::{FileError, FileReader, FileWriter, Item, Key, Record, Style, Version};
+use super::{Cause, FileError, FileReader, FileWriter, Item, Key, Record, Style, Version};
 use crate::store::digest::Digest;
 use crate::store::table::Keyed;
 use crate::store::types::Limits;
@@ -16,22 +16,39 @@ pub fn check(data: &[u8]) {
     let outcome =
         |read: &Result<Vec<Key>, FileError>| read.as_deref().map(summary).map_err(ToString::to_string);
     assert_eq!(outcome(&whole), outcome(&read_keys(BufReader::with_capacity(3, data))));
+    // A length beyond the end would be reserved, which a fuzzer takes for a fault.
+    let is_cut = matches!(whole, Err(FileError { cause: Cause::Cut, .. }));
+    // Decoding from the stream finds errors at other places, and skips no empty collection.
+    if !is_cut && let streamed @ Ok(_) = read_keys_with(data, 0) {
+        assert_eq!(outcome(&streamed), outcome(&whole));
+    }
     match &whole {
         Err(error) => assert!(error.offset <= data.len() as u64, "{error}"),
         Ok(keys) => {
             for version in [Version::REDIS_FIELDS, Version::VALKEY_FIELDS] {
                 let file = write_keys(keys, Style { version, compress: true });
-                assert_eq!(outcome(&read_keys(&*file)), outcome(&whole));
+                for max_batched_bytes in [usize::MAX, 40, 0] {
+                    assert_eq!(outcome(&read_keys_with(&*file, max_batched_bytes)), outcome(&whole));
+                }
             }
         }
     }
 }
 
 pub(super) fn read_keys(stream: impl BufRead) -> Result<Vec<Key>, FileError> {
+    read_keys_with(stream, usize::MAX)
+}
+
+fn read_keys_with(stream: impl BufRead, max_batched_bytes: usize) -> Result<Vec<Key>, FileError> {
     let (mut reader, mut keys) = (FileReader::open(stream)?, Vec::new());
+    reader.decode_beyond(max_batched_bytes, Limits::default());
     while let Some(item) = reader.next()? {
-        if let Item::Keys(batch) = item {
-            batch.decode(&Limits::default()).try_for_each(|key| key.map(|key| keys.push(key)))?;
+        match item {
+            Item::Keys(batch) => {
+                batch.decode(&Limits::default()).try_for_each(|key| key.map(|key| keys.push(key)))?
+            }
+            Item::Decoded(key) => keys.push(key),
+            _ => {}
         }
     }
     Ok(keys)

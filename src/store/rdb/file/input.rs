@@ -5,7 +5,7 @@
 use super::{Cause, FileError, Version};
 use crate::store::rdb::{CRC64, INT8, INT16, INT32, LZF, Reader, kind};
 use crc::{Digest, Table};
-use std::io::{BufRead, ErrorKind};
+use std::io::{BufRead, ErrorKind, Read};
 
 type Result<T> = std::result::Result<T, FileError>;
 
@@ -15,13 +15,15 @@ pub(super) struct Input<R> {
     /// The bytes since [`Input::hand_over`], and the offset of the first.
     pub(super) taken: Vec<u8>,
     pub(super) start: u64,
+    /// Taking more bytes than these fails with [`Cause::TooLong`].
+    pub(super) max_taken: usize,
     /// The checksum of all before them.
     digest: Digest<'static, u64, Table<16>>,
 }
 
 impl<R: BufRead> Input<R> {
     pub(super) fn new(stream: R) -> Input<R> {
-        Input { stream, taken: Vec::new(), start: 0, digest: CRC64.digest() }
+        Input { stream, taken: Vec::new(), start: 0, max_taken: usize::MAX, digest: CRC64.digest() }
     }
 
     pub(super) fn offset(&self) -> u64 {
@@ -49,6 +51,18 @@ impl<R: BufRead> Input<R> {
         self.digest.clone().finalize()
     }
 
+    /// Fills `buffer` with bytes that are not kept: those that were `put_back`, and then those of the stream.
+    pub(super) fn pass(&mut self, put_back: &mut &[u8], buffer: &mut [u8]) -> Result<()> {
+        debug_assert!(self.taken.is_empty(), "the checksum needs the bytes in their order");
+        put_back.chain(&mut self.stream).read_exact(buffer).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => self.error(Cause::Cut),
+            _ => self.error(Cause::Io(error)),
+        })?;
+        self.digest.update(buffer);
+        self.start += buffer.len() as u64;
+        Ok(())
+    }
+
     /// The next byte, which stays in the stream.
     #[inline]
     pub(super) fn peek(&mut self) -> Result<u8> {
@@ -72,6 +86,9 @@ impl<R: BufRead> Input<R> {
 
     #[inline]
     pub(super) fn bytes(&mut self, mut count: u64) -> Result<()> {
+        if self.taken.len().saturating_add(count as usize) > self.max_taken {
+            return Err(self.error(Cause::TooLong));
+        }
         while count > 0 {
             self.peek()?;
             let at_hand = self.stream.fill_buf().unwrap_or_default();

@@ -11,6 +11,7 @@
 use super::batch::Encoded;
 use super::{Access, Cause, Version, record};
 use crate::store::entry::Entry;
+use crate::store::rdb::{Reader, Room};
 use crate::store::table::Keyed;
 use crate::store::types::Limits;
 use serde::{Deserialize, Serialize};
@@ -50,12 +51,13 @@ impl Parcel<'_> {
     }
 
     /// Decodes what [`Parcel::write`] has written.
-    pub(crate) fn open(bytes: &[u8], limits: &Limits) -> Result<Contents, Cause> {
+    pub(crate) fn open(bytes: &[u8], limits: &Limits, room: &Room) -> Result<Contents, Cause> {
         match postcard::take_from_bytes(bytes) {
             Ok((Parcel::Tombstone { until_ms }, [])) => Ok(Contents::Tombstone(until_ms)),
             Ok((Parcel::Key(mut key), rest)) => {
-                (key.bytes, key.expires_at) = (rest, key.expires_at.map(|at_ms| at_ms.max(0)));
-                Ok(key.decode(limits)?.map_or(Contents::Nothing, |entry| Contents::Key(entry, key.access)))
+                key.expires_at = key.expires_at.map(|at_ms| at_ms.max(0));
+                let entry = key.decode(Reader::within(rest, room), limits)?;
+                Ok(entry.map_or(Contents::Nothing, |entry| Contents::Key(entry, key.access)))
             }
             _ => Err(Cause::Unsupported("the parcel is damaged, or of a later version of Shoal".into())),
         }

@@ -1,11 +1,13 @@
 //! Reads a file from a stream, item by item.
 
-use super::batch::{Batch, Frame};
+use super::batch::{Batch, Frame, Key};
 use super::indexes::{self, SavedIndex};
 use super::input::Input;
 use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
 use crate::store::rdb::{Leniency, Reader, kind, modules};
+use crate::store::types::Limits;
 use crate::store::value::TYPE_NAMES;
+use std::cell::RefCell;
 use std::io::BufRead;
 
 /// A batch ends with the key that makes it this many bytes long.
@@ -27,6 +29,8 @@ pub(crate) enum Item {
     /// A key that has been skipped, by a reader that is [told to](FileReader::skipping_unknown).
     Skipped(Unknown),
     Keys(Batch),
+    /// A key with a long value, from a reader that is [told to](FileReader::decode_beyond) decode these.
+    Decoded(Key),
 }
 
 /// Reads a file, and leaves in the stream what follows it.
@@ -40,6 +44,11 @@ pub(crate) struct FileReader<R> {
     next: Frame,
     /// The item after those keys, if it has been read.
     waiting: Option<Item>,
+    /// A longer value is decoded here, with these limits.
+    max_batched_bytes: usize,
+    limits: Limits,
+    /// Such a key that follows the others, and the bytes that had been taken of it.
+    long: Option<(Frame, Vec<u8>)>,
     is_done: bool,
 }
 
@@ -62,6 +71,9 @@ impl<R: BufRead> FileReader<R> {
             frames: Vec::new(),
             next: Frame::default(),
             waiting: None,
+            max_batched_bytes: usize::MAX,
+            limits: Limits::default(),
+            long: None,
             is_done: false,
         })
     }
@@ -69,6 +81,17 @@ impl<R: BufRead> FileReader<R> {
     /// Says whether it `skips` the values that Shoal cannot hold. They are errors otherwise.
     pub(crate) fn skipping_unknown(self, skips: bool) -> FileReader<R> {
         FileReader { skips_unknown: skips, ..self }
+    }
+
+    /// Has values of more than `bytes` decoded as they are read, from the next item on.
+    pub(crate) fn decode_beyond(&mut self, bytes: usize, limits: Limits) {
+        self.max_batched_bytes = bytes;
+        self.limits = limits;
+    }
+
+    /// The next item if it is a named field. This reads no key, which may be large.
+    pub(crate) fn next_field(&mut self) -> Result<Option<Item>, FileError> {
+        if self.input.peek()? == opcode::AUX { self.item() } else { Ok(None) }
     }
 
     /// The number of bytes read so far.
@@ -79,6 +102,13 @@ impl<R: BufRead> FileReader<R> {
     /// The next item; `None` at the end of the file, once the checksum has proved right.
     pub(crate) fn next(&mut self) -> Result<Option<Item>, FileError> {
         while self.waiting.is_none() && !self.is_done {
+            if self.long.is_some() && !self.frames.is_empty() {
+                break;
+            }
+            if let Some((frame, taken)) = self.long.take() {
+                self.waiting = self.decode_long(&frame, &taken)?.map(Item::Decoded);
+                continue;
+            }
             let is_at_end = self.input.peek()? == opcode::END;
             if !self.frames.is_empty() && (is_at_end || self.input.taken.len() >= BATCH_BYTES) {
                 break;
@@ -94,6 +124,19 @@ impl<R: BufRead> FileReader<R> {
         let (start, frames) = (self.input.start, std::mem::take(&mut self.frames));
         let bytes = self.input.hand_over(self.input.taken.len().min(BATCH_BYTES) * 9 / 8);
         Ok(Some(Item::Keys(Batch { version: self.version, start, bytes, frames })))
+    }
+
+    /// Decodes the key that begins with the bytes that have been `taken`, and goes on in the stream.
+    fn decode_long(&mut self, frame: &Frame, mut taken: &[u8]) -> Result<Option<Key>, FileError> {
+        self.input.hand_over(0);
+        let offset = self.input.offset();
+        let mut failure = None;
+        let pass = RefCell::new(|buffer: &mut [u8]| {
+            self.input.pass(&mut taken, buffer).map_err(|error| failure = Some(error)).is_ok()
+        });
+        let stream = |buffer: &mut [u8]| pass.borrow_mut()(buffer);
+        let key = frame.decode(self.version, offset, Reader::of_stream(&stream), &self.limits);
+        failure.map_or(key, Err)
     }
 
     /// Reads an opcode or a key; returns it if it is an item by itself.
@@ -157,14 +200,18 @@ impl<R: BufRead> FileReader<R> {
             (input.taken.len() - 1, std::mem::replace(&mut self.next, Frame { db, ..Frame::default() }));
         input.string()?;
         let module = matches!(kind, kind::MODULE | kind::MODULE_EARLY).then(|| input.length()).transpose()?;
+        input.max_taken = input.taken.len().saturating_add(self.max_batched_bytes);
         let is_held = match module {
-            Some(id) if kind == kind::MODULE && modules::is_known(id) => {
-                input.module_data().map(|()| true)?
-            }
-            Some(_) => false,
-            None => input.value(kind, self.version)?,
+            Some(id) if kind == kind::MODULE && modules::is_known(id) => input.module_data().map(|()| true),
+            Some(_) => Ok(false),
+            None => input.value(kind, self.version),
         };
-        if is_held {
+        input.max_taken = usize::MAX;
+        if let Err(FileError { cause: Cause::TooLong, .. }) = is_held {
+            self.long = Some((frame, input.taken.split_off(at)));
+            return Ok(None);
+        }
+        if is_held? {
             self.frames.push(Frame { at, end: input.taken.len(), ..frame });
             return Ok(None);
         }

@@ -1,14 +1,13 @@
-//! Encodes a key for a file: all at once, or in steps if it is a large collection.
+//! Encodes a key for a file: all at once, or in steps if its value is large.
 
 use super::{Access, KEY_FIELD, KEY_FIELD_VERSION, Version, opcode, section};
 use crate::store::entry::{EMBSTR_MAX, Entry, Marks, ValueRef};
+use crate::store::rdb::write::LongString;
 use crate::store::rdb::{self, NODE_PACK, Writer, kind, modules, streams};
 use crate::store::table::Keyed;
-use crate::store::types::hash::Hash;
+use crate::store::types::listpack::Listpack;
+use crate::store::types::stream::StreamId;
 use crate::store::value::Object;
-
-/// How many members of a sorted set a step writes at least.
-const RANKS_AT_ONCE: usize = 128;
 
 /// How the keys of a file are encoded.
 #[derive(Clone, Copy)]
@@ -20,12 +19,55 @@ pub(crate) struct Style {
 /// How far a key has been encoded. It must not change until that is complete.
 pub(crate) struct Record {
     style: Style,
-    /// The next node, segment or run of ranks.
-    next: usize,
+    /// The type in which the value is written.
+    kind: u8,
+    /// Whether what precedes the items of a collection has been written.
+    has_head: bool,
+    /// The next item: a node, a rank, or a place in this segment of a table.
+    item: usize,
+    segment: usize,
+    /// The next of that item's atoms, and how far that has been written if it is a long string.
+    atom: usize,
+    string: LongString,
+    /// The node of a stream that has been begun, which is not stored as it is written.
+    node: Option<(StreamId, Listpack)>,
     of_module: modules::Progress,
 }
 
+/// A part of an item of a collection.
+#[derive(Clone, Copy)]
+enum Atom<'a> {
+    Length(u64),
+    String(&'a [u8]),
+    Double(f64),
+    Time(i64),
+}
+
 impl Record {
+    fn new(style: Style, kind: u8) -> Record {
+        Record {
+            style,
+            kind,
+            has_head: false,
+            item: 0,
+            segment: 0,
+            atom: 0,
+            string: LongString::default(),
+            node: None,
+            of_module: modules::Progress::default(),
+        }
+    }
+
+    /// A record of `value` as DUMP writes it, and the type that has to precede it.
+    pub(in crate::store::rdb) fn of_dump(value: ValueRef<'_>) -> (Record, u8) {
+        let style = Style { version: Version::VALKEY_FIELDS, compress: true };
+        let kind = match value {
+            ValueRef::Object(Object::Stream(stream)) => streams::version_for(stream),
+            _ => kind_of(value, style.version),
+        };
+        (Record::new(style, kind), kind)
+    }
+
     /// Writes all that comes before the value of `entry`, which a region may have `displaced` to a partition.
     pub(crate) fn begin(
         entry: &Entry,
@@ -53,65 +95,112 @@ impl Record {
             writer.byte(opcode::FREQUENCY);
             writer.byte(count);
         }
-        writer.byte(kind_of(entry.value(), style.version));
+        let kind = kind_of(entry.value(), style.version);
+        writer.byte(kind);
         writer.string(entry.key());
-        Record { style, next: 0, of_module: Default::default() }
+        Record::new(style, kind)
     }
 
-    /// Goes on with `value` until `out` has about `size` bytes; returns whether it is complete.
+    /// Goes on with `value` until `out` has about `size` bytes, or as many have been compressed; returns whether it is
+    /// complete.
     pub(crate) fn write(&mut self, value: ValueRef<'_>, size: usize, out: &mut Vec<u8>) -> bool {
+        let writer = &mut Writer::new(out, self.style.compress);
         loop {
-            let writer = &mut Writer::new(out, self.style.compress);
-            match value {
-                ValueRef::Inline(text) => writer.string(text),
-                ValueRef::Shared(text) => writer.string(text),
-                ValueRef::Int(number) => writer.string(itoa::Buffer::new().format(number).as_bytes()),
-                ValueRef::Object(object) if self.write_part(object, writer).is_some() => {
-                    self.next += 1;
-                    if out.len() < size {
-                        continue;
-                    }
-                    return false;
+            let is_complete = match value {
+                ValueRef::Inline(text) => self.string.write(text, writer),
+                ValueRef::Shared(text) => self.string.write(text, writer),
+                ValueRef::Int(number) => {
+                    self.string.write(itoa::Buffer::new().format(number).as_bytes(), writer)
                 }
-                ValueRef::Object(_) => {}
+                ValueRef::Object(object) => self.write_part(object, size, writer).is_none(),
+            };
+            if is_complete || writer.effort() >= size {
+                return is_complete;
             }
-            return true;
         }
     }
 
     /// Writes the next part of `object`; `None` if there is no further one.
-    fn write_part(&mut self, object: &Object, writer: &mut Writer<'_>) -> Option<()> {
-        let nth = self.next.saturating_sub(1);
+    fn write_part(&mut self, object: &Object, size: usize, writer: &mut Writer<'_>) -> Option<()> {
         match object {
             Object::Bloom(filter) => self.of_module.write_filter(filter, writer)?,
             Object::Json(document) => self.of_module.write_document(document, writer)?,
-            _ if self.next == 0 => self.write_first(object, writer)?,
-            Object::List(list) => {
-                let listpack = list.listpack(nth)?;
-                writer.length(NODE_PACK as usize);
-                writer.string(listpack.as_bytes());
+            _ if !self.has_head => {
+                self.has_head = true;
+                self.write_first(object, writer)?;
             }
-            Object::Set(set) => set.names_in(nth)?.iter().for_each(|member| writer.string(member)),
+            Object::List(list) => {
+                let listpack = list.listpack(self.item)?;
+                self.write_item(&[Atom::Length(NODE_PACK), Atom::String(listpack.as_bytes())], writer);
+            }
+            Object::Set(set) => {
+                for member in set.members_in(self.segment, self.item)? {
+                    if !self.write_item(&[Atom::String(member)], writer) || writer.effort() >= size {
+                        return Some(());
+                    }
+                }
+                self.leave_segment();
+            }
             Object::Hash(hash) => {
-                hash.names_in(nth)?.iter().for_each(|field| self.write_field(hash, field, writer));
+                let earliest_ms = hash.next_expiry().unwrap_or(0);
+                for field in hash.fields_in(self.segment, self.item)? {
+                    if !self.write_field(field, earliest_ms, writer) || writer.effort() >= size {
+                        return Some(());
+                    }
+                }
+                self.leave_segment();
             }
             Object::ZSet(zset) => {
+                let mut digits = itoa::Buffer::new();
                 // From last to first, as in a dump.
-                let end = zset.len().checked_sub(nth * RANKS_AT_ONCE)?;
-                for (member, score) in zset.iter_ranks(end.saturating_sub(RANKS_AT_ONCE)..end, true) {
-                    rdb::write_element(member, writer);
-                    writer.double(score);
+                for (member, score) in zset.iter_ranks(0..zset.len() - self.item, true) {
+                    let atoms = [Atom::String(member.as_bytes(&mut digits)), Atom::Double(score)];
+                    if !self.write_item(&atoms, writer) || writer.effort() >= size {
+                        return Some(());
+                    }
+                }
+                return None;
+            }
+            Object::Stream(stream) if self.item < stream.node_count() => {
+                let (first, listpack) = self.node.take().unwrap_or_else(|| stream.dump_node(self.item));
+                if !self.write_item(
+                    &[Atom::String(&streams::raw_id(first)), Atom::String(listpack.as_bytes())],
+                    writer,
+                ) {
+                    self.node = Some((first, listpack));
                 }
             }
-            Object::Stream(stream) if nth < stream.node_count() => {
-                streams::write_node(stream.dump_node(nth), writer)
-            }
             Object::Stream(stream) => {
-                streams::write_rest(kind::STREAM_2, stream, writer);
+                streams::write_rest(self.kind, stream, writer);
                 return None;
             }
         }
         Some(())
+    }
+
+    fn leave_segment(&mut self) {
+        self.segment += 1;
+        self.item = 0;
+    }
+
+    /// Writes the next item, or takes a step with a long string in it; returns whether the item is complete.
+    fn write_item(&mut self, atoms: &[Atom<'_>], writer: &mut Writer<'_>) -> bool {
+        for atom in &atoms[self.atom..] {
+            match *atom {
+                Atom::Length(length) => writer.length(length as usize),
+                Atom::Double(number) => writer.double(number),
+                Atom::Time(at_ms) => writer.time_ms(at_ms),
+                Atom::String(text) => {
+                    if !self.string.write(text, writer) {
+                        return false;
+                    }
+                }
+            }
+            self.atom += 1;
+        }
+        self.atom = 0;
+        self.item += 1;
+        true
     }
 
     /// Writes all of a small collection and returns `None`, or what precedes the parts of a large one.
@@ -145,30 +234,34 @@ impl Record {
         None
     }
 
-    fn write_field(&self, hash: &Hash, field: &[u8], writer: &mut Writer<'_>) {
-        let (value, expiry_ms) = hash.stored(field).expect("the hash has just named the field");
-        let earliest_ms = hash.next_expiry().filter(|_| self.style.version != Version::COMMON);
-        let is_valkey = self.style.version.is_valkey();
-        if let Some(earliest_ms) = earliest_ms.filter(|_| !is_valkey) {
-            writer.length(expiry_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1) as usize);
-        }
-        writer.string(field);
-        writer.string(value);
-        if earliest_ms.is_some() && is_valkey {
-            writer.time_ms(expiry_ms.map_or(-1, |at_ms| at_ms as i64));
+    /// [`Record::write_item`] for a field of a hash.
+    fn write_field(
+        &mut self,
+        (name, value, expiry_ms): (&[u8], &[u8], Option<u64>),
+        earliest_ms: u64,
+        writer: &mut Writer<'_>,
+    ) -> bool {
+        let [name, value] = [name, value].map(Atom::String);
+        match self.kind {
+            kind::HASH_EXPIRING => {
+                let expiry = Atom::Time(expiry_ms.map_or(-1, |at_ms| at_ms as i64));
+                self.write_item(&[name, value, expiry], writer)
+            }
+            kind::HASH_EXPIRING_REDIS => {
+                let expiry = Atom::Length(expiry_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1));
+                self.write_item(&[expiry, name, value], writer)
+            }
+            _ => self.write_item(&[name, value], writer),
         }
     }
 }
 
 /// Appends the type of `value`, its `key` if there is one, and the value itself.
 pub(super) fn write_whole(key: Option<&[u8]>, value: ValueRef<'_>, version: Version, out: &mut Vec<u8>) {
-    out.push(kind_of(value, version));
+    let kind = kind_of(value, version);
+    out.push(kind);
     key.into_iter().for_each(|key| Writer::new(out, false).string(key));
-    Record { style: Style { version, compress: false }, next: 0, of_module: Default::default() }.write(
-        value,
-        usize::MAX,
-        out,
-    );
+    Record::new(Style { version, compress: false }, kind).write(value, usize::MAX, out);
 }
 
 /// A payload for RESTORE that has what [`Version::COMMON`] can hold of `value`.

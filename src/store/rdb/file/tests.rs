@@ -154,6 +154,7 @@ fn items_come_in_the_order_of_the_file() {
             Item::Indexes(_) => panic!("there are no indexes"),
             Item::ModuleData(name) => seen.push(name),
             Item::Skipped(unknown) => panic!("{unknown}"),
+            Item::Decoded(_) => unreachable!("this reader decodes nothing"),
             Item::Keys(batch) => {
                 seen.extend(batch.decode(&Limits::default()).map(Result::unwrap).map(|key| {
                     format!("{} {} {:?}", key.db, key.entry.key().escape_ascii(), key.entry.next_expiry())

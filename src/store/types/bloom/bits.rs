@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 
-pub(super) const CHUNK_BYTES: usize = 8 << 10;
+pub(crate) const CHUNK_BYTES: usize = 8 << 10;
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
 pub(crate) struct Bits {
@@ -58,7 +58,7 @@ impl Chunk {
 
 impl Bits {
     /// `len` bytes of zeros.
-    pub(super) fn new(len: usize) -> Bits {
+    pub(crate) fn new(len: usize) -> Bits {
         let chunks = vec![None; len.div_ceil(CHUNK_BYTES)].into();
         Bits { len, chunks, unwritten: Pledge::new(weight_of_chunks(len)), is_frozen: false }
     }
@@ -89,6 +89,11 @@ impl Bits {
 
     pub(crate) fn chunks(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.chunks.len()).map(|nth| self.chunk(nth))
+    }
+
+    /// About the bytes of the chunks that have been written.
+    pub(crate) fn written_bytes(&self) -> usize {
+        self.chunks.iter().flatten().count() * CHUNK_BYTES
     }
 
     pub(super) fn is_written(&self, nth: usize) -> bool {
@@ -130,7 +135,7 @@ impl Bits {
     }
 
     /// Overwrites the bytes from `at` on, which must exist.
-    pub(super) fn write(&mut self, at: usize, mut bytes: &[u8]) {
+    pub(crate) fn write(&mut self, at: usize, mut bytes: &[u8]) {
         for (nth, within) in pieces(at..at + bytes.len()) {
             let (piece, rest) = bytes.split_at(within.len());
             if self.chunk(nth)[within.clone()] != *piece {

@@ -1,5 +1,7 @@
 //! Parses JSON text straight into blocks. Errors have the words and positions that Redis gives.
 
+mod gradual;
+
 use super::build::{Builder, Made};
 use super::print::{ONES, escape_overhead, plain_len};
 use super::{Json, JsonError, Kind, MAX_DEPTH, MAX_LOADED_DEPTH, Number, Precision, packed};
