@@ -1,7 +1,70 @@
 //! Large values in a cluster: they travel in parts, and arrive whole.
 
+mod dumps;
+mod memory;
+
 use crate::harness::cluster::{Cluster, key_at, member};
+use crate::harness::text;
+use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
+use std::time::Duration;
+
+/// How long work on a large value may take on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn reply(client: &mut Client) -> Value {
+    client.recv_within(PATIENCE).expect("the node runs").expect("a reply")
+}
+
+fn call(client: &mut Client, request: &[&[u8]]) -> Value {
+    client.send(request).expect("the node runs");
+    reply(client)
+}
+
+fn ask(client: &mut Client, line: &str) -> Value {
+    call(client, &Vec::from_iter(line.split(' ').map(str::as_bytes)))
+}
+
+fn digest(client: &mut Client, key: &str) -> String {
+    text(&ask(client, &format!("DEBUG DIGEST-VALUE {key}")).items()[0])
+}
+
+/// Bytes that cannot be compressed: they repeat only beyond the reach of LZF.
+fn noise(len: usize) -> Vec<u8> {
+    let block: Vec<u8> = (0..len.min(20_011)).map(|_| fastrand::u8(..)).collect();
+    let mut noise = block.repeat(len.div_ceil(block.len()));
+    noise.truncate(len);
+    noise
+}
+
+/// Makes a value of this `kind` out of `count` times this `element`.
+fn fill(client: &mut Client, key: &str, kind: &str, count: usize, element: &[u8]) {
+    match kind {
+        "json" => _ = ask(client, &format!("JSON.SET {key} $ []")),
+        "string" => _ = call(client, &[b"SET", key.as_bytes(), &element.repeat(count)]),
+        _ => {}
+    }
+    let key = key.as_bytes();
+    let letters = Vec::from_iter(element.iter().map(|byte| b'a' + byte % 26));
+    let element = if kind == "json" { &letters[..] } else { element };
+    for nth in 0..count {
+        let number = nth.to_string().into_bytes();
+        let element = &[&number, element].concat();
+        let reply = match kind {
+            "list" => call(client, &[b"RPUSH", key, element]),
+            "set" => call(client, &[b"SADD", key, element]),
+            "hash" => call(client, &[b"HSET", key, &number, element]),
+            "zset" => call(client, &[b"ZADD", key, &number, element]),
+            "stream" => call(client, &[b"XADD", key, b"*", b"job", element]),
+            "json" => call(
+                client,
+                &[b"JSON.ARRAPPEND", key, b"$", &[b"{\"job\":\"", &element[..], b"\"}"].concat()],
+            ),
+            _ => return,
+        };
+        assert!(!reply.is_error(), "{kind}: {reply}");
+    }
+}
 
 /// A value of several parts, no two of which are alike.
 fn value(seed: u32) -> Vec<u8> {
@@ -75,5 +138,30 @@ fn a_large_set_is_copied_while_it_changes() {
         let new: String = (0..moved).map(|n| format!(" new{n}")).collect();
         let found = reader.line(&format!("SMISMEMBER set{new}")).unwrap();
         assert!(found.items().iter().all(|is| is.int() == Some(1)), "{found}");
+    }
+}
+
+/// Such values are decoded on other threads, and found again by their bytes.
+#[test]
+fn large_collections_are_renamed_and_copied_between_nodes_and_reach_their_replicas() {
+    let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+    let mut client = cluster.nodes[0].connect();
+    let mut expected = Vec::new();
+    for (kind, read) in [("list", "LRANGE"), ("zset", "ZRANGE")] {
+        let [first, far, near, copy] = [(1, "a"), (2, "b"), (2, "c"), (0, "d")]
+            .map(|(at, name)| key_at(&cluster.nodes[at], &format!("{kind}{name}")));
+        fill(&mut client, &first, kind, 40, &noise(50_000));
+        let all = ask(&mut client, &format!("{read} {first} 0 -1"));
+        for line in
+            [format!("RENAME {first} {far}"), format!("RENAME {far} {near}"), format!("COPY {near} {copy}")]
+        {
+            assert!(!ask(&mut client, &line).is_error(), "{line}");
+        }
+        assert_eq!(ask(&mut client, &format!("EXISTS {first} {far}")).int(), Some(0));
+        expected.extend([near, copy].map(|key| (format!("{read} {key} 0 -1"), all.clone())));
+    }
+    for nodes in [3, 2] {
+        cluster.nodes.truncate(nodes);
+        expected.iter().for_each(|(line, all)| assert!(ask(&mut client, line) == *all, "{line}"));
     }
 }
