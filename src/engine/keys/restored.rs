@@ -13,7 +13,7 @@ impl Keys<'_> {
             return Room::unlimited();
         }
         // The value is encoded again as an effect, which is copied to the log and to each replica.
-        Room::with_copies(if self.state.writes_effects() { 3 } else { 0 })
+        Room::with_copies(if self.state.writes_effects() { 1 + self.state.copies_of_a_change() } else { 0 })
     }
 
     /// Makes `entry` that of `key`, with its version. Unless it `replaces`, a key that exists or has a tombstone stays as

@@ -75,7 +75,9 @@ impl Dumping {
             }
             is_last
         });
-        if self.bytes > memory::ALWAYS_ALLOWED && self.bytes > memory::request_limit(self.bytes) {
+        // Any number of dumps may be under way, so even what a request may always take must be free.
+        let is_too_large = || self.bytes > memory::request_limit(self.bytes) || memory::is_critical();
+        if self.bytes > memory::SMALL_BYTES && is_too_large() {
             self.parts = None;
         }
         if is_last || self.parts.is_none() {

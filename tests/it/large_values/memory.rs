@@ -78,12 +78,12 @@ fn survives_all_snapshots(kind: &str, count: usize, write: &str) {
 
 #[test]
 fn a_queue_that_fills_its_node_is_saved_and_loaded() {
-    survives_all_snapshots("list", 2500, "LPOP big");
+    survives_all_snapshots("list", 2100, "LPOP big");
 }
 
 #[test]
 fn a_string_that_fills_its_node_is_saved_and_loaded() {
-    survives_all_snapshots("string", 2500, "SETRANGE big 0 changed");
+    survives_all_snapshots("string", 2100, "SETRANGE big 0 changed");
 }
 
 #[test]
@@ -95,12 +95,12 @@ fn a_document_that_fills_its_node_is_saved_and_loaded() {
 fn a_snapshot_fails_if_a_write_can_neither_wait_for_it_nor_copy_its_value() {
     let dir = tempfile::tempdir().unwrap();
     let (server, mut client) = start(dir.path(), &[]);
-    fill(&mut client, "big", "hash", 2300, &noise(60_000));
+    fill(&mut client, "big", "hash", 1800, &noise(60_000));
     // The first write does not name its key. The second waits for a while.
     for write in ["EVAL return(redis.call('HDEL','big','1')) 0", "HDEL big 2"] {
         let (mut unread, _) = begin_sync(&server, "REPLCONF capa eof rdb-only 1\r\nSYNC\r\n");
         assert_eq!(ask(&mut client, write).int(), Some(1));
-        assert!(std::io::copy(&mut unread, &mut std::io::sink()).unwrap() < 100 << 20);
+        assert!(std::io::copy(&mut unread, &mut std::io::sink()).unwrap() < 80 << 20);
     }
     eventually_within(PATIENCE, "a later snapshot succeeds", || !ask(&mut client, "SAVE").is_error());
 }

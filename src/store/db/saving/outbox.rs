@@ -261,8 +261,12 @@ impl Outbox {
     pub(super) fn admits_part(&self, can_wait: bool) -> bool {
         let mut queue = self.queue.lock();
         let bytes = queue.large_bytes;
-        let has_room =
-            if can_wait { bytes <= memory::request_limit(bytes) } else { memory::has_room(bytes / 2) };
+        let has_room = if can_wait {
+            // The write itself would be refused if this made memory short.
+            bytes <= memory::request_limit(bytes).min(memory::room_for_data()).max(memory::SMALL_BYTES)
+        } else {
+            memory::has_room(bytes / 2)
+        };
         queue.holds_up_write |= !has_room;
         has_room
     }
