@@ -158,7 +158,6 @@ impl Own {
     /// Reads `keys` and watches them from then on.
     async fn read(&mut self, keys: &[&[u8]]) -> Result<Vec<Found>, CmdError> {
         self.0.queue([&b"WATCH"[..]].into_iter().chain(keys.iter().copied()));
-        self.own_replies().await?;
         let mut found = Vec::with_capacity(keys.len());
         let mut bytes = 0;
         for some in keys.chunks(KEYS_AT_ONCE) {
@@ -167,6 +166,12 @@ impl Own {
                 self.0.queue([b"PTTL", *key]);
             }
             self.0.send().await.map_err(failed)?;
+            // WATCH goes with the first keys: each round trip gives others time to change them.
+            if found.is_empty()
+                && let Reply::Error(text) = self.0.receive().await.map_err(failed)?
+            {
+                return Err(CmdError::quoting(&[&text]));
+            }
             for _ in some {
                 bytes += self.next_bulk_len().await?;
                 if !memory::has_room(COPIES * bytes) {
