@@ -12,7 +12,7 @@
 use super::limit::{allowed, spare};
 use super::used;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 /// Work that takes at most so many bytes is paid from the reserve, and not counted ahead.
 pub(crate) const SMALL_BYTES: usize = 256 << 10;
@@ -23,10 +23,13 @@ const MAX_RESERVE_BYTES: usize = 1 << 30;
 const MEASURED_BYTES: usize = 4 << 20;
 /// The allocator may map this much for the smallest block.
 const SEGMENT_BYTES: usize = 32 << 20;
+/// How often a defragmentation is begun because of the waste, at most, in ns.
+const PURGE_INTERVAL_NS: u64 = 10_000_000_000;
 
 /// See [`waste`]; and the used bytes when that was measured.
 static WASTE: AtomicUsize = AtomicUsize::new(0);
 static MEASURED_AT: AtomicUsize = AtomicUsize::new(0);
+static NEXT_PURGE_NS: AtomicU64 = AtomicU64::new(0);
 static RESERVE: AtomicUsize = AtomicUsize::new(0);
 /// The used bytes above which memory is short.
 static SHORT_ABOVE: AtomicUsize = AtomicUsize::new(usize::MAX);
@@ -48,10 +51,15 @@ pub(crate) fn size_reserve(maxmemory: usize) {
     if used().abs_diff(MEASURED_AT.load(Relaxed)) > MEASURED_BYTES || waste() > reserve / 4 {
         measure_waste();
     }
-    // A full cache reuses what it frees, so waste does not stop its writes.
-    let least = if maxmemory < allowed() { maxmemory + reserve / 2 } else { 0 };
-    SHORT_ABOVE.store(allowed().saturating_sub(reserve.max(waste() + reserve / 2)).max(least), Relaxed);
+    SHORT_ABOVE.store(allowed().saturating_sub(reserve.max(waste() + reserve / 2)), Relaxed);
     note_used(used());
+    // The waste may be below the threshold of defragmentation, and would then keep a cache from reaching its `maxmemory`.
+    let is_in_the_way = waste() > reserve / 2 && room_for_data() < reserve / 2;
+    let now_ns = crate::process::uptime_ns();
+    if is_in_the_way && now_ns >= NEXT_PURGE_NS.load(Relaxed) {
+        NEXT_PURGE_NS.store(now_ns + PURGE_INTERVAL_NS, Relaxed);
+        super::purge();
+    }
 }
 
 /// The memory that the system counts beyond what is used, in bytes: mostly freed blocks that the allocator still has.

@@ -10,6 +10,7 @@ use shoal_testkit::resp::{Client, encode};
 use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -206,17 +207,18 @@ impl Campaign<'_> {
     }
 }
 
-/// Reads unrelated keys, and notes the longest wait. That is counted in the processor time of the busiest node, so other work
+/// Reads unrelated keys, and notes the longest wait. That is counted in the processor time of the busiest worker, so other work
 /// on the machine does not lengthen it.
 fn stand_by(nodes: &[Server], is_over: &AtomicBool, waited_ms: &AtomicU64) {
     let mut clients: Vec<Client> = nodes.iter().map(Server::connect).collect();
+    let workers = Vec::from_iter(nodes.iter().flat_map(workers));
     for turn in (0..).take_while(|_| !is_over.load(Relaxed)) {
         let (client, began) = (&mut clients[turn % nodes.len()], Instant::now());
-        let before: Vec<u64> = nodes.iter().map(cpu_ms).collect();
+        let before: Vec<u64> = workers.iter().map(|worker| cpu_ms(worker)).collect();
         let reply =
             client.send(&["GET", &format!("bystander:{turn}")]).and_then(|()| client.recv_within(PATIENCE));
         let used_ms =
-            nodes.iter().zip(before).map(|(node, before)| cpu_ms(node).saturating_sub(before)).max();
+            workers.iter().zip(before).map(|(worker, before)| cpu_ms(worker).saturating_sub(before)).max();
         if !matches!(reply, Ok(Some(_))) {
             return waited_ms.store(u64::MAX, Relaxed);
         }
@@ -225,8 +227,17 @@ fn stand_by(nodes: &[Server], is_over: &AtomicBool, waited_ms: &AtomicU64) {
     }
 }
 
-fn cpu_ms(node: &Server) -> u64 {
-    let figures = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).unwrap_or_default();
+/// The directories in which the system describes the workers of `node`.
+fn workers(node: &Server) -> Vec<PathBuf> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().map(|thread| thread.unwrap().path());
+    let is_worker = |thread: &PathBuf| std::fs::read(thread.join("comm")).is_ok_and(|name| name.starts_with(b"worker"));
+    let workers = Vec::from_iter(threads.filter(is_worker));
+    assert!(!workers.is_empty());
+    workers
+}
+
+fn cpu_ms(thread: &Path) -> u64 {
+    let figures = std::fs::read_to_string(thread.join("stat")).unwrap_or_default();
     figures.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum()
 }
 
@@ -234,7 +245,10 @@ fn cpu_ms(node: &Server) -> u64 {
 fn peak_mb(node: &Server) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).ok()?;
     let kb = |name| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
-    Some((kb("VmHWM:")? - kb("RssFile:")?) >> 10)
+    // The system may have taken back pages of the program since the peak.
+    static PROGRAM_KB: AtomicU64 = AtomicU64::new(0);
+    PROGRAM_KB.fetch_max(kb("RssFile:")?, Relaxed);
+    Some(kb("VmHWM:")?.saturating_sub(PROGRAM_KB.load(Relaxed)) >> 10)
 }
 
 fn assert_sound(node: &Server) {
