@@ -42,7 +42,8 @@ pub(super) fn is_noted(state: &State) -> bool {
 /// Removes the note, as writes may follow from now on.
 pub(super) fn forget(state: &State) -> Result<(), String> {
     let path = note_path(state);
-    if path.try_exists().is_ok_and(|exists| !exists) {
+    // A note that this node cannot find, as under a name that is too long, it could not have written either.
+    if !path.exists() {
         return Ok(());
     }
     fs::remove_file(&path)
