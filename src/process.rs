@@ -122,6 +122,15 @@ pub(crate) unsafe fn exempt_from_data_limit(address: usize, len: usize) {
     }
 }
 
+/// Whether the peer of the socket with this descriptor will send nothing more, although what it has sent may be unread. 0 stands
+/// for no socket.
+pub(crate) fn has_hung_up(fd: usize) -> bool {
+    let Ok(fd @ 1..) = i32::try_from(fd) else { return false };
+    let mut socket = libc::pollfd { fd, events: libc::POLLRDHUP, revents: 0 };
+    // SAFETY: the call is given one struct of the type that it fills in.
+    unsafe { libc::poll(&mut socket, 1, 0) > 0 }
+}
+
 /// The system's name, release and machine, as `uname` prints them.
 pub fn system() -> &'static str {
     static SYSTEM: LazyLock<String> = LazyLock::new(|| {

@@ -8,7 +8,7 @@ use crate::broadcast::{settings, subscriptions};
 use crate::config::id;
 use crate::engine::admit::cut_off;
 use crate::engine::client::{Ending, ReplyMode};
-use crate::engine::place::forwarded::Forwarded;
+use crate::engine::place::forwarded::{Forwarded, Target};
 use crate::engine::place::upstream::Proxied;
 use crate::engine::record;
 use crate::engine::settle::Conditions;
@@ -240,6 +240,7 @@ impl Connection {
     /// deadline, which a request that blocks puts off.
     async fn fetch_answers(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
         let parts = self.client.pipeline.forwarded.iter().flat_map(|request| &request.parts);
+        let may_search = parts.clone().any(|part| matches!(part.target, Target::Partitions(_)));
         let tokens: Vec<u64> = parts.filter_map(|part| part.form.token()).collect();
         let mut distributed =
             self.client.pipeline.forwarded.iter().filter_map(|request| request.distributed.as_ref());
@@ -248,7 +249,12 @@ impl Connection {
         let answered = routing::answer(&self.worker, &mut self.client, self.flight.take(), answered, until);
         if tokens.is_empty() && !may_wait {
             let mut queued_ns = None;
-            noting_input(&self.stream, &mut queued_ns, pin!(answered)).await;
+            let noting = async { noting_input(&self.stream, &mut queued_ns, pin!(answered)).await };
+            tokio::select! {
+                biased;
+                () = noting => {}
+                () = routing::pass_on_hang_up(&self.worker, &shared), if may_search => {}
+            }
             self.client.stopwatch.queued_ns = self.client.stopwatch.queued_ns.or(queued_ns);
             return true;
         }
@@ -281,6 +287,9 @@ impl Connection {
         };
         if !is_there {
             routing::cancel(&self.worker, &tokens);
+            if may_search {
+                routing::abandon(&self.worker, &shared);
+            }
         }
         is_there
     }

@@ -16,7 +16,7 @@ use super::error::CmdError;
 use super::keys::{Keys, Located, Longs, Routed};
 use super::record::{self, Cost};
 use super::reply::run_bounded;
-use super::table::command::{Command, Cx, flag};
+use super::table::command::{Command, Cx, Group, flag};
 use super::table::facts::Fact;
 use super::table::needs::{Needs, located, needs};
 use super::table::{self, Row};
@@ -24,6 +24,9 @@ use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::{Held, Keyspace};
 use shoal_protocol::resp::Args;
+
+/// After a JSON command that has taken longer, other clients run before the rest of its pipeline: each has a budget of its own.
+const LONG_PATH_NS: u64 = 1_000_000;
 
 /// Locks the partitions of a request for `keys`, which must have none yet; `None` if it has them now.
 #[inline(always)]
@@ -107,6 +110,9 @@ pub fn command<'s>(context: &mut RequestContext<'s, '_>, row: &'static Row, args
     // Commands run by a script have read the clock in the meantime.
     context.clock.lap();
     let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: context.out.len_since(mark) };
+    if cost.nanos > LONG_PATH_NS && row.command.group == Group::Json {
+        context.client.pipeline.is_barred = true;
+    }
     record::count(context, row, cost);
     record::ran(context, row, args, cost);
 }

@@ -36,6 +36,7 @@ use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, memcached_errors};
+use crate::engine::run::walk;
 use crate::engine::settle::unconfirmed::{Answered, Inserts};
 use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
@@ -356,6 +357,22 @@ fn into_vec(answer: Bytes) -> Vec<u8> {
 /// Tells the other nodes that the client no longer waits for these blocking requests.
 pub(crate) fn cancel(worker: &Worker, tokens: &[u64]) {
     tokens.iter().for_each(|token| tell_all(worker, kind::CANCEL, &token.to_le_bytes()));
+}
+
+/// Has the other nodes end the searches of `client` once it is gone; never returns.
+pub(crate) async fn pass_on_hang_up(worker: &Worker, client: &ClientShared) {
+    loop {
+        // It is said again, as a search may be sent again, or have another round.
+        tokio::time::sleep(walk::GRACE / 4).await;
+        if walk::is_gone(client) {
+            abandon(worker, client);
+        }
+    }
+}
+
+/// Tells the other nodes that `client` no longer waits for its searches.
+pub(crate) fn abandon(worker: &Worker, client: &ClientShared) {
+    tell_all(worker, kind::CANCEL, [0, client.id].map(u64::to_le_bytes).as_flattened());
 }
 
 /// Forwards a CLIENT UNBLOCK to the nodes where the client's requests are blocked; never returns.

@@ -219,6 +219,8 @@ struct Peer {
     fetches: HashMap<u64, Fetches>,
     /// The peer's connections whose script is running and has paused to let others run.
     running: HashSet<u64>,
+    /// The connection whose last request took so long that its next one lets others run first.
+    barred: Option<u64>,
     /// Whether the last request could not run because a distributed transaction has reserved its keys, or because
     /// clients are paused.
     is_held_up: bool,
@@ -252,6 +254,7 @@ impl Peer {
             progress: HashMap::new(),
             fetches: HashMap::new(),
             running: HashSet::new(),
+            barred: None,
             is_held_up: false,
             answered_bytes: 0,
             is_begun: false,
@@ -266,6 +269,11 @@ impl Peer {
     fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame) {
         let mut peer = this.borrow_mut();
         if frame.kind == kind::CANCEL
+            && let ([_, client], []) = frame.payload.as_chunks()
+        {
+            return peer.abandon(u64::from_le_bytes(*client));
+        }
+        if frame.kind == kind::CANCEL
             && let Some(at) = peer.backlog.iter().position(|(_, _, other)| is_about(&frame, other))
             && let Some((client, sender, other)) = peer.backlog.remove(at)
         {
@@ -277,6 +285,13 @@ impl Peer {
             || !peer.with_fetches(client, |peer| Peer::handle(this, peer, sender, &frame))
         {
             peer.queue(this, client, sender, frame);
+        }
+    }
+
+    /// Has the searches of the peer's connection `client` end.
+    fn abandon(&mut self, client: u64) {
+        for (_, _, frame) in self.backlog.iter().filter(|(own, ..)| *own == client) {
+            self.progress.entry(frame.id).and_modify(|progress| progress.is_abandoned = true);
         }
     }
 
@@ -437,12 +452,18 @@ impl Peer {
         bytes: &[u8],
         found: Option<Next>,
     ) -> bool {
+        if self.barred.take_if(|client| *client == header.client).is_some() {
+            return false;
+        }
         if !self.progress.is_empty() {
             self.client.request.progress = self.progress.remove(&id);
         }
         let is_done = self.run_slice(this, sender, id, header, bytes, found);
         if let Some(progress) = self.client.request.progress.take().filter(|_| !is_done) {
             self.progress.insert(id, progress);
+        }
+        if std::mem::take(&mut self.client.pipeline.is_barred) && is_done {
+            self.barred = Some(header.client);
         }
         is_done
     }
@@ -626,6 +647,7 @@ impl Peer {
     /// Cleans up after the link has ended: cancels everything that waits.
     fn leave(&mut self) {
         self.backlog.clear();
+        self.progress.clear();
         self.fetches.clear();
         if let Some(subscriber) = self.subscriber.take() {
             subscriptions::close(&self.worker, &subscriber);

@@ -38,7 +38,8 @@ pub(crate) mod kind {
     pub const HINT: u8 = 0x83;
     /// A blocking request, preceded by a token.
     pub const BLOCKING: u8 = 0x82;
-    /// The client of the blocking request with this token is gone.
+    /// The client of the blocking request with this token is gone. After the token 0 follows the id of a client whose searches
+    /// are to end.
     pub const CANCEL: u8 = 0x43;
     /// The blocking request with this token must stop waiting, as an
     /// [`Unblock`](crate::state::clients::Unblock) says.

@@ -6,9 +6,11 @@
 //!
 //! In a cluster each node does this for the partitions that it serves. The request may be sent again at any time: a write
 //! then finds fewer keys.
+//!
+//! A read ends with an error once its client is gone. Other nodes hear of that from the client's node.
 
 use super::blocking;
-use super::walk::{After, Ending, Request, Walk};
+use super::walk::{ABANDONED, After, Ending, GRACE, Request, Walk, is_gone};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
@@ -21,6 +23,7 @@ use crate::state::keyspace::Held;
 use crate::state::replication::Waits;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, OwnedArgs};
+use std::time::Instant;
 
 /// The time that it takes to enter a partition and leave it.
 const PARTITION_NS: usize = 300;
@@ -39,6 +42,10 @@ pub(crate) struct Progress {
     /// Set once the walk has left its last partition.
     ending: Option<Ending>,
     nanos: u64,
+    /// When its first slice ended.
+    paused_at: Option<Instant>,
+    /// Whether another node has said that its client is gone.
+    pub(crate) is_abandoned: bool,
 }
 
 #[derive(Default)]
@@ -84,6 +91,7 @@ pub(super) fn call(context: &mut RequestContext, row: &'static Row, args: Args) 
     match end {
         Ok(End::Done) => {}
         Ok(End::Paused(flow)) => {
+            progress.paused_at.get_or_insert_with(Instant::now);
             context.client.request.progress = Some(progress);
             return flow;
         }
@@ -112,6 +120,10 @@ fn go_on(
     args: Args,
     progress: &mut Progress,
 ) -> Result<End, CmdError> {
+    let is_long = progress.paused_at.is_some_and(|at| at.elapsed() > GRACE);
+    if is_long && !row.command.may_change() && (progress.is_abandoned || is_gone(&context.client.shared)) {
+        return Err(ABANDONED);
+    }
     let args = progress.later.as_ref().map_or(args, OwnedArgs::as_args);
     let request = Request::new(context.state, context.client, row.command, args)?;
     let walk = match &mut progress.walk {

@@ -11,8 +11,22 @@ use crate::engine::place::rounds::{Rest, Round, Site, change_here};
 use crate::engine::table::command::{Command, Cx, flag};
 use crate::state::State;
 use crate::state::acl::selector::Access;
+use crate::state::clients::ClientShared;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use std::time::{Duration, Instant};
+
+/// For so long a read goes on although its client seems gone. One that has only closed its sending direction looks the same.
+pub(crate) const GRACE: Duration = Duration::from_millis(500);
+
+/// The reply to a read that is given up. The requests behind it still run, as they would have.
+pub(super) const ABANDONED: CmdError =
+    CmdError::new("ERR the search was given up, as its client has hung up");
+
+/// Whether `client` has hung up or was killed.
+pub(crate) fn is_gone(client: &ClientShared) -> bool {
+    client.is_closed() || crate::process::has_hung_up(client.fd())
+}
 
 /// Begins the walk of a request.
 pub(crate) type Begin = fn(&Request) -> Result<Box<dyn Walk>, CmdError>;
@@ -134,12 +148,19 @@ pub(super) enum After {
 /// The function of every command that has a walk.
 pub(crate) fn at_once(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut later: Option<OwnedArgs> = None;
+    // The error would end a script, whose writes must not stay half done.
+    let may_end = !cx.command.may_change() && (!cx.client.request.in_script || cx.keys.dirty == 0);
+    let began = Instant::now();
     loop {
         let request =
             Request::new(cx.state, cx.client, cx.command, later.as_ref().map_or(args, OwnedArgs::as_args))?;
         let (mut walk, mut ending) = (request.begin()?, Ending::default());
         for partition in cx.state.keyspace.sharding().partitions(request.db) {
-            while !walk.step(cx.keys, &request, partition, &mut Budget::slice())? {}
+            while !walk.step(cx.keys, &request, partition, &mut Budget::slice())? {
+                if may_end && began.elapsed() > GRACE && is_gone(&cx.client.shared) {
+                    return Err(ABANDONED);
+                }
+            }
         }
         later = loop {
             match request.end((&mut *walk, &mut ending), cx.keys.is_part(), cx.client, cx.out)? {
