@@ -15,7 +15,7 @@ pub(crate) mod scalar;
 pub(crate) mod set;
 
 use crate::config::notify;
-use crate::engine::error::CmdError;
+use crate::engine::error::{CmdError, TAKES_TOO_MUCH};
 use crate::engine::keys::Keys;
 use crate::engine::table::command::{Command, Group, Run, command, flag, flags};
 use crate::engine::table::facts::ForFollowers;
@@ -68,6 +68,7 @@ impl From<PathError> for CmdError {
         match error {
             PathError::Syntax { .. } => CmdError::with(error.to_string()),
             PathError::NotUtf8 => NOT_UTF8,
+            PathError::NoMemory => TAKES_TOO_MUCH,
             _ => CmdError::with(format!("ERR {error}")),
         }
     }
@@ -84,6 +85,16 @@ fn is_root(path: &[u8]) -> bool {
 
 fn utf8(arg: &[u8]) -> Result<&str, CmdError> {
     str::from_utf8(arg).map_err(|_| NOT_UTF8)
+}
+
+/// Checks that there is the memory to parse all `texts`.
+fn check_parsing(keys: &Keys, texts: Args) -> Result<(), CmdError> {
+    const SURELY_PARSED_BYTES: usize = 256 << 10;
+    let is_small = texts.iter().map(|text| 8 + text.len()).sum::<usize>() <= SURELY_PARSED_BYTES;
+    let fits = is_small
+        || keys.is_replaying()
+        || crate::memory::has_room(texts.iter().map(Json::parsing_bytes).sum());
+    if fits { Ok(()) } else { Err(TAKES_TOO_MUCH) }
 }
 
 /// Parses a value that is to be stored.

@@ -3,6 +3,7 @@
 //! Each partition has its own share of an index (`store/index.rs`), so these commands have two halves. Every node *walks*
 //! its partitions (`search/share.rs`), and the client's node *concludes*: it makes the reply, or changes the definitions.
 
+mod claim;
 mod define;
 mod find;
 mod hit;

@@ -128,6 +128,11 @@ impl Definitions {
         self.schemas.get(&db)
     }
 
+    /// About the memory of all schemas.
+    pub(crate) fn schema_bytes(&self) -> usize {
+        self.schemas.values().flat_map(|schemas| schemas.all()).map(|schema| schema.bytes).sum()
+    }
+
     /// No database from this one on has an index.
     pub(crate) fn databases(&self) -> usize {
         self.schemas.last_key_value().map_or(0, |(db, _)| db + 1)

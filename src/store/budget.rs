@@ -1,17 +1,22 @@
 //! Limits a slice of long work without reading a clock: each piece of work says how long it usually takes.
 
-const SLICE_NS: usize = 250_000;
+pub(crate) const SLICE_NS: usize = 250_000;
 /// A piece of work that cannot pause may exceed its slice, up to this.
 const OVERDRAFT_NS: usize = 200_000_000;
 
 /// The time of one slice.
 pub(crate) struct Budget {
     spent_ns: usize,
+    length_ns: usize,
 }
 
 impl Budget {
     pub(crate) fn slice() -> Budget {
-        Budget { spent_ns: 0 }
+        Budget::lasting(SLICE_NS)
+    }
+
+    pub(crate) fn lasting(length_ns: usize) -> Budget {
+        Budget { spent_ns: 0, length_ns }
     }
 
     pub(crate) fn spent_ns(&self) -> usize {
@@ -19,7 +24,7 @@ impl Budget {
     }
 
     pub(crate) fn left_ns(&self) -> usize {
-        SLICE_NS.saturating_sub(self.spent_ns)
+        self.length_ns.saturating_sub(self.spent_ns)
     }
 
     #[inline]
@@ -37,7 +42,7 @@ impl Budget {
     /// Whether the work has to pause as soon as it can.
     #[inline]
     pub(crate) fn is_spent(&self) -> bool {
-        self.spent_ns >= SLICE_NS
+        self.spent_ns >= self.length_ns
     }
 
     #[inline]

@@ -6,8 +6,10 @@
 pub(super) mod check;
 mod column;
 pub(crate) mod document;
+pub(crate) mod draft;
 pub(crate) mod filter;
 pub(crate) mod query;
+pub(crate) mod room;
 pub(crate) mod schema;
 mod schemas;
 mod sketch;
@@ -22,10 +24,12 @@ use super::budget::Budget;
 use super::defrag::{Mover, Position};
 use super::entry::Entry;
 use super::table::Keyed;
-use column::Column;
+use column::{Column, Replacement};
 use document::Content;
+use draft::{Draft, Unfinished};
 use filter::Filter;
 use hashbrown::HashTable;
+use room::{LeftOut, Room};
 use schema::Schema;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,6 +38,10 @@ use std::sync::Arc;
 const DOCUMENT_NS: usize = 500;
 /// An index with fewer unused numbers is never worth building anew.
 const FEW_UNUSED: usize = 64;
+/// The memory that a byte of a value takes at most while its tokens are sorted.
+const SORTING_BYTES: usize = 12;
+/// How much of a key an error keeps.
+const NAMED_BYTES: usize = 1 << 10;
 const NEVER: i64 = i64::MAX;
 
 pub(crate) struct Index {
@@ -50,8 +58,10 @@ pub(crate) struct Index {
     expiring: BTreeSet<(i64, u32)>,
     key_bytes: usize,
     column_bytes: usize,
-    /// How often a key was left out as it does not fit the schema; the last such key, and the reason.
+    /// How often a key was left out as it does not fit the schema.
     pub(crate) failures: u64,
+    pub(crate) left_out: LeftOut,
+    /// The last key of either kind, and the reason.
     pub(crate) last_failure: Option<Box<(Vec<u8>, String)>>,
 }
 
@@ -77,6 +87,7 @@ impl Index {
             key_bytes: 0,
             column_bytes: 0,
             failures: 0,
+            left_out: LeftOut::default(),
             last_failure: None,
         }
     }
@@ -100,6 +111,7 @@ impl Index {
         let numbers = self.documents.capacity() * size_of::<Document>() + self.numbers.allocation_size();
         size_of::<Index>()
             + numbers
+            + self.left_out.bytes()
             + self.key_bytes
             + self.column_bytes
             + self.expiring.len() * column::POSTING_BYTES
@@ -121,46 +133,116 @@ impl Index {
         self.columns[field].get(number)
     }
 
-    /// Makes the document of `entry`, whose key has the hash `h`, what the entry is at the Unix time `due_ms`. Returns the cost
-    /// in ns.
-    pub(crate) fn put(&mut self, h: u32, entry: &Entry, due_ms: i64) -> usize {
+    /// Makes the document of `entry`, whose key has the hash `h`, what the entry is at the Unix time `due_ms`, without any limits.
+    fn put(&mut self, h: u32, entry: &Entry, due_ms: i64) {
+        let draft = &mut Draft::new(due_ms, Room::ANY, 1);
+        while self.go_on(h, entry, draft, &mut Budget::slice()).is_err() {}
+    }
+
+    /// Goes on with the `draft` of `entry`, whose key has the hash `h`. The document changes only once that is complete. One that
+    /// does not fit the schema is removed and counted, which is no error.
+    pub(crate) fn go_on(
+        &mut self,
+        h: u32,
+        entry: &Entry,
+        draft: &mut Draft,
+        budget: &mut Budget,
+    ) -> Result<(), Unfinished> {
+        budget.spend(DOCUMENT_NS);
+        let Some(content) = Content::of(&self.schema, entry, draft.due_ms) else {
+            self.remove(h, entry.key());
+            return Ok(());
+        };
         let number = self.number_of(h, entry.key());
         let old = |field: usize| number.map_or(&Value::Missing, |number| self.columns[field].get(number));
-        let reading = &mut Budget::slice();
-        let read = Content::of(&self.schema, entry, due_ms).and_then(|content| {
-            match content.values(&self.schema, old, reading) {
-                Ok(values) => Some((values, content.field_expiry(&self.schema))),
-                Err(why) => {
-                    self.failures += 1;
-                    self.last_failure = Some(Box::new((entry.key().to_vec(), why)));
-                    None
-                }
+        match draft.read(content, &self.schema, old, budget) {
+            Err(Unfinished::Misfit(why)) => {
+                self.fail(h, entry.key(), why);
+                self.failures += 1;
+                return Ok(());
             }
-        });
-        let Some((values, field_expiry)) = read else {
-            self.remove(h, entry.key());
-            return DOCUMENT_NS + reading.spent_ns();
-        };
-        let number = number.unwrap_or_else(|| self.add(h, entry.key()));
+            read => read?,
+        }
+        let replacements = self.prepare(number, entry.key(), draft)?;
+        self.left_out.remove(h, entry.key());
+        let (number, field_expiry) =
+            (number.unwrap_or_else(|| self.add(h, entry.key())), content.field_expiry(&self.schema));
         let document = self.documents[number as usize].as_mut().expect("it has a number");
         self.expiring.remove(&(document.field_expires_ms, number));
         self.expiring.extend(field_expiry.map(|at_ms| (at_ms, number)));
         (document.expires_ms, document.field_expires_ms) =
             (entry.removable_at().unwrap_or(NEVER), field_expiry.unwrap_or(NEVER));
-        self.columns.resize_with(values.len(), Column::default);
-        DOCUMENT_NS + reading.spent_ns() + self.set_values(number, values)
+        for (field, replacement) in replacements {
+            budget.spend(self.columns[field].set(&self.schema.fields[field].kind, number, replacement));
+        }
+        self.column_bytes = self.columns.iter().map(Column::bytes).sum();
+        Ok(())
     }
 
-    /// Returns the cost in ns.
-    fn set_values(&mut self, number: u32, values: impl IntoIterator<Item = Value>) -> usize {
-        let columns = self.columns.iter_mut().zip(&self.schema.fields);
-        let cost_ns =
-            columns.zip(values).map(|((column, field), value)| column.set(&field.kind, number, value)).sum();
-        self.column_bytes = self.columns.iter().map(Column::bytes).sum();
-        cost_ns
+    /// What a complete `draft` changes, by field, if there is room for that. The document may have a `number` already.
+    fn prepare(
+        &self,
+        number: Option<u32>,
+        key: &[u8],
+        draft: &mut Draft,
+    ) -> Result<Vec<(usize, Replacement)>, Unfinished> {
+        let old = |field: usize| number.map(|number| (&self.columns[field], number));
+        let kept = draft.values.iter().enumerate().filter(|(_, value)| value.is_none());
+        let mut posted: usize = kept
+            .filter_map(|(field, _)| old(field))
+            .map(|(column, number)| column.posted_bytes(number))
+            .sum();
+        let sorting = SORTING_BYTES * draft.held_bytes.min(draft.posted_bytes);
+        let (mut taken, mut freed) = (if number.is_some() { 0 } else { key.len() + self.growth() }, 0);
+        let mut all = Vec::with_capacity(draft.values.iter().flatten().count());
+        let scratch = sorting + all.capacity() * size_of::<Replacement>();
+        if !draft.room.can_allocate(sorting) {
+            return Err(Unfinished::Needs(draft.held_bytes + scratch));
+        }
+        for (field, value) in draft.values.drain(..).enumerate() {
+            let Some(value) = value else { continue };
+            let is_posted = value.posted_bytes() <= draft.posted_bytes.saturating_sub(posted);
+            posted += if is_posted { value.posted_bytes() } else { 0 };
+            let replacement = Column::prepare(old(field), value, is_posted);
+            (taken, freed) = (taken + replacement.taken, freed + replacement.freed);
+            all.push((field, replacement));
+        }
+        match taken.saturating_sub(freed) {
+            0 => Ok(all),
+            growth if growth > draft.room.free => Err(Unfinished::Needs(taken)),
+            _ if draft.room.can_allocate(taken - draft.held_bytes) => Ok(all),
+            _ => Err(Unfinished::Needs(taken + scratch)),
+        }
+    }
+
+    /// The bytes by which its lists grow for one more document. They double when they are full.
+    fn growth(&self) -> usize {
+        let (fields, len) = (&self.schema.fields, self.documents.len());
+        if !self.unused.is_empty() || len < self.documents.capacity() {
+            return 0;
+        }
+        let slots: usize = fields.iter().map(|field| Column::slot_bytes(&field.kind)).sum();
+        len.max(4) * (slots + 2 * size_of::<Document>())
+            + (fields.len() - self.columns.len()) * size_of::<Column>()
+    }
+
+    /// Does without a document that has `needed` more bytes than there are.
+    pub(crate) fn leave_out(&mut self, h: u32, key: &[u8], needed: usize) {
+        self.fail(
+            h,
+            key,
+            format!("OOM there is no memory to index the document, which needs {needed} bytes or more"),
+        );
+        self.left_out.add(h, key, needed);
+    }
+
+    fn fail(&mut self, h: u32, key: &[u8], why: String) {
+        self.remove(h, key);
+        self.last_failure = Some(Box::new((key[..key.len().min(NAMED_BYTES)].to_vec(), why)));
     }
 
     pub(crate) fn remove(&mut self, h: u32, key: &[u8]) {
+        self.left_out.remove(h, key);
         let Ok(found) = self.numbers.find_entry(spread(h), |number| has_key(&self.documents, *number, key))
         else {
             return;
@@ -168,7 +250,16 @@ impl Index {
         let (number, _) = found.remove();
         let document = self.documents[number as usize].take().expect("it has a number");
         self.expiring.remove(&(document.field_expires_ms, number));
-        self.set_values(number, std::iter::repeat_with(|| Value::Missing));
+        for (column, field) in self.columns.iter_mut().zip(&self.schema.fields) {
+            if !matches!(column.get(number), Value::Missing) {
+                column.set(
+                    &field.kind,
+                    number,
+                    Column::prepare(Some((column, number)), Value::Missing, true),
+                );
+            }
+        }
+        self.column_bytes = self.columns.iter().map(Column::bytes).sum();
         self.key_bytes -= key.len();
         self.unused.push(number);
     }
@@ -181,7 +272,7 @@ impl Index {
         }
     }
 
-    /// A document that has to be [put](Index::put) again, as one of its fields has expired by `due_ms`.
+    /// A document that has to be indexed again, as one of its fields has expired by `due_ms`.
     pub(crate) fn with_expired_field(&self, due_ms: i64) -> Option<&Document> {
         let (_, number) = self.expiring.first().filter(|(at_ms, _)| *at_ms <= due_ms)?;
         self.documents[*number as usize].as_ref()
@@ -193,6 +284,11 @@ impl Index {
 
     fn add(&mut self, h: u32, key: &[u8]) -> u32 {
         let number = self.unused.pop().unwrap_or_else(|| {
+            self.columns.resize_with(self.schema.fields.len(), Column::default);
+            self.columns
+                .iter_mut()
+                .zip(&self.schema.fields)
+                .for_each(|(column, field)| column.push(&field.kind));
             self.documents.push(None);
             self.documents.len() as u32 - 1
         });

@@ -2,6 +2,7 @@
 //! theirs too: a failover then needs neither time nor memory for them.
 
 use super::Worker;
+use crate::memory;
 use crate::process::until_due;
 use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
@@ -19,6 +20,8 @@ pub(crate) async fn run(worker: Rc<Worker>, workers: usize) {
     let catalog = &worker.state.search;
     catalog.newer(0).await;
     loop {
+        // Indexes get the memory that the data leaves, or the files might not load.
+        worker.state.snapshots.loaded().await;
         let definitions = catalog.now();
         // A new index is taken up at once: writes that come before that are not charged for it, and may leave it no room.
         let changed = catalog.newer(definitions.version);
@@ -71,6 +74,12 @@ fn update(
     let db = &mut partition.dbs[number];
     state.lazyfree.add_indexes(db.follow_schemas(schemas, budget));
     state.lazyfree.add_indexes(db.renew_sparse_indexes());
-    db.build_indexes(unix_ms(), Scope::of(state, number).has_room_for_indexes(state), budget)
-        != Err(Behind::Budget)
+    let scope = Scope::of(state, number);
+    let room = scope.room_for_indexes(state);
+    // Data that has come since, such as copies, must find memory. An index can be built again.
+    let staying = memory::counted().saturating_sub(state.lazyfree.pending_bytes());
+    if staying > room.ceiling.midpoint(memory::system_limit()) {
+        state.lazyfree.add_indexes(db.shed_index());
+    }
+    scope.awaits_eviction(state) || db.build_indexes(unix_ms(), room, budget) != Err(Behind::Budget)
 }

@@ -108,6 +108,42 @@ fn results_that_explode_are_refused() {
     );
 }
 
+/// A path ran for seconds before it was refused, and each key or path of a request could take as long.
+#[test]
+fn the_paths_of_a_request_have_one_budget() {
+    let node = harness::node(&[]);
+    // Each lookup by position counts as many visits, so this takes little time.
+    let (costly, refused) = (format!("$[{}0].x", "999,".repeat(50_000)), "-ERR the path visits");
+    let array = |len| format!("[{}0]", "0,".repeat(len));
+    let keys = Vec::from_iter((0..9).map(|n| format!("k{n} ")));
+    let each = |rest: &str| String::from_iter(keys.iter().map(|key| format!("{key}{rest} ")));
+    check(
+        &mut node.connect(),
+        &[
+            (&format!("JSON.MSET {}", each(&format!("$ {}", array(200)))), "+OK"),
+            (&format!("JSON.MGET k0 k1 {costly}"), r#"["[]" "[]"]"#),
+            (&format!("JSON.MGET {} {costly}", each("")), refused),
+            (&format!("JSON.MSET {}", each(&costly.replace(".x", " 1"))), refused),
+            (&format!("JSON.SET large $ {}", array(1_500_000)), "+OK"),
+            ("JSON.GET large $[?(@>$[0])]", r#""[]""#),
+            ("JSON.GET large $[?(@>$[:9999])]", refused),
+        ],
+    );
+}
+
+#[test]
+fn a_logged_write_is_replayed_although_its_path_would_be_refused() {
+    let dir = shoal_testkit::TempDir::new().expect("a directory");
+    let set = format!("JSON.SET k $[0{0}][0{0}] 1", ",0".repeat(200));
+    let log = ["JSON.SET k $ [[0]]", &set]
+        .map(|line| shoal_testkit::resp::encode(&Vec::from_iter(line.split(' '))));
+    std::fs::write(dir.join("appendonly.aof"), log.concat()).expect("written");
+    let node = harness::node(&["--dir", &dir.to_string_lossy(), "--appendonly", "yes"]);
+    let mut client = node.connect();
+    harness::eventually("it has loaded", || crate::keyspace::info(&mut client, "loading") == 0);
+    check(&mut client, &[("JSON.GET k", r#""[[1]]""#), (&set, "-ERR the path visits")]);
+}
+
 #[test]
 fn documents_follow_the_rules_of_caches_tags_and_users() {
     let node = harness::node(&[]);

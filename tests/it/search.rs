@@ -1,6 +1,7 @@
 //! Search on real nodes: beside other clients, under the rules of caches, and through restarts, moves and failures. The replies
 //! themselves are in `transcripts/search.txt`.
 
+mod limits;
 mod model;
 mod stored;
 

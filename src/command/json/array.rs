@@ -3,7 +3,9 @@
 use super::inspect::Query;
 use super::matches::Change;
 use super::reply::{self, Format};
-use super::{NO_ARRAY, NO_PATH, READS_AND_WRITES, growing, operand, path_at, reading, value, writing};
+use super::{
+    NO_ARRAY, NO_PATH, READS_AND_WRITES, check_parsing, growing, operand, path_at, reading, value, writing,
+};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx};
@@ -56,7 +58,8 @@ fn nearest(index: i64, len: usize) -> usize {
     from_start(index, len).min(len as i64 - 1).max(0) as usize
 }
 
-fn values(args: Args) -> Result<Vec<Json>, CmdError> {
+fn values(cx: &Cx, args: Args) -> Result<Vec<Json>, CmdError> {
+    check_parsing(cx.keys, args)?;
     args.iter().map(|arg| value(arg, None)).collect()
 }
 
@@ -65,20 +68,20 @@ fn json_arrappend(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() < 4 {
         return Err(error::wrong_arity(cx.command.name));
     }
-    let values = values(args.from(3))?;
+    let values = values(cx, args.from(3))?;
     let change = Change::new(cx.keys, &args[1], &args[2], ARRAYS)?;
     insert(cx, change, None, &values)
 }
 
 /// JSON.ARRINSERT key path index value [value ...]
 fn json_arrinsert(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (index, values) = (integer(&args[3])?, values(args.from(4))?);
+    let (index, values) = (integer(&args[3])?, values(cx, args.from(4))?);
     let change = Change::new(cx.keys, &args[1], &args[2], ARRAYS)?.sorted();
     insert(cx, change, Some(index), &values)
 }
 
-fn insert(cx: &mut Cx, change: Change, index: Option<i64>, values: &[Json]) -> Result<(), CmdError> {
-    change.targets.admit(values, Some(Kind::Array))?;
+fn insert(cx: &mut Cx, mut change: Change, index: Option<i64>, values: &[Json]) -> Result<(), CmdError> {
+    change.targets.admit(&mut change.room, values, Some(Kind::Array))?;
     let lengths = change.apply(cx, |array| {
         let len = array.len();
         match index.map_or(Ok(len), |index| usize::try_from(from_start(index, len))) {
@@ -136,6 +139,7 @@ fn json_arrindex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() > 6 {
         return Err(error::wrong_arity(cx.command.name));
     }
+    check_parsing(cx.keys, args.from(3))?;
     let wanted = operand(&args[3])?;
     let query = Query {
         only: Some((Kind::Array, CmdError::new("WRONGTYPE wrong type of path value - expected array"))),

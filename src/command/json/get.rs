@@ -8,9 +8,9 @@ use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Merge, Spread};
 use crate::engine::table::spec;
 use crate::store::types::json::{Budget, Json, Kind, Node, Path, PathError, Style};
+use hashbrown::HashSet;
 use shoal_protocol::resp::{Args, Output, Proto};
 use smallvec::SmallVec;
-use std::collections::HashSet;
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -27,11 +27,24 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// Parses a path for a command that takes one with a syntax error for one without matches.
-pub(super) fn lenient_path(text: &[u8]) -> Result<Option<Path>, CmdError> {
-    match Path::parse(text) {
+pub(super) fn lenient_path(text: &[u8], budget: &mut Budget) -> Result<Option<Path>, CmdError> {
+    match Path::parse_within(text, budget) {
         Err(PathError::Syntax { .. }) => Ok(None),
         parsed => Ok(Some(parsed?)),
     }
+}
+
+/// [`select`] of values that are going to be printed.
+fn select_printed<'a>(
+    document: &'a Json,
+    path: &Path,
+    is_legacy: bool,
+    budget: &mut Budget,
+) -> Result<SmallVec<[Node<'a>; 1]>, CmdError> {
+    const PRINTED_BYTES_PER_VISIT: usize = 8;
+    let nodes = select(document, path, is_legacy, budget)?;
+    budget.spend(reply::total(nodes.iter().map(|node| node.text_len()))? / PRINTED_BYTES_PER_VISIT)?;
+    Ok(nodes)
 }
 
 /// What a path adds to a text.
@@ -47,7 +60,7 @@ impl<'a> Found<'a> {
         is_legacy: bool,
         budget: &mut Budget,
     ) -> Result<Option<Self>, CmdError> {
-        let mut nodes = select(document, path, if is_legacy { 1 } else { usize::MAX }, budget)?;
+        let mut nodes = select_printed(document, path, is_legacy, budget)?;
         Ok(if is_legacy { nodes.pop().map(Found::First) } else { Some(Found::All(nodes)) })
     }
 
@@ -55,8 +68,6 @@ impl<'a> Found<'a> {
         match self {
             Found::First(node) => Ok(style.text_len(*node, depth)),
             Found::All(nodes) => {
-                // Measuring white space visits all values, which takes long if the text is too long even without it.
-                reply::total(nodes.iter().map(|node| node.text_len()))?;
                 let own = [nodes.len() + 2, style.own_white_len(Kind::Array, nodes.len(), depth)];
                 reply::total(nodes.iter().map(|node| style.text_len(*node, depth + 1)).chain(own))
             }
@@ -104,9 +115,9 @@ fn json_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let budget = &mut Budget::of(document);
     if format != Format::Text && cx.out.proto == Proto::Resp3 {
         reply::each(cx.out, paths.into_iter().map(Some), |out, path| {
-            let nodes = lenient_path(path)?.map(|path| select(document, &path, usize::MAX, budget));
+            let nodes =
+                lenient_path(path, budget)?.map(|path| select_printed(document, &path, false, budget));
             let nodes = nodes.transpose()?.unwrap_or_default();
-            reply::total(nodes.iter().map(|node| node.text_len()))?;
             reply::each(out, nodes.into_iter().map(Some), |out, node| format.write(out, node, &style))
         })
     } else if let [path] = paths[..] {
@@ -122,11 +133,15 @@ fn reply_by_path(out: &mut Output, document: &Json, paths: &[&[u8]], style: &Sty
     let is_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
     let (mut budget, mut seen, mut members) = (Budget::of(document), HashSet::new(), Vec::new());
     let mut len = style.own_white_len(Kind::Object, paths.len(), 0);
+    let mut held = 0;
     for text in paths.iter().filter(|text| seen.insert(**text)) {
-        let Some(path) = lenient_path(text)? else { continue };
+        let Some(path) = lenient_path(text, &mut budget)? else { continue };
         let name = Json::string(utf8(text)?);
         let found = Found::new(document, &path, is_legacy, &mut budget)?.ok_or(NO_PATH)?;
         len = reply::total([len, name.text_len() + 3, found.text_len(style, 1)?])?;
+        // The matches of all paths are kept until the text is written, in lists that have grown by doubling.
+        let matches = if let Found::All(nodes) = &found { nodes.capacity() * size_of::<Node>() } else { 0 };
+        held = reply::total([held, matches, 3 * size_of::<(Json, Found)>()])?;
         members.push((name, found));
     }
     let items = members.iter().map(|(name, found)| (Some(name.root()), found));
@@ -137,13 +152,17 @@ fn reply_by_path(out: &mut Output, document: &Json, paths: &[&[u8]], style: &Sty
 
 /// JSON.MGET key [key ...] path
 fn json_mget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let path = lenient_path(&args[args.len() - 1])?;
+    let (budget, mut seen) = (&mut Budget::of_read(), HashSet::new());
+    let path = lenient_path(&args[args.len() - 1], budget)?;
     reply::each(cx.out, args.first(args.len() - 1).from(1).iter().map(Some), |out, key| {
         // A value of another type is reported as missing.
         let (Ok(Some(document)), Some(path)) = (read(cx.keys, key), &path) else {
             return reply::null(out);
         };
-        match Found::new(document, path, path.is_legacy(), &mut Budget::of(document))? {
+        if seen.insert(key) {
+            budget.add(document);
+        }
+        match Found::new(document, path, path.is_legacy(), budget)? {
             Some(found) => found.reply(out, &Style::default()),
             None => reply::null(out),
         }

@@ -100,14 +100,14 @@ impl Query {
         write: impl Fn(&mut Output, Node, &mut Budget) -> Result<(), CmdError>,
     ) -> Result<(), CmdError> {
         let is_legacy = Path::is_legacy_text(text);
+        let budget = &mut Budget::of(document);
         let path = if is_legacy && self.legacy_no_match.is_none() {
-            lenient_path(text)?
+            lenient_path(text, budget)?
         } else {
             Some(Path::parse(text)?)
         };
         let Some(path) = path else { return reply::null(out) };
-        let budget = &mut Budget::of(document);
-        let nodes = select(document, &path, if is_legacy { 1 } else { usize::MAX }, budget)?;
+        let nodes = select(document, &path, is_legacy, budget)?;
         if !is_legacy {
             let fits = |node: &Node| self.only.as_ref().is_none_or(|(kind, _)| node.kind() == *kind);
             let fitting = nodes.into_iter().map(|node| Some(node).filter(fits));

@@ -13,43 +13,64 @@ use std::cmp::{Ordering, Reverse};
 
 /// About the bytes that a write takes for each match, besides its place and the new value.
 const BYTES_PER_TARGET: usize = 256;
+/// The visits that it takes to change a match by itself, which rewrites a block.
+const VISITS_PER_REWRITE: usize = 64;
 
 /// Whether a request may take `bytes`.
 pub(super) fn may_take(bytes: usize) -> bool {
     bytes <= memory::ALWAYS_ALLOWED || bytes <= memory::request_limit(0)
 }
 
-/// The first `most` matches of `path`.
+/// The matches of `path`; only the first if it `is_legacy`.
 pub(super) fn select<'a>(
     document: &'a Json,
     path: &Path,
-    most: usize,
+    is_legacy: bool,
     budget: &mut Budget,
 ) -> Result<SmallVec<[Node<'a>; 1]>, CmdError> {
-    let (mut nodes, mut fits) = (SmallVec::new(), true);
+    if !is_legacy {
+        return Ok(path.select(document, budget)?);
+    }
+    let mut first = SmallVec::new();
     path.visit(document, budget, |node, _| {
-        nodes.push(node);
-        fits = nodes.len() < nodes.capacity() || may_take(2 * size_of_val(&nodes[..]));
-        fits && nodes.len() < most
+        first.push(node);
+        false
     })?;
-    if fits { Ok(nodes) } else { Err(error::TAKES_TOO_MUCH) }
+    Ok(first)
 }
 
-/// The memory that a write may take.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Room {
-    OfRequest,
-    /// The write has succeeded before, and must do so again although free memory differs.
-    Any,
+/// The memory and the work that a write may take.
+pub(super) struct Room {
+    has_any_memory: bool,
+    pub budget: Budget,
 }
 
 impl Room {
-    pub fn of(keys: &Keys) -> Room {
-        if keys.is_replaying() { Room::Any } else { Room::OfRequest }
+    /// For a write that has succeeded before, and must do so again although free memory or the limits differ.
+    pub fn any() -> Room {
+        Room { has_any_memory: true, budget: Budget::unlimited() }
     }
 
-    pub fn check(self, bytes: usize) -> Result<(), CmdError> {
-        if self == Room::Any || may_take(bytes) { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
+    pub fn of(keys: &Keys) -> Room {
+        let has_run = keys.is_replaying() || keys.is_importing();
+        let budget = if has_run { Budget::unlimited() } else { Budget::of_write() };
+        Room { has_any_memory: keys.is_replaying(), budget }
+    }
+
+    /// For a write to one `document`, and the path with this `text`.
+    pub fn with_path(keys: &Keys, document: &Json, text: &[u8]) -> Result<(Room, Path), CmdError> {
+        let mut room = Room::of(keys);
+        room.budget.add(document);
+        let path = room.parse(text)?;
+        Ok((room, path))
+    }
+
+    pub fn parse(&mut self, path: &[u8]) -> Result<Path, CmdError> {
+        Ok(Path::parse_within(path, &mut self.budget)?)
+    }
+
+    pub fn check(&self, bytes: usize) -> Result<(), CmdError> {
+        if self.has_any_memory || may_take(bytes) { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 }
 
@@ -64,20 +85,22 @@ pub(super) struct Target {
 /// The matches of a path for a write.
 pub(super) struct Targets {
     pub all: Vec<Target>,
-    room: Room,
 }
 
 impl Targets {
-    pub fn find(room: Room, document: &Json, path: &Path) -> Result<Targets, CmdError> {
+    pub fn find(room: &mut Room, document: &Json, path: &Path) -> Result<Targets, CmdError> {
         let (mut all, mut bytes, mut fits) = (Vec::new(), 0, true);
-        path.visit(document, &mut Budget::of_write(document), |node, place| {
+        path.visit(document, &mut room.budget, |node, place| {
             let can_be_cleared = node.as_f64().map_or(node.items().len() > 0, |number| number != 0.0);
             all.push(Target { place: place.into(), kind: node.kind(), can_be_cleared });
             bytes += BYTES_PER_TARGET + size_of_val(place);
-            fits = all.len() % 4096 != 0 || room.check(bytes).is_ok();
+            fits = all.len() % 4096 != 0 || room.has_any_memory || may_take(bytes);
             fits
         })?;
-        if fits { Ok(Targets { all, room }) } else { Err(error::TAKES_TOO_MUCH) }
+        if room.budget.is_repetitive() {
+            room.budget.spend(all.len().saturating_sub(1) * VISITS_PER_REWRITE)?;
+        }
+        if fits { Ok(Targets { all }) } else { Err(error::TAKES_TOO_MUCH) }
     }
 
     /// Keeps each place once, and none that lies within another. They are then in the order of the document.
@@ -87,7 +110,7 @@ impl Targets {
     }
 
     /// Checks that `values` can be put in place of each target, or else into each of the kind `within`.
-    pub fn admit(&self, values: &[Json], within: Option<Kind>) -> Result<(), CmdError> {
+    pub fn admit(&self, room: &mut Room, values: &[Json], within: Option<Kind>) -> Result<(), CmdError> {
         let targets = self.all.iter().filter(|target| within.is_none_or(|kind| kind == target.kind));
         let levels = usize::from(matches!(within, Some(Kind::Array | Kind::Object)))
             + values.iter().map(|value| value.root().depth()).max().unwrap_or(0);
@@ -96,8 +119,9 @@ impl Targets {
         }
         // Copies of a large value share their memory, but only until the document is saved.
         let bytes: usize = values.iter().map(|value| value.text_len().max(value.weight())).sum();
-        let copied = targets.count().saturating_sub(1).saturating_mul(bytes);
-        self.room.check(copied)
+        let copies = targets.count().saturating_sub(1);
+        room.check(copies.saturating_mul(bytes))?;
+        Ok(room.budget.spend(copies.saturating_mul(values.len()))?)
     }
 }
 
@@ -133,6 +157,7 @@ pub(super) struct Change<'a> {
     key: &'a [u8],
     document: Json,
     pub targets: Targets,
+    pub room: Room,
     kinds: &'static [Kind],
     is_legacy: bool,
     /// The target whose result a legacy path gives.
@@ -147,10 +172,10 @@ impl<'a> Change<'a> {
         kinds: &'static [Kind],
     ) -> Result<Change<'a>, CmdError> {
         let document = current(keys, key)?.ok_or(NO_KEY)?;
-        let path = Path::parse(path)?;
-        let targets = Targets::find(Room::of(keys), &document, &path)?;
+        let (mut room, path) = Room::with_path(keys, &document, path)?;
+        let targets = Targets::find(&mut room, &document, &path)?;
         let last = targets.all.iter().rposition(|target| kinds.contains(&target.kind));
-        Ok(Change { key, document, targets, kinds, is_legacy: path.is_legacy(), last })
+        Ok(Change { key, document, targets, room, kinds, is_legacy: path.is_legacy(), last })
     }
 
     fn fitting(&self) -> impl Iterator<Item = (usize, &[usize])> {

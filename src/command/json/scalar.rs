@@ -1,7 +1,7 @@
 //! The commands that change numbers, booleans and strings.
 
 use super::matches::Change;
-use super::{EXPECTED_STRING, READS_AND_WRITES, growing, operand, reply, writing};
+use super::{EXPECTED_STRING, READS_AND_WRITES, check_parsing, growing, operand, reply, writing};
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, Cx};
 use crate::store::types::json::{Json, Kind, Number, Style};
@@ -57,6 +57,7 @@ fn calculate(
     on_integers: fn(i64, i64) -> Option<i64>,
     on_floats: fn(f64, f64) -> f64,
 ) -> Result<(), CmdError> {
+    check_parsing(cx.keys, args.from(3))?;
     // A bad operand is an error only if there is a number to apply it to.
     let operand =
         operand(&args[3]).and_then(|json| json.root().as_number().ok_or(CmdError::new("bad input number")));
@@ -110,12 +111,13 @@ fn json_toggle(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// JSON.STRAPPEND key [path] value
 fn json_strappend(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (path, text) = args.get(3).map_or((&b"."[..], &args[2]), |text| (&args[2], text));
-    let change = Change::new(cx.keys, &args[1], path, &[Kind::String])?;
+    check_parsing(cx.keys, args.from(2))?;
+    let mut change = Change::new(cx.keys, &args[1], path, &[Kind::String])?;
     // A bad operand is an error only if there is a string to append it to.
     let has_strings = change.targets.all.iter().any(|target| target.kind == Kind::String);
     let value = if has_strings { operand(text)? } else { Json::string("") };
     let suffix = value.root().as_str().ok_or(EXPECTED_STRING)?;
-    change.targets.admit(std::slice::from_ref(&value), Some(Kind::String))?;
+    change.targets.admit(&mut change.room, std::slice::from_ref(&value), Some(Kind::String))?;
     let lengths =
         change.apply(cx, |string| Ok((Some(string.with_suffix(&suffix)), string.len() + suffix.len())))?;
     lengths.reply(cx.out, CmdError::new("ERR Path does not exist or not a string"), reply::count)

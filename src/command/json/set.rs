@@ -1,7 +1,9 @@
 //! The commands that put, merge and remove values of any type.
 
 use super::matches::{Rank, Room, Target, Targets};
-use super::{NO_KEY, WRITES, current, exists, growing, is_root, path_at, reply, update, value, writing};
+use super::{
+    NO_KEY, WRITES, check_parsing, current, exists, growing, is_root, path_at, reply, update, value, writing,
+};
 use crate::config::{id, notify};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
@@ -96,6 +98,7 @@ fn set_or_merge(cx: &mut Cx, args: Args, mode: Mode) -> Result<(), CmdError> {
     let (keys, key, path, event) = (&mut *cx.keys, &args[1], &args[2], cx.command.name);
     let (mode, precision) = options(args.from(4), mode, cx.command)?;
     let exists = exists(keys, key)?;
+    check_parsing(keys, args.from(3))?;
     let value = value(&args[3], precision)?;
     match (exists, mode) {
         (false, Mode::IfPresent) => return reply::null(cx.out),
@@ -103,7 +106,8 @@ fn set_or_merge(cx: &mut Cx, args: Args, mode: Mode) -> Result<(), CmdError> {
         (false, _) | (true, Mode::Set | Mode::IfPresent) if is_root(path) => replace(keys, key, value, event),
         _ => {
             let document = current(keys, key)?.ok_or(NOT_AT_ROOT)?;
-            let Some(new) = put(Room::of(keys), document, Path::parse(path)?, &value, mode)? else {
+            let (mut room, path) = Room::with_path(keys, &document, path)?;
+            let Some(new) = put(&mut room, document, path, &value, mode)? else {
                 return reply::null(cx.out);
             };
             update(keys, key, new, event)?;
@@ -122,7 +126,13 @@ fn replace(keys: &mut Keys, key: &[u8], document: Json, event: &'static str) {
 }
 
 /// The document with `value` at `path`; `None` if there is nothing to do.
-fn put(room: Room, document: Json, path: Path, value: &Json, mode: Mode) -> Result<Option<Json>, CmdError> {
+fn put(
+    room: &mut Room,
+    document: Json,
+    path: Path,
+    value: &Json,
+    mode: Mode,
+) -> Result<Option<Json>, CmdError> {
     let mut targets = Targets::find(room, &document, &path)?;
     match (mode, targets.all.is_empty()) {
         (Mode::IfPresent, true) => return Ok(None),
@@ -135,7 +145,11 @@ fn put(room: Room, document: Json, path: Path, value: &Json, mode: Mode) -> Resu
         (Mode::Merge, false) => targets.all.cold_sort_by(|a, b| b.place.cmp(&a.place)),
         (Mode::Set | Mode::IfPresent, false) => targets.keep_outermost(),
     }
-    targets.admit(slice::from_ref(value), None)?;
+    targets.admit(room, slice::from_ref(value), None)?;
+    if mode == Mode::Merge && value.root().kind() == Kind::Object {
+        // The patch is gone through for each match.
+        room.budget.spend((targets.all.len() - 1).saturating_mul(value.text_len()))?;
+    }
     let mut draft = Draft::new(document);
     for target in &targets.all {
         let old = draft.at(&target.place);
@@ -145,11 +159,11 @@ fn put(room: Room, document: Json, path: Path, value: &Json, mode: Mode) -> Resu
 }
 
 /// The document with the last name of a static `path` added; `None` unless the rest of the path leads to an object.
-fn add_member(room: Room, document: Json, path: Path, value: &Json) -> Result<Option<Json>, CmdError> {
+fn add_member(room: &mut Room, document: Json, path: Path, value: &Json) -> Result<Option<Json>, CmdError> {
     let (parent, name) = path.split_name().ok_or(CmdError::new("ERR array index out of range"))?;
     let targets = Targets::find(room, &document, &parent)?;
     let [Target { kind: Kind::Object, place, .. }] = &targets.all[..] else { return Ok(None) };
-    targets.admit(slice::from_ref(value), Some(Kind::Object))?;
+    targets.admit(room, slice::from_ref(value), Some(Kind::Object))?;
     let mut draft = Draft::new(document);
     let object = draft.at(place);
     *object = object.root().with_member(Json::string(&name).root(), value.root());
@@ -165,18 +179,23 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let triples = || (1..args.len()).step_by(3).map(|at| (&args[at], &args[at + 1], &args[at + 2]));
     // A trial finds all errors. Its results are not kept: a version of the document for each path could take much memory.
     let (mut trial, mut values, mut copied) = (HashMap::new(), Vec::new(), 0);
+    let room = &mut Room::of(keys);
+    check_parsing(keys, args)?;
     for (key, path, text) in triples() {
         let stored = current(keys, key)?;
-        let within =
-            if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, Path::parse(path)?)) };
+        let within = if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, room.parse(path)?)) };
         let value = value(text, None)?;
+        room.budget.add_value(&value);
         let new = match within {
             Some((stored, path)) => {
-                let old: &Json = trial.get(key).unwrap_or(&stored);
-                let new = put(Room::of(keys), old.clone(), path, &value, Mode::Set)?;
+                let old: &Json = trial.entry(key).or_insert_with(|| {
+                    room.budget.add(&stored);
+                    stored
+                });
+                let new = put(room, old.clone(), path, &value, Mode::Set)?;
                 copied +=
                     new.as_ref().map_or(0, |new| new.text_len().saturating_sub(old.text_len() + text.len()));
-                Room::of(keys).check(copied)?;
+                room.check(copied)?;
                 new
             }
             None => Some(value.clone()),
@@ -190,7 +209,9 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             replace(keys, key, value, cx.command.name);
         } else {
             let document = current(keys, key)?.ok_or(NOT_AT_ROOT)?;
-            let Some(new) = put(Room::Any, document, Path::parse(path)?, &value, Mode::Set)? else {
+            let room = &mut Room::any();
+            let parsed = room.parse(path)?;
+            let Some(new) = put(room, document, parsed, &value, Mode::Set)? else {
                 continue;
             };
             update(keys, key, new, cx.command.name)?;
@@ -216,7 +237,8 @@ fn json_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return reply::count(cx.out, existed.into());
     }
     let Some(document) = current(keys, key)? else { return reply::count(cx.out, 0) };
-    let mut targets = Targets::find(Room::of(keys), &document, &Path::parse(path)?)?;
+    let (mut room, path) = Room::with_path(keys, &document, path)?;
+    let mut targets = Targets::find(&mut room, &document, &path)?;
     targets.keep_outermost();
     if !targets.all.is_empty() {
         let rest = without(document, &targets);
@@ -252,7 +274,8 @@ fn json_clear(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::wrong_arity(cx.command.name));
     }
     let document = current(cx.keys, &args[1])?.ok_or(NO_KEY)?;
-    let mut targets = Targets::find(Room::of(cx.keys), &document, &Path::parse(path_at(args, 2))?)?;
+    let (mut room, path) = Room::with_path(cx.keys, &document, path_at(args, 2))?;
+    let mut targets = Targets::find(&mut room, &document, &path)?;
     targets.all.retain(|target| target.can_be_cleared);
     let count = targets.all.len();
     targets.keep_outermost();

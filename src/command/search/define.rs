@@ -11,9 +11,11 @@ use crate::engine::run::walk::{Request, Walk};
 use crate::state::search::{Definition, Definitions};
 use crate::store::budget::Budget;
 use crate::store::index::Cursor;
+use crate::store::index::document::Content;
 use crate::store::index::filter::Filter;
 use crate::store::index::schema::Schema;
 use crate::store::index::words::unsupported;
+use crate::store::table::Keyed;
 use shoal_protocol::resp::Args;
 
 /// Every node keeps all definitions in the cluster's metadata.
@@ -23,8 +25,10 @@ const MAX_TOTAL_BYTES: usize = 16 << 20;
 
 /// In the second round of a drop, this word comes after the name, and then the fingerprint of the index whose keys go.
 const CONFIRMED: &str = "_confirmed";
-/// The time that it takes to remove a document.
+/// The time that it takes to look at a key, and to remove a document, besides that for each of its bytes.
+const LOOK_NS: usize = 100;
 const REMOVAL_NS: usize = 5_000;
+const BYTE_NS: usize = 20;
 
 const NO_ALIAS: CmdError = CmdError::new("SEARCH_INDEX_NOT_FOUND Alias does not belong to provided spec");
 
@@ -42,13 +46,13 @@ impl Work for Check {
 }
 
 pub(super) fn check(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
-    share::begin(request, &request.args[1], |_| Some(Check))
+    share::begin(request, &request.args[1], |_| Ok(Some(Check)))
 }
 
 /// [`check`] of the index that gets an alias, and of the one that loses it.
 pub(super) fn check_target(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
     check(request)?;
-    share::begin(request, &request.args[2], |_| Some(Check))
+    share::begin(request, &request.args[2], |_| Ok(Some(Check)))
 }
 
 /// [`check`] of an index that is yet to be made.
@@ -65,7 +69,7 @@ pub(super) fn ft_create(site: &mut Site, args: Args, _: &[u8]) -> Result<Round, 
     if site.definitions.index(site.db, &args[1]).is_some() {
         return Err(CmdError::new("SEARCH_INDEX_EXISTS Index already exists"));
     }
-    made(site.definitions, index(site.db, parse(&args[1], args.from(2).iter().collect())?)).map(Round::Change)
+    index(site.definitions, site.db, parse(&args[1], args.from(2).iter().collect())?).map(Round::Change)
 }
 
 /// FT.ALTER index SCHEMA ADD field [field ...]
@@ -88,7 +92,7 @@ pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Rou
                         "SEARCH_PARSE_ARGS The first added field must not be named like an option",
                     ));
                 }
-                made(definitions, index(db, all))
+                index(definitions, db, all)
             }
             (true, false) => Err(CmdError::new("Unknown action passed to ALTER SCHEMA")),
             _ if is(&args[2], "skipinitialscan") => {
@@ -104,8 +108,19 @@ fn parse(name: &[u8], words: Vec<&[u8]>) -> Result<Schema, CmdError> {
     Schema::parse(name, words.into_iter().map(Vec::from).collect()).map_err(CmdError::with)
 }
 
-fn index(db: usize, Schema { name, words, .. }: Schema) -> Definition {
-    Definition::Index { db, name, words }
+/// The change that makes the index of a schema, if there is room for it. A node needs all schemas in order to start.
+fn index(
+    definitions: &Definitions,
+    db: usize,
+    Schema { name, words, bytes, .. }: Schema,
+) -> Result<Settings, CmdError> {
+    let others = definitions.schema_bytes() - definitions.index(db, &name).map_or(0, |old| old.bytes);
+    if others + bytes > crate::memory::system_limit() / 4 {
+        return Err(CmdError::new(
+            "OOM the definitions of the indexes would take more than a quarter of the node's memory",
+        ));
+    }
+    made(definitions, Definition::Index { db, name, words })
 }
 
 /// The change that makes a `new` definition, if there is room for it.
@@ -238,51 +253,86 @@ fn drop_index(site: &mut Site, args: Args, answer: &[u8], with_keys: bool) -> Re
 pub(super) fn remove_documents(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
     let Some(fingerprint) = confirmed(request.args) else { return check(request) };
     share::begin(request, &request.args[1], |schema| {
-        (schema.fingerprint == fingerprint).then_some(Removal(None))
+        Ok((schema.fingerprint == fingerprint).then_some(Removal(None)))
     })
 }
 
-/// Removes the documents that are indexed, builds a little more of the index if that is incomplete, and so on. So it works also when
-/// there is no memory for the whole index.
+/// Removes the documents of an index.
 struct Removal(Option<Pass>);
 
-struct Pass {
-    cursor: Cursor,
-    /// Whether the index was complete when it began.
-    is_last: bool,
+/// How far it has come in a partition.
+enum Pass {
+    Index(Cursor),
+    /// Where the index lacks any document, the keys are scanned, which needs no memory.
+    Keys(u64),
+}
+
+impl Removal {
+    /// Adds the next documents to those `found`, or turns to the keys.
+    fn ask_index(&mut self, place: &mut Place, found: &mut Vec<Box<[u8]>>, budget: &mut Budget) {
+        let (due_ms, pass) = (place.keys.due_ms, self.0.take());
+        let next = place.look(budget, |db, index, updated, budget| {
+            if updated.is_err() || index.is_some_and(|index| index.left_out.len() > 0) {
+                return Some(Pass::Keys(0));
+            }
+            // Writes that were indexed just now may have used up the `budget`.
+            let (index, own) = (index?, &mut Budget::slice());
+            let mut cursor = match pass {
+                Some(Pass::Index(cursor)) if cursor.fits(index) => cursor,
+                _ => Cursor::new(index, &Filter::ALL, own),
+            };
+            while !cursor.is_done() && !own.is_spent() {
+                if let Some((_, document)) = cursor.try_next(index, &Filter::ALL, due_ms, own) {
+                    found.push(document.key.clone());
+                    own.spend(
+                        REMOVAL_NS
+                            + db.find(document.h, &document.key).map_or(0, |entry| entry.weight() * BYTE_NS),
+                    );
+                }
+            }
+            budget.spend(own.spent_ns());
+            (!cursor.is_done()).then_some(Pass::Index(cursor))
+        });
+        self.0 = next.flatten();
+    }
+
+    /// Adds the next documents from `cursor` on to those `found`.
+    fn scan_keys(&mut self, cursor: u64, place: &mut Place, found: &mut Vec<Box<[u8]>>, budget: &mut Budget) {
+        let (db, due_ms, schema, mut next) = (place.keys.db, place.keys.due_ms, place.schema, 0);
+        place.keys.visit(place.partition, |partition| {
+            next = partition.dbs[db].scan_until(cursor, |entry| {
+                budget.spend(LOOK_NS + schema.prefixes.len());
+                if schema.prefixes.iter().any(|prefix| entry.key().starts_with(prefix))
+                    && entry.removable_at().is_none_or(|at_ms| at_ms > due_ms)
+                    && Content::of(schema, entry, due_ms)
+                        .is_some_and(|content| !content.is_misfit(schema, budget))
+                {
+                    found.push(entry.key().into());
+                    budget.spend(REMOVAL_NS + entry.weight() * BYTE_NS);
+                }
+                budget.is_spent()
+            });
+        });
+        self.0 = (next != 0).then_some(Pass::Keys(next));
+    }
 }
 
 impl Work for Removal {
     type Found = ();
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
-        let (due_ms, mut found, pass) = (place.keys.due_ms, Vec::new(), self.0.take());
-        // Building may use up the `budget`, and must not keep the pass from making room.
-        let removing = &mut Budget::slice();
-        let is_done = place.look(pass.is_none(), budget, |_, index, updated, _| {
-            let Some(index) = index else { return updated.is_ok() };
-            let Pass { mut cursor, is_last } =
-                pass.filter(|pass| pass.cursor.fits(index)).unwrap_or_else(|| Pass {
-                    cursor: Cursor::new(index, &Filter::ALL, removing),
-                    is_last: updated.is_ok(),
-                });
-            while !cursor.is_done() && !removing.is_spent() {
-                if let Some((_, document)) = cursor.try_next(index, &Filter::ALL, due_ms, removing) {
-                    found.push(document.key.clone());
-                    removing.spend(REMOVAL_NS);
-                }
-            }
-            self.0 = (!cursor.is_done()).then_some(Pass { cursor, is_last });
-            is_last && self.0.is_none()
-        });
-        budget.spend(removing.spent_ns());
+        let mut found = Vec::new();
+        match self.0 {
+            Some(Pass::Keys(cursor)) => self.scan_keys(cursor, place, &mut found, budget),
+            _ => self.ask_index(place, &mut found, budget),
+        }
         for key in found.iter().filter(|key| place.filter.allows(key)) {
             if place.keys.discard(key, true) {
                 place.keys.modified(notify::GENERIC, "del", key);
                 place.keys.note_delete(key, true);
             }
         }
-        Ok(is_done.unwrap_or(true))
+        Ok(self.0.is_none())
     }
 
     fn take(&mut self) {

@@ -31,8 +31,14 @@ pub(super) struct Found {
 
 pub(super) fn find(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
     share::begin(request, &request.args[1], |schema| {
-        let search = Search::parse(schema, request.args).ok()?;
-        Some(Finding { best: Best::of(&search), search, total: 0, open: None, began_ms: None })
+        let search = Search::begin(schema, request.args)?.ok();
+        Ok(search.map(|search| Finding {
+            best: Best::of(&search),
+            search,
+            total: 0,
+            open: None,
+            began_ms: None,
+        }))
     })
 }
 
@@ -85,6 +91,8 @@ impl Work for Finding {
             }
             Ok(cursor.is_done())
         })?;
+        // The hits are copied into the answer.
+        self.search.claim(2 * self.best.bytes)?;
         self.total += self.open.take_if(|_| is_done).map_or(0, |(_, matches)| matches);
         Ok(is_done)
     }

@@ -148,13 +148,14 @@ impl<'a> Match<'a> {
             };
             // RETURN may ask for one large value under many names.
             bytes += value.as_ref().map_or(0, Vec::len);
-            if !memory::may_copy(bytes) {
-                return Err(REPLY_TOO_LARGE);
-            }
+            check_copy(bytes)?;
             fields.push(Named { name: name.clone(), value });
         }
         let leading = fields.len();
         if let Some(content) = self.content().filter(|_| wanted.has_all_fields) {
+            if let Content::Hash(hash, _) = content {
+                check_copy(bytes + hash.weight() + hash.len() * size_of::<Named>())?;
+            }
             content.each_field(|name, value| {
                 match fields[..leading].iter_mut().find(|field| field.name == name) {
                     Some(field) => field.value = Some(value.to_vec()),
@@ -175,9 +176,20 @@ impl<'a> Match<'a> {
                 "SEARCH_LIMIT_OVER There are too many paths for a document of this size",
             ));
         }
-        self.content()
-            .map_or(Ok(Selected::Nothing), |content| content.select(source, budget))
-            .map_err(|why| CmdError::with(format!("SEARCH_LIMIT_OVER {why}")))
+        let selected =
+            self.content().map_or(Ok(Selected::Nothing), |content| content.select(source, &mut None, budget));
+        let selected = selected.map_err(|why| CmdError::with(format!("SEARCH_LIMIT_OVER {why}")))?;
+        let (bytes, cost_ns) = match &selected {
+            Selected::Nothing => (0, 0),
+            Selected::Bytes(bytes) => (bytes.len(), bytes.len() / 2),
+            Selected::Nodes(nodes) => {
+                let shown = if self.search.gives_arrays { &nodes[..] } else { &nodes[..1] };
+                let bytes = shown.iter().map(|node| node.text_len()).sum();
+                (bytes, bytes)
+            }
+        };
+        budget.spend(cost_ns);
+        check_copy(bytes).map(|()| selected)
     }
 
     /// A property as the reply has it.
@@ -195,7 +207,7 @@ impl<'a> Match<'a> {
         Ok(match self.select(source, budget)? {
             Selected::Nothing => Datum::Missing,
             Selected::Bytes(bytes) => number.map_or_else(|| Datum::Text(bytes.into()), Datum::Number),
-            Selected::Nodes(nodes) if self.search.gives_arrays => Datum::Text(array_text(&nodes)?),
+            Selected::Nodes(nodes) if self.search.gives_arrays => Datum::Text(array_text(&nodes)),
             Selected::Nodes(nodes) => of_node(nodes[0]),
         })
     }
@@ -226,6 +238,12 @@ impl<'a> Match<'a> {
     }
 }
 
+/// Checks that so many `bytes` may become a part of a hit, which is copied again.
+fn check_copy(bytes: usize) -> Result<(), CmdError> {
+    let fits = memory::may_copy(2 * bytes) && memory::has_room(4 * bytes);
+    if fits { Ok(()) } else { Err(REPLY_TOO_LARGE) }
+}
+
 /// A text must be [`normalized`], and so have no zero.
 fn write_rank(rank: &mut Vec<u8>, value: Datum, key: &[u8], is_descending: bool) {
     rank.clear();
@@ -253,17 +271,14 @@ fn of_node(node: Node) -> Datum {
     Datum::Text(text)
 }
 
-fn array_text(nodes: &[Node]) -> Result<Vec<u8>, CmdError> {
+fn array_text(nodes: &[Node]) -> Vec<u8> {
     let mut text = Vec::new();
     for node in nodes {
         text.push(if text.is_empty() { b'[' } else { b',' });
         node.write(&mut text);
-        if !memory::may_copy(text.len()) {
-            return Err(REPLY_TOO_LARGE);
-        }
     }
     text.push(b']');
-    Ok(text)
+    text
 }
 
 /// Redis gives whole numbers in full, and twelve digits of others.

@@ -38,13 +38,14 @@ impl Figures {
             .iter()
             .enumerate()
             .filter(|(_, field)| matches!(field.kind, Kind::Vector(..)));
+        let failures = index.failures + index.left_out.len() as u64;
         Figures {
             documents: index.len(),
             postings: index.postings(),
             bytes: index.bytes(),
             vector_bytes: vectors.map(|(number, _)| index.bytes_of(number)).sum(),
-            failures: index.failures,
-            last_failure: index.last_failure.as_deref().cloned(),
+            failures,
+            last_failure: index.last_failure.as_deref().filter(|_| failures > 0).cloned(),
             ..Figures::default()
         }
     }
@@ -72,10 +73,11 @@ impl Work for Counting {
     type Found = Figures;
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
-        let figures = place.look(place.has_room(), budget, |_, index, updated, _| Figures {
+        let figures = place.look(budget, |_, index, updated, _| Figures {
             partitions: 1,
             unbuilt: updated.is_err().into(),
-            lacks_memory: updated == Err(Behind::Memory),
+            lacks_memory: updated == Err(Behind::Memory)
+                || index.is_some_and(|index| index.left_out.len() > 0),
             ..index.map(Figures::of).unwrap_or_default()
         });
         let mut figures = figures.unwrap_or_default();
@@ -94,7 +96,7 @@ impl Work for Counting {
 }
 
 pub(super) fn count(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
-    share::begin(request, &request.args[1], |_| Some(Counting::default()))
+    share::begin(request, &request.args[1], |_| Ok(Some(Counting::default())))
 }
 
 /// A part of the reply.

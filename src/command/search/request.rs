@@ -1,18 +1,20 @@
 //! The arguments of FT.SEARCH.
 
+use super::claim::Claim;
+use crate::engine::error::CmdError;
 use crate::ordered::ColdSort;
 use crate::store::index::filter::{Filter, Limit};
-use crate::store::index::query::{Context, Query};
+use crate::store::index::query::{self, Context, Query};
 use crate::store::index::schema::{Kind, Schema, Source, Storage};
 use crate::store::index::words::{Words, keyword, number, shown, unsupported};
-use crate::store::types::json::Path;
+use crate::store::types::json::{self, Path, PathError};
 use shoal_protocol::resp::Args;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The most for each number of LIMIT.
 const MAX_RESULTS: usize = 1_000_000;
-/// Nodes do not notice that a search's client has gone, so the searches of one that retries must not pile up for ever.
+/// A client may vanish without closing its connection, and its searches must not pile up for ever.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 /// A page that begins later than this is found in two rounds, so that the documents before it need not be read.
 const NEAR_OFFSET: usize = 100;
@@ -33,6 +35,10 @@ pub(super) struct Search {
     pub(super) gives_arrays: bool,
     /// For how long each node may search; 0 for no limit.
     pub(super) timeout_ms: u64,
+    /// About its own memory.
+    bytes: usize,
+    /// For that and the results.
+    claim: Claim,
 }
 
 pub(super) struct Order {
@@ -58,8 +64,22 @@ pub(super) struct Wanted {
 }
 
 impl Search {
-    /// The request with these `args`, or the error to answer with.
-    pub(super) fn parse(schema: &Schema, args: Args) -> Result<Search, String> {
+    /// The request with these `args`. The outer error is a lack of memory; the inner one is a fault of the request.
+    pub(super) fn begin(schema: &Schema, args: Args) -> Result<Result<Search, String>, CmdError> {
+        let (bytes, mut claim, paths) = (parsed_bytes(args), Claim::default(), &mut json::Budget::of_read());
+        claim.raise_to(bytes)?;
+        let parsed = Search::parse(schema, args, paths);
+        let bytes = bytes + paths.parsed_bytes();
+        claim.raise_to(bytes)?;
+        Ok(parsed.map(|search| Search { bytes, claim, ..search }))
+    }
+
+    /// Checks that its results may take so many `bytes`.
+    pub(super) fn claim(&mut self, bytes: usize) -> Result<(), CmdError> {
+        self.claim.raise_to(self.bytes + bytes)
+    }
+
+    fn parse(schema: &Schema, args: Args, paths: &mut json::Budget) -> Result<Search, String> {
         let all = Vec::from_iter(args.from(3));
         let context =
             Context { dialect: 1, parameters: BTreeMap::new(), in_fields: Vec::new(), is_sorted: false };
@@ -88,7 +108,7 @@ impl Search {
         if !options.filters.is_empty() {
             query.filter = Filter::And(options.filters.drain(..).chain([query.filter]).collect());
         }
-        let order = options.sort.map(|(name, is_descending)| match property(schema, &query, name) {
+        let order = options.sort.map(|(name, is_descending)| match property(schema, &query, name, paths)? {
             Property::Key | Property::Other(_) => {
                 Err(format!("SEARCH_PROP_NOT_FOUND Property `{}` not loaded nor in schema", shown(name)))
             }
@@ -99,11 +119,13 @@ impl Search {
             offset: if options.after.is_some() { 0 } else { options.limit.0 },
             count: options.limit.1,
             after: options.after.map(<[u8]>::to_vec),
-            content: options.content(schema, &query),
+            content: options.content(schema, &query, paths)?,
             has_sort_keys: options.has_sort_keys,
             gives_arrays: options.context.dialect >= 3,
             timeout_ms: options.timeout_ms,
             query,
+            bytes: 0,
+            claim: Claim::default(),
         })
     }
 
@@ -131,6 +153,21 @@ impl Search {
             None => self.offset + self.count,
         }
     }
+}
+
+/// About the most memory that a request takes when it is parsed, without the regular expressions of paths.
+fn parsed_bytes(args: Args) -> usize {
+    const TOKEN_BYTES: usize = 256;
+    let text = &args[2][..args[2].len().min(query::MAX_BYTES)];
+    let signs = text.iter().filter(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric()).count();
+    let of_option = |word: &[u8]| {
+        let is_path = word.starts_with(b"$.") || word.starts_with(b"$[");
+        TOKEN_BYTES + word.len() * if is_path { Path::BYTES_PER_BYTE } else { 2 }
+    };
+    // A parameter is copied for each use, and the bytes of a vector may become floats.
+    let longest = args.from(3).iter().map(<[u8]>::len).max().unwrap_or(0);
+    let used = query::MAX_BYTES.min(memchr::memchr_iter(b'$', text).count() * longest);
+    TOKEN_BYTES * signs + 2 * text.len() + 5 * used + args.from(3).iter().map(of_option).sum::<usize>()
 }
 
 /// What follows the query.
@@ -219,7 +256,12 @@ impl<'a> Options<'a> {
     }
 
     /// As in Redis, distances come first, and then the field that is sorted by.
-    fn content(&self, schema: &Schema, query: &Query) -> Option<Wanted> {
+    fn content(
+        &self,
+        schema: &Schema,
+        query: &Query,
+        paths: &mut json::Budget,
+    ) -> Result<Option<Wanted>, String> {
         let leading = Vec::from_iter(
             query.distances.iter().map(|distance| &*distance.name).chain(self.sort.map(|(name, _)| name)),
         );
@@ -233,22 +275,34 @@ impl<'a> Options<'a> {
         names.cold_sort_by_key(|(_, name)| {
             leading.iter().position(|first| first == name).unwrap_or(usize::MAX)
         });
-        let named = names.into_iter().map(|(source, name)| (name.to_vec(), property(schema, query, source)));
-        self.has_content.then(|| Wanted { named: named.collect(), has_all_fields: self.returned.is_none() })
+        let named = names
+            .into_iter()
+            .map(|(source, name)| Ok((name.to_vec(), property(schema, query, source, paths)?)));
+        let named = self.has_content.then(|| named.collect::<Result<_, String>>()).transpose()?;
+        Ok(named.map(|named| Wanted { named, has_all_fields: self.returned.is_none() }))
     }
 }
 
-fn property(schema: &Schema, query: &Query, name: &[u8]) -> Property {
-    let distance = query.distances.iter().position(|distance| distance.name == name).map(Property::Distance);
-    distance.or_else(|| schema.field(name).map(|(number, _)| Property::Field(number))).unwrap_or_else(|| {
-        if name == b"__key" {
-            return Property::Key;
+fn property(
+    schema: &Schema,
+    query: &Query,
+    name: &[u8],
+    paths: &mut json::Budget,
+) -> Result<Property, String> {
+    if let Some(nth) = query.distances.iter().position(|distance| distance.name == name) {
+        return Ok(Property::Distance(nth));
+    } else if let Some((number, _)) = schema.field(name) {
+        return Ok(Property::Field(number));
+    } else if name == b"__key" {
+        return Ok(Property::Key);
+    }
+    match (schema.storage == Storage::Json && name.starts_with(b"$")).then(|| Path::parse_within(name, paths))
+    {
+        Some(Err(PathError::TooCostly | PathError::NoMemory)) => {
+            Err("SEARCH_LIMIT_OVER There are too many paths, or they are too long".into())
         }
-        let path = (schema.storage == Storage::Json && name.starts_with(b"$"))
-            .then(|| Path::parse(name).ok())
-            .flatten();
-        Property::Other(Source { text: name.to_vec(), path })
-    })
+        path => Ok(Property::Other(Source { text: name.to_vec(), path: path.and_then(Result::ok) })),
+    }
 }
 
 /// offset count

@@ -20,10 +20,12 @@ use xxhash_rust::xxh3::xxh3_128;
 /// FT.SEARCH index query [option ...]
 pub(super) fn ft_search(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
     let schema = share::schema(site, &args[1])?;
-    let search = Search::parse(&schema, args).map_err(CmdError::with)?;
+    let mut search = Search::begin(&schema, args)?.map_err(CmdError::with)?;
     let pieces = Pieces::of(&schema, answer)?;
     // Growing could not pause, so there is room for all hits at once.
     let most = pieces.left * PIECE_HITS;
+    // The answer becomes hits, and these become the page.
+    search.claim(3 * answer.len() + 2 * most * size_of::<Hit>())?;
     let picking = memory::aside(|| Picking {
         pieces,
         total: 0,
@@ -64,7 +66,7 @@ impl Picking {
         while !budget.is_spent() {
             if self.pieces.left > 0 {
                 let Some(piece) = self.pieces.read(answer, budget)? else { return Ok(Round::Again) };
-                self.add(piece);
+                self.add(piece)?;
             } else if let Some(Reverse(hit)) = self.found.pop() {
                 budget.spend(hit.cost_ns());
                 self.pick(hit);
@@ -78,9 +80,10 @@ impl Picking {
         Ok(Round::Paused(Box::new(|site, args, answer| self.go_on(site, args, answer))))
     }
 
-    fn add(&mut self, piece: Found) {
+    fn add(&mut self, piece: Found) -> Result<(), CmdError> {
         self.total += piece.total;
         self.aside.set(self.aside.bytes() + piece.hits.iter().map(Hit::bytes).sum::<usize>());
+        self.search.claim(2 * self.aside.bytes())?;
         self.found.extend(piece.hits.into_iter().map(Reverse));
         if self.pieces.left == 0 {
             // A hit takes more memory than its part of the reply.
@@ -88,6 +91,7 @@ impl Picking {
             self.page =
                 Output::with_capacity(self.page.proto, each * self.found.len().min(self.search.count));
         }
+        Ok(())
     }
 
     fn pick(&mut self, mut hit: Hit) {

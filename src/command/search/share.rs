@@ -51,22 +51,16 @@ pub(super) trait Work: Send + 'static {
 pub(super) struct Place<'p, 's> {
     pub(super) keys: &'p mut Keys<'s>,
     pub(super) filter: &'p KeyFilter<'p>,
-    partition: u8,
-    schema: &'p Arc<Schema>,
+    pub(super) partition: u8,
+    pub(super) schema: &'p Arc<Schema>,
     definitions: &'p Definitions,
 }
 
 impl Place<'_, '_> {
-    /// Whether there is memory to build the index.
-    pub(super) fn has_room(&self) -> bool {
-        Scope::of(self.keys.state(), self.keys.db).has_room_for_indexes(self.keys.state())
-    }
-
     /// Goes on making the index exact, and has `look` see it, unless it is empty, and what it still lacks. `None` if the partition
     /// has no keys.
     pub(super) fn look<R>(
         &mut self,
-        may_build: bool,
         budget: &mut Budget,
         look: impl FnOnce(&Db, Option<&Index>, Result<(), Behind>, &mut Budget) -> R,
     ) -> Option<R> {
@@ -75,7 +69,8 @@ impl Place<'_, '_> {
             if !partition.dbs[number].is_empty() {
                 let db = &mut partition.dbs[number];
                 state.lazyfree.add_indexes(db.follow_schemas(self.definitions.of(number), budget));
-                let updated = db.update_index(self.schema, due_ms, may_build, budget);
+                let room = Scope::of(state, number).room_for_indexes(state);
+                let updated = db.update_index(self.schema, due_ms, room, budget);
                 seen = Some(look(db, db.search_index(self.schema), updated, budget));
             }
         });
@@ -88,15 +83,14 @@ impl Place<'_, '_> {
         budget: &mut Budget,
         read: impl FnOnce(&Db, &Index, &mut Budget) -> Result<bool, CmdError>,
     ) -> Result<bool, CmdError> {
-        let is_done =
-            self.look(self.has_room(), budget, |db, index, updated, budget| match (updated, index) {
-                (Ok(()), None) => Ok(true),
-                // A large document that keeps changing would use up every slice.
-                (Ok(()), Some(index)) if budget.is_spent() => read(db, index, &mut Budget::slice()),
-                (Ok(()), Some(index)) => read(db, index, budget),
-                (Err(Behind::Budget), _) => Ok(false),
-                (Err(Behind::Memory), _) => Err(NO_MEMORY),
-            });
+        let is_done = self.look(budget, |db, index, updated, budget| match (updated, index) {
+            (Ok(()), None) => Ok(true),
+            // A large document that keeps changing would use up every slice.
+            (Ok(()), Some(index)) if budget.is_spent() => read(db, index, &mut Budget::slice()),
+            (Ok(()), Some(index)) => read(db, index, budget),
+            (Err(Behind::Budget), _) => Ok(false),
+            (Err(Behind::Memory), _) => Err(NO_MEMORY),
+        });
         is_done.unwrap_or(Ok(true))
     }
 }
@@ -122,12 +116,12 @@ impl<W: Work> Share<W> {
 pub(super) fn begin<W: Work>(
     request: &Request,
     name: &[u8],
-    plan: impl FnOnce(&Arc<Schema>) -> Option<W>,
+    plan: impl FnOnce(&Arc<Schema>) -> Result<Option<W>, CmdError>,
 ) -> Result<Box<dyn Walk>, CmdError> {
     let definitions = request.state.search.now();
     let schema = definitions.find(request.db, name);
     schema.map_or(Ok(()), |schema| check_permission(request, schema))?;
-    let work = schema.and_then(|schema| Some((Arc::clone(schema), plan(schema)?)));
+    let work = schema.cloned().zip(schema.map_or(Ok(None), plan)?);
     Ok(Box::new(Share { definitions, work, answer: Output::default() }))
 }
 
@@ -184,6 +178,8 @@ impl<W: Work> Walk for Share<W> {
     }
 
     fn answer(&mut self, out: &mut Output) {
+        // Its memory is not needed while the request is concluded.
+        self.work = None;
         out.append(&mut self.answer);
     }
 }

@@ -24,6 +24,10 @@ impl Db {
     /// The memory that the database takes, in bytes. The first call visits all entries.
     pub(crate) fn bytes(&mut self) -> usize {
         self.take_back();
+        // A quota must know what a write takes in the indexes before it admits the next.
+        if let Some(indexes) = &mut self.search {
+            indexes.settle(&self.table);
+        }
         if self.meter.is_none() && !self.is_empty() {
             self.meter = Some(Box::new(Meter { bytes: self.iter().map(Entry::weight).sum(), lent: None }));
         }

@@ -4,22 +4,34 @@
 //! one builds it by a scan. Values change through references that the database lends, so it notes the key that is about to
 //! change, and indexes it before the next one does, or before a search.
 //!
-//! Invariant: an index is exact, except for that key, for keys that its scan has yet to reach, and for fields that have expired.
+//! A key that takes too long for that goes to the *backlog*, which is worked off in slices. So does one for which there seems to
+//! be no memory, as only a search and the background know the present room.
+//!
+//! Invariant: an index is exact, except for that key, for the backlog, for keys that its scan has yet to reach, for those that it has
+//! left out, and for fields that have expired.
 
 use super::Db;
-use crate::store::budget::Budget;
+use crate::store::budget::{Budget, SLICE_NS};
 use crate::store::defrag::{Mover, Position};
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 use crate::store::index::document::Content;
+use crate::store::index::draft::{Draft, Unfinished};
+use crate::store::index::room::{LEAST_BYTES, Room};
 use crate::store::index::schema::Schema;
 use crate::store::index::{Index, Schemas};
 use crate::store::table::{Keyed, Table};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The time that a scan takes for an entry that it does not index, and for a schema that it builds.
 const LOOK_NS: usize = 100;
+/// A key up to this weight is indexed without a pause, if that takes no more than a slice and so long for each byte.
+const PROMPT_BYTES: usize = 256 << 10;
+const PROMPT_BYTE_NS: usize = 120;
+/// How often the slices for the backlog double in length.
+const MAX_HASTE: u32 = 9;
 
 /// The indexes of a database.
 #[derive(Default)]
@@ -32,6 +44,14 @@ pub(super) struct Indexes {
     changing: Option<u32>,
     /// Fields of hashes that expire by this Unix time in ms are left out.
     due_ms: i64,
+    /// The hashes of keys, each with the number of its [`tasks`] that are done.
+    backlog: BTreeMap<u32, usize>,
+    /// The hash, and the position of the index, at which the work on the backlog has paused.
+    paused: Option<Box<(u32, usize, Draft)>>,
+    /// Whether a write has added to the backlog since its last slice, and before how many slices that was so. These get longer
+    /// then, or a search would wait for ever for a key that keeps changing.
+    is_set_back: bool,
+    haste: u32,
 }
 
 /// The indexes that hold anything. Of many small ones, most have nothing in a given partition.
@@ -43,6 +63,10 @@ struct Kept {
     bytes: usize,
     /// Whether any may be [sparse](Index::is_sparse).
     has_sparse: bool,
+    /// Whether any may have left a document out.
+    has_left_out: bool,
+    /// What was last known, less what they have taken since.
+    room: Room,
 }
 
 /// What an index lacks in order to become exact.
@@ -80,6 +104,7 @@ impl Db {
             return Vec::new();
         }
         budget.spend(schemas.all().len() * LOOK_NS);
+        indexes.restart_backlog();
         let old = std::mem::replace(&mut indexes.schemas, Arc::clone(schemas));
         let (mut kept, unscanned) =
             (std::mem::take(&mut indexes.kept), std::mem::take(&mut indexes.unscanned));
@@ -101,73 +126,76 @@ impl Db {
             return Vec::new();
         };
         indexes.kept.has_sparse = false;
-        let mut old = Vec::new();
-        for (position, index) in indexes.kept.all.extract_if(.., |_, index| index.is_sparse()) {
-            indexes.unscanned.insert(position, 0);
-            indexes.kept.bytes -= index.bytes();
-            old.push(*index);
-        }
-        old
+        indexes.renew(Index::is_sparse)
     }
 
-    /// Goes on building all indexes at the Unix time `due_ms`, if the node `has_room`. Writes are indexed in any case.
+    /// Has its largest index built anew once there is room, and returns the old one.
+    #[must_use]
+    pub(crate) fn shed_index(&mut self) -> Vec<Index> {
+        let Some(indexes) = &mut self.search else { return Vec::new() };
+        let most = indexes.kept.all.values().map(|index| index.bytes()).max();
+        indexes.renew(|index| Some(index.bytes()) == most)
+    }
+
+    /// Goes on building all indexes at the Unix time `due_ms`, as far as there is `room`.
     pub(crate) fn build_indexes(
         &mut self,
         due_ms: i64,
-        has_room: bool,
+        room: Room,
         budget: &mut Budget,
     ) -> Result<(), Behind> {
         let Some(indexes) = &mut self.search else { return Ok(()) };
-        indexes.due_ms = due_ms;
-        budget.spend(indexes.settle(&self.table));
-        while let Some(cursor) = indexes.unscanned.values().next().copied() {
-            if !has_room {
-                return Err(Behind::Memory);
+        (indexes.due_ms, indexes.kept.room) = (due_ms, room);
+        loop {
+            indexes.catch_up(&self.table, budget)?;
+            if let Some(cursor) = indexes.unscanned.values().next().copied() {
+                // Those that have come equally far share a scan, as all do after a restart.
+                let alike = indexes.unscanned.iter().filter(|(_, own)| **own == cursor).map(|(at, _)| *at);
+                if indexes.kept.room.is_used_up() {
+                    return Err(Behind::Memory);
+                }
+                indexes.scan(&Vec::from_iter(alike), cursor, &self.table, budget);
+            } else if let Some(h) = indexes.kept.worth_another_try() {
+                indexes.backlog.insert(h, 0);
+            } else {
+                return Ok(());
             }
-            // Those that have come equally far share a scan, as all do after a restart.
-            let alike = Vec::from_iter(
-                indexes.unscanned.iter().filter(|(_, own)| **own == cursor).map(|(at, _)| *at),
-            );
-            indexes.scan(&alike, cursor, &self.table, budget);
             if budget.is_spent() {
                 return Err(Behind::Budget);
             }
         }
-        Ok(())
     }
 
-    /// Makes the index of `schema` exact for the Unix time `due_ms`. It is built only if the node `has_room`.
+    /// Makes the index of `schema` exact for the Unix time `due_ms`, apart from large documents for which there is no `room`.
     pub(crate) fn update_index(
         &mut self,
         schema: &Arc<Schema>,
         due_ms: i64,
-        has_room: bool,
+        room: Room,
         budget: &mut Budget,
     ) -> Result<(), Behind> {
         let Some(indexes) = &mut self.search else { return Ok(()) };
         let Some(position) = indexes.schemas.position(schema) else { return Ok(()) };
-        indexes.due_ms = due_ms;
-        budget.spend(indexes.settle(&self.table));
-        match indexes.unscanned.get(&position) {
-            Some(_) if !has_room => return Err(Behind::Memory),
-            Some(cursor) => indexes.scan(&[position], *cursor, &self.table, budget),
-            None => {}
-        }
-        while let Some(document) =
-            indexes.kept.all.get(&position).and_then(|index| index.with_expired_field(due_ms))
-        {
-            let (h, entry) = (document.h, self.table.find_hashed(document.h, &document.key));
-            budget.spend(indexes.kept.put(
-                (position, schema),
-                h,
-                entry.expect("a document leaves with its entry"),
-                due_ms,
-            ));
+        (indexes.due_ms, indexes.kept.room) = (due_ms, room);
+        loop {
+            indexes.catch_up(&self.table, budget)?;
+            // Eviction may make up for what this slice has taken.
+            let lack = if indexes.kept.room.free < room.free { Behind::Budget } else { Behind::Memory };
+            let (index, room) = (indexes.kept.all.get(&position), indexes.kept.room);
+            let expired = index.and_then(|index| index.with_expired_field(due_ms)).map(|document| document.h);
+            let left_out = index.and_then(|index| index.left_out.smallest());
+            match (indexes.unscanned.get(&position), expired, left_out) {
+                (Some(_), ..) if room.is_used_up() => return Err(lack),
+                (Some(cursor), ..) => indexes.scan(&[position], *cursor, &self.table, budget),
+                (_, Some(h), _) => _ = indexes.backlog.insert(h, 0),
+                (.., Some((needed, h))) if room.is_ample_for(needed) => _ = indexes.backlog.insert(h, 0),
+                (.., Some((needed, _))) if needed <= room.large => return Err(lack),
+                _ => return Ok(()),
+            }
             if budget.is_spent() {
                 return Err(Behind::Budget);
             }
         }
-        if indexes.unscanned.contains_key(&position) { Err(Behind::Budget) } else { Ok(()) }
     }
 
     /// The index of `schema`, unless it holds nothing.
@@ -211,6 +239,12 @@ impl Indexes {
     /// Forgets a key that has left the table. That is not put off, as eviction must see the memory that it frees.
     #[inline(never)]
     pub(super) fn note_removal(&mut self, key: &[u8]) {
+        if !self.backlog.is_empty() {
+            // Another key may have the same hash.
+            let h = hash(key);
+            self.backlog.entry(h).and_modify(|done| *done = 0);
+            self.paused.take_if(|paused| paused.0 == h);
+        }
         for position in self.schemas.covering(key) {
             self.kept.change(position, |index| index.remove(hash(key), key));
         }
@@ -224,24 +258,118 @@ impl Indexes {
     }
 
     /// Indexes the key that was changing; returns the cost in ns.
-    fn settle(&mut self, table: &Table<Entry>) -> usize {
+    pub(super) fn settle(&mut self, table: &Table<Entry>) -> usize {
         let Some(h) = self.changing.take() else { return 0 };
-        table.with_hash(h).map(|entry| self.put(h, entry, |_| true)).sum()
+        if let Some(paused) = self.paused.as_mut().filter(|paused| paused.0 == h) {
+            paused.2.restart();
+        }
+        // The last writes that a full node has admitted must not make its indexes incomplete.
+        let lent = LEAST_BYTES.saturating_sub(self.kept.room.free);
+        self.kept.room.free += lent;
+        let cost_ns = self.put_promptly(h, table, |_| true);
+        self.kept.room.free = self.kept.room.free.saturating_sub(lent);
+        self.is_set_back |= self.backlog.contains_key(&h);
+        cost_ns
     }
 
-    /// Puts `entry` into each index that covers it and whose position `is_wanted`; returns the cost in ns.
-    fn put(&mut self, h: u32, entry: &Entry, is_wanted: impl Fn(&usize) -> bool) -> usize {
-        let positions = self.schemas.covering(entry.key()).filter(is_wanted);
-        positions.map(|at| self.kept.put((at, &self.schemas.all()[at]), h, entry, self.due_ms)).sum()
+    /// Puts the keys with the hash `h` into each index whose position `is_wanted`, or else into the backlog. Returns the cost in ns.
+    fn put_promptly(&mut self, h: u32, table: &Table<Entry>, is_wanted: impl Fn(&usize) -> bool) -> usize {
+        let weight: usize = table.with_hash(h).map(Entry::weight).sum();
+        if weight > PROMPT_BYTES || self.backlog.contains_key(&h) {
+            self.backlog.insert(h, 0);
+            return 0;
+        }
+        let budget = &mut Budget::lasting(SLICE_NS + weight * PROMPT_BYTE_NS);
+        let all = tasks(&self.schemas, table, h);
+        for (nth, &(entry, at)) in all.iter().enumerate().filter(|(_, (_, at))| is_wanted(at)) {
+            let draft = &mut Draft::new(self.due_ms, self.kept.room, all.len());
+            if budget.is_spent()
+                || self.kept.go_on((at, &self.schemas.all()[at]), h, entry, draft, budget).is_err()
+            {
+                self.backlog.insert(h, nth);
+                break;
+            }
+        }
+        budget.spent_ns() + all.len()
+    }
+
+    /// Indexes the key that was changing, and goes on with the backlog.
+    fn catch_up(&mut self, table: &Table<Entry>, budget: &mut Budget) -> Result<(), Behind> {
+        budget.spend(self.settle(table));
+        self.haste = MAX_HASTE.min(self.haste + u32::from(std::mem::take(&mut self.is_set_back)));
+        let slice = &mut Budget::lasting(SLICE_NS << self.haste);
+        while let Some(h) =
+            self.paused.as_ref().map(|paused| paused.0).or(self.backlog.keys().next().copied())
+        {
+            if slice.is_spent() {
+                budget.spend(slice.spent_ns());
+                return Err(Behind::Budget);
+            }
+            self.work_off(h, table, slice);
+        }
+        budget.spend(slice.spent_ns());
+        self.haste = 0;
+        Ok(())
+    }
+
+    /// Goes on with the keys in the backlog that have the hash `h`.
+    fn work_off(&mut self, h: u32, table: &Table<Entry>, budget: &mut Budget) {
+        let (all, done) = (tasks(&self.schemas, table, h), self.backlog.remove(&h).unwrap_or(0));
+        for (nth, &(entry, at)) in all.iter().enumerate().skip(done) {
+            if budget.is_spent() {
+                self.backlog.insert(h, nth);
+                return;
+            }
+            let paused = self.paused.take_if(|paused| paused.1 == at);
+            let mut draft =
+                paused.map_or_else(|| Draft::new(self.due_ms, self.kept.room, all.len()), |paused| paused.2);
+            let target = (at, &self.schemas.all()[at]);
+            match self.kept.go_on(target, h, entry, &mut draft, budget) {
+                Err(Unfinished::Paused) => {
+                    self.backlog.insert(h, nth);
+                    self.paused = Some(Box::new((h, at, draft)));
+                    return;
+                }
+                Err(Unfinished::Needs(bytes)) => {
+                    drop(draft);
+                    if !self.kept.leave_out(target, h, entry.key(), bytes) {
+                        self.unscanned.insert(at, 0);
+                    }
+                }
+                Ok(()) | Err(Unfinished::Misfit(_)) => {}
+            }
+        }
+        budget.spend(LOOK_NS);
+        self.paused = None;
+    }
+
+    /// Forgets how far the keys in the backlog have come, as the indexes are others now.
+    fn restart_backlog(&mut self) {
+        self.paused = None;
+        self.backlog.values_mut().for_each(|done| *done = 0);
+    }
+
+    /// Takes out each index that `is_renewed`, to be built again.
+    fn renew(&mut self, is_renewed: impl Fn(&Index) -> bool) -> Vec<Index> {
+        self.restart_backlog();
+        let mut old = Vec::new();
+        for (position, index) in self.kept.all.extract_if(.., |_, index| is_renewed(index)) {
+            self.unscanned.insert(position, 0);
+            self.kept.bytes -= index.bytes();
+            old.push(*index);
+        }
+        old
     }
 
     /// Goes on from `cursor` with the scan for the indexes at these `positions`, which are in order.
     fn scan(&mut self, positions: &[usize], cursor: u64, table: &Table<Entry>, budget: &mut Budget) {
+        let is_wanted = |at: &usize| positions.binary_search(at).is_ok();
         let next = table.scan_until(cursor, |entry| {
-            budget.spend(
-                LOOK_NS + self.put(hash(entry.key()), entry, |at| positions.binary_search(at).is_ok()),
-            );
-            budget.is_spent()
+            budget.spend(LOOK_NS);
+            if self.schemas.covering(entry.key()).any(|at| is_wanted(&at)) {
+                budget.spend(self.put_promptly(hash(entry.key()), table, is_wanted));
+            }
+            budget.is_spent() || self.kept.room.is_used_up()
         });
         budget.spend(positions.len() * LOOK_NS);
         for position in positions {
@@ -264,37 +392,85 @@ impl Indexes {
     }
 }
 
+/// Each entry whose key has the hash `h`, with the position of each index that covers it.
+fn tasks<'t>(schemas: &Schemas, table: &'t Table<Entry>, h: u32) -> SmallVec<[(&'t Entry, usize); 4]> {
+    let mut entries = SmallVec::<[&Entry; 2]>::from_iter(table.with_hash(h));
+    // Their order in the table changes when that grows.
+    entries.sort_unstable_by_key(|entry| entry.key());
+    entries.into_iter().flat_map(|entry| schemas.covering(entry.key()).map(move |at| (entry, at))).collect()
+}
+
 impl Kept {
     fn add(&mut self, position: usize, index: Box<Index>) {
         self.bytes += index.bytes();
         self.has_sparse |= index.is_sparse();
+        self.has_left_out |= index.left_out.len() > 0;
         self.all.insert(position, index);
     }
 
-    /// Returns the cost in ns.
-    fn put(
+    /// [`Index::go_on`] in the index of a schema.
+    fn go_on(
         &mut self,
         (position, schema): (usize, &Arc<Schema>),
         h: u32,
         entry: &Entry,
-        due_ms: i64,
-    ) -> usize {
-        if !self.all.contains_key(&position) && Content::of(schema, entry, due_ms).is_some() {
-            self.add(position, Box::new(Index::new(schema)));
+        draft: &mut Draft,
+        budget: &mut Budget,
+    ) -> Result<(), Unfinished> {
+        budget.spend(LOOK_NS);
+        if Content::of(schema, entry, draft.due_ms).is_some() && !self.open(position, schema) {
+            return Err(Unfinished::Needs(size_of::<Index>()));
         }
-        self.change(position, |index| index.put(h, entry, due_ms)).unwrap_or(0)
+        self.change(position, |index| index.go_on(h, entry, draft, budget)).unwrap_or(Ok(()))
+    }
+
+    /// Makes sure that there is an index at `position`; false if there is no room for one.
+    fn open(&mut self, position: usize, schema: &Arc<Schema>) -> bool {
+        if !self.all.contains_key(&position) {
+            if self.room.is_used_up() {
+                return false;
+            }
+            self.add(position, Box::new(Index::new(schema)));
+            self.room.free = self.room.free.saturating_sub(size_of::<Index>());
+        }
+        true
+    }
+
+    /// Removes a document that has `needed` too many bytes; false if there is not even the room to remember it.
+    fn leave_out(
+        &mut self,
+        (position, schema): (usize, &Arc<Schema>),
+        h: u32,
+        key: &[u8],
+        needed: usize,
+    ) -> bool {
+        self.change(position, |index| index.remove(h, key));
+        self.has_left_out = true;
+        !self.room.is_used_up()
+            && self.open(position, schema)
+            && self.change(position, |index| index.leave_out(h, key, needed)).is_some()
+    }
+
+    /// The hash of a key that was left out, and for which there seems to be room now.
+    fn worth_another_try(&mut self) -> Option<u32> {
+        let all = self.has_left_out.then(|| self.all.values())?;
+        let smallest = all.filter_map(|index| index.left_out.smallest()).min();
+        self.has_left_out = smallest.is_some();
+        smallest.filter(|(needed, _)| self.room.is_ample_for(*needed)).map(|(_, h)| h)
     }
 
     fn change<R>(&mut self, position: usize, change: impl FnOnce(&mut Index) -> R) -> Option<R> {
         let index = self.all.get_mut(&position)?;
+        let most = self.bytes + self.room.free;
         self.bytes -= index.bytes();
         let result = change(index);
-        if index.len() == 0 && index.failures == 0 {
+        if index.len() == 0 && index.failures == 0 && index.left_out.len() == 0 {
             self.all.remove(&position);
         } else {
             self.bytes += index.bytes();
             self.has_sparse |= index.is_sparse();
         }
+        self.room.free = most.saturating_sub(self.bytes);
         Some(result)
     }
 }

@@ -3,6 +3,8 @@
 //! A posting is one integer: a *token* of 96 bits, then the document's number. The token of a number sorts as the number does.
 //! That of a term has its first eight bytes and its hash, so the terms with a prefix lie together. A longer term has a second
 //! posting for longer prefixes ([`of_long_prefix`]). Postings may thus name too many documents; the values decide.
+//!
+//! A huge value gets no postings, as adding and removing them could not pause. Every lookup names its document instead.
 
 use super::schema::Kind;
 use super::sketch::Sketch;
@@ -30,7 +32,12 @@ pub(crate) enum Value {
 }
 
 impl Value {
-    fn heap_bytes(&self) -> usize {
+    /// The part of its memory for which it would get postings.
+    pub(super) fn posted_bytes(&self) -> usize {
+        if let Value::Vectors(_) = self { 0 } else { self.heap_bytes() }
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Value::Numbers(numbers) if numbers.spilled() => size_of_val(&**numbers),
             Value::Missing | Value::Numbers(_) => 0,
@@ -40,7 +47,7 @@ impl Value {
     }
 
     /// Its tokens, in order.
-    fn tokens(&self) -> SmallVec<[u128; 8]> {
+    fn tokens(&self) -> Tokens {
         let mut all: SmallVec<_> = match self {
             Value::Numbers(numbers) => {
                 numbers.iter().map(|number| u128::from(ordered(*number)) << 64).collect()
@@ -58,6 +65,19 @@ impl Value {
     }
 }
 
+type Tokens = SmallVec<[u128; 4]>;
+
+/// A new value for a document, whose memory is known before the column takes it.
+pub(super) struct Replacement {
+    value: Value,
+    is_posted: bool,
+    before: Tokens,
+    after: Tokens,
+    /// The bytes that the column gains, and those that it loses.
+    pub(super) taken: usize,
+    pub(super) freed: usize,
+}
+
 #[derive(Default)]
 pub(super) struct Column {
     /// By the number of the document.
@@ -65,6 +85,8 @@ pub(super) struct Column {
     /// Likewise, in a field of vectors.
     sketches: Vec<Option<Sketch>>,
     postings: BTreeSet<u128>,
+    /// The documents whose values have none.
+    unposted: BTreeSet<u32>,
     heap_bytes: usize,
 }
 
@@ -79,34 +101,60 @@ impl Column {
         self.sketches[number as usize].as_ref()
     }
 
-    /// Replaces the value of a document in a field of this `kind`; returns the cost in ns, including that of reading it.
-    pub(super) fn set(&mut self, kind: &Kind, number: u32, value: Value) -> usize {
-        if self.values.len() <= number as usize {
-            self.values.resize_with(number as usize + 1, || Value::Missing);
-            if let Kind::Vector(..) = kind {
-                self.sketches.resize_with(self.values.len(), || None);
-            }
+    /// The bytes that a document takes in a field of this `kind` even if it has no value.
+    pub(super) fn slot_bytes(kind: &Kind) -> usize {
+        size_of::<Value>() + if let Kind::Vector(..) = kind { size_of::<Sketch>() } else { 0 }
+    }
+
+    /// Makes room for one more document.
+    pub(super) fn push(&mut self, kind: &Kind) {
+        self.values.push(Value::Missing);
+        if let Kind::Vector(..) = kind {
+            self.sketches.push(None);
         }
-        let (old, mut changed) = (&mut self.values[number as usize], 1);
-        if *old != value {
-            let (before, after) = (old.tokens(), value.tokens());
-            for token in difference(&before, &after) {
-                changed += usize::from(self.postings.remove(&(token | u128::from(number))));
-            }
-            for token in difference(&after, &before) {
-                changed += usize::from(self.postings.insert(token | u128::from(number)));
-            }
-            self.heap_bytes = self.heap_bytes + value.heap_bytes() - old.heap_bytes();
-            if let Kind::Vector(space, _) = kind {
-                let sketch =
-                    if let Value::Vectors(vectors) = &value { Sketch::of(*space, vectors) } else { None };
-                self.heap_bytes += sketch.as_ref().map_or(0, Sketch::bytes);
-                self.heap_bytes -= std::mem::replace(&mut self.sketches[number as usize], sketch)
-                    .map_or(0, |old| old.bytes());
-            }
-            *old = value;
+    }
+
+    /// The bytes of a document's value, if that has postings.
+    pub(super) fn posted_bytes(&self, number: u32) -> usize {
+        if self.unposted.contains(&number) { 0 } else { self.get(number).posted_bytes() }
+    }
+
+    /// Prepares a new `value` for a document, which may have an `old` one in a column.
+    pub(super) fn prepare(old: Option<(&Column, u32)>, value: Value, is_posted: bool) -> Replacement {
+        let was_posted = old.is_some_and(|(column, number)| !column.unposted.contains(&number));
+        let old = old.map_or(&Value::Missing, |(column, number)| column.get(number));
+        let measure = |value: &Value, is_posted| {
+            let tokens = if is_posted { value.tokens() } else { Tokens::new() };
+            let sketch = if let Value::Vectors(vectors) = value { vectors.bytes() / 4 } else { 0 };
+            (value.heap_bytes() + sketch + tokens.len() * POSTING_BYTES, tokens)
+        };
+        let ((freed, before), (taken, after)) = (measure(old, was_posted), measure(&value, is_posted));
+        Replacement { value, is_posted, before, after, taken, freed }
+    }
+
+    /// Replaces the value of a document in a field of this `kind`; returns the cost of removing the old one, in ns.
+    pub(super) fn set(&mut self, kind: &Kind, number: u32, replacement: Replacement) -> usize {
+        let Replacement { value, is_posted, before, after, .. } = replacement;
+        for token in difference(&before, &after) {
+            self.postings.remove(&(token | u128::from(number)));
         }
-        changed * POSTING_NS + 4 * old.heap_bytes()
+        self.postings.extend(difference(&after, &before).map(|token| token | u128::from(number)));
+        if is_posted {
+            self.unposted.remove(&number);
+        } else {
+            self.unposted.insert(number);
+        }
+        let old = &mut self.values[number as usize];
+        self.heap_bytes = self.heap_bytes + value.heap_bytes() - old.heap_bytes();
+        if let Kind::Vector(space, _) = kind {
+            let sketch =
+                if let Value::Vectors(vectors) = &value { Sketch::of(*space, vectors) } else { None };
+            self.heap_bytes += sketch.as_ref().map_or(0, Sketch::bytes);
+            self.heap_bytes -=
+                std::mem::replace(&mut self.sketches[number as usize], sketch).map_or(0, |old| old.bytes());
+        }
+        *old = value;
+        (1 + before.len()) * POSTING_NS
     }
 
     /// The documents of these `postings`. One may come several times.
@@ -115,6 +163,7 @@ impl Column {
             .range(postings.start()..)
             .take_while(|posting| *posting <= postings.end())
             .map(|posting| *posting as u32)
+            .chain(self.unposted.iter().copied())
     }
 
     pub(super) fn postings(&self) -> usize {

@@ -1,21 +1,25 @@
 //! Reads the fields of a hash or a JSON document: for an index, and for the reply to a search.
 
 use super::Value;
+use super::draft::Unfinished;
 use super::schema::{Field, Kind, Schema, Source, Storage};
-use super::terms::Terms;
+use super::terms::Strings;
 use super::vector::Space;
 use crate::store::budget::Budget;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::hash::Hash;
-use crate::store::types::json::{self, Json, Node};
+use crate::store::types::json::{self, Json, Node, PathError, VISIT_NS};
 use crate::store::types::listpack::Element;
 use crate::store::value::Object;
 use crate::text::number::parse_f64;
+use smallvec::SmallVec;
 use std::borrow::Cow;
 
-/// The time that it takes to find a field, and for each value that a path visits.
+/// The time that it takes to find a field, and to read an element of a vector.
 const FIELD_NS: usize = 200;
-const VISIT_NS: usize = 20;
+const ELEMENT_NS: usize = 16;
+/// The memory for an element while its vector is made.
+const ELEMENT_BYTES: usize = 12;
 
 /// The value of a key that an index covers.
 #[derive(Clone, Copy)]
@@ -30,8 +34,18 @@ pub(crate) enum Selected<'a> {
     Nothing,
     Bytes(Cow<'a, [u8]>),
     /// At least one.
-    Nodes(Vec<Node<'a>>),
+    Nodes(SmallVec<[Node<'a>; 1]>),
 }
+
+/// What it has for a [`Field`].
+pub(super) enum Input<'a> {
+    Value(Value),
+    /// They are yet to be split into terms.
+    Strings(Strings<'a>),
+}
+
+/// Is asked before so many bytes are allocated.
+type Take<'t> = &'t mut dyn FnMut(usize) -> Result<(), Unfinished>;
 
 impl<'a> Content<'a> {
     /// The content of `entry` at the Unix time `due_ms`, if it has the type that `schema` is for.
@@ -47,8 +61,13 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// What it has at `source`. A path may be too expensive for it.
-    pub(crate) fn select(self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, String> {
+    /// What it has at `source`. Its `paths` have a common budget, which the first one makes.
+    pub(crate) fn select(
+        self,
+        source: &Source,
+        paths: &mut Option<json::Budget>,
+        budget: &mut Budget,
+    ) -> Result<Selected<'a>, PathError> {
         budget.spend(FIELD_NS);
         Ok(match (self, &source.path) {
             (Content::Hash(hash, due_ms), _) => match hash.stored(&source.text) {
@@ -59,11 +78,16 @@ impl<'a> Content<'a> {
                 }
             },
             (Content::Json(json), Some(path)) => {
-                let mut visits = json::Budget::of(json);
-                let allowed = visits.left();
-                let selected = path.select(json, &mut visits);
-                budget.spend((allowed - visits.left()) * VISIT_NS);
-                let nodes = selected.map_err(|error| error.to_string())?;
+                let visits = paths.get_or_insert_with(|| json::Budget::of(json));
+                visits.rest();
+                let before = visits.spent();
+                // Matches are copied or printed next, which counts too: a large one may come many times.
+                let selected = path.select(json, visits).and_then(|nodes| {
+                    let further: usize = nodes.iter().skip(1).map(|node| node.weight()).sum();
+                    visits.spend(further / 8).map(|()| nodes)
+                });
+                budget.spend((visits.spent() - before) * VISIT_NS);
+                let nodes = selected?;
                 if nodes.is_empty() { Selected::Nothing } else { Selected::Nodes(nodes) }
             }
             (Content::Json(_), None) => Selected::Nothing,
@@ -93,22 +117,42 @@ impl<'a> Content<'a> {
         times.filter(|at_ms| *at_ms > due_ms).min()
     }
 
-    /// Its value for each field of `schema`, or why it does not fit that. `old` gives those that it had.
-    pub(super) fn values<'v>(
+    /// Whether it is left out of an index although there is the time and the memory to read it.
+    pub(crate) fn is_misfit(self, schema: &Schema, budget: &mut Budget) -> bool {
+        let take =
+            &mut |bytes| if crate::memory::has_room(bytes) { Ok(()) } else { Err(Unfinished::Needs(bytes)) };
+        let paths = &mut None;
+        schema.fields.iter().any(|field| {
+            !budget.is_overdrawn()
+                && matches!(self.input(schema, field, paths, budget, take), Err(Unfinished::Misfit(_)))
+        })
+    }
+
+    /// Reads a `field` of `schema`.
+    pub(super) fn input(
         self,
         schema: &Schema,
-        old: impl Fn(usize) -> &'v Value,
+        field: &Field,
+        paths: &mut Option<json::Budget>,
         budget: &mut Budget,
-    ) -> Result<Vec<Value>, String> {
-        let value = |(number, field): (usize, &Field)| {
-            let value = match self.select(&field.source, budget)? {
-                Selected::Nothing => Some(Value::Missing),
-                Selected::Bytes(bytes) => of_bytes(schema, field, old(number), &bytes),
-                Selected::Nodes(nodes) => of_nodes(schema, field, old(number), nodes),
-            };
-            value.ok_or_else(|| misfit(schema, field))
+        take: Take,
+    ) -> Result<Input<'a>, Unfinished> {
+        let input = match self.select(&field.source, paths, budget) {
+            Err(error) => return Err(Unfinished::Misfit(error.to_string())),
+            Ok(Selected::Nothing) => Some(Input::Value(Value::Missing)),
+            Ok(Selected::Bytes(bytes)) => of_bytes(field, bytes, budget, take)?,
+            Ok(Selected::Nodes(nodes)) => match (&*nodes, &field.kind) {
+                ([only], Kind::Text | Kind::Tag(_) | Kind::Numeric) if only.kind() == json::Kind::Array => {
+                    of_nodes(field, only.elements(), budget, take)?
+                }
+                _ => {
+                    // They are allocated already, but belong to what the document needs.
+                    take(nodes.capacity() * size_of::<Node>())?;
+                    of_nodes(field, nodes.iter().copied(), budget, take)?
+                }
+            },
         };
-        schema.fields.iter().enumerate().map(value).collect()
+        input.ok_or_else(|| Unfinished::Misfit(misfit(schema, field)))
     }
 }
 
@@ -133,62 +177,89 @@ fn misfit(schema: &Schema, field: &Field) -> String {
             format!("an array of {} numbers of its type", space.dimensions)
         }
     };
-    format!("the field `{}` is not {wanted}", field.name.escape_ascii())
+    format!("the field `{}` is not {wanted}", field.name[..field.name.len().min(256)].escape_ascii())
 }
 
-fn of_bytes(schema: &Schema, field: &Field, old: &Value, bytes: &[u8]) -> Option<Value> {
-    match field.kind {
-        Kind::Text | Kind::Tag(_) => Some(of_strings(schema, field, old, &[bytes])),
-        Kind::Numeric => parse_f64(bytes).map(|number| Value::Numbers([number].into())),
-        Kind::Vector(space, _) => space.decode(bytes).map(Value::Vectors),
-    }
-}
-
-fn of_strings(schema: &Schema, field: &Field, old: &Value, strings: &[&[u8]]) -> Value {
-    let (strings, options) = (if field.options.is_unindexed { &[] } else { strings }, &field.options);
-    Value::Terms(match field.kind {
-        _ if let Value::Terms(old) = old
-            && old.are_of(strings) =>
-        {
-            old.clone()
+/// `None` if they do not fit the `field`.
+fn of_bytes<'a>(
+    field: &Field,
+    bytes: Cow<'a, [u8]>,
+    budget: &mut Budget,
+    take: Take,
+) -> Result<Option<Input<'a>>, Unfinished> {
+    Ok(match field.kind {
+        Kind::Text | Kind::Tag(_) if field.options.is_unindexed => Some(Input::Strings(Strings::default())),
+        Kind::Text | Kind::Tag(_) => Some(Input::Strings(Strings::one(bytes))),
+        Kind::Numeric => {
+            budget.spend(bytes.len());
+            parse_f64(&bytes).map(|number| Input::Value(Value::Numbers([number].into())))
         }
-        Kind::Tag(separator) => Terms::of_tags(strings, separator, options.keeps_case, options.keeps_empty),
-        _ => Terms::of_texts(strings, &schema.stop_words, options.keeps_empty),
+        Kind::Vector(space, _) if bytes.len() != space.blob_bytes() => None,
+        Kind::Vector(space, _) => {
+            take(space.dimensions * ELEMENT_BYTES)?;
+            budget.spend(space.dimensions * ELEMENT_NS);
+            space.decode(&bytes).map(|vectors| Input::Value(Value::Vectors(vectors)))
+        }
     })
 }
 
-fn of_nodes<'a>(schema: &Schema, field: &Field, old: &Value, mut nodes: Vec<Node<'a>>) -> Option<Value> {
-    if let ([only], Kind::Text | Kind::Tag(_) | Kind::Numeric) = (&*nodes, &field.kind)
-        && only.kind() == json::Kind::Array
-    {
-        nodes = only.elements().collect();
+/// `None` if they do not fit the `field`.
+fn of_nodes<'a>(
+    field: &Field,
+    nodes: impl ExactSizeIterator<Item = Node<'a>> + Clone,
+    budget: &mut Budget,
+    take: Take,
+) -> Result<Option<Input<'a>>, Unfinished> {
+    budget.spend(2 * nodes.len() * VISIT_NS);
+    let nodes = nodes.filter(|node| node.kind() != json::Kind::Null);
+    // A path may select a large value many times, so all is measured before any is copied.
+    let (mut count, mut len, mut longest) = (0, 0, 0);
+    for node in nodes.clone() {
+        let own = match (&field.kind, node.kind()) {
+            (Kind::Text | Kind::Tag(_), json::Kind::String) => node.len(),
+            (Kind::Tag(_), json::Kind::Boolean) => "false".len(),
+            (Kind::Numeric, json::Kind::Integer | json::Kind::Float) => 1,
+            (Kind::Vector(space, _), json::Kind::Array) if node.len() == space.dimensions => node.len(),
+            _ => return Ok(None),
+        };
+        (count, len, longest) = (count + 1, len + own, own.max(longest));
     }
-    nodes.retain(|node| node.kind() != json::Kind::Null);
-    let string = |node: &Node<'a>| match (node.as_bool(), &field.kind) {
-        (Some(flag), Kind::Tag(_)) => Some(flag.to_string().into()),
-        _ => node.as_str(),
-    };
-    match field.kind {
+    Ok(match field.kind {
         // A null is not missing, and matches nothing.
-        _ if nodes.is_empty() => Some(Value::Numbers(Default::default())),
-        Kind::Numeric => nodes.iter().map(|node| node.as_f64()).collect::<Option<_>>().map(Value::Numbers),
-        Kind::Vector(space, _) => of_arrays(space, &nodes),
-        Kind::Text | Kind::Tag(_) => {
-            let strings: Vec<Cow<str>> = nodes.iter().map(string).collect::<Option<_>>()?;
-            Some(of_strings(schema, field, old, &Vec::from_iter(strings.iter().map(|text| text.as_bytes()))))
+        _ if count == 0 => Some(Input::Value(Value::Numbers(Default::default()))),
+        Kind::Numeric => {
+            take(count * size_of::<f64>())?;
+            let mut numbers = SmallVec::with_capacity(count);
+            numbers.extend(nodes.filter_map(Node::as_f64));
+            Some(Input::Value(Value::Numbers(numbers)))
         }
-    }
+        Kind::Vector(space, _) => {
+            take(len * ELEMENT_BYTES)?;
+            budget.spend(len * (ELEMENT_NS + VISIT_NS));
+            of_arrays(space, nodes, len).map(Input::Value)
+        }
+        Kind::Text | Kind::Tag(_) if field.options.is_unindexed => Some(Input::Strings(Strings::default())),
+        Kind::Text | Kind::Tag(_) => {
+            let word = |node: Node| if node.as_bool() == Some(true) { "true" } else { "false" };
+            let mut all = nodes.map(|node| node.as_bytes().unwrap_or_else(|| word(node).as_bytes().into()));
+            budget.spend(len / 2);
+            if count == 1 {
+                take(len)?;
+                return Ok(all.next().map(|only| Input::Strings(Strings::one(only))));
+            }
+            take(len + longest + count * size_of::<usize>())?;
+            let mut strings = Strings::with_capacity(count, len);
+            all.for_each(|string| strings.push(&string));
+            Some(Input::Strings(strings))
+        }
+    })
 }
 
-fn of_arrays(space: Space, arrays: &[Node]) -> Option<Value> {
-    let mut numbers = Vec::with_capacity(space.dimensions);
-    for (array, count) in arrays.iter().zip(1..) {
-        for element in array.elements().take(space.dimensions + 1) {
-            numbers.push(space.element.round(element.as_f64()?)?);
-        }
-        if array.kind() != json::Kind::Array || numbers.len() != count * space.dimensions {
-            return None;
-        }
+/// The vectors of `arrays` that have `len` elements in all.
+fn of_arrays<'a>(space: Space, arrays: impl Iterator<Item = Node<'a>>, len: usize) -> Option<Value> {
+    let mut numbers = Vec::with_capacity(len);
+    for element in arrays.flat_map(Node::elements) {
+        numbers.push(space.element.round(element.as_f64()?)?);
     }
     Some(Value::Vectors(space.vectors(numbers)))
 }

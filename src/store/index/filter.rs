@@ -75,10 +75,9 @@ impl Filter {
             if let Value::Terms(terms) = index.value(*field, number) { Some(terms) } else { None }
         };
         match self {
-            Filter::Tags(field, tags) => terms_of(field).is_some_and(|terms| {
-                budget.allows(TRY_NS + 2 * terms.as_bytes().len())
-                    && terms.iter().any(|tag| tags.contains(tag))
-            }),
+            Filter::Tags(field, tags) => {
+                terms_of(field).is_some_and(|terms| budget.allows(TRY_NS) && terms.have_any(tags, budget))
+            }
             Filter::Terms(fields, pattern) => {
                 budget.allows(fields.len() * MISS_NS)
                     && fields

@@ -14,16 +14,16 @@ mod vectors;
 
 use super::filter::Filter;
 use super::schema::{self, Schema};
-use super::terms::{Pattern, each_word, normalized};
+use super::terms::{Pattern, Terms, normalized};
 use super::vector::Target;
 use super::words::{shown, unsupported};
-use crate::ordered::ColdSort;
-use std::collections::BTreeMap;
+use crate::ordered::{ColdSort, CollectTree};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokens::{Kind, Token};
 
 /// The most that a query may take together with the parameters in it.
-const MAX_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BYTES: usize = 1 << 20;
 const MAX_DEPTH: usize = 128;
 
 const NOT_EMPTY: &str =
@@ -58,10 +58,12 @@ impl Query {
     /// The query in `text`, or the error to answer with.
     pub(crate) fn parse(schema: &Schema, text: &[u8], context: &Context) -> Result<Query, String> {
         let room = MAX_BYTES.checked_sub(text.len()).ok_or_else(too_long)?;
+        let in_fields: BTreeSet<_> =
+            context.in_fields.iter().filter_map(|name| Some(schema.field(name)?.0)).collect_tree();
         let is_searched = |number: &usize| {
             let field = &schema.fields[*number];
             matches!(field.kind, schema::Kind::Text)
-                && (context.in_fields.is_empty() || context.in_fields.contains(&&*field.name))
+                && (context.in_fields.is_empty() || in_fields.contains(number))
         };
         let (tokens, scope) =
             (tokens::split(text, context.dialect), (0..schema.fields.len()).filter(is_searched).collect());
@@ -182,7 +184,7 @@ impl<'a> Parser<'a> {
             return Err(NOT_EMPTY.into());
         }
         if token.kind == Kind::Quoted && !text.is_empty() {
-            each_word(token.text, &self.schema.stop_words, |word| words.push(word.to_vec()));
+            words.extend(Terms::of_text(token.text, &self.schema.stop_words).iter().map(Vec::from));
         } else {
             words.push(normalized(&text, false));
         }

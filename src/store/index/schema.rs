@@ -4,11 +4,15 @@ use super::terms::{STOP_WORDS, normalized};
 use super::vector::{Element, Metric, Space};
 use super::words::{Words, bad_operand, keyword, shown, unsupported};
 use crate::ordered::CollectTree;
-use crate::store::types::json::Path;
+use crate::store::types::json::{self, Path, PathError};
+use hashbrown::HashMap;
 use std::collections::BTreeSet;
 
 const MAX_FIELDS: usize = 1024;
 const MAX_DIMENSIONS: usize = 65_536;
+/// The memory of any schema, mostly for its scan in each partition; and that for each word of its definition.
+const BASE_BYTES: usize = 12 << 10;
+const WORD_BYTES: usize = 160;
 
 pub(crate) struct Schema {
     pub(crate) name: Vec<u8>,
@@ -24,6 +28,10 @@ pub(crate) struct Schema {
     /// Options that only save memory in Redis.
     pub(crate) hints: Vec<String>,
     pub(crate) fields: Vec<Field>,
+    /// Their numbers, by name.
+    numbers: HashMap<Vec<u8>, usize>,
+    /// About the most memory that a node takes for it, without documents.
+    pub(crate) bytes: usize,
 }
 
 /// The type of the keys that an index covers.
@@ -106,14 +114,17 @@ impl Schema {
             names_stop_words: false,
             hints: Vec::new(),
             fields: Vec::new(),
+            numbers: HashMap::new(),
+            bytes: BASE_BYTES + WORD_BYTES * words.len() + 8 * encoded.len(),
         };
         let all = Vec::from_iter(words.iter().map(Vec::as_slice));
         let mut left = Words(&all);
         while !left.take("SCHEMA") {
             schema.read_option(&mut left)?;
         }
+        let paths = &mut json::Budget::of_read();
         while let Some(source) = left.next() {
-            schema.read_field(source, &mut left)?;
+            schema.read_field(source, &mut left, paths)?;
         }
         if schema.fields.is_empty() {
             return Err("SEARCH_PARSE_ARGS Fields arguments are missing".into());
@@ -121,12 +132,12 @@ impl Schema {
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Vec::new());
         }
-        Ok(Schema { words, ..schema })
+        Ok(Schema { words, bytes: schema.bytes + paths.parsed_bytes(), ..schema })
     }
 
     /// The field with this `name`, and its number.
     pub(crate) fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
-        self.fields.iter().enumerate().find(|(_, field)| field.name == name)
+        self.numbers.get(name).map(|number| (*number, &self.fields[*number]))
     }
 
     fn read_option(&mut self, words: &mut Words) -> Result<(), String> {
@@ -163,7 +174,12 @@ impl Schema {
         Ok(())
     }
 
-    fn read_field(&mut self, source: &[u8], words: &mut Words) -> Result<(), String> {
+    fn read_field(
+        &mut self,
+        source: &[u8],
+        words: &mut Words,
+        paths: &mut json::Budget,
+    ) -> Result<(), String> {
         let name = if words.take("AS") { words.operand("AS")? } else { source };
         let told = shown(name);
         if self.field(name).is_some() {
@@ -181,10 +197,14 @@ impl Schema {
             Some(_) => return Err(format!("SEARCH_PARSE_ARGS Invalid field type for field `{told}`")),
             None => return Err(format!("SEARCH_PARSE_ARGS Field `{told}` does not have a type")),
         };
-        let path = (self.storage == Storage::Json).then(|| Path::parse(source)).transpose();
-        let path = path.map_err(|_| {
-            format!("SEARCH_PARSE_ARGS Invalid JSONPath '{}' in attribute '{told}'", shown(source))
+        let path = (self.storage == Storage::Json).then(|| Path::parse_within(source, paths)).transpose();
+        let path = path.map_err(|error| match error {
+            PathError::TooCostly | PathError::NoMemory => {
+                "SEARCH_LIMIT_OVER The paths of the schema need too much memory".into()
+            }
+            _ => format!("SEARCH_PARSE_ARGS Invalid JSONPath '{}' in attribute '{told}'", shown(source)),
         })?;
+        self.bytes += path.as_ref().map_or(0, |_| source.len() * Path::BYTES_PER_BYTE);
         let mut field = Field {
             name: name.to_vec(),
             source: Source { text: source.to_vec(), path },
@@ -195,6 +215,7 @@ impl Schema {
         let is_kept_as_it_is =
             self.storage == Storage::Json || field.options.keeps_case || matches!(field.kind, Kind::Numeric);
         field.options.is_unnormalized |= field.options.is_sortable && is_kept_as_it_is;
+        self.numbers.insert(name.to_vec(), self.fields.len());
         self.fields.push(field);
         Ok(())
     }

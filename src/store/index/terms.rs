@@ -4,63 +4,54 @@
 //! found by one search for a substring.
 
 use super::column;
+use super::schema::{Field, Kind, Schema};
+use crate::store::budget::Budget;
 use crate::store::defrag::Mover;
 use crate::text::glob::glob_match;
+use smallvec::{SmallVec, smallvec};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 const BOUNDARY: u8 = 0;
+/// UTF-8's overlong zero, which valid text never has.
+const ZERO: &[u8] = b"\xc0\x80";
 /// A term between the texts of one field, so that no phrase spans two. It is no word.
 const GAP: &[u8] = b"\x01";
+/// So many bytes are split between two looks at the budget, and each takes this time.
+const CHUNK_BYTES: usize = 16 << 10;
+const BYTE_NS: usize = 15;
+/// No query can spell a longer term. Only its ASCII letters are put in lower case, which takes no copy and little time.
+const MAX_NORMALIZED_BYTES: usize = 1 << 20;
 
 /// The words that an index leaves out unless it names its own.
 pub(super) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on or such that the their then there \
                                      these they this to was will with";
 
 /// The terms of one document in one field.
-#[derive(Clone, PartialEq)]
+#[derive(PartialEq)]
 pub(crate) struct Terms {
     bytes: Box<[u8]>,
-    /// The [`digest`] of the strings that they were made of.
-    source: u64,
+    /// The [digest](Strings::digest) of the strings that they were made of.
+    pub(super) source: u64,
 }
 
 impl Terms {
-    /// The words of `texts`. With `keeps_empty`, an empty text is a term.
-    pub(super) fn of_texts(texts: &[&[u8]], stop_words: &BTreeSet<Vec<u8>>, keeps_empty: bool) -> Terms {
-        let mut all = vec![BOUNDARY];
-        for (nth, text) in texts.iter().enumerate() {
-            if nth > 0 {
-                push(&mut all, GAP);
-            }
-            if text.is_empty() && keeps_empty {
-                push(&mut all, b"");
-            }
-            each_word(text, stop_words, |word| push(&mut all, word));
-        }
-        Terms { bytes: all.into(), source: digest(texts) }
+    /// The words of a `text` in lower case.
+    pub(super) fn of_text(text: &[u8], stop_words: &BTreeSet<Vec<u8>>) -> Terms {
+        let mut splitter = Splitter::new(0, text.len() + 2);
+        splitter.add_text(text, stop_words);
+        splitter.end_word(stop_words);
+        splitter.finish()
     }
 
-    /// The tags in `values`, which a `separator` splits. Spaces around these parts do not count.
-    pub(super) fn of_tags(
-        values: &[&[u8]],
-        separator: Option<u8>,
-        keeps_case: bool,
-        keeps_empty: bool,
-    ) -> Terms {
-        let mut all = vec![BOUNDARY];
-        let parts = values.iter().flat_map(|value| value.split(|byte| Some(*byte) == separator));
-        for part in parts.map(|part| if separator.is_some() { part.trim_ascii() } else { part }) {
-            if keeps_empty || !part.is_empty() {
-                push(&mut all, &normalized(part, keeps_case));
-            }
+    /// Whether any of these `terms` is among them. The answer means nothing if the `budget` is overdrawn then.
+    pub(super) fn have_any(&self, terms: &BTreeSet<Vec<u8>>, budget: &mut Budget) -> bool {
+        if self.bytes.len() < CHUNK_BYTES || terms.len() > 16 {
+            return budget.allows(2 * self.bytes.len()) && self.iter().any(|term| terms.contains(term));
         }
-        Terms { bytes: all.into(), source: digest(values) }
-    }
-
-    /// Whether they were made of these `strings`. That is far quicker to find out than to make them again.
-    pub(super) fn are_of(&self, strings: &[&[u8]]) -> bool {
-        self.source == digest(strings)
+        let mut patterns = terms.iter().map(|term| Pattern::affix(term, (false, false)));
+        patterns.any(|pattern| budget.allows(pattern.cost_ns(self)) && pattern.is_in(self))
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
@@ -76,13 +67,177 @@ impl Terms {
     }
 }
 
-fn digest(strings: &[&[u8]]) -> u64 {
-    strings.iter().fold(0, |seed, string| xxhash_rust::xxh3::xxh3_64_with_seed(string, seed))
+/// The strings that a document has for a field.
+#[derive(Default)]
+pub(super) struct Strings<'a> {
+    /// One after the other.
+    bytes: Cow<'a, [u8]>,
+    ends: SmallVec<[usize; 1]>,
 }
 
-fn push(all: &mut Vec<u8>, term: &[u8]) {
-    all.extend_from_slice(term);
-    all.push(BOUNDARY);
+impl<'a> Strings<'a> {
+    pub(super) fn one(bytes: Cow<'a, [u8]>) -> Strings<'a> {
+        Strings { ends: smallvec![bytes.len()], bytes }
+    }
+
+    pub(super) fn with_capacity(count: usize, bytes: usize) -> Strings<'a> {
+        Strings { bytes: Vec::with_capacity(bytes).into(), ends: SmallVec::with_capacity(count) }
+    }
+
+    pub(super) fn push(&mut self, string: &[u8]) {
+        self.bytes.to_mut().extend_from_slice(string);
+        self.ends.push(self.bytes.len());
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// They themselves, unless they are a part of the document.
+    pub(super) fn if_copied(self) -> Option<Strings<'static>> {
+        let Cow::Owned(bytes) = self.bytes else { return None };
+        Some(Strings { bytes: bytes.into(), ends: self.ends })
+    }
+
+    /// Tells whether terms were made of them, which is far quicker than to make these again.
+    pub(super) fn digest(&self) -> u64 {
+        let add = |(start, seed), end: &usize| {
+            (*end, xxhash_rust::xxh3::xxh3_64_with_seed(&self.bytes[start..*end], seed))
+        };
+        self.ends.iter().fold((0, 0), add).1
+    }
+
+    /// The most bytes that their terms take.
+    pub(super) fn most_term_bytes(&self) -> usize {
+        // A zero gets one byte longer, and so do three capitals whose UTF-8 begins with the other two.
+        let longer = [BOUNDARY, 0xc4, 0xc8].map(|byte| memchr::memchr_iter(byte, &self.bytes).count());
+        1 + self.bytes.len() + 3 * self.ends.len() + longer.iter().sum::<usize>()
+    }
+}
+
+/// Makes the terms of some strings. It can pause anywhere.
+pub(super) struct Splitter {
+    /// The digest of the strings.
+    pub(super) source: u64,
+    /// How many of the strings it has passed, and how many of their bytes.
+    nth: usize,
+    at: usize,
+    /// The terms so far, and where the unfinished one begins.
+    all: Vec<u8>,
+    start: usize,
+    is_escaped: bool,
+}
+
+impl Splitter {
+    pub(super) fn new(source: u64, capacity: usize) -> Splitter {
+        let mut all = Vec::with_capacity(capacity);
+        all.push(BOUNDARY);
+        Splitter { source, nth: 0, at: 0, all, start: 1, is_escaped: false }
+    }
+
+    /// Goes on with the `strings` of a `field`; returns whether it is done.
+    pub(super) fn go_on(
+        &mut self,
+        strings: &Strings,
+        schema: &Schema,
+        field: &Field,
+        budget: &mut Budget,
+    ) -> bool {
+        while let Some(&end) = strings.ends.get(self.nth) {
+            let chunk = &strings.bytes[self.at..end.min(self.at + CHUNK_BYTES)];
+            self.at += chunk.len();
+            let is_end = self.at == end;
+            self.nth += usize::from(is_end);
+            let is_last = self.nth == strings.ends.len();
+            if let Kind::Tag(separator) = field.kind {
+                self.add_tags(chunk, is_end, separator, field);
+            } else {
+                self.add_text(chunk, &schema.stop_words);
+                if is_end {
+                    self.end_word(&schema.stop_words);
+                    self.end_term(chunk.is_empty() && field.options.keeps_empty);
+                    self.all.extend_from_slice(GAP);
+                    self.end_term(!is_last);
+                }
+            }
+            budget.spend((chunk.len() + 2) * BYTE_NS);
+            if budget.is_spent() && !is_last {
+                return false;
+            }
+        }
+        true
+    }
+
+    pub(super) fn finish(self) -> Terms {
+        Terms { bytes: self.all.into(), source: self.source }
+    }
+
+    /// A backslash makes the next character a part of its word.
+    fn add_text(&mut self, text: &[u8], stop_words: &BTreeSet<Vec<u8>>) {
+        for &byte in text {
+            if self.is_escaped {
+                self.is_escaped = false;
+                self.all.extend((!byte.is_ascii_control()).then_some(byte));
+            } else if is_letter(byte) {
+                self.all.push(byte);
+            } else if byte == b'\\' {
+                self.is_escaped = true;
+            } else {
+                self.end_word(stop_words);
+            }
+        }
+    }
+
+    fn end_word(&mut self, stop_words: &BTreeSet<Vec<u8>>) {
+        self.is_escaped = false;
+        if self.all.len() > self.start {
+            self.normalize(false);
+            self.end_term(!stop_words.contains(&self.all[self.start..]));
+        }
+    }
+
+    /// If a `separator` splits the string, spaces around its parts do not count.
+    fn add_tags(&mut self, chunk: &[u8], is_end: bool, separator: Option<u8>, field: &Field) {
+        let mut parts = chunk.split(|byte| Some(*byte) == separator).peekable();
+        while let Some(part) = parts.next() {
+            let is_trimmed = separator.is_some();
+            let is_first = self.all.len() == self.start;
+            self.all.extend_from_slice(if is_trimmed && is_first { part.trim_ascii_start() } else { part });
+            if is_end || parts.peek().is_some() {
+                if is_trimmed {
+                    self.all.truncate(self.start + self.all[self.start..].trim_ascii_end().len());
+                }
+                self.normalize(field.options.keeps_case);
+                self.end_term(field.options.keeps_empty || self.all.len() > self.start);
+            }
+        }
+    }
+
+    /// Makes the unfinished term [`normalized`].
+    fn normalize(&mut self, keeps_case: bool) {
+        let term = &mut self.all[self.start..];
+        let has_zero = term.contains(&BOUNDARY);
+        if term.len() <= MAX_NORMALIZED_BYTES && (has_zero || !term.is_ascii()) {
+            let term = normalized(term, keeps_case);
+            self.all.truncate(self.start);
+            return self.all.extend(term);
+        }
+        if has_zero {
+            term.iter_mut().filter(|byte| **byte == BOUNDARY).for_each(|byte| *byte = ZERO[0]);
+        }
+        if !keeps_case {
+            term.make_ascii_lowercase();
+        }
+    }
+
+    fn end_term(&mut self, is_kept: bool) {
+        if is_kept {
+            self.all.push(BOUNDARY);
+            self.start = self.all.len();
+        } else {
+            self.all.truncate(self.start);
+        }
+    }
 }
 
 /// Whether a byte belongs to a word without being escaped.
@@ -90,37 +245,14 @@ pub(super) fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// Visits the words of `text` in lower case. A backslash makes the next character a part of its word.
-pub(super) fn each_word(text: &[u8], stop_words: &BTreeSet<Vec<u8>>, mut visit: impl FnMut(&[u8])) {
-    let (mut word, mut bytes) = (Vec::new(), text.iter().copied());
-    loop {
-        match bytes.next() {
-            Some(b'\\') => word.extend(bytes.next().filter(|byte| !byte.is_ascii_control())),
-            Some(byte) if is_letter(byte) => word.push(byte),
-            end => {
-                lower(&mut word);
-                if !word.is_empty() && !stop_words.contains(&word) {
-                    visit(&word);
-                }
-                word.clear();
-                if end.is_none() {
-                    return;
-                }
-            }
-        }
-    }
-}
-
 /// The term that stands for a tag, or for a word of a query.
 pub(crate) fn normalized(text: &[u8], keeps_case: bool) -> Vec<u8> {
-    /// UTF-8's overlong zero, which valid text never has.
-    const ZERO: &[u8] = b"\xc0\x80";
     let mut term = text.to_vec();
     if !keeps_case {
         lower(&mut term);
     }
     if term.contains(&BOUNDARY) {
-        Vec::from_iter(term.split(|byte| *byte == BOUNDARY)).join(ZERO)
+        term.chunks(1).flat_map(|byte| if byte == [BOUNDARY] { ZERO } else { byte }).copied().collect()
     } else {
         term
     }

@@ -67,11 +67,11 @@ fn an_index_has_what_the_entries_have_after_any_changes() {
             // A scan that has only begun meets the changes that follow.
             182 => {
                 drop((db.follow_schemas(None, budget), db.follow_schemas(Some(schemas), budget)));
-                _ = db.build_indexes(now_ms, true, budget);
+                _ = db.build_indexes(now_ms, Room::ANY, budget);
             }
             _ => {
                 drop(db.follow_schemas(Some(schemas), budget));
-                while db.update_index(&schema, now_ms, true, &mut Budget::slice()).is_err() {}
+                while db.update_index(&schema, now_ms, Room::ANY, &mut Budget::slice()).is_err() {}
                 let has_tag = |entry: &&Entry| {
                     let ValueRef::Object(Object::Hash(fields)) = entry.value() else { return false };
                     entry.next_expiry().is_none_or(|at_ms| at_ms > now_ms)
@@ -105,7 +105,7 @@ fn a_hash_ends_with_its_last_field_although_none_is_indexed() {
     drop(db.follow_schemas(Some(&Schemas::new(vec![Arc::clone(&schema)])), &mut Budget::slice()));
     db.insert(entry, 0);
     let documents = [5, 15, 25].map(|now_ms| {
-        db.update_index(&schema, now_ms, false, &mut Budget::slice()).unwrap();
+        db.update_index(&schema, now_ms, Room::ANY, &mut Budget::slice()).unwrap();
         db.search_index(&schema).map_or(0, Index::len)
     });
     assert_eq!(documents, [1, 1, 0]);

@@ -7,6 +7,7 @@ use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::id;
 use crate::state::State;
 use crate::state::caches::members;
+use crate::store::index::room::Room;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -126,12 +127,27 @@ impl Scope {
             }
     }
 
-    /// Whether search indexes may be built in it. With nothing to evict they may exceed its limit by a quarter, so that a node which
-    /// was full can build them again after a restart.
-    pub(crate) fn has_room_for_indexes(self, state: &State) -> bool {
-        const HEADROOM_BYTES: usize = 16 << 20;
-        crate::memory::has_room(HEADROOM_BYTES)
-            && (!super::is_stuck(state, self) || self.excess(state) <= self.limit(state) / 4)
+    /// The memory that search indexes may take in it. They may exceed its limit by a quarter, so that a node which was full can build
+    /// them again after a restart. While eviction makes room, that quarter is always there.
+    pub(crate) fn room_for_indexes(self, state: &State) -> Room {
+        let (system, of_node) = (crate::memory::system_limit(), Scope::Shared.limit(state));
+        // Requests need some memory too, even where `maxmemory` leaves little.
+        let reserve = if of_node < system { (system / 8).min((system - of_node) / 2) } else { system / 8 };
+        let (limit, free) = match self.limit(state).min(Room::ANY.free / 2) {
+            0 => (system, Room::ANY.free),
+            limit => {
+                let least = if super::is_stuck(state, self) { 0 } else { limit / 4 };
+                (limit.min(system), (limit + limit / 4).saturating_sub(self.used(state)).max(least))
+            }
+        };
+        Room { free, ceiling: system - reserve, large: limit / 16 }
+    }
+
+    /// Whether it is so far beyond its limit that indexes should wait for eviction.
+    pub(crate) fn awaits_eviction(self, state: &State) -> bool {
+        self.excess(state) > self.limit(state) / 4
+            && !super::is_stuck(state, self)
+            && !state.forbids_eviction()
     }
 
     /// By how many bytes it exceeds its limit, not counting memory that is about to be freed.

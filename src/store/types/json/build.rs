@@ -10,7 +10,6 @@ use super::tree::{Body, Tree};
 use super::{Form, Json, Kind, Node, Number};
 use crate::store::hasher::hash;
 use arrayvec::ArrayVec;
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -247,7 +246,7 @@ impl Builder {
         let repeats =
             |alike: &[Entry]| (1..alike.len()).any(|n| alike[..n].iter().any(|e| name(e) == name(&alike[n])));
         if entries.chunk_by(|a, b| a.0 == b.0).any(repeats) {
-            self.copy_distinct(root)
+            self.copy_distinct(root, entries)
         } else if object.needs_index() {
             self.copy(object.with_names(Arc::new(Names::new(&entries, 0))).root())
         } else {
@@ -262,15 +261,24 @@ impl Builder {
         names.map(hash).any(|hash| seen.contains(&hash) || seen.try_push(hash).is_err())
     }
 
-    fn copy_distinct(&mut self, object: Node) -> Made {
-        let mut last = HashMap::new();
-        for item in object.items() {
-            last.insert(item.name_bytes(), item.value);
+    /// `entries` are the [`sorted_names`] of the `object`.
+    fn copy_distinct(&mut self, object: Node, entries: Vec<Entry>) -> Made {
+        let name = |position: u32| object.item(position as usize).map(Item::name_bytes);
+        // For the first member with each name, the position of the last. A table of the names would take ten times the memory.
+        let (mut lasts, mut firsts) = (vec![u32::MAX; entries.len()], Vec::new());
+        for alike in entries.chunk_by(|a, b| a.0 == b.0) {
+            firsts.clear();
+            for &(_, position) in alike {
+                let first = firsts.iter().copied().find(|first| name(*first) == name(position));
+                firsts.extend(first.is_none().then_some(position));
+                lasts[first.unwrap_or(position) as usize] = position;
+            }
         }
+        drop(entries);
         let mut open = self.open(Kind::Object);
-        for item in object.items() {
-            if let Some(value) = last.remove(&item.name_bytes()) {
-                self.add_copy(&mut open, Item { value, ..item });
+        for ((position, item), last) in (0..).zip(object.items()).zip(lasts) {
+            if let Some(last) = if last == position { Some(item) } else { object.item(last as usize) } {
+                self.add_copy(&mut open, last);
             }
         }
         self.close(open)

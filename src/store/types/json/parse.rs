@@ -12,6 +12,15 @@ const INVALID_ESCAPE: &str = "invalid escape";
 const LONE_SURROGATE: &str = "lone leading surrogate in hex escape";
 
 impl Json {
+    /// About the most memory that it takes to parse `text`.
+    pub(crate) fn parsing_bytes(text: &[u8]) -> usize {
+        let count = |byte| memchr::memchr_iter(byte, text).count();
+        let (members, items) = (count(b':'), count(b',') + count(b'[') + count(b'{'));
+        // A string with escapes is copied first, and an object is made a second time if it repeats a name.
+        let copies = if count(b'\\') > 0 { 3 } else { 1 + usize::from(members > 1) };
+        64 + copies * text.len() + 6 * items + 12 * members
+    }
+
     /// Parses a text that Shoal or another server has saved.
     pub(crate) fn parse(text: &[u8]) -> Result<Json, JsonError> {
         let utf8 =

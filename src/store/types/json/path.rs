@@ -1,25 +1,33 @@
 //! Paths into a document, in Redis's dialect of JSONPath, which is not that of RFC 9535.
 
+mod budget;
 mod filter;
 mod select;
 mod syntax;
 
-pub(crate) use select::Budget;
+pub(crate) use budget::{Budget, VISIT_NS};
 
 use super::{Json, Node};
+use crate::ordered::CollectTree;
 use filter::Filter;
+use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// The maximum length of a path, in bytes.
 const MAX_BYTES: usize = 1 << 20;
 /// How deeply filters and their parentheses may be nested.
 const MAX_NESTING: usize = 32;
+/// The parsing of a path up to this length is not counted.
+const SHORT_BYTES: usize = 1 << 10;
 
 /// A parsed path.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
     steps: Vec<Step>,
     is_legacy: bool,
+    /// Its [`passes`]; none if it is static.
+    passes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +59,7 @@ pub(crate) enum PathError {
     RegexTooLarge,
     /// It has exceeded its [`Budget`].
     TooCostly,
+    NoMemory,
 }
 
 impl fmt::Display for PathError {
@@ -65,22 +74,61 @@ impl fmt::Display for PathError {
             PathError::TooDeep => write!(f, "the path's filters are nested more than {MAX_NESTING} deep"),
             PathError::RegexTooLarge => f.write_str("the path's regular expressions are too large"),
             PathError::TooCostly => f.write_str("the path visits the values of the document too many times"),
+            PathError::NoMemory => f.write_str("the path needs more memory than there is"),
         }
     }
 }
 
+/// An estimate of how often `steps` may go over the same value.
+fn passes(steps: &[Step]) -> usize {
+    /// A value is searched once for each of its ancestors that an earlier `..` has led to.
+    const OF_DESCENDANTS: usize = 4;
+    let of_union = |len: usize, distinct: usize| 1 + len - distinct + len / 16;
+    steps.iter().rev().fold(1, |later: usize, step| match step {
+        Step::Names(names) if names.len() > 1 => {
+            later.saturating_mul(of_union(names.len(), names.iter().collect_tree::<BTreeSet<_>>().len()))
+        }
+        Step::Indexes(indexes) if indexes.len() > 1 => {
+            // One that counts from the end may mean the same element as any other.
+            let distinct: BTreeSet<_> = indexes.iter().filter(|index| **index >= 0).collect_tree();
+            later.saturating_mul(of_union(indexes.len(), distinct.len().max(1)))
+        }
+        Step::Descendants => later.saturating_mul(OF_DESCENDANTS),
+        Step::Filter(filter) => filter.passes().saturating_add(later - 1),
+        _ => later,
+    })
+}
+
+fn are_static(steps: &[Step]) -> bool {
+    steps.iter().all(|step| match step {
+        Step::Names(names) => names.len() == 1,
+        Step::Indexes(indexes) => indexes.len() == 1,
+        _ => false,
+    })
+}
+
 impl Path {
+    /// About the most memory that a byte of a path takes when it is parsed, without regular expressions.
+    pub const BYTES_PER_BYTE: usize = 64;
+
+    /// Parses the only path of a read.
     pub fn parse(text: &[u8]) -> Result<Path, PathError> {
+        Path::parse_within(text, &mut Budget::of_read())
+    }
+
+    pub fn parse_within(text: &[u8], budget: &mut Budget) -> Result<Path, PathError> {
         if text.len() > MAX_BYTES {
             return Err(PathError::TooLong);
+        } else if text.len() > SHORT_BYTES {
+            budget.parse(text.len() * Path::BYTES_PER_BYTE)?;
         }
         let is_legacy = Path::is_legacy_text(text);
         let steps = match str::from_utf8(text).map_err(|_| PathError::NotUtf8)? {
             "$" | "." => Vec::new(),
-            text if !is_legacy => syntax::parse(text)?,
-            text => syntax::parse(&["$.", text.strip_prefix('.').unwrap_or(text)].concat())?,
+            text if !is_legacy => syntax::parse(text, budget)?,
+            text => syntax::parse(&["$.", text.strip_prefix('.').unwrap_or(text)].concat(), budget)?,
         };
-        Ok(Path { steps, is_legacy })
+        Ok(Path { passes: if are_static(&steps) { 0 } else { passes(&steps) }, steps, is_legacy })
     }
 
     /// Whether `text` is a legacy path, valid or not.
@@ -95,11 +143,7 @@ impl Path {
 
     /// Whether each step is one name or one index, so that there is at most one match.
     pub fn is_static(&self) -> bool {
-        self.steps.iter().all(|step| match step {
-            Step::Names(names) => names.len() == 1,
-            Step::Indexes(indexes) => indexes.len() == 1,
-            _ => false,
-        })
+        are_static(&self.steps)
     }
 
     /// The path of the parent and the last name, if the path ends with one.
@@ -109,13 +153,13 @@ impl Path {
     }
 
     /// The matches, in order.
-    pub fn select<'a>(&self, document: &'a Json, budget: &mut Budget) -> Result<Vec<Node<'a>>, PathError> {
-        let mut matches = Vec::new();
-        self.visit(document, budget, |node, _| {
-            matches.push(node);
-            true
-        })?;
-        Ok(matches)
+    pub fn select<'a>(
+        &self,
+        document: &'a Json,
+        budget: &mut Budget,
+    ) -> Result<SmallVec<[Node<'a>; 1]>, PathError> {
+        let root = document.root();
+        budget.apply(self, document, |budget| select::Search::new(root, budget).collect(&self.steps, root))
     }
 
     /// Visits the matches in order, each with its place (see [`Draft`](super::Draft)), while `visit` returns true.
@@ -126,6 +170,8 @@ impl Path {
         mut visit: impl FnMut(Node<'a>, &[usize]) -> bool,
     ) -> Result<(), PathError> {
         let root = document.root();
-        select::Search::new(root, budget).run(&self.steps, root, &mut visit)
+        budget.apply(self, document, |budget| {
+            select::Search::new(root, budget).run(&self.steps, root, &mut visit)
+        })
     }
 }

@@ -338,7 +338,7 @@ fn paths_have_limits() {
     ] {
         let budget = &mut Budget::of(&deep);
         // Most of it, to save time.
-        budget.spend(9_900_000).unwrap();
+        budget.spend(4_900_000).unwrap();
         assert_eq!(
             Path::parse(path.as_bytes()).and_then(|path| path.visit(&deep, budget, |_, _| true)),
             Err(error)

@@ -1,11 +1,12 @@
 //! The conditions of `[?(...)]`. An operand may have many values; a comparison holds if it does for any pair of them.
 
-use super::select::{Budget, Search};
-use super::{PathError, Step};
+use super::select::Search;
+use super::{Budget, PathError, Step, VISIT_NS, are_static, passes};
 use crate::store::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
 use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
+use std::time::Instant;
 
 /// The sizes of compiled regular expressions that are told apart, in bytes. The last is the limit.
 const PATTERN_SIZES: [usize; 5] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
@@ -53,6 +54,23 @@ fn any<T>(items: &[T], mut holds: impl FnMut(&T) -> Result<bool, PathError>) -> 
 }
 
 impl Filter {
+    /// The [`passes`] over the items that it is applied to.
+    pub fn passes(&self) -> usize {
+        match self {
+            Filter::AnyOfAll(groups) => {
+                groups.iter().flatten().map(Filter::passes).fold(0, usize::saturating_add)
+            }
+            // These look at the same values for each item, or at all pairs.
+            Filter::Matches(Term::Root(_) | Term::Literal(_), _)
+            | Filter::Compare(Term::Root(_), _, Term::Root(_)) => usize::MAX,
+            Filter::Compare(Term::Current(a), _, Term::Current(b)) if !are_static(a) && !are_static(b) => {
+                usize::MAX
+            }
+            Filter::Exists(term) | Filter::Matches(term, _) => term.passes(),
+            Filter::Compare(left, _, right) => left.passes().max(right.passes()),
+        }
+    }
+
     pub fn holds<'a>(&self, current: Node<'a>, search: &mut Search<'a, '_>) -> Result<bool, PathError> {
         search.budget.spend(1)?;
         // Operands count as matches for as long as they take memory.
@@ -80,6 +98,14 @@ impl Filter {
 }
 
 impl Term {
+    fn passes(&self) -> usize {
+        match self {
+            Term::Current(steps) => passes(steps),
+            Term::Root(steps) if !are_static(steps) => usize::MAX,
+            Term::Root(_) | Term::Literal(_) => 1,
+        }
+    }
+
     fn values<'t, 'a: 't>(
         &'t self,
         current: Node<'a>,
@@ -90,12 +116,7 @@ impl Term {
             Term::Current(steps) => (steps, current),
             Term::Root(steps) => (steps, search.root),
         };
-        let mut values = SmallVec::<[Node<'t>; 1]>::new();
-        search.run(steps, from, &mut |value, _| {
-            values.push(value);
-            true
-        })?;
-        Ok(values)
+        search.collect(steps, from)
     }
 }
 
@@ -161,7 +182,16 @@ impl Pattern {
 
     fn matches(&self, value: Node, budget: &mut Budget) -> Result<bool, PathError> {
         let (Some(regex), Some(string)) = (&self.regex, value.as_str()) else { return Ok(false) };
-        budget.spend((1 + string.len()) * (self.bytes >> 10))?;
-        Ok(regex.is_match(&string))
+        let worst = (1 + string.len()) * (self.bytes >> 10);
+        if self.bytes == PATTERN_SIZES[0] {
+            return budget.spend(worst).map(|()| regex.is_match(&string));
+        }
+        // A larger one may take a thousand times as long for one string as for another, which only the clock tells.
+        budget.risk(worst)?;
+        let began = Instant::now();
+        let is_match = regex.is_match(&string);
+        let taken = began.elapsed().as_nanos() as usize / VISIT_NS;
+        // Anything beyond that bound is time for which the thread did not run.
+        budget.spend(taken.min(16 * worst)).map(|()| is_match)
     }
 }

@@ -1,42 +1,14 @@
 //! Finds the matches of a path, depth first. Only filters recurse, and their nesting is limited.
 
 use super::filter::Pattern;
-use super::{PathError, Step};
+use super::{Budget, PathError, Step};
 use crate::store::types::json::node::Items;
 use crate::store::types::json::{Json, Kind, Node};
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// What paths may cost on one document. `$..*..*..*` is short, but its matches multiply with each step.
-///
-/// It depends on the document's text alone, so a replica refuses nothing that its primary has done.
-pub(crate) struct Budget {
-    visits: usize,
-    pub(super) matches: usize,
-}
-
-impl Budget {
-    pub fn of(document: &Json) -> Budget {
-        let bytes = document.text_len();
-        Budget { visits: 10_000_000 + 64 * bytes, matches: 1_000_000 + bytes / 2 }
-    }
-
-    /// Allows fewer repeated matches, as each may rewrite a block.
-    pub fn of_write(document: &Json) -> Budget {
-        Budget { matches: 10_000 + document.text_len() / 2, ..Budget::of(document) }
-    }
-
-    /// The visits that it still allows.
-    pub fn left(&self) -> usize {
-        self.visits
-    }
-
-    /// Counts work, in visits of a value.
-    pub fn spend(&mut self, visits: usize) -> Result<(), PathError> {
-        self.visits = self.visits.checked_sub(visits).ok_or(PathError::TooCostly)?;
-        Ok(())
-    }
-}
+/// A filter gives up once so many items in a row have each cost too much for all the rest to be tried.
+const COSTLY_ITEMS: u8 = 4;
 
 pub(super) struct Search<'a, 'b> {
     pub root: Node<'a>,
@@ -54,6 +26,7 @@ struct Frame<'a, 'p> {
     /// The names or indexes of the step that are left, or else the positions of the `items`.
     left: Range<usize>,
     items: Items<'a>,
+    costly_items: u8,
 }
 
 /// The position for an index that may count from the end. Redis takes one before the first element for the first.
@@ -72,13 +45,31 @@ impl<'a, 'p> Frame<'a, 'p> {
             (Step::All | Step::Descendants | Step::Filter(_), _) => 0..value.len(),
             _ => 0..0,
         };
-        Frame { steps, value, depth, items: value.items_from(left.start), left }
+        Frame { steps, value, depth, items: value.items_from(left.start), left, costly_items: 0 }
     }
 }
 
 impl<'a, 'b> Search<'a, 'b> {
     pub fn new(root: Node<'a>, budget: &'b mut Budget) -> Search<'a, 'b> {
         Search { root, budget, pattern: None }
+    }
+
+    /// What `steps` lead to from `value`.
+    pub fn collect<'t>(
+        &mut self,
+        steps: &[Step],
+        value: Node<'a>,
+    ) -> Result<SmallVec<[Node<'t>; 1]>, PathError>
+    where
+        'a: 't,
+    {
+        let (mut all, has_room, mut fits) = (SmallVec::<[Node<'t>; 1]>::new(), self.budget.has_room(), true);
+        self.run(steps, value, &mut |found, _| {
+            all.push(found);
+            fits = all.len() < all.capacity() || has_room(2 * size_of_val(&all[..]));
+            fits
+        })?;
+        if fits { Ok(all) } else { Err(PathError::NoMemory) }
     }
 
     /// Visits what `steps` lead to from `value`, while `visit` returns true.
@@ -136,10 +127,17 @@ impl<'a, 'b> Search<'a, 'b> {
                     frame.left.start = nth.saturating_add(*stride);
                     (lookup, frame.value.item(nth).map(|item| (nth, item.value)))
                 }
-                Step::Filter(filter) => match in_turn() {
-                    Some(found) if filter.holds(found.1, self)? => (1, Some(found)),
-                    _ => (1, None),
-                },
+                Step::Filter(filter) => {
+                    let (Some(found), before) = (in_turn(), self.budget.spent()) else { break };
+                    let holds = filter.holds(found.1, self)?;
+                    let rest = (self.budget.spent() - before).saturating_mul(frame.left.len());
+                    frame.costly_items =
+                        if self.budget.is_hopeless(rest) { frame.costly_items + 1 } else { 0 };
+                    if frame.costly_items == COSTLY_ITEMS {
+                        return Err(PathError::TooCostly);
+                    }
+                    (1, holds.then_some(found))
+                }
             };
             self.budget.spend(cost)?;
             if found.is_some() {

@@ -4,7 +4,7 @@
 //! for there. Punctuation does not count, so that position may lie before the mistake.
 
 use super::filter::{Filter, Operator, Pattern, Term};
-use super::{MAX_NESTING, PathError, Step};
+use super::{Budget, MAX_NESTING, PathError, Step};
 use crate::store::types::json::{Json, Number};
 
 /// The maximum size of all compiled regular expressions of a path, in bytes.
@@ -55,10 +55,13 @@ const OPERATORS: [(&str, Operator); 7] = [
 ];
 
 /// The steps of a path that starts with `$`.
-pub(super) fn parse(text: &str) -> Result<Vec<Step>, PathError> {
+pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Step>, PathError> {
     let mut parser = Parser { text, at: 1, ..Parser::default() };
     let steps = parser.steps();
     let end = parser.expect(Expected::End, |parser| parser.rest().is_empty().then_some(()));
+    if parser.pattern_bytes > 0 {
+        budget.parse(parser.pattern_bytes)?;
+    }
     match (parser.exceeded, end) {
         (Some(error), _) => Err(error),
         (None, Some(())) => Ok(steps),

@@ -1,0 +1,168 @@
+//! What the paths of one request may cost. They cannot pause, and `$..*..*..*` is short although its work multiplies with each step.
+//!
+//! Paths that go over a document only a few times may take as long as its size requires. All others get a fraction of a second,
+//! however large the document is. The unit is a *visit* of a value.
+
+use super::{Json, Path, PathError};
+use crate::memory;
+
+/// The time of a visit.
+pub(crate) const VISIT_NS: usize = 20;
+
+/// The visits that any request may make.
+const BASE_VISITS: usize = 5_000_000;
+/// Up to so many [passes](super::passes) over a document, each byte of its text allows further visits.
+const FEW_PASSES: usize = 16;
+const VISITS_PER_BYTE: usize = 8;
+/// With more passes, a byte allows two visits, up to so many.
+const MAX_FURTHER_VISITS: usize = 5_000_000;
+/// Each of the first steps of a path brings the visits for a lookup, so a request may have any number of simple paths.
+const FREE_STEPS: usize = 8;
+const VISITS_PER_STEP: usize = 20;
+
+pub(crate) struct Budget {
+    spent: usize,
+    allowed: usize,
+    /// The part of `allowed` that does not depend on the documents.
+    base: usize,
+    /// The length of the documents' texts.
+    bytes: usize,
+    /// The passes over the latest document.
+    passes: usize,
+    /// A bound of `allowed` that counts regular expressions at their worst. Replicas of 0.2.0 refuse a write beyond it.
+    nominal: usize,
+    pub(super) matches: usize,
+    /// The matches that are allowed besides those for the size of a document.
+    spare_matches: usize,
+    /// The memory of the paths that were parsed, apart from short and simple ones.
+    parsed_bytes: usize,
+    is_limited: bool,
+}
+
+impl Budget {
+    fn new(spare_matches: usize) -> Budget {
+        Budget {
+            spent: 0,
+            allowed: BASE_VISITS,
+            base: BASE_VISITS,
+            bytes: 0,
+            passes: 0,
+            nominal: usize::MAX,
+            matches: spare_matches,
+            spare_matches,
+            parsed_bytes: 0,
+            is_limited: true,
+        }
+    }
+
+    pub fn of_read() -> Budget {
+        Budget::new(1_000_000)
+    }
+
+    /// Allows fewer repeated matches, as each may rewrite a block.
+    pub fn of_write() -> Budget {
+        Budget::new(10_000)
+    }
+
+    /// For a write that has succeeded before, perhaps under other limits.
+    pub fn unlimited() -> Budget {
+        Budget { is_limited: false, ..Budget::new(usize::MAX / 2) }
+    }
+
+    /// For a read of one `document`.
+    pub fn of(document: &Json) -> Budget {
+        let mut budget = Budget::of_read();
+        budget.add(document);
+        budget
+    }
+
+    /// Allows for a `document` that the request has not met before.
+    pub fn add(&mut self, document: &Json) {
+        self.add_value(document);
+        self.passes = 0;
+    }
+
+    /// Allows for a `value` that has become a part of a document.
+    pub fn add_value(&mut self, value: &Json) {
+        self.bytes += value.text_len();
+        self.matches += value.text_len() / 2;
+    }
+
+    /// Forgets the passes and matches so far, for a caller that can pause between its paths. The visits stay spent.
+    pub fn rest(&mut self) {
+        (self.passes, self.matches) = (0, self.spare_matches + self.bytes / 2);
+    }
+
+    pub fn spent(&self) -> usize {
+        self.spent
+    }
+
+    pub fn parsed_bytes(&self) -> usize {
+        self.parsed_bytes
+    }
+
+    /// Whether the paths go over a document many times.
+    pub fn is_repetitive(&self) -> bool {
+        self.is_limited && self.passes > FEW_PASSES
+    }
+
+    /// Counts work.
+    #[inline]
+    pub fn spend(&mut self, visits: usize) -> Result<(), PathError> {
+        self.spent = self.spent.saturating_add(visits);
+        self.require(self.spent <= self.allowed)
+    }
+
+    /// Counts work that takes so many `visits` only at worst.
+    pub(super) fn risk(&mut self, visits: usize) -> Result<(), PathError> {
+        self.nominal = self.nominal.saturating_sub(visits);
+        self.allowed = self.allowed.min(self.nominal);
+        self.require(visits <= BASE_VISITS && self.spent <= self.allowed)
+    }
+
+    /// Whether a path that seems to need so many further `visits` should give up now, and not only once it has spent all.
+    pub(super) fn is_hopeless(&self, visits: usize) -> bool {
+        self.is_repetitive() && self.spent > BASE_VISITS / 5 && visits / 4 > self.allowed
+    }
+
+    /// A test of whether so many bytes can be allocated.
+    pub(super) fn has_room(&self) -> fn(usize) -> bool {
+        if self.is_limited { |bytes| memory::has_room(2 * bytes) } else { |_| true }
+    }
+
+    /// Counts the memory of something that is parsed, and the time for that.
+    pub(super) fn parse(&mut self, bytes: usize) -> Result<(), PathError> {
+        self.parsed_bytes += bytes;
+        self.spend(bytes / 16)?;
+        if self.has_room()(self.parsed_bytes) { Ok(()) } else { Err(PathError::NoMemory) }
+    }
+
+    /// Has `search` apply a `path` to a `document`. It cannot use what other documents have left over.
+    pub(super) fn apply<R>(
+        &mut self,
+        path: &Path,
+        document: &Json,
+        search: impl FnOnce(&mut Budget) -> R,
+    ) -> R {
+        self.passes = self.passes.saturating_add(path.passes);
+        self.base += VISITS_PER_STEP * path.steps.len().min(FREE_STEPS);
+        let further = if self.is_repetitive() {
+            MAX_FURTHER_VISITS.min(2 * self.bytes)
+        } else {
+            VISITS_PER_BYTE * self.bytes
+        };
+        let bytes = document.text_len();
+        self.nominal = self.spent.saturating_add(10_000_000 + 64 * bytes);
+        self.allowed = self.nominal.min(self.base + further);
+        let of_others = (self.matches + 1).saturating_sub(self.spare_matches + bytes / 2);
+        self.matches = self.matches + 1 - of_others;
+        let result = search(self);
+        self.matches += of_others;
+        result
+    }
+
+    #[inline]
+    fn require(&self, is_within: bool) -> Result<(), PathError> {
+        if is_within || !self.is_limited { Ok(()) } else { Err(PathError::TooCostly) }
+    }
+}
