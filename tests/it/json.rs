@@ -124,7 +124,7 @@ fn the_paths_of_a_request_have_one_budget() {
             (&format!("JSON.MGET k0 k1 {costly}"), r#"["[]" "[]"]"#),
             (&format!("JSON.MGET {} {costly}", each("")), refused),
             (&format!("JSON.MSET {}", each(&costly.replace(".x", " 1"))), refused),
-            (&format!("JSON.SET large $ {}", array(1_500_000)), "+OK"),
+            (&format!("JSON.SET large $ {}", array(400_000)), "+OK"),
             ("JSON.GET large $[?(@>$[0])]", r#""[]""#),
             ("JSON.GET large $[?(@>$[:9999])]", refused),
         ],

@@ -7,7 +7,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Merge, Spread};
 use crate::engine::table::spec;
-use crate::store::types::json::{Budget, Json, Kind, Node, Path, PathError, Style};
+use crate::store::types::json::{Budget, Forecast, Json, Kind, Node, Path, PathError, Style};
 use hashbrown::HashSet;
 use shoal_protocol::resp::{Args, Output, Proto};
 use smallvec::SmallVec;
@@ -133,8 +133,9 @@ fn reply_by_path(out: &mut Output, document: &Json, paths: &[&[u8]], style: &Sty
     let is_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
     let (mut budget, mut seen, mut members) = (Budget::of(document), HashSet::new(), Vec::new());
     let mut len = style.own_white_len(Kind::Object, paths.len(), 0);
-    let mut held = 0;
-    for text in paths.iter().filter(|text| seen.insert(**text)) {
+    let (mut held, mut forecast) = (0, Forecast::default());
+    for (text, left) in paths.iter().zip((0..paths.len()).rev()).filter(|(text, _)| seen.insert(**text)) {
+        forecast.check(&budget, left)?;
         let Some(path) = lenient_path(text, &mut budget)? else { continue };
         let name = Json::string(utf8(text)?);
         let found = Found::new(document, &path, is_legacy, &mut budget)?.ok_or(NO_PATH)?;
@@ -154,7 +155,9 @@ fn reply_by_path(out: &mut Output, document: &Json, paths: &[&[u8]], style: &Sty
 fn json_mget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (budget, mut seen) = (&mut Budget::of_read(), HashSet::new());
     let path = lenient_path(&args[args.len() - 1], budget)?;
-    reply::each(cx.out, args.first(args.len() - 1).from(1).iter().map(Some), |out, key| {
+    let (keys, mut forecast) = (args.first(args.len() - 1).from(1), Forecast::default());
+    reply::each(cx.out, keys.iter().zip((0..keys.len()).rev()).map(Some), |out, (key, left)| {
+        forecast.check(budget, left)?;
         // A value of another type is reported as missing.
         let (Ok(Some(document)), Some(path)) = (read(cx.keys, key), &path) else {
             return reply::null(out);

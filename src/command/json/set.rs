@@ -12,7 +12,7 @@ use crate::engine::table::command::{Command, Cx, Spread};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::ordered::ColdSort;
-use crate::store::types::json::{Draft, Json, Kind, Number, Path, Precision};
+use crate::store::types::json::{Draft, Forecast, Json, Kind, Number, Path, Precision};
 use crate::store::value::Stored;
 use shoal_protocol::resp::Args;
 use std::cmp::Reverse;
@@ -179,9 +179,10 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let triples = || (1..args.len()).step_by(3).map(|at| (&args[at], &args[at + 1], &args[at + 2]));
     // A trial finds all errors. Its results are not kept: a version of the document for each path could take much memory.
     let (mut trial, mut values, mut copied) = (HashMap::new(), Vec::new(), 0);
-    let room = &mut Room::of(keys);
+    let (room, mut forecast) = (&mut Room::of(keys), Forecast::default());
     check_parsing(keys, args)?;
-    for (key, path, text) in triples() {
+    for ((key, path, text), left) in triples().zip((0..args.len() / 3).rev()) {
+        forecast.check(&room.budget, left)?;
         let stored = current(keys, key)?;
         let within = if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, room.parse(path)?)) };
         let value = value(text, None)?;

@@ -25,7 +25,7 @@ mod tree;
 pub(crate) use edit::Draft;
 pub(crate) use node::{Kind, Node};
 pub(crate) use number::{Number, Precision};
-pub(crate) use path::{Budget, Path, PathError, VISIT_NS};
+pub(crate) use path::{Budget, Forecast, Path, PathError, VISIT_NS};
 pub(crate) use pieces::{PieceWriter, Pieces};
 pub(crate) use print::{Style, TextWriter};
 

@@ -142,7 +142,7 @@ fn a_search_ends_with_its_client_even_in_a_transaction() {
     let mut client =
         after_half_close(&node, &[b"MULTI\r\n", &endless[..], b"INCR behind\r\nEXEC\r\n"].concat());
     let [.., replies] = [(); 4].map(|()| client.recv().expect("a reply").to_string());
-    assert_eq!(replies, "[-ERR the search was given up, as its client has hung up :2]");
+    assert_eq!(replies, r#"[-"ERR the search was given up, as its client has hung up" :2]"#);
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod filter;
 mod select;
 mod syntax;
 
-pub(crate) use budget::{Budget, VISIT_NS};
+pub(crate) use budget::{Budget, Forecast, VISIT_NS};
 
 use super::{Json, Node};
 use crate::ordered::CollectTree;

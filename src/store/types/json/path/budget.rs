@@ -120,11 +120,6 @@ impl Budget {
         self.require(visits <= BASE_VISITS && self.spent <= self.allowed)
     }
 
-    /// Whether a path that seems to need so many further `visits` should give up now, and not only once it has spent all.
-    pub(super) fn is_hopeless(&self, visits: usize) -> bool {
-        self.is_repetitive() && self.spent > BASE_VISITS / 5 && visits / 4 > self.allowed
-    }
-
     /// A test of whether so many bytes can be allocated.
     pub(super) fn has_room(&self) -> fn(usize) -> bool {
         if self.is_limited { |bytes| memory::has_room(2 * bytes) } else { |_| true }
@@ -164,5 +159,30 @@ impl Budget {
     #[inline]
     fn require(&self, is_within: bool) -> Result<(), PathError> {
         if is_within || !self.is_limited { Ok(()) } else { Err(PathError::TooCostly) }
+    }
+}
+
+/// Gives a row of like items up once it is plain that the budget will not last, and not only when all is spent.
+#[derive(Default)]
+pub(crate) struct Forecast {
+    /// What had been spent before the last item.
+    spent: usize,
+    /// How many items in a row have cost far too much for the rest.
+    costly_items: u8,
+}
+
+impl Forecast {
+    /// Must be called before each item, with the number of those `left` after it.
+    #[inline]
+    pub fn check(&mut self, budget: &Budget, left: usize) -> Result<(), PathError> {
+        const MAX_COSTLY_ITEMS: u8 = 4;
+        let rest = (budget.spent - std::mem::replace(&mut self.spent, budget.spent)).saturating_mul(left);
+        self.costly_items = if rest / 4 > budget.allowed { self.costly_items.saturating_add(1) } else { 0 };
+        // A legacy path ends at its first match, which may be near.
+        budget.require(
+            self.costly_items <= MAX_COSTLY_ITEMS
+                || !budget.is_repetitive()
+                || budget.spent < BASE_VISITS / 5,
+        )
     }
 }

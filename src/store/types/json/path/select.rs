@@ -1,14 +1,11 @@
 //! Finds the matches of a path, depth first. Only filters recurse, and their nesting is limited.
 
 use super::filter::Pattern;
-use super::{Budget, PathError, Step};
+use super::{Budget, Forecast, PathError, Step};
 use crate::store::types::json::node::Items;
 use crate::store::types::json::{Json, Kind, Node};
 use smallvec::SmallVec;
 use std::ops::Range;
-
-/// A filter gives up once so many items in a row have each cost too much for all the rest to be tried.
-const COSTLY_ITEMS: u8 = 4;
 
 pub(super) struct Search<'a, 'b> {
     pub root: Node<'a>,
@@ -26,7 +23,7 @@ struct Frame<'a, 'p> {
     /// The names or indexes of the step that are left, or else the positions of the `items`.
     left: Range<usize>,
     items: Items<'a>,
-    costly_items: u8,
+    forecast: Forecast,
 }
 
 /// The position for an index that may count from the end. Redis takes one before the first element for the first.
@@ -45,7 +42,14 @@ impl<'a, 'p> Frame<'a, 'p> {
             (Step::All | Step::Descendants | Step::Filter(_), _) => 0..value.len(),
             _ => 0..0,
         };
-        Frame { steps, value, depth, items: value.items_from(left.start), left, costly_items: 0 }
+        Frame {
+            steps,
+            value,
+            depth,
+            items: value.items_from(left.start),
+            left,
+            forecast: Forecast::default(),
+        }
     }
 }
 
@@ -111,6 +115,9 @@ impl<'a, 'b> Search<'a, 'b> {
     fn next(&mut self, frame: &mut Frame<'a, '_>) -> Result<Option<(usize, Node<'a>)>, PathError> {
         let len = frame.value.len();
         while let Some(nth) = frame.left.next() {
+            if self.budget.is_repetitive() {
+                frame.forecast.check(self.budget, frame.left.len())?;
+            }
             let mut in_turn = || frame.items.next().map(|item| (nth, item.value));
             // A lookup may scan a block.
             let lookup = 1 + len.min(128) / 8;
@@ -127,17 +134,10 @@ impl<'a, 'b> Search<'a, 'b> {
                     frame.left.start = nth.saturating_add(*stride);
                     (lookup, frame.value.item(nth).map(|item| (nth, item.value)))
                 }
-                Step::Filter(filter) => {
-                    let (Some(found), before) = (in_turn(), self.budget.spent()) else { break };
-                    let holds = filter.holds(found.1, self)?;
-                    let rest = (self.budget.spent() - before).saturating_mul(frame.left.len());
-                    frame.costly_items =
-                        if self.budget.is_hopeless(rest) { frame.costly_items + 1 } else { 0 };
-                    if frame.costly_items == COSTLY_ITEMS {
-                        return Err(PathError::TooCostly);
-                    }
-                    (1, holds.then_some(found))
-                }
+                Step::Filter(filter) => match in_turn() {
+                    Some(found) if filter.holds(found.1, self)? => (1, Some(found)),
+                    _ => (1, None),
+                },
             };
             self.budget.spend(cost)?;
             if found.is_some() {
