@@ -23,7 +23,7 @@ pub(crate) use limit::{
 pub(crate) use pledge::Pledge;
 pub(crate) use reserve::{
     Grant, SMALL_BYTES, extend_capacity, is_critical, is_short, room_before, room_for_data, room_for_replay,
-    room_for_work, size_reserve,
+    room_for_work, size_reserve, used_leaving,
 };
 
 use std::alloc::{GlobalAlloc, Layout};

@@ -93,6 +93,12 @@ pub(crate) fn is_critical() -> bool {
     is_short() && room_for_work() == 0
 }
 
+/// The used bytes at which so many `quarters` of the reserve are free.
+pub(crate) fn used_leaving(quarters: usize) -> usize {
+    let reserve = RESERVE.load(Relaxed);
+    SHORT_ABOVE.load(Relaxed).saturating_add(reserve).saturating_sub(reserve / 4 * quarters)
+}
+
 /// The bytes that are left until memory is short.
 pub(crate) fn room_for_data() -> usize {
     SHORT_ABOVE.load(Relaxed).saturating_sub(used())

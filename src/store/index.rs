@@ -192,7 +192,8 @@ impl Index {
             .filter_map(|(field, _)| old(field))
             .map(|(column, number)| column.posted_bytes(number))
             .sum();
-        let sorting = SORTING_BYTES * draft.held_bytes.min(draft.posted_bytes);
+        let sorted: usize = draft.values.iter().flatten().map(Value::posted_bytes).sum();
+        let sorting = SORTING_BYTES * sorted.min(draft.posted_bytes);
         let (mut taken, mut freed) = (if number.is_some() { 0 } else { key.len() + self.growth() }, 0);
         let mut all = Vec::with_capacity(draft.values.iter().flatten().count());
         let scratch = sorting + all.capacity() * size_of::<Replacement>();

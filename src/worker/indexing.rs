@@ -78,7 +78,7 @@ fn update(
     let room = scope.room_for_indexes(state);
     // Data that has come since, such as copies, must find memory. An index can be built again.
     let staying = memory::counted().saturating_sub(state.lazyfree.pending_bytes());
-    if staying > room.ceiling.midpoint(memory::system_limit()) {
+    if staying > memory::used_leaving(3) {
         state.lazyfree.add_indexes(db.shed_index());
     }
     scope.awaits_eviction(state) || db.build_indexes(unix_ms(), room, budget) != Err(Behind::Budget)

@@ -63,7 +63,8 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
     }
     let queue = client.multi.as_ref().filter(|_| command.flags.has(flag::EXEC));
     let bytes = queue.map_or(args.extent(), |multi| multi.bytes);
-    if bytes <= SMALL_BYTES {
+    // A request in slices would add a grant with each, until it waits for its own.
+    if bytes <= SMALL_BYTES || client.request.progress.is_some() {
         return Ok(true);
     }
     let mut cost: usize =

@@ -266,8 +266,10 @@ impl Indexes {
         // The last writes that a full node has admitted must not make its indexes incomplete.
         let lent = LEAST_BYTES.saturating_sub(self.kept.room.free);
         self.kept.room.free += lent;
+        let ceiling = std::mem::replace(&mut self.kept.room.ceiling, crate::memory::used_leaving(3));
         let cost_ns = self.put_promptly(h, table, |_| true);
         self.kept.room.free = self.kept.room.free.saturating_sub(lent);
+        self.kept.room.ceiling = ceiling;
         self.is_set_back |= self.backlog.contains_key(&h);
         cost_ns
     }

@@ -130,9 +130,7 @@ impl Scope {
     /// The memory that search indexes may take in it. They may exceed its limit by a quarter, so that a node which was full can build
     /// them again after a restart. While eviction makes room, that quarter is always there.
     pub(crate) fn room_for_indexes(self, state: &State) -> Room {
-        let (system, of_node) = (crate::memory::system_limit(), Scope::Shared.limit(state));
-        // Requests need some memory too, even where `maxmemory` leaves little.
-        let reserve = if of_node < system { (system / 8).min((system - of_node) / 2) } else { system / 8 };
+        let system = crate::memory::system_limit();
         let (limit, free) = match self.limit(state).min(Room::ANY.free / 2) {
             0 => (system, Room::ANY.free),
             limit => {
@@ -140,7 +138,8 @@ impl Scope {
                 (limit.min(system), (limit + limit / 4).saturating_sub(self.used(state)).max(least))
             }
         };
-        Room { free, ceiling: system - reserve, large: limit / 16 }
+        // They stop before the reserve of the process, at which writes and copies would be refused.
+        Room { free, ceiling: crate::memory::used_leaving(5), large: limit / 16 }
     }
 
     /// Whether it is so far beyond its limit that indexes should wait for eviction.
