@@ -23,7 +23,7 @@ use crate::state::keyspace::Held;
 use crate::state::replication::Waits;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, OwnedArgs};
-use std::time::Instant;
+use std::time::Duration;
 
 /// The time that it takes to enter a partition and leave it.
 const PARTITION_NS: usize = 300;
@@ -42,8 +42,8 @@ pub(crate) struct Progress {
     /// Set once the walk has left its last partition.
     ending: Option<Ending>,
     nanos: u64,
-    /// When its first slice ended.
-    paused_at: Option<Instant>,
+    /// When its first slice began.
+    began_ns: Option<u64>,
     /// Whether another node has said that its client is gone.
     pub(crate) is_abandoned: bool,
 }
@@ -91,7 +91,7 @@ pub(super) fn call(context: &mut RequestContext, row: &'static Row, args: Args) 
     match end {
         Ok(End::Done) => {}
         Ok(End::Paused(flow)) => {
-            progress.paused_at.get_or_insert_with(Instant::now);
+            progress.began_ns.get_or_insert(began_ns);
             context.client.request.progress = Some(progress);
             return flow;
         }
@@ -120,7 +120,8 @@ fn go_on(
     args: Args,
     progress: &mut Progress,
 ) -> Result<End, CmdError> {
-    let is_long = progress.paused_at.is_some_and(|at| at.elapsed() > GRACE);
+    let age_ns = progress.began_ns.map_or(0, |began_ns| context.clock.now_ns().saturating_sub(began_ns));
+    let is_long = Duration::from_nanos(age_ns) > GRACE;
     if is_long && !row.command.may_change() && (progress.is_abandoned || is_gone(&context.client.shared)) {
         return Err(ABANDONED);
     }

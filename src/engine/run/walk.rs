@@ -14,7 +14,7 @@ use crate::state::acl::selector::Access;
 use crate::state::clients::ClientShared;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// For so long a read goes on although its client seems gone. One that has only closed its sending direction looks the same.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
@@ -150,14 +150,15 @@ pub(crate) fn at_once(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut later: Option<OwnedArgs> = None;
     // The error would end a script, whose writes must not stay half done.
     let may_end = !cx.command.may_change() && (!cx.client.request.in_script || cx.keys.dirty == 0);
-    let began = Instant::now();
+    let until_ms = cx.clock.unix_ms + GRACE.as_millis() as i64;
     loop {
         let request =
             Request::new(cx.state, cx.client, cx.command, later.as_ref().map_or(args, OwnedArgs::as_args))?;
         let (mut walk, mut ending) = (request.begin()?, Ending::default());
         for partition in cx.state.keyspace.sharding().partitions(request.db) {
             while !walk.step(cx.keys, &request, partition, &mut Budget::slice())? {
-                if may_end && began.elapsed() > GRACE && is_gone(&cx.client.shared) {
+                cx.clock.look();
+                if may_end && cx.clock.unix_ms > until_ms && is_gone(&cx.client.shared) {
                     return Err(ABANDONED);
                 }
             }

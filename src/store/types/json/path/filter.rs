@@ -2,11 +2,11 @@
 
 use super::select::Search;
 use super::{Budget, PathError, Step, VISIT_NS, are_static, passes};
+use crate::process::uptime_ns;
 use crate::store::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
 use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
-use std::time::Instant;
 
 /// The sizes of compiled regular expressions that are told apart, in bytes. The last is the limit.
 const PATTERN_SIZES: [usize; 5] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
@@ -188,9 +188,9 @@ impl Pattern {
         }
         // A larger one may take a thousand times as long for one string as for another, which only the clock tells.
         budget.risk(worst)?;
-        let began = Instant::now();
+        let began_ns = uptime_ns();
         let is_match = regex.is_match(&string);
-        let taken = began.elapsed().as_nanos() as usize / VISIT_NS;
+        let taken = (uptime_ns() - began_ns) as usize / VISIT_NS;
         // Anything beyond that bound is time for which the thread did not run.
         budget.spend(taken.min(16 * worst)).map(|()| is_match)
     }
