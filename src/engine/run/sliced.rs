@@ -6,9 +6,11 @@
 //!
 //! In a cluster each node does this for the partitions that it serves. The request may be sent again at any time: a write
 //! then finds fewer keys.
+//!
+//! A read ends with an error once its client is gone. Other nodes hear of that from the client's node.
 
 use super::blocking;
-use super::walk::{After, Ending, Request, Walk};
+use super::walk::{ABANDONED, After, Ending, GRACE, Request, Walk, is_gone};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
@@ -21,6 +23,7 @@ use crate::state::keyspace::Held;
 use crate::state::replication::Waits;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, OwnedArgs};
+use std::time::Duration;
 
 /// The time that it takes to enter a partition and leave it.
 const PARTITION_NS: usize = 300;
@@ -41,6 +44,10 @@ pub(crate) struct Progress {
     /// Set once the walk has left its last partition.
     ending: Option<Ending>,
     nanos: u64,
+    /// When its first slice began.
+    began_ns: Option<u64>,
+    /// Whether another node has said that its client is gone.
+    pub(crate) is_abandoned: bool,
 }
 
 #[derive(Default)]
@@ -86,6 +93,7 @@ pub(super) fn call(context: &mut RequestContext, row: &'static Row, args: Args) 
     match end {
         Ok(End::Done) => {}
         Ok(End::Paused(flow)) => {
+            progress.began_ns.get_or_insert(began_ns);
             context.client.request.progress = Some(progress);
             return flow;
         }
@@ -114,6 +122,11 @@ fn go_on(
     args: Args,
     progress: &mut Progress,
 ) -> Result<End, CmdError> {
+    let age_ns = progress.began_ns.map_or(0, |began_ns| context.clock.now_ns().saturating_sub(began_ns));
+    let is_long = Duration::from_nanos(age_ns) > GRACE;
+    if is_long && !row.command.may_change() && (progress.is_abandoned || is_gone(&context.client.shared)) {
+        return Err(ABANDONED);
+    }
     let args = progress.later.as_ref().map_or(args, OwnedArgs::as_args);
     let request = Request::new(context.state, context.client, row.command, args)?;
     let walk = match &mut progress.walk {
