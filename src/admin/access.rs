@@ -37,7 +37,7 @@ pub(super) async fn admit(
     check_connection(&host.state, &peer)?;
     check_host(&host.state, request.headers())?;
     check_origin(&host.state, &request)?;
-    let session = log_in(Session::anonymous(host, &peer), request.headers())?;
+    let session = log_in(Session::anonymous(host, &peer), &peer, request.headers())?;
     peer.is_known.store(true, Ordering::Relaxed);
     request.extensions_mut().insert(session);
     let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
@@ -109,11 +109,12 @@ fn is_proxy(state: &State, origin: &str) -> bool {
     state.config.text(id::ADMIN_HOSTS).split_ascii_whitespace().any(|name| name.eq_ignore_ascii_case(origin))
 }
 
-/// Logs in by the `Authorization` header. Other schemes than Basic are meant for a proxy in front of the node.
-fn log_in(session: Session, headers: &HeaderMap) -> Result<Session, Failure> {
+/// Logs in by the `Authorization` header, or else by the certificate. Other schemes than Basic are meant for a proxy in
+/// front of the node.
+fn log_in(session: Session, peer: &Peer, headers: &HeaderMap) -> Result<Session, Failure> {
     let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
     let Some((_, encoded)) = value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic")) else {
-        return if session.user().is_open() { Ok(session) } else { Err(Failure::needs_login()) };
+        return session.without_password(&peer.names);
     };
     let credentials = STANDARD.decode(encoded.trim()).map_err(|_| Failure::needs_login())?;
     let colon = memchr::memchr(b':', &credentials).ok_or_else(Failure::needs_login)?;

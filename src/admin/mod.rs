@@ -59,7 +59,7 @@ pub(crate) fn prepare(host: Arc<Host>, listeners: Arc<Listeners>) -> io::Result<
             let history = Arc::default();
             tokio::select! {
                 () = host.state.stopped() => {}
-                () = serve::run(&listeners, || router(&host, &history), history::record(&host.state, &history)) => {}
+                () = serve::run(&host.state, &listeners, || router(&host, &history), history::record(&host.state, &history)) => {}
             }
         }));
     })

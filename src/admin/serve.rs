@@ -4,6 +4,8 @@
 //! hold connections open keep out neither health checks nor users.
 
 use crate::server::listeners::Listeners;
+use crate::server::tls::user_names;
+use crate::state::State;
 use crate::tls::{ServerConfig, TlsAcceptor};
 use axum::Router;
 use hyper::server::conn::http1;
@@ -45,6 +47,8 @@ pub(super) struct Peer {
     pub local: SocketAddr,
     /// Whether it is unencrypted although the node has TLS.
     pub avoids_tls: bool,
+    /// The names of users in its certificate.
+    pub names: Vec<String>,
     /// Set once one of its requests has been admitted.
     pub is_known: Arc<AtomicBool>,
 }
@@ -58,6 +62,7 @@ struct Open {
 /// Accepts connections for ever, also after the port has moved. `router` is called for the first one. `while_open` rests
 /// while the port is closed, so the thread of a node without it never wakes.
 pub(super) async fn run(
+    state: &Arc<State>,
     listeners: &Listeners,
     router: impl FnOnce() -> Router,
     while_open: impl Future<Output = Infallible>,
@@ -81,7 +86,7 @@ pub(super) async fn run(
             Ok((stream, peer)) => {
                 make_room(&mut open).await;
                 let (is_known, tls) = (Arc::clone(&peer.is_known), listeners.tls.read().clone());
-                let served = serve(stream, peer, tls, Router::clone(&router));
+                let served = serve(Arc::clone(state), stream, peer, tls, Router::clone(&router));
                 open.push(Open { task: tokio::spawn(async { drop(served.await) }), is_known });
             }
             Err(error) => {
@@ -99,7 +104,13 @@ async fn accept(sockets: &mut [TcpListener]) -> io::Result<(TcpStream, Peer)> {
         sockets.iter().map(|socket| socket.poll_accept(task)).find(Poll::is_ready).unwrap_or(Poll::Pending)
     });
     let (stream, address) = next.await?;
-    let peer = Peer { address, local: stream.local_addr()?, avoids_tls: false, is_known: Arc::default() };
+    let peer = Peer {
+        address,
+        local: stream.local_addr()?,
+        avoids_tls: false,
+        names: Vec::new(),
+        is_known: Arc::default(),
+    };
     Ok((stream, peer))
 }
 
@@ -117,6 +128,7 @@ async fn make_room(open: &mut Vec<Open>) {
 }
 
 async fn serve(
+    state: Arc<State>,
     stream: TcpStream,
     peer: Peer,
     tls: Option<Arc<ServerConfig>>,
@@ -131,7 +143,8 @@ async fn serve(
             let stream = timeout(READ_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await?;
             let stream =
                 stream.inspect_err(|error| tracing::info!("no TLS with {}: {error}", peer.address))?;
-            speak(stream, peer, router).await
+            let names = user_names(&state.config, &stream)?;
+            speak(stream, Peer { names, ..peer }, router).await
         }
         _ => speak(stream, Peer { avoids_tls: tls.is_some(), ..peer }, router).await,
     }

@@ -57,6 +57,19 @@ impl Session {
         Ok(Session { user, has_logged_in: true, ..self })
     }
 
+    /// Logs in as the user that the certificate `names`, or stays the default user if that needs no password.
+    pub(super) fn without_password(self, names: &[String]) -> Result<Session, Failure> {
+        if !names.is_empty() {
+            if let Some(user) = permission::certified_user(self.state(), &self.detached(), names) {
+                return Ok(Session { user, has_logged_in: true, ..self });
+            }
+            if self.state().may_lack_users() {
+                return Err(Failure::unavailable("this node does not know its cluster's users yet"));
+            }
+        }
+        if self.user.is_open() { Ok(self) } else { Err(Failure::needs_login()) }
+    }
+
     pub(super) fn state(&self) -> &State {
         &self.host.state
     }

@@ -262,11 +262,7 @@ pub(super) fn authenticate(
         }
         None => {
             permission::note_wrong_password(state, client, verb, user);
-            Err(if state.cluster.is_learning() || state.declared.is_applying() {
-                error::LEARNING
-            } else {
-                WRONG_PASS
-            })
+            Err(if state.may_lack_users() { error::LEARNING } else { WRONG_PASS })
         }
     }
 }

@@ -204,7 +204,8 @@ impl Destination {
         let endpoint = Endpoint {
             address: Address { host: migration.host.clone(), port },
             login: migration.login.clone(),
-            tls: None,
+            // As in Redis, `tls-cluster` covers keys that are moved.
+            tls: worker.state.cluster.tls().map(|tls| tls.connector),
             timeout: migration.timeout,
         };
         client::Client::connect(&endpoint).await.map(Destination).map_err(failed)

@@ -123,6 +123,7 @@ impl Node {
             state.usage.embed();
         }
         crate::command::server::declared::note_start(&state);
+        reconfigure::warn_of_open_default_user(&state);
         reconfigure::install(&state, &listeners);
         state.clients.hang_up_with(crate::connection::socket::hang_up);
         tls.install(&state, &listeners, &mut state.certificates.source.lock());

@@ -126,6 +126,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     if change.touches(id::CACHE) || change.touches(id::UPSTREAM_AUTH) {
         warn_of_passwords(state);
     }
+    if change.touches(id::TLS_AUTH_CLIENTS_USER) {
+        warn_of_open_default_user(state);
+    }
     if change.touches(id::LOGLEVEL) {
         log::set_level(config);
     }
@@ -147,6 +150,15 @@ pub fn warn_of_little_memory(state: &State) {
     if limit != 0 && limit < used {
         tracing::warn!(
             "maxmemory is {limit} bytes, and {used} are in use: keys are evicted if maxmemory-policy allows it, and writes refused"
+        );
+    }
+}
+
+/// Logs that certificates do not confine their clients, if anybody can be the default user.
+pub(super) fn warn_of_open_default_user(state: &State) {
+    if state.config.choice(id::TLS_AUTH_CLIENTS_USER) != "off" && state.acl.default_user().is_open() {
+        tracing::warn!(
+            "tls-auth-clients-user is set, but any client can become the default user: give that a password, or turn it off"
         );
     }
 }

@@ -6,10 +6,12 @@
 use super::jobs::{Jobs, Seat};
 use super::listeners::Listeners;
 use super::state_server;
+use super::tls::user_names;
 use crate::config::id;
 use crate::connection::pipe::Pipe;
 use crate::connection::socket::{Encrypted, Stream};
 use crate::connection::{Batches, Connection};
+use crate::engine::admit::permission::certified_user;
 use crate::engine::client::Client;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
@@ -21,8 +23,8 @@ use socket2::{Domain, Socket, TcpKeepalive, Type};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
@@ -51,6 +53,9 @@ pub(super) fn bound(addr: SocketAddr, shares: bool) -> io::Result<Socket> {
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a connection checks whether its node has learned the cluster's users.
+const USERS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a TCP port offers.
 #[derive(Clone, Copy)]
@@ -160,7 +165,7 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
             let Ok(stream) = UnixStream::from_std(stream) else { return };
             let addr = format!("{path}:0");
             if let Some(shared) =
-                admit(batches, Service::plain(protocol), seat, Stream::Unix(stream), addr.clone(), addr)
+                admit(batches, Service::plain(protocol), seat, Stream::Unix(stream), addr.clone(), addr, &[])
             {
                 shared.set_flag(client_flag::UNIX, true);
             }
@@ -179,7 +184,9 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
                 let listeners = Arc::clone(listeners);
                 let arrival = agree(Rc::clone(batches), service, seat, listeners, stream, peer, local);
                 drop(spawn_local(arrival));
-            } else if let Some(client) = admit_tcp(batches, service, seat, Stream::Tcp(stream), peer, local) {
+            } else if let Some(client) =
+                admit_tcp(batches, service, seat, Stream::Tcp(stream), peer, local, &[])
+            {
                 client.set_flag(client_flag::SENTINEL, service.role == Role::Sentinel);
             }
         }
@@ -244,9 +251,13 @@ async fn agree(
         Ok(Err(error)) => return tracing::info!("no TLS with {peer}: {error}"),
         Err(_) => return tracing::info!("no TLS with {peer}: it does not go on with the handshake"),
     };
+    let names = match user_names(&worker.state.config, &stream) {
+        Ok(names) => names,
+        Err(error) => return tracing::info!("no TLS with {peer}: {error}"),
+    };
     drop(arriving);
     let stream = Stream::Tls(Box::new(Encrypted::new(stream)));
-    if let Some(client) = admit_tcp(&batches, service, seat, stream, peer, local) {
+    if let Some(client) = admit_tcp(&batches, service, seat, stream, peer, local, &names) {
         client.set_flag(client_flag::TLS, true);
     }
 }
@@ -264,6 +275,7 @@ fn admit_tcp(
     mut stream: Stream,
     peer: SocketAddr,
     local: String,
+    names: &[String],
 ) -> Option<Arc<ClientShared>> {
     let (worker, state) = (&batches.worker, &batches.worker.state);
     if is_protected_from(state, peer) {
@@ -276,10 +288,10 @@ fn admit_tcp(
         });
         return None;
     }
-    admit(batches, service, seat, stream, peer.to_string(), local)
+    admit(batches, service, seat, stream, peer.to_string(), local, names)
 }
 
-/// Begins to serve a connection, unless there are too many.
+/// Begins to serve a connection, unless there are too many. Its certificate has these `names` of users.
 fn admit(
     batches: &Rc<Batches>,
     service: Service,
@@ -287,6 +299,7 @@ fn admit(
     mut stream: Stream,
     addr: String,
     laddr: String,
+    names: &[String],
 ) -> Option<Arc<ClientShared>> {
     let (worker, state, protocol) = (&batches.worker, &batches.worker.state, service.protocol);
     if state.clients.len() >= state.config.size(id::MAXCLIENTS) {
@@ -300,15 +313,44 @@ fn admit(
     }
     let shared = state.clients.add(addr, laddr, crate::state::unix_ms());
     shared.figures.fd.store(stream.fd().try_into().unwrap_or(0), Ordering::Relaxed);
-    let user = match protocol {
-        Protocol::Memcache if state.memcache.logins.are_wanted() => state.acl.unauthenticated(),
-        _ => state.acl.default_user(),
-    };
-    let mut client = Client::new(Arc::clone(&shared), Arc::clone(user));
+    let mut client = new_client(state, protocol, &shared, names);
     shared.first_db.store(service.db, Ordering::Relaxed);
     client.select(service.db);
     serve(batches, protocol, seat, stream, client);
     Some(shared)
+}
+
+/// A new client, logged in as the user that its certificate `names` if there is one.
+fn new_client(
+    state: &Arc<State>,
+    protocol: Protocol,
+    shared: &Arc<ClientShared>,
+    names: &[String],
+) -> Client {
+    let client_of = |user| Client::new(Arc::clone(shared), Arc::clone(user));
+    if matches!(protocol, Protocol::Memcache) && state.memcache.logins.are_wanted() {
+        return client_of(state.acl.unauthenticated());
+    }
+    if !names.is_empty() && state.may_lack_users() && state.acl.first_enabled(names).is_none() {
+        // Its user may have fewer rights than the default one. An operator can still get in by AUTH.
+        spawn_local(close_once_users_are_known(Arc::clone(state), Arc::downgrade(shared)));
+        return client_of(state.acl.unauthenticated());
+    }
+    let mut client = client_of(state.acl.default_user());
+    if let Some(user) = certified_user(state, &client, names) {
+        client.log_in(user);
+    }
+    client
+}
+
+/// Has a client connect again, so that its certificate logs it in.
+async fn close_once_users_are_known(state: Arc<State>, client: Weak<ClientShared>) {
+    while state.may_lack_users() && client.strong_count() > 0 {
+        tokio::time::sleep(USERS_INTERVAL).await;
+    }
+    if let Some(client) = client.upgrade() {
+        state.clients.kill(&client);
+    }
 }
 
 /// Serves a connection that has been admitted.

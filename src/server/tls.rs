@@ -3,21 +3,27 @@
 //! Everything is read and checked before any of it is used, so a bad file changes nothing. Existing
 //! connections keep their setup.
 
+mod ciphers;
+mod names;
+mod private_key;
 pub(crate) mod reload;
 mod summary;
+mod tickets;
 mod verify;
+
+pub(crate) use names::user_names;
 
 use super::listeners::Listeners;
 use crate::cluster::link;
 use crate::config::table::Id;
-use crate::config::{Config, ConfigChange, id, plain};
+use crate::config::{Config, ConfigChange, id, plain, to_bytes};
 use crate::error::Error;
 use crate::state::State;
 use crate::state::certificates::InUse;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -54,22 +60,26 @@ impl Tls {
 }
 
 /// The directives that affect TLS.
-const DIRECTIVES: [Id; 15] = [
+const DIRECTIVES: [Id; 19] = [
     id::TLS_PORT,
     id::MEMCACHED_TLS_PORT,
     id::TLS_CLUSTER,
     id::TLS_REPLICATION,
     id::TLS_CERT_FILE,
     id::TLS_KEY_FILE,
+    id::TLS_KEY_FILE_PASS,
     id::TLS_CLIENT_CERT_FILE,
     id::TLS_CLIENT_KEY_FILE,
+    id::TLS_CLIENT_KEY_FILE_PASS,
     id::TLS_CA_CERT_FILE,
     id::TLS_CA_CERT_DIR,
     id::TLS_AUTH_CLIENTS,
     id::TLS_PROTOCOLS,
+    id::TLS_CIPHERS,
     id::TLS_CIPHERSUITES,
     id::TLS_PREFER_SERVER_CIPHERS,
     id::TLS_SESSION_CACHING,
+    id::TLS_SESSION_CACHE_TIMEOUT,
 ];
 
 /// The first directive in `change` that requires a new TLS setup, if any.
@@ -80,6 +90,10 @@ pub fn touched(change: &ConfigChange) -> Option<Id> {
 /// Loads the files that `config` names.
 pub fn load(config: &Config) -> Result<Tls, Error> {
     let source = reload::digest(config);
+    if config.flag(id::TLS_REPLICATION) {
+        // The import reads the files when it connects, but a wrong list of ciphers is refused now.
+        provider(config)?;
+    }
     let tls = build(config, has_port(config), config.flag(id::TLS_CLUSTER))?;
     // Nobody has asked for these, so it is no error if the files do not suffice.
     let optional_links = tls.links.clone().or_else(|| build(config, false, true).ok()?.links);
@@ -138,8 +152,8 @@ fn build(config: &Config, for_clients: bool, for_links: bool) -> Result<Tls, Err
         // The server stores no sessions: clients keep them, encrypted.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         if config.flag(id::TLS_SESSION_CACHING) {
-            server.ticketer =
-                aws_lc_rs::Ticketer::new().map_err(|error| bad(id::TLS_SESSION_CACHING, error))?;
+            server.ticketer = tickets::with_timeout(config.int(id::TLS_SESSION_CACHE_TIMEOUT) as u32)
+                .map_err(|error| bad(id::TLS_SESSION_CACHING, error))?;
         } else {
             server.send_tls13_tickets = 0;
         }
@@ -236,7 +250,11 @@ fn read(config: &Config, directive: Id) -> Result<(std::path::PathBuf, Vec<u8>),
 
 /// The certificates, at least one, in the file at `path` that `directive` names.
 fn certificates(directive: Id, path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    match CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>() {
+    // The file may hold the key, too, and the library fails at the headers of an encrypted one.
+    let is_header = |line: &&[u8]| line.starts_with(b"Proc-Type:") || line.starts_with(b"DEK-Info:");
+    let lines: Vec<_> =
+        bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| !is_header(line)).collect();
+    match CertificateDer::pem_slice_iter(&lines.concat()).collect::<Result<Vec<_>, _>>() {
         Ok(all) if all.is_empty() => Err(bad_file(directive, path, "there is no certificate (PEM) in it")),
         Ok(all) => Ok(all),
         // The library's error quotes the line, which may be a key.
@@ -253,18 +271,10 @@ fn key(config: &Config, cert: Id, key: Id, provider: &CryptoProvider) -> Result<
     let (path, bytes) = read(config, cert)?;
     let chain = certificates(cert, &path, &bytes)?;
     let (key_path, bytes) = read(config, key)?;
-    let private = PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
-        let is_locked = bytes.windows(9).any(|window| window == b"ENCRYPTED");
-        bad_file(
-            key,
-            &key_path,
-            if is_locked {
-                "the key has a passphrase: 'openssl pkey -in FILE -out OTHER' writes it without one"
-            } else {
-                "there is no private key (PEM) in it"
-            },
-        )
-    })?;
+    let passphrase =
+        if key == id::TLS_KEY_FILE { id::TLS_KEY_FILE_PASS } else { id::TLS_CLIENT_KEY_FILE_PASS };
+    let private = private_key::parse(&bytes, &to_bytes(&config.text(passphrase)))
+        .map_err(|why| bad_file(key, &key_path, why))?;
     let private = provider.key_provider.load_private_key(private);
     let own = CertifiedKey::new(chain, private.map_err(|error| bad_file(key, &key_path, error))?);
     match own.keys_match() {
@@ -330,11 +340,7 @@ fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocolVersion>, E
 /// The cryptography provider, restricted to the configured cipher suites.
 fn provider(config: &Config) -> Result<CryptoProvider, Error> {
     let mut provider = aws_lc_rs::default_provider();
-    let text = config.text(id::TLS_CIPHERSUITES);
-    if text.is_empty() {
-        return Ok(provider);
-    }
-    let (all, older): (Vec<_>, Vec<_>) =
+    let (mut newer, mut older): (Vec<_>, Vec<_>) =
         provider.cipher_suites.into_iter().partition(|suite| matches!(suite, SupportedCipherSuite::Tls13(_)));
     // In this library, names start with TLS13 instead of TLS.
     let bears = |suite: &SupportedCipherSuite, name: &str| {
@@ -342,10 +348,16 @@ fn provider(config: &Config) -> Result<CryptoProvider, Error> {
         own.eq_ignore_ascii_case(name)
     };
     let find = |name: &str| {
-        let found = all.iter().copied().find(|suite| bears(suite, name));
+        let found = newer.iter().copied().find(|suite| bears(suite, name));
         found.ok_or_else(|| bad(id::TLS_CIPHERSUITES, format!("{name} is not known")))
     };
-    provider.cipher_suites = text.split(':').map(find).collect::<Result<_, _>>()?;
-    provider.cipher_suites.extend(older);
+    let [suites, ciphers] = [id::TLS_CIPHERSUITES, id::TLS_CIPHERS].map(|directive| config.text(directive));
+    if !suites.is_empty() {
+        newer = suites.split(':').map(find).collect::<Result<_, _>>()?;
+    }
+    if versions(config)?.contains(&&version::TLS12) && !ciphers.is_empty() {
+        older = ciphers::select(&ciphers).map_err(|why| bad(id::TLS_CIPHERS, why))?;
+    }
+    provider.cipher_suites = [newer, older].concat();
     Ok(provider)
 }

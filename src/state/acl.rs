@@ -170,6 +170,11 @@ impl Acl {
         self.user(name).filter(|user| user.rules().admits(password))
     }
 
+    /// The first user of these `names` that may log in.
+    pub(crate) fn first_enabled(&self, names: &[String]) -> Option<Arc<User>> {
+        names.iter().filter_map(|name| self.user(name.as_bytes())).find(|user| user.rules().enabled)
+    }
+
     /// Applies either all of these rules to a user or none, creating the user if necessary. Returns the user.
     pub fn set_user<'a>(
         &self,

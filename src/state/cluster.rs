@@ -216,6 +216,11 @@ impl Cluster {
         *self.tls.write() = tls;
     }
 
+    /// The setup for new links, if `tls-cluster` is on.
+    pub(crate) fn tls(&self) -> Option<Tls> {
+        self.tls.read().clone()
+    }
+
     /// Sets this node's credentials for links to other nodes.
     pub fn identify(&self, identity: Identity) {
         self.awaited.set_incarnation(identity.incarnation);

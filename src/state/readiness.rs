@@ -32,6 +32,11 @@ impl fmt::Display for NotReady {
 }
 
 impl State {
+    /// Whether the cluster or this node's files may have users that the node does not know yet.
+    pub(crate) fn may_lack_users(&self) -> bool {
+        self.cluster.is_learning() || self.declared.is_applying()
+    }
+
     /// Whether the node serves clients, or why not.
     pub(crate) fn readiness(&self) -> Result<(), NotReady> {
         let (cluster, snapshots) = (&self.cluster, &self.snapshots);

@@ -415,10 +415,10 @@ fn stats(cx: &mut Cx, text: &mut Vec<u8>) {
         ("acl_access_denied_key", Reason::Key),
         ("acl_access_denied_channel", Reason::Channel),
         ("acl_access_denied_db", Reason::Database),
+        ("acl_access_denied_tls_cert", Reason::Certificate),
     ] {
         line(text, name, cx.state.acl.log.count(reason));
     }
-    line(text, "acl_access_denied_tls_cert", 0);
 }
 
 fn replication(cx: &mut Cx, text: &mut Vec<u8>) {

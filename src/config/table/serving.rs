@@ -162,10 +162,9 @@ pub(super) const TLS: Group = Group {
              by CONFIG SET reads all of them again; connections that are there stay.",
         )
         .reload(),
-        row("tls-key-file", TEXT, "", "Private key (PEM, not encrypted) of that certificate.").reload(),
-        row("tls-key-file-pass", TEXT, "", "Passphrase of the private key, which must not have one.")
-            .sensitive()
-            .inert(),
+        row("tls-key-file", TEXT, "", "Private key (PEM) of that certificate.").reload(),
+        row("tls-key-file-pass", TEXT, "", "Passphrase of the private key, if it is encrypted.")
+            .sensitive(),
         row(
             "tls-client-cert-file",
             TEXT,
@@ -174,9 +173,8 @@ pub(super) const TLS: Group = Group {
         )
         .reload(),
         row("tls-client-key-file", TEXT, "", "Private key of that certificate.").reload(),
-        row("tls-client-key-file-pass", TEXT, "", "Passphrase of that key, which must not have one.")
-            .sensitive()
-            .inert(),
+        row("tls-client-key-file-pass", TEXT, "", "Passphrase of that key, if it is encrypted.")
+            .sensitive(),
         row(
             "tls-ca-cert-file",
             TEXT,
@@ -195,9 +193,8 @@ pub(super) const TLS: Group = Group {
             "tls-auth-clients-user",
             Kind::Enum(&["CN", "URI", "off"]),
             "off",
-            "Field of a certificate that names the client's user.",
-        )
-        .inert(),
+            "Field of a certificate that names the user as which its client is logged in. Without such a user, the client is the default user.",
+        ),
         row(
             "tls-auto-reload-interval",
             COUNT31,
@@ -223,9 +220,8 @@ pub(super) const TLS: Group = Group {
             "tls-ciphers",
             TEXT,
             "",
-            "Ciphers to offer in TLS 1.2: always those with forward secrecy and AES-GCM or ChaCha20.",
-        )
-        .inert(),
+            "Ciphers to offer in TLS 1.2, as a list of OpenSSL. It chooses among those with ECDHE and AES-GCM or ChaCha20; empty means all.",
+        ),
         row(
             "tls-ciphersuites",
             TEXT,
@@ -236,7 +232,7 @@ pub(super) const TLS: Group = Group {
         row("tls-prefer-server-ciphers", BOOL, "no", "Prefer this node's order of ciphers to the client's."),
         row("tls-session-caching", BOOL, "yes", "Let clients resume TLS sessions, which they keep in tickets."),
         row("tls-session-cache-size", COUNT31, "20480", "TLS sessions remembered: none, as clients keep them.").inert(),
-        row("tls-session-cache-timeout", COUNT31, "300", "Seconds a TLS session is remembered.").inert(),
+        row("tls-session-cache-timeout", COUNT31, "300", "Seconds for which a TLS session can be resumed; 0 means for some hours."),
         row("tls-dh-params-file", TEXT, "", "Diffie-Hellman parameters: keys are agreed on by elliptic curves.")
             .reload()
             .inert(),

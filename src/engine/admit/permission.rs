@@ -181,6 +181,20 @@ pub fn note_wrong_password(state: &State, client: &Client, verb: &[u8], user: &[
     note(state, client, refusal);
 }
 
+/// The first enabled user among the `names` in a client's certificate. If they name none, that is recorded.
+pub(crate) fn certified_user(state: &State, client: &Client, names: &[String]) -> Option<Arc<User>> {
+    let user = state.acl.first_enabled(names);
+    if user.is_none() {
+        let user = names.first()?.as_bytes().into();
+        note(
+            state,
+            client,
+            Refusal { reason: Reason::Certificate, context: "toplevel", object: Vec::new(), user },
+        );
+    }
+    user
+}
+
 fn log_context(client: &Client) -> &'static str {
     if client.multi.is_some() { "multi" } else { "toplevel" }
 }

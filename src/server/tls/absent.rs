@@ -7,7 +7,7 @@ use crate::config::{Config, ConfigChange, id};
 use crate::error::Error;
 use crate::server::listeners::Listeners;
 use crate::state::State;
-use crate::tls::TlsConnector;
+use crate::tls::{ServerStream, TlsConnector};
 
 pub(crate) struct Tls;
 
@@ -21,6 +21,10 @@ pub(crate) fn touched(_: &ConfigChange) -> Option<Id> {
 
 pub(crate) fn load(_: &Config) -> Result<Tls, Error> {
     Ok(Tls)
+}
+
+pub(crate) fn user_names<S>(_: &Config, _: &ServerStream<S>) -> std::io::Result<Vec<String>> {
+    Ok(Vec::new())
 }
 
 pub(crate) fn note_outgoing(_: &State) {}

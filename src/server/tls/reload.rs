@@ -3,7 +3,7 @@
 //! Files are compared by their contents, as neither times nor inodes show every way of replacing one. Kubernetes, for one,
 //! swaps a link to their directory.
 
-use super::{DIRECTIVES, bad, build, connector, for_upstreams, is_used, load};
+use super::{DIRECTIVES, bad, build, connector, for_upstreams, is_used, load, summary};
 use crate::config::table::Id;
 use crate::config::{Config, id};
 use crate::error::Error;
@@ -25,10 +25,16 @@ pub(crate) const FILES: [Id; 5] = [
     id::TLS_CA_CERT_FILE,
 ];
 
-/// Looks for new files as often as the directive says, for ever.
+/// Looks for new files as often as the directive says, and logs certificates as they expire, for ever.
 pub(crate) async fn run(state: Arc<State>, listeners: Arc<Listeners>) {
     let (mut waited_s, mut logged) = (0, None);
+    let mut warned = Vec::new();
     loop {
+        let warnings = summary::warnings(&state.certificates.in_use.read(), unix_ms() / 1000);
+        for warning in warnings.iter().filter(|warning| !warned.contains(*warning)) {
+            tracing::warn!("{warning}");
+        }
+        warned = warnings;
         tokio::time::sleep(until_due(Duration::from_secs(1))).await;
         waited_s += 1;
         if !(1..=waited_s).contains(&state.config.int(id::TLS_AUTO_RELOAD_INTERVAL)) {

@@ -20,6 +20,7 @@ pub enum Reason {
     Channel,
     Auth,
     Database,
+    Certificate,
 }
 
 impl Reason {
@@ -31,6 +32,7 @@ impl Reason {
             Reason::Channel => "channel",
             Reason::Auth => "auth",
             Reason::Database => "database",
+            Reason::Certificate => "tls-cert",
         }
     }
 }
@@ -69,7 +71,7 @@ pub struct Entry {
 #[derive(Default)]
 pub struct Log {
     entries: Mutex<(u64, VecDeque<Entry>)>,
-    counts: [AtomicU64; 5],
+    counts: [AtomicU64; 6],
 }
 
 impl Log {
