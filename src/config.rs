@@ -42,6 +42,7 @@ mod substitute;
 pub mod table;
 mod twemproxy;
 pub(crate) mod upstream;
+mod user_data;
 pub(crate) mod value;
 
 pub(crate) use command_line::parse_and_check;

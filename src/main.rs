@@ -5,6 +5,7 @@ use shoal::error::Error;
 use shoal::node::must_be_reached;
 use shoal::node::service::{self, PidFile};
 use shoal::{Node, Signals, memory, process};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -14,13 +15,19 @@ fn main() -> ExitCode {
     if let Some(commit) = shoal_commit::commit!() {
         process::version::set_commit(commit);
     }
-    match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
-        Some("compare") => return shoal::import::compare::run(std::env::args_os().skip(2)),
-        Some("restore") => return shoal::import::restore::run(std::env::args_os().skip(2)),
-        Some("health") => return shoal::node::health::check(std::env::args_os().skip(2)),
+    // SAFETY: no thread has been started, and nothing else reads the arguments.
+    let args = unsafe { process::title::take_arguments() };
+    let of_subcommand = |name| {
+        process::title::show_subcommand(name);
+        args.iter().skip(1).cloned()
+    };
+    match args.first().and_then(|word| word.to_str()) {
+        Some(name @ "compare") => return shoal::import::compare::run(of_subcommand(name)),
+        Some(name @ "restore") => return shoal::import::restore::run(of_subcommand(name)),
+        Some(name @ "health") => return shoal::node::health::check(of_subcommand(name)),
         _ => {}
     }
-    match run() {
+    match run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let text = shoal::error::chain(&error);
@@ -34,17 +41,18 @@ fn main() -> ExitCode {
     }
 }
 
-fn run() -> Result<(), Error> {
+fn run(args: Vec<OsString>) -> Result<(), Error> {
     memory::dedicate();
     // SAFETY: that is the global allocator, no thread has been started, and nothing large is allocated.
     unsafe { memory::Mimalloc::install() };
-    let config = match shoal::node::check::parse_command_line(std::env::args_os().skip(1))? {
+    let config = match shoal::node::check::parse_command_line(args)? {
         Startup::Print(text) => {
             print!("{text}");
             return Ok(());
         }
         Startup::Serve(config) => *config,
     };
+    process::title::show(&config);
     must_be_reached(&config)?;
     if config.flag(id::DISABLE_THP) {
         process::avoid_huge_pages();

@@ -3,6 +3,7 @@
 //! If the system reports nothing, a figure is 0, and a limit is absent.
 
 mod groups;
+pub mod title;
 pub mod version;
 
 use parking_lot::Mutex;

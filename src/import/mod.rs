@@ -116,7 +116,7 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
             Err(End::Switch(method)) => method,
             Err(End::Unfit(why)) if !has_begun.load(Ordering::Relaxed) => break Err(why),
             Err(End::Restart(why)) if restarts < MAX_RESTARTS_WHILE_ENDING => {
-                tracing::warn!("the import starts over: {why}");
+                tracing::warn!("the import starts over: {}", state.config.for_log(&why));
                 restarts += usize::from(is_ending());
                 if is_ending() || began.elapsed() > MAX_RESTART_DELAY {
                     delay = RESTART_DELAY;
@@ -128,7 +128,8 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
             }
             Err(End::Stop(why) | End::Restart(why) | End::Unfit(why)) => {
                 tracing::error!(
-                    "the import has stopped: {why}. REPLICAOF starts it again; REPLICAOF NO ONE ends it"
+                    "the import has stopped: {}. REPLICAOF starts it again; REPLICAOF NO ONE ends it",
+                    state.config.for_log(&why)
                 );
                 stay_stopped(worker, client, &why).await;
                 if state.import.refuses(client) {
@@ -142,7 +143,7 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
         }
     };
     if let Err(why) = outcome {
-        tracing::warn!("the import ends, but is incomplete: {why}");
+        tracing::warn!("the import ends, but is incomplete: {}", state.config.for_log(&why));
         if state.import.plan().is_some_and(|plan| plan.record.data == Data::Partial)
             && let Err(why) = recorder::store(worker, false).await
         {

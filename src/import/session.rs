@@ -253,7 +253,11 @@ impl Session {
     pub(super) fn note_problem(&self, problem: Option<String>) {
         let mut progress = self.progress.borrow_mut();
         if let Some(problem) = problem.as_ref().filter(|_| progress.problem != problem) {
-            tracing::warn!("the import from {} is held up: {problem}", self.source());
+            tracing::warn!(
+                "the import from {} is held up: {}",
+                self.source(),
+                self.state.config.for_log(problem)
+            );
         }
         progress.problem = problem;
     }

@@ -3,6 +3,7 @@
 //! The file is opened for every line, as in Redis, so log rotation does not need to notify this process.
 
 mod line;
+mod syslog;
 
 use crate::config::{Config, id};
 use crate::error::Error;
@@ -54,10 +55,13 @@ pub fn start(config: &Config) -> Result<(), Error> {
     // Standard output may be gone with its terminal, and standard error with it.
     let lines = lines.log_internal_errors(false);
     // Libraries log their internals. Whatever an administrator must know, Shoal logs itself.
-    let lines = lines.with_filter(filter_fn(|line| line.target().starts_with("shoal")));
+    let lines = lines
+        .and_then(syslog::Syslog::open(config))
+        .with_filter(filter_fn(|line| line.target().starts_with("shoal")));
     let (filter, handle) = reload::Layer::new(level(config));
     if tracing_subscriber::registry().with(filter).with(lines).try_init().is_ok() {
         let _ = LEVEL.set(handle);
+        syslog::warn_if_absent(config);
     }
     Ok(())
 }

@@ -129,6 +129,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     if change.touches(id::TLS_AUTH_CLIENTS_USER) {
         warn_of_open_default_user(state);
     }
+    if [id::PROC_TITLE_TEMPLATE, id::BIND, id::PORT, id::TLS_PORT].into_iter().any(|id| change.touches(id)) {
+        crate::process::title::show(config);
+    }
     if change.touches(id::LOGLEVEL) {
         log::set_level(config);
     }

@@ -48,7 +48,7 @@ async fn reload_held(worker: &Rc<Worker>, options: Reload) -> Result<(), String>
     let source = Source { replaces: options.merges, ..Source::default() };
     let loaded = super::unblocked(move || load::file(&state, &path, source, &mut |_, _| Ok(()))).await;
     loaded.map_err(|why| {
-        tracing::error!("{why}");
+        tracing::error!("{}", worker.state.config.for_log(&why));
         "Error trying to load the RDB dump, check server logs.".into()
     })
 }

@@ -42,7 +42,7 @@ const SAVED_KEYS_STAY: &str = "keys move only on order while a node has snapshot
 /// Makes a candidate a region if it stands its trial.
 pub(super) async fn try_out(net: &Net, db: usize, prefix: &[u8]) {
     if let Err(why) = make(net, db, prefix).await {
-        tracing::debug!("{} is not made: {why}", describe(db, prefix));
+        tracing::debug!("{} is not made: {why}", describe(net, db, prefix));
     }
 }
 
@@ -71,7 +71,7 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     if state.expects_snapshots() {
         tracing::info!(
             "{} would speed up transactions, but {SAVED_KEYS_STAY}: see CLUSTER REGION ADD",
-            describe(db, prefix)
+            describe(net, db, prefix)
         );
         return Ok(());
     }
@@ -82,7 +82,7 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
         Ok(())
     })
     .await?;
-    tracing::info!("{} is made, as transactions keep using its keys together", describe(db, prefix));
+    tracing::info!("{} is made, as transactions keep using its keys together", describe(net, db, prefix));
     Ok(())
 }
 
@@ -208,7 +208,7 @@ async fn check(net: &Net, region: &Region, seen: &mut Seen) {
         if seen.warned_of.replace(why) != Some(why) {
             tracing::warn!(
                 "{} stays although {why}, as {SAVED_KEYS_STAY}: see CLUSTER REGION DEL",
-                describe(*db, prefix)
+                describe(net, *db, prefix)
             );
         }
         return;
@@ -221,6 +221,6 @@ async fn check(net: &Net, region: &Region, seen: &mut Seen) {
         Ok(())
     };
     if edit(net, end).await.is_ok() {
-        tracing::info!("{} is being dissolved: {why}", describe(*db, prefix));
+        tracing::info!("{} is being dissolved: {why}", describe(net, *db, prefix));
     }
 }

@@ -291,6 +291,6 @@ async fn measure_once(
 }
 
 /// A prefix as the log shows it.
-fn describe(db: usize, prefix: &[u8]) -> String {
-    format!("the region \"{}\" of database {db}", prefix.escape_ascii())
+fn describe(net: &Net, db: usize, prefix: &[u8]) -> String {
+    net.worker().state.config.for_log(&format!("the region \"{}\" of database {db}", prefix.escape_ascii()))
 }

@@ -70,9 +70,9 @@ pub(super) async fn run(net: Net) {
         };
         (filed, width) = (Some(step.after.version), next_width(region, width, refiled));
         match step.after.get(region.db, &region.prefix) {
-            None => tracing::info!("{} is dissolved", describe(region.db, &region.prefix)),
+            None => tracing::info!("{} is dissolved", describe(&net, region.db, &region.prefix)),
             Some(now) if !now.is_moving() => {
-                tracing::info!("{} has all its keys", describe(now.db, &now.prefix))
+                tracing::info!("{} has all its keys", describe(&net, now.db, &now.prefix))
             }
             // Its home is a part of each step, and has to serve clients in between.
             Some(_) => net.sleep(Duration::from_nanos(state.cluster.now_ns() - began_ns)).await,

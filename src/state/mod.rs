@@ -468,7 +468,7 @@ impl State {
 
     /// Stops the node because of a fatal error: logs the reason, and asks all threads to stop.
     pub fn fail(&self, why: String) {
-        tracing::error!("{why}");
+        tracing::error!("{}", self.config.for_log(&why));
         let _ = self.failure.set(why);
         self.stop();
     }

@@ -58,7 +58,7 @@ impl super::State {
     /// Counts and logs a key that is left out.
     pub(crate) fn note_skipped(&self, unknown: &Unknown) {
         if let Some(line) = self.skipped.lock().add(unknown) {
-            tracing::warn!("skip-unknown-types: {line}");
+            tracing::warn!("skip-unknown-types: {}", self.config.for_log(&line));
         }
     }
 

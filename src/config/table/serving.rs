@@ -298,16 +298,14 @@ pub(super) const PROCESS: Group = Group {
         ),
         row("hz", COUNT31, "10", "Rounds of housekeeping per second, from 1 to 500.").clamp(1, 500).inert(),
         row("dynamic-hz", BOOL, "yes", "Raise hz with the number of clients.").inert(),
-        row("set-proc-title", BOOL, "yes", "Show the node's address in the process list.")
-            .immutable()
-            .inert(),
+        row("set-proc-title", BOOL, "yes", "Show the node's address in the process list, in place of its arguments and their passwords.")
+            .immutable(),
         row(
             "proc-title-template",
             Kind::Text(value::title_template),
             "{title} {listen-addr} {server-mode}",
             "What to show there.",
-        )
-        .inert(),
+        ),
         row("always-show-logo", BOOL, "no", "Show a banner at start.").immutable().inert(),
         row(
             "locale-collate",
@@ -430,10 +428,14 @@ pub(super) const LOGGING: Group = Group {
             "legacy",
             "Shape of a log line's time.",
         ),
-        row("hide-user-data-from-log", BOOL, "yes", "Keep keys, values and arguments out of the log.")
-            .inert(),
-        row("syslog-enabled", BOOL, "no", "Log to the system logger as well.").immutable().inert(),
-        row("syslog-ident", TEXT, "shoal", "Name in the system log.").immutable().inert(),
+        row(
+            "hide-user-data-from-log",
+            BOOL,
+            "yes",
+            "Keep keys, values and arguments out of the log, except what scripts and DEBUG LOG write there.",
+        ),
+        row("syslog-enabled", BOOL, "no", "Log to the system logger as well.").immutable(),
+        row("syslog-ident", TEXT, "shoal", "Name in the system log.").immutable(),
         row(
             "syslog-facility",
             Kind::Enum(&[
@@ -442,8 +444,7 @@ pub(super) const LOGGING: Group = Group {
             "local0",
             "Facility of the system log.",
         )
-        .immutable()
-        .inert(),
+        .immutable(),
         row("crash-log-enabled", BOOL, "yes", "Log the stack when the process crashes.").inert(),
         row("crash-memcheck-enabled", BOOL, "yes", "Check the memory after a crash.").inert(),
     ],

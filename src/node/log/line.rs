@@ -93,14 +93,27 @@ where
         line.write_str(&before)?;
         timestamp.format_time(&mut line)?;
         line.write_str(&between)?;
-        let (mut written, mut separator) = (Ok(()), "");
-        event.record(&mut |field: &Field, value: &dyn Debug| {
-            written = written
-                .and_then(|()| line.write_str(std::mem::replace(&mut separator, " ")))
-                .and_then(|()| write_field(&mut line, format, field, value));
-        });
-        written.and_then(|()| line.write_str(end))
+        write_fields(&mut line, format, event)?;
+        line.write_str(end)
     }
+}
+
+/// The text of an event, without time and level.
+pub(super) fn message(event: &Event<'_>) -> String {
+    let mut text = String::new();
+    // If a field cannot be printed, those before it are still worth a line.
+    let _ = write_fields(&mut Writer::new(&mut text), Format::Legacy, event);
+    text
+}
+
+fn write_fields(line: &mut Writer<'_>, format: Format, event: &Event<'_>) -> fmt::Result {
+    let (mut written, mut separator) = (Ok(()), "");
+    event.record(&mut |field: &Field, value: &dyn Debug| {
+        written = written
+            .and_then(|()| line.write_str(std::mem::replace(&mut separator, " ")))
+            .and_then(|()| write_field(line, format, field, value));
+    });
+    written
 }
 
 /// The word of `loglevel` for a level.

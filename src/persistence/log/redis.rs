@@ -312,7 +312,8 @@ impl<'s> Runner<'s> {
             self.failures += 1;
             if self.failures <= MAX_WARNINGS {
                 let (name, why) = (row.command.name, error.text().escape_ascii());
-                tracing::warn!("{} at offset {offset}: {name} is passed over: {why}", path.display());
+                let what = state.config.for_log(&format!("{name} is passed over: {why}"));
+                tracing::warn!("{} at offset {offset}: {what}", path.display());
             }
         }
         Ok(())
