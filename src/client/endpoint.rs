@@ -2,6 +2,7 @@
 
 use crate::tls::TlsConnector;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The port of a URL that names none.
@@ -51,6 +52,8 @@ impl fmt::Display for Address {
 #[derive(Clone)]
 pub(crate) struct Endpoint {
     pub(crate) address: Address,
+    /// The value of `bind-source-addr`.
+    pub(crate) source: Arc<str>,
     /// The arguments of AUTH; none if there is no password.
     pub(crate) login: Vec<Vec<u8>>,
     pub(crate) tls: Option<TlsConnector>,

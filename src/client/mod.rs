@@ -19,6 +19,7 @@ pub(crate) mod topology;
 pub(crate) use endpoint::{Address, Endpoint, Url};
 
 use crate::tls::ServerName;
+use crate::transport::outgoing;
 use bytes::{Buf, BytesMut};
 use shoal_protocol::resp::{FrameScanner, OwnedArgs, Reply};
 use std::net::IpAddr;
@@ -28,7 +29,6 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
 
 /// Maximum size of a reply, unless [`Client::max_reply_bytes`] is changed.
 const MAX_REPLY_BYTES: usize = 64 << 20;
@@ -124,9 +124,9 @@ impl Client {
 
     /// Connects and logs in.
     pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Client, ClientError> {
-        let Endpoint { address: Address { host, port }, login, tls, timeout } = endpoint;
+        let Endpoint { address: Address { host, port }, source, login, tls, timeout } = endpoint;
         let connecting = async {
-            let stream = TcpStream::connect((&**host, *port)).await?;
+            let stream = outgoing::connect(source, (&**host, *port)).await?;
             stream.set_nodelay(true)?;
             let peer = stream.peer_addr().ok().map(|peer| Arc::new(peer.ip()));
             let Some(tls) = tls else { return Ok(Client { peer, ..Client::over(stream, *timeout) }) };

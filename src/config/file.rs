@@ -9,7 +9,6 @@
 //! This file refers to directives by name only if they have no row in the table, because they have no value
 //! to get or set.
 
-use super::optional::{NO_ADMIN, NO_TLS};
 use std::path::{Path, PathBuf};
 
 use super::complaint::{self, bad};
@@ -86,7 +85,7 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
             let (reason, expected) = (String::from(reason), id.row().kind.expected());
             // The reason for an invalid word may already list all valid ones.
             let is_named = expected.split_once(" of ").is_some_and(|(_, all)| reason.ends_with(all));
-            let is_complete = is_named || [NO_TLS, NO_ADMIN].contains(&&*reason);
+            let is_complete = is_named || super::optional::is_reason(&reason);
             bad(place, words, reason, if is_complete { "" } else { &expected })
         });
     }
@@ -130,6 +129,7 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
         }
         ignored if IGNORED.contains(&ignored) && given.len() == 1 => {}
         name if modules::is_directive(name) && !given.is_empty() => {
+            modules::check_ignored(name, &given[0]).or_else(|reason| refuse(reason, ""))?;
             config.ignored.push(name.escape_debug().to_string())
         }
         _ => return Err(complaint::unknown(place, words)),

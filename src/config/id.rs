@@ -6,6 +6,7 @@
 use super::table::Id;
 
 pub const BIND: Id = Id::of("bind");
+pub(crate) const BIND_SOURCE_ADDR: Id = Id::of("bind-source-addr");
 pub const PORT: Id = Id::of("port");
 pub const MEMCACHED_PORT: Id = Id::of("memcached-port");
 pub const MEMCACHED_UNIXSOCKET: Id = Id::of("memcached-unixsocket");
@@ -122,6 +123,8 @@ pub const STREAM_NODE_MAX_ENTRIES: Id = Id::of("stream-node-max-entries");
 pub const BUSY_REPLY_THRESHOLD: Id = Id::of("busy-reply-threshold");
 pub const SLOWLOG_LOG_SLOWER_THAN: Id = Id::of("slowlog-log-slower-than");
 pub const SLOWLOG_MAX_LEN: Id = Id::of("slowlog-max-len");
+pub(crate) const SLOWLOG_ENTRY_MAX_ARGC: Id = Id::of("slowlog-entry-max-argc");
+pub(crate) const SLOWLOG_ENTRY_MAX_STRING_LEN: Id = Id::of("slowlog-entry-max-string-len");
 pub const COMMANDLOG_REQUEST_LARGER_THAN: Id = Id::of("commandlog-request-larger-than");
 pub const COMMANDLOG_LARGE_REQUEST_MAX_LEN: Id = Id::of("commandlog-large-request-max-len");
 pub const COMMANDLOG_REPLY_LARGER_THAN: Id = Id::of("commandlog-reply-larger-than");
@@ -193,6 +196,9 @@ pub(crate) const REPL_PING_REPLICA_PERIOD: Id = Id::of("repl-ping-replica-period
 pub(crate) const REPLICA_ANNOUNCE_IP: Id = Id::of("replica-announce-ip");
 pub(crate) const REPLICA_ANNOUNCE_PORT: Id = Id::of("replica-announce-port");
 pub(crate) const REPLICA_IGNORE_MAXMEMORY: Id = Id::of("replica-ignore-maxmemory");
+pub(crate) const REPLICA_SERVE_STALE_DATA: Id = Id::of("replica-serve-stale-data");
+pub(crate) const REPLICA_ANNOUNCED: Id = Id::of("replica-announced");
+pub(crate) const PROPAGATION_ERROR_BEHAVIOR: Id = Id::of("propagation-error-behavior");
 pub const REPL_BACKLOG_SIZE: Id = Id::of("repl-backlog-size");
 pub(crate) const UPSTREAM: Id = Id::of("upstream");
 pub(crate) const UPSTREAM_MODE: Id = Id::of("upstream-mode");

@@ -145,52 +145,63 @@ fn set(config: &mut Config, letter: char, value: &str) -> Result<(), Reason> {
         return config.assign(id::LOGLEVEL, &["verbose"]);
     }
     let pending = config.memcached.get_or_insert_default();
-    let (id, value): (Id, &str) = match letter {
-        'p' => {
-            pending.port = value.parse().ok();
-            (id::MEMCACHED_PORT, value)
-        }
-        'l' => {
-            pending.addresses.extend(value.split(',').map(address).collect::<Result<Vec<_>, _>>()?);
-            let hosts: Vec<String> = pending.addresses.iter().map(|(host, _)| host.clone()).collect();
-            return config.assign(id::BIND, &hosts.iter().map(String::as_str).collect::<Vec<_>>());
-        }
-        'Z' => {
-            pending.has_tls = true;
-            return Ok(());
-        }
-        's' => (id::MEMCACHED_UNIXSOCKET, value),
-        'a' => (id::UNIXSOCKETPERM, value),
-        'A' => (id::MEMCACHED_SHUTDOWN, "yes"),
-        'd' => (id::DAEMONIZE, "yes"),
-        'u' => (id::RUN_AS_USER, value),
-        'm' => (id::MAXMEMORY, &size(value, "mb")),
-        'M' => (id::MAXMEMORY_POLICY, "noeviction"),
-        'c' => (id::MAXCLIENTS, value),
-        'P' => (id::PIDFILE, value),
-        'L' => (id::DISABLE_THP, "no"),
-        't' => (id::WORKERS, value),
-        'b' => (id::TCP_BACKLOG, value),
-        'I' => (id::MEMCACHED_MAX_ITEM_SIZE, &size(value, "")),
-        'F' => (id::MEMCACHED_FLUSH_ALL, "no"),
-        'Y' => (id::MEMCACHED_AUTH_FILE, value),
-        'X' | 'W' => {
-            config.renamed.push((if letter == 'X' { "keys" } else { "monitor" }.into(), String::new()));
-            return Ok(());
-        }
-        'o' => return value.split(',').try_for_each(|option| set_extended(config, option)),
-        'S' => {
-            return Err(
-                "SASL's own files are not read: list user:password in a file, and name it with -Y".into()
-            );
-        }
-        'U' if value == "0" => return Ok(()),
-        'B' if value == "auto" => return Ok(()),
-        _ => {
-            config.ignored.push(format!("-{letter}"));
-            return Ok(());
-        }
-    };
+    let (id, value): (Id, &str) =
+        match letter {
+            'p' => {
+                pending.port = value.parse().ok();
+                (id::MEMCACHED_PORT, value)
+            }
+            'l' => {
+                pending.addresses.extend(value.split(',').map(address).collect::<Result<Vec<_>, _>>()?);
+                let hosts: Vec<String> = pending.addresses.iter().map(|(host, _)| host.clone()).collect();
+                return config.assign(id::BIND, &hosts.iter().map(String::as_str).collect::<Vec<_>>());
+            }
+            'Z' => {
+                pending.has_tls = true;
+                return Ok(());
+            }
+            's' => (id::MEMCACHED_UNIXSOCKET, value),
+            'a' => (id::UNIXSOCKETPERM, value),
+            'A' => (id::MEMCACHED_SHUTDOWN, "yes"),
+            'd' => (id::DAEMONIZE, "yes"),
+            'u' => (id::RUN_AS_USER, value),
+            'm' => (id::MAXMEMORY, &size(value, "mb")),
+            'M' => (id::MAXMEMORY_POLICY, "noeviction"),
+            'c' => (id::MAXCLIENTS, value),
+            'P' => (id::PIDFILE, value),
+            'L' => (id::DISABLE_THP, "no"),
+            't' => (id::WORKERS, value),
+            'b' => (id::TCP_BACKLOG, value),
+            'I' => (id::MEMCACHED_MAX_ITEM_SIZE, &size(value, "")),
+            'F' => (id::MEMCACHED_FLUSH_ALL, "no"),
+            'Y' => (id::MEMCACHED_AUTH_FILE, value),
+            'X' | 'W' => {
+                config.renamed.push((if letter == 'X' { "keys" } else { "monitor" }.into(), String::new()));
+                return Ok(());
+            }
+            'o' => return value.split(',').try_for_each(|option| set_extended(config, option)),
+            'S' => {
+                return Err(
+                    "SASL's own files are not read: list user:password in a file, and name it with -Y".into(),
+                );
+            }
+            'U' if value == "0" => return Ok(()),
+            'B' if value == "auto" => return Ok(()),
+            'B' => return Err(
+                "the port always speaks both protocols, with the same logins and rights: remove this option"
+                    .into(),
+            ),
+            'k' => {
+                return Err(
+                    "memory is not locked: keep it from swap by the cgroup, as MemorySwapMax=0 does".into()
+                );
+            }
+            'e' => return Err("there is no memory file: --save keeps the items through a restart".into()),
+            _ => {
+                config.ignored.push(format!("-{letter}"));
+                return Ok(());
+            }
+        };
     config.assign(id, &[value])
 }
 
@@ -207,6 +218,19 @@ fn set_extended(config: &mut Config, option: &str) -> Result<(), Reason> {
         ("ssl_verify_mode", "2" | "3") => (id::TLS_AUTH_CLIENTS, "yes"),
         ("ssl_verify_mode", _) => return Err("ssl_verify_mode must be 0, 1, 2 or 3".into()),
         ("ssl_min_version", "3" | "tlsv1.3") => (id::TLS_PROTOCOLS, "TLSv1.3"),
+        // Nothing older than TLS 1.2 is ever spoken.
+        ("ssl_min_version", "0" | "1" | "2" | "tlsv1.0" | "tlsv1.1" | "tlsv1.2") => return Ok(()),
+        ("ssl_min_version", _) => return Err("ssl_min_version must be 0, 1, 2 or 3".into()),
+        ("ssl_ciphers", list) => (id::TLS_CIPHERS, list),
+        ("read_buf_mem_limit", megabytes) => (id::MAXMEMORY_CLIENTS, &*size(megabytes, "mb")),
+        ("drop_privileges", _) => {
+            return Err("drop_privileges: have systemd or the container filter system calls instead".into());
+        }
+        ("sock_cookie_id", cookie) => (Id::of("socket-mark-id"), cookie),
+        // A comma ends an option, so this would be lost from the list before it.
+        (name, _) if name.starts_with(['!', '-', '@']) => {
+            return Err("ssl_ciphers needs colons between its parts".into());
+        }
         (name, _) => {
             config.ignored.push(format!("-o {}", name_in(name)));
             return Ok(());

@@ -35,6 +35,19 @@ pub(super) fn is_directive(name: &str) -> bool {
         .any(|prefix| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)))
 }
 
+/// Refuses a directive without effect if this `value` of it would protect something.
+pub(super) fn check_ignored(name: &str, value: &str) -> Result<(), &'static str> {
+    match name {
+        "ldap.servers" if !value.is_empty() => {
+            Err("Shoal lacks logins by LDAP: give the users passwords or certificates")
+        }
+        "json.max-document-size" if value != "0" => {
+            Err("Shoal has no limit for one document: give its cache a quota instead")
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Applies `loadmodule path [argument ...]`.
 pub(super) fn load(config: &mut Config, path: &str, arguments: &[String]) -> Result<(), Reason> {
     let file = path.rsplit('/').next().unwrap_or_default();

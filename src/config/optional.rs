@@ -1,4 +1,4 @@
-//! The cargo features that a build may lack, and the directives that need them.
+//! The cargo features that a build may lack, and the directives that need them or a protection that every build lacks.
 
 use super::table::Id;
 use super::value::Value;
@@ -13,6 +13,21 @@ pub(crate) const HAS_LUA: bool = cfg!(feature = "lua");
 pub(crate) const HAS_TLS: bool = cfg!(feature = "tls");
 const HAS_ADMIN: bool = cfg!(feature = "admin");
 
+/// Directives without effect that would protect something, and why they must keep their defaults.
+const UNENFORCED: [(Id, &str); 3] = [
+    (Id::of("socket-mark-id"), "Shoal marks no packets: have the firewall match its ports or its user"),
+    (
+        Id::of("cluster-replica-no-failover"),
+        "any node with a copy may be promoted: use a witness or a standby site instead",
+    ),
+    (Id::of("aof-timestamp-enabled"), "the log cannot be cut back to a moment: keep backups instead"),
+];
+
+/// Whether [`check`] has given this `reason`, to which a list of the valid values would add nothing.
+pub(super) fn is_reason(reason: &str) -> bool {
+    [NO_TLS, NO_ADMIN].contains(&reason) || UNENFORCED.iter().any(|(_, known)| *known == reason)
+}
+
 /// Refuses any `value` but the default for a directive whose feature is missing.
 ///
 /// `upstream-tls` passes: a node must adopt it from its cluster, or it would connect to the servers in plain text. It is
@@ -21,6 +36,7 @@ pub(super) fn check(directive: Id, value: &Value) -> Result<(), &'static str> {
     let reason = match directive.name() {
         name if !HAS_TLS && (name.starts_with("tls-") || directive == id::MEMCACHED_TLS_PORT) => NO_TLS,
         name if !HAS_ADMIN && name.starts_with("admin-") => NO_ADMIN,
+        _ if let Some((_, reason)) = UNENFORCED.into_iter().find(|(id, _)| *id == directive) => reason,
         _ => return Ok(()),
     };
     let default = parse_given(directive, directive.row().default.as_bytes(), "");

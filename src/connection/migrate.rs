@@ -7,6 +7,7 @@
 
 use super::Batches;
 use crate::client::{self, Address, ClientError, Endpoint};
+use crate::config::id;
 use crate::engine::client::Client;
 use crate::engine::client::job::Migration;
 use crate::engine::error::CmdError;
@@ -203,6 +204,7 @@ impl Destination {
         let port = migration.port.parse().map_err(|_| NOT_CONNECTED)?;
         let endpoint = Endpoint {
             address: Address { host: migration.host.clone(), port },
+            source: worker.state.config.text(id::BIND_SOURCE_ADDR),
             login: migration.login.clone(),
             // As in Redis, `tls-cluster` covers keys that are moved.
             tls: worker.state.cluster.tls().map(|tls| tls.connector),

@@ -14,6 +14,7 @@ mod pause;
 pub mod permission;
 pub(crate) mod process;
 pub(super) mod script;
+pub(crate) mod stale;
 
 use super::client::{Client, Ending};
 use super::context::{Flow, RequestContext};
@@ -148,6 +149,9 @@ fn check(
         && commands(context.client, command, args).any(|(command, _)| command.flags.has(flag::WRITE))
     {
         return Err(error::READ_ONLY.into());
+    }
+    if features.any(Features::IMPORT) {
+        stale::admit(context, command, args)?;
     }
     if is_full || features.any(Features::QUOTAS) {
         memory::admit(context, command, args, is_full)?;

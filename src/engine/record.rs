@@ -337,9 +337,9 @@ fn note(state: &State, shared: &ClientShared, noted: &Noted, cost: Cost) {
         return;
     }
     let log = |log: &CommandLog, cost: u64, max| {
-        let mut args = shorten(noted.args, noted.hidden);
+        let mut args = shorten(config, noted.args, noted.hidden);
         if let Some(data) = noted.data {
-            args.extend(shorten(Args::new(data, &[Span { start: 0, len: data.len() }]), |_| false));
+            args.extend(shorten(config, Args::new(data, &[Span { start: 0, len: data.len() }]), |_| false));
         }
         let name = shared.labels.lock().name.clone();
         log.add(Logged { id: 0, at, cost, args, addr: shared.addr.clone(), name }, config.size(max));

@@ -180,7 +180,8 @@ pub(super) fn endpoint(state: &State, address: Address) -> Result<Endpoint, Stri
     let login = state.import_login();
     let tls = login.is_tls.then(|| tls::connector(&state.config)).transpose();
     let tls = tls.map_err(|error| crate::error::chain(&error))?;
-    Ok(Endpoint { address, login: login.words, tls, timeout: REQUEST_TIMEOUT })
+    let source = state.config.text(id::BIND_SOURCE_ADDR);
+    Ok(Endpoint { address, source, login: login.words, tls, timeout: REQUEST_TIMEOUT })
 }
 
 impl Session {

@@ -97,6 +97,6 @@ impl Connecting {
         login.retain(|word| !word.is_empty());
         let tls =
             url.is_tls.then(|| tls::connector(&self.files)).transpose().map_err(|error| chain(&error))?;
-        Ok((Endpoint { address: url.address, login, tls, timeout: self.timeout }, url.db))
+        Ok((Endpoint { address: url.address, source: "".into(), login, tls, timeout: self.timeout }, url.db))
     }
 }

@@ -231,7 +231,7 @@ impl Membership {
         let password = self.state.config.text(id::REQUIREPASS);
         let tls = self.state.cluster.identity().and_then(|identity| identity.tls);
         let limit = self.state.cluster.stretched(transport::HANDSHAKE_TIMEOUT);
-        let nodes = timeout(limit, control::nodes(seed, &password, tls.as_ref()));
+        let nodes = timeout(limit, control::nodes(&self.state, seed, &password, tls.as_ref()));
         let refuses_login = |line: &str| {
             matches!(ErrorCode::of_reply(line.as_bytes()), Some(ErrorCode::NoAuth | ErrorCode::WrongPass))
         };

@@ -180,7 +180,7 @@ impl Membership {
         // A node answers clients, but no other nodes, while it loads its data.
         let tls = self.state.cluster.identity().and_then(|identity| identity.tls);
         let address = format!("{}:{}", member.host, member.client_port(tls.is_some()));
-        match timeout(PROBE_TIMEOUT, control::nodes(&address, "", tls.as_ref())).await {
+        match timeout(PROBE_TIMEOUT, control::nodes(&self.state, &address, "", tls.as_ref())).await {
             Ok(Ok(answer)) if !answer.is_empty() => {
                 Err("it runs but does not answer other nodes, and may be loading its data: wait for it, or stop it".into())
             }

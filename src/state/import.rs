@@ -181,6 +181,8 @@ pub(crate) struct Import {
     pub(crate) orders: Mailbox<Order>,
     /// The latest report of the importer, and when it came, in ns.
     progress: Mutex<(Progress, u64)>,
+    /// Until when that report shows the link to be up, in ns; 0 if it is down.
+    linked_until_ns: AtomicU64,
     /// Up to when the nodes were last reported to have the source's writes, as Unix time in ms; 0 if never.
     current_ms: AtomicI64,
     /// When this node's directives for logging in were last changed, as Unix time in ms.
@@ -231,7 +233,9 @@ impl Import {
 
     fn store(&self, own: &mut Option<Plan>, plan: Option<Plan>) {
         let writer = plan.as_ref().map_or(0, |plan| if plan.client == 0 { u64::MAX } else { plan.client });
-        self.writer.store(writer, Ordering::SeqCst);
+        if self.writer.swap(writer, Ordering::SeqCst) != writer {
+            self.linked_until_ns.store(0, Ordering::Relaxed);
+        }
         self.is_standby
             .store(plan.as_ref().is_some_and(|plan| plan.record.site.is_some()), Ordering::Relaxed);
         self.switches.set(Features::IMPORT, writer != 0);
@@ -245,6 +249,15 @@ impl State {
     #[inline]
     pub(crate) fn keeps_expired(&self) -> bool {
         self.config.flag(id::IMPORT_MODE) || self.import.is_following()
+    }
+
+    /// Whether `replica-serve-stale-data no` keeps the data from the client with this id, as the link to the source is down.
+    #[inline]
+    pub(crate) fn withholds_stale_data(&self, client: u64) -> bool {
+        self.import.is_following()
+            && !self.config.flag(id::REPLICA_SERVE_STALE_DATA)
+            && !is_importer(client)
+            && self.cluster.now_ns() >= self.import.linked_until_ns.load(Ordering::Relaxed)
     }
 
     /// Whether no key may be evicted here, as another server decides when it goes.
@@ -330,7 +343,10 @@ impl State {
     /// Records what an importer reports, unless it has been replaced.
     pub(crate) fn note_import_progress(&self, progress: Progress) {
         if is_importer(progress.client) && !self.import.refuses(progress.client) {
-            if progress.phase() == Phase::Following {
+            let is_linked = progress.phase() == Phase::Following;
+            let until_ns = if is_linked { self.cluster.now_ns() + PROGRESS_NS } else { 0 };
+            self.import.linked_until_ns.store(until_ns, Ordering::Relaxed);
+            if is_linked {
                 let current_ms = super::unix_ms().saturating_sub_unsigned(progress.max(|shard| shard.lag_ms));
                 self.import.current_ms.store(current_ms, Ordering::Relaxed);
             }

@@ -20,7 +20,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -259,8 +258,13 @@ impl consensus::Transport for ControlLinks {
 
 /// The answer to CLUSTER NODES of the node with the client address `seed`. Logs in with this node's own
 /// `password` first, which that node may share. With `tls`, the address must be a TLS address.
-pub(crate) async fn nodes(seed: &str, password: &str, tls: Option<&Tls>) -> io::Result<String> {
-    let mut stream = Wire::connect(TcpStream::connect(seed).await?, tls).await?;
+pub(crate) async fn nodes(
+    state: &State,
+    seed: &str,
+    password: &str,
+    tls: Option<&Tls>,
+) -> io::Result<String> {
+    let mut stream = Wire::connect(super::dial(state, seed).await?, tls).await?;
     if !password.is_empty() {
         let password = crate::config::to_bytes(password);
         let head = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n", password.len());

@@ -4,6 +4,7 @@ mod admission;
 mod attempts;
 pub(crate) mod control;
 pub(crate) mod data;
+pub(crate) mod outgoing;
 pub(crate) mod relay;
 pub(crate) mod renewal;
 
@@ -107,7 +108,8 @@ pub(crate) async fn connect(
 ) -> Result<Link, LinkError> {
     let Some(node) = meant else {
         let connection =
-            open(state, dial(address).await, None, Begin::Link { purpose, is_relayed: false }, me).await?;
+            open(state, dial(state, address).await, None, Begin::Link { purpose, is_relayed: false }, me)
+                .await?;
         return Ok(accept(state, connection, purpose));
     };
     Ok(lead(state, reach(state, address, node, purpose, me).await?, purpose))
@@ -124,7 +126,7 @@ async fn reach(
     let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let is_accepted = AtomicBool::new(false);
     let direct = async {
-        let stream = dial(address).await;
+        let stream = dial(state, address).await;
         is_accepted.store(true, Ordering::Relaxed);
         open(state, stream, Some(node), begin(false), me).await
     };
@@ -158,18 +160,19 @@ fn lead(state: &Arc<State>, connection: Connection, purpose: Purpose) -> Link {
 
 /// Connects to another node's machine. The kernel repeats a lost attempt only after a second, although the network may
 /// be back long before; so further attempts are made beside the first.
-pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
+pub(crate) async fn dial(state: &State, address: &str) -> io::Result<TcpStream> {
+    let source = state.config.text(id::BIND_SOURCE_ADDR);
     let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
     let again = async {
         sleep(DIAL_INTERVAL).await;
         loop {
-            if let Ok(done) = timeout(DIAL_INTERVAL, TcpStream::connect(&addresses[..])).await {
+            if let Ok(done) = timeout(DIAL_INTERVAL, outgoing::connect(&source, &addresses[..])).await {
                 return done;
             }
         }
     };
     tokio::select! {
-        done = TcpStream::connect(&addresses[..]) => done,
+        done = outgoing::connect(&source, &addresses[..]) => done,
         done = again => done,
     }
 }
@@ -191,7 +194,7 @@ async fn open(
             Ok(connection) => return Ok(connection),
             Err(error) => attempts.advance(error)?,
         }
-        stream = dial(&address.to_string()).await;
+        stream = dial(state, &address.to_string()).await;
     }
 }
 

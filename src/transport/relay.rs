@@ -115,7 +115,7 @@ pub(super) async fn connect_anew(
 
 /// Opens a direct connection for a link to go on over.
 pub(super) async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
-    let stream = transport::dial(&address_of(&state.cluster.map(), node)?).await;
+    let stream = transport::dial(state, &address_of(&state.cluster.map(), node)?).await;
     transport::expect(
         transport::open(state, stream, Some(node), Begin::Resume { is_relayed: false }, me).await.ok()?,
         node,
@@ -159,7 +159,8 @@ async fn connect_through(
     let mut attempts = Attempts::new(state, me, Some(node));
     loop {
         let first =
-            transport::open(state, transport::dial(&address).await, Some(relay), Begin::Relay, me).await?;
+            transport::open(state, transport::dial(state, &address).await, Some(relay), Begin::Relay, me)
+                .await?;
         match first.extend(&request, &attempts.identity, state.cluster.stretched(HANDSHAKE_TIMEOUT)).await {
             Err(error @ (LinkError::WrongSecret | LinkError::NoSecret { .. })) => attempts.advance(error)?,
             extended => return transport::expect(extended?, node),
@@ -196,7 +197,7 @@ async fn reach(state: &State, asking: &mut Wire, me: &Identity) -> io::Result<Wi
     let begin = asking.read_u8().await?;
     let node = asking.read_u64_le().await?;
     let address = address_of(&state.cluster.map(), node).ok_or(io::ErrorKind::NotFound)?;
-    let mut stream = transport::dial(&address).await?;
+    let mut stream = transport::dial(state, &address).await?;
     stream.set_nodelay(true)?;
     end_if_silent(&stream);
     stream.write_all(&[begin]).await?;

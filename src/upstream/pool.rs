@@ -7,8 +7,8 @@ use super::upkeep;
 use crate::client::dialer::Dialer;
 use crate::client::pipeline::{Dialect, Failure, Pipeline, Purpose};
 use crate::client::{Address, Endpoint};
-use crate::config::passwords;
 use crate::config::upstream::{Kind, Settings};
+use crate::config::{id, passwords};
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
@@ -298,10 +298,12 @@ impl Pool {
                     "its password is missing at this node: set upstream-auth again",
                 ));
             }
-            let tls = state.upgrade().and_then(|state| state.upstreams.tls.read().clone());
+            let state = state.upgrade().ok_or_else(|| io::Error::other("the node has stopped"))?;
+            let source = state.config.text(id::BIND_SOURCE_ADDR);
+            let tls = state.upstreams.tls.read().clone();
             let lacking = || io::Error::other("TLS cannot be set up at this node; see its log");
             let tls = is_tls.then(|| tls.ok_or_else(lacking)).transpose()?;
-            Ok(Endpoint { address: own.clone(), login: login.clone(), tls, timeout: *timeout })
+            Ok(Endpoint { address: own.clone(), source, login: login.clone(), tls, timeout: *timeout })
         });
         let dialer = Rc::new(Dialer {
             name: format!("upstream {address}"),

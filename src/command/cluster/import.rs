@@ -1,5 +1,6 @@
 //! REPLICAOF, and what INFO, ROLE and CLUSTER STATUS say while a source is followed.
 
+use crate::config::id;
 use crate::engine::client::Waiting;
 use crate::engine::error::CmdError;
 use crate::engine::parse;
@@ -104,7 +105,7 @@ pub(crate) fn info(state: &State, plan: &Plan, progress: &Progress) -> Vec<(Stri
     // Sentinel promotes no replica with this priority.
     add("slave_priority", &0);
     add("slave_read_only", &1);
-    add("replica_announced", &1);
+    add("replica_announced", &state.config.int(id::REPLICA_ANNOUNCED));
     add("shoal_import_state", &state_name(plan, progress));
     add("shoal_import_method", &if progress.is_scanning { "scan" } else { "psync" });
     add("shoal_standby", &u8::from(plan.record.site.is_some()));

@@ -3,7 +3,7 @@
 use super::{admin, binary, disabled, permission, say, writes};
 use crate::config::features::Features;
 use crate::engine::admit::item::{Demands, Obstacle, obstacle};
-use crate::engine::admit::{cut_off, loading};
+use crate::engine::admit::{cut_off, loading, stale};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error;
 use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status, write};
@@ -49,6 +49,7 @@ pub(super) fn text(context: &mut RequestContext, features: Features, request: &R
                 return None;
             }
             Obstacle::ReadOnly => READ_ONLY,
+            Obstacle::Stale => &[b"SERVER_ERROR ", stale::ERROR.text(), b"\r\n"].concat(),
             Obstacle::FewCopies => Fault::FewCopies.line(),
             Obstacle::Hold(flow) => return Some(flow),
         }
@@ -89,6 +90,10 @@ pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &F
                 // This status does not tell that it is an error.
                 context.state.count_error(context.stats, error::READ_ONLY.text());
                 binary::decline(context, frame, Status::NotStored);
+            }
+            Obstacle::Stale if request.key().is_none() => return None,
+            Obstacle::Stale => {
+                write::failure(context.out, frame.tag, &String::from_utf8_lossy(stale::ERROR.text()))
             }
             Obstacle::FewCopies => binary::decline(context, frame, Status::FewCopies),
             Obstacle::Hold(flow) => return Some(flow),

@@ -56,8 +56,8 @@ fn options_set_the_directives_that_mean_the_same() {
     ] {
         assert_has(&start(line).expect(line), expected, line);
     }
-    let config = start("-X -W -k -f 1.1 -U 11211 -o modern,hashpower=20").expect("correct");
-    assert_eq!(config.set_in_vain().as_deref(), Some("-k, -f, -U, -o hashpower"));
+    let config = start("-X -W -r -f 1.1 -U 11211 -o modern,hashpower=20").expect("correct");
+    assert_eq!(config.set_in_vain().as_deref(), Some("-r, -f, -U, -o hashpower"));
     assert_eq!(config.renamed(), [("keys".into(), String::new()), ("monitor".into(), String::new())]);
     assert_eq!(start("--user a on -del -@admin").expect("correct").users()[0].len(), 4);
 }

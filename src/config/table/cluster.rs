@@ -294,9 +294,8 @@ pub(super) const REPLICATION: Group = Group {
         .immutable(),
         row("primaryauth", TEXT, "", "Password at the server that replicaof names.").alias("masterauth").sensitive(),
         row("primaryuser", TEXT, "", "User at the server that replicaof names.").alias("masteruser").sensitive(),
-        row("replica-serve-stale-data", BOOL, "yes", "Serve a copy while its primary cannot be reached.")
-            .alias("slave-serve-stale-data")
-            .inert(),
+        row("replica-serve-stale-data", BOOL, "yes", "Serve reads while the link of replicaof is down, or its full sync is not done; with no, this node answers MASTERDOWN.")
+            .alias("slave-serve-stale-data"),
         row("replica-read-only", BOOL, "yes", "Refuse writes to a copy.").alias("slave-read-only").inert(),
         row("replica-ignore-maxmemory", BOOL, "yes", "Evict nothing while replicaof is set: the import stops if the data does not fit.")
             .alias("slave-ignore-maxmemory"),
@@ -305,7 +304,7 @@ pub(super) const REPLICATION: Group = Group {
         row("replica-priority", COUNT31, "100", "Lower numbers are promoted first; 0 never.")
             .alias("slave-priority")
             .inert(),
-        row("replica-announced", BOOL, "yes", "Show this copy to those who list them.").inert(),
+        row("replica-announced", BOOL, "yes", "Let the Sentinels of the server that replicaof names list this node for their clients."),
         row("replica-announce-ip", TEXT, "", "Address announced to the server that replicaof names.")
             .alias("slave-announce-ip"),
         row("replica-announce-port", PORT, "0", "Port announced to the server that replicaof names; 0 means port.")
@@ -388,8 +387,7 @@ pub(super) const REPLICATION: Group = Group {
             "propagation-error-behavior",
             Kind::Enum(&["ignore", "panic", "panic-on-replicas"]),
             "ignore",
-            "What to do when a write of the primary fails on a copy.",
-        )
-        .inert(),
+            "With panic, a node does not start from a log of Redis in which a command fails. An import stops at such a command in any case.",
+        ),
     ],
 };

@@ -356,8 +356,8 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
         .alias("commandlog-execution-slower-than"),
         row("slowlog-max-len", COUNT63, "128", "Slow commands kept.")
             .alias("commandlog-slow-execution-max-len"),
-        row("slowlog-entry-max-argc", Kind::Int { min: 2, max: i32::MAX as i64 }, "32", "Arguments kept of a slow command.").inert(),
-        row("slowlog-entry-max-string-len", Kind::Int { min: 1, max: i64::MAX }, "128", "Bytes kept of each.").inert(),
+        row("slowlog-entry-max-argc", Kind::Int { min: 2, max: i32::MAX as i64 }, "32", "Arguments kept of a slow command."),
+        row("slowlog-entry-max-string-len", Kind::Int { min: 1, max: i64::MAX }, "128", "Bytes kept of each."),
         row(
             "commandlog-request-larger-than",
             OR_NEVER,

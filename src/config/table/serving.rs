@@ -95,7 +95,7 @@ pub(super) const NETWORK: Group = Group {
         )
         .immutable(),
         row("unixsocketgroup", TEXT, "", "Group that owns the Unix socket.").immutable(),
-        row("bind-source-addr", TEXT, "", "Local address of connections this node opens.").inert(),
+        row("bind-source-addr", TEXT, "", "Local address of the connections that this node opens to other nodes and servers."),
         row(
             "socket-mark-id",
             Kind::Int { min: 0, max: u32::MAX as i64 },

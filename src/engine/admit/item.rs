@@ -1,7 +1,7 @@
 //! Admission for the requests of memcached's protocols, which differ only in how they word a refusal.
 
 use super::min_replicas::have_few_copies;
-use super::{disk, loading, pause};
+use super::{disk, loading, pause, stale};
 use crate::config::features::Features;
 use crate::engine::context::{Flow, RequestContext};
 use crate::state::cluster::borrowed::Verdict;
@@ -26,6 +26,8 @@ pub(crate) enum Obstacle {
     Unsaved,
     /// A source is followed (REPLICAOF).
     ReadOnly,
+    /// The link to that source is down.
+    Stale,
     FewCopies,
     /// It is not refused, but has to be called again.
     Hold(Flow),
@@ -60,6 +62,9 @@ pub(crate) fn obstacle(context: &RequestContext, features: Features, request: &D
     }
     if features.any(Features::IMPORT) && request.writes && state.import.is_following() {
         return Some(Obstacle::ReadOnly);
+    }
+    if features.any(Features::IMPORT) && request.needs_data && stale::applies(state, context.client) {
+        return Some(Obstacle::Stale);
     }
     let lacks_copies = features.any(Features::MIN_REPLICAS) && have_few_copies(state, written()?.iter());
     lacks_copies.then_some(Obstacle::FewCopies)

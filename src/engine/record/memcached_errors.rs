@@ -18,8 +18,18 @@ const STARTS: [&[u8]; 7] =
     [b"SERVER_ERROR", b"CLIENT_ERROR", b"ERROR", b"MEMLIMIT_", b"BADCLASS", b"NOSPARE", b"SAME "];
 
 /// Codes of RESP that a message may quote: those of routing, and those of a Redis upstream.
-const QUOTED: [&str; 9] =
-    ["OOM", "MISCONF", "NOREPLICAS", "UNKNOWN", "CLUSTERDOWN", "READONLY", "LOADING", "BUSY", "WRONGTYPE"];
+const QUOTED: [&str; 10] = [
+    "OOM",
+    "MISCONF",
+    "NOREPLICAS",
+    "UNKNOWN",
+    "CLUSTERDOWN",
+    "READONLY",
+    "MASTERDOWN",
+    "LOADING",
+    "BUSY",
+    "WRONGTYPE",
+];
 
 /// Parts of other messages, in lower case, and their codes.
 const CAUSES: [(&str, &str); 14] = [

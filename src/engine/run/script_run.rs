@@ -130,6 +130,9 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     if !flags.compatible {
         admit::script::declared(cx, flags, script.read_only, request)?;
     }
+    if !flags.allow_stale && admit::stale::applies(cx.state, cx.client) {
+        return Err(admit::stale::ERROR);
+    }
     if !cx.keys.is_tentative() {
         cx.keys.grow_as_needed(cx.client.known());
     }
@@ -205,6 +208,9 @@ impl Run<'_, '_, '_> {
         if command.flags.has(flag::WRITE) {
             admit::script::write(self.cx, command, args, self.needs_memory(row), self.running.has_written())
                 .map_err(|error| String::from_utf8_lossy(error.text()).into_owned())?;
+        }
+        if admit::stale::applies(self.cx.state, self.cx.client) && !command.flags.has(flag::STALE) {
+            return Err("ERR Can not execute the command on a stale replica".into());
         }
         if self.one_slot {
             self.stay_in_slot(row, args)?;

@@ -309,9 +309,12 @@ impl<'s> Runner<'s> {
         if let Err(error) = result
             && !foreign::is_refused_item(error.text())
         {
+            let (name, why) = (row.command.name, error.text().escape_ascii());
+            if state.config.choice(id::PROPAGATION_ERROR_BEHAVIOR) == "panic" {
+                return Err(format!("propagation-error-behavior is panic, and {name} fails here: {why}"));
+            }
             self.failures += 1;
             if self.failures <= MAX_WARNINGS {
-                let (name, why) = (row.command.name, error.text().escape_ascii());
                 let what = state.config.for_log(&format!("{name} is passed over: {why}"));
                 tracing::warn!("{} at offset {offset}: {what}", path.display());
             }

@@ -1,13 +1,9 @@
 //! The latest commands that took long, or had a large request or reply (SLOWLOG, COMMANDLOG).
 
+use crate::config::{Config, id};
 use parking_lot::Mutex;
 use shoal_protocol::resp::Args;
 use std::collections::VecDeque;
-
-/// The number of arguments kept for a command; the last one says how many more there were.
-const MAX_ARGS: usize = 32;
-/// The number of bytes kept of an argument.
-const MAX_LEN: usize = 128;
 
 /// A command in the log.
 #[derive(Clone, Debug)]
@@ -67,13 +63,16 @@ impl CommandLog {
 }
 
 /// Truncates arguments for a log; `hidden` says which are secrets.
-pub fn shorten(args: Args, hidden: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
-    let kept = if args.len() > MAX_ARGS { MAX_ARGS - 1 } else { args.len() };
+pub fn shorten(config: &Config, args: Args, hidden: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
+    let max_args = config.size(id::SLOWLOG_ENTRY_MAX_ARGC);
+    let max_len = config.size(id::SLOWLOG_ENTRY_MAX_STRING_LEN);
+    // The last argument says how many more there were.
+    let kept = if args.len() > max_args { max_args - 1 } else { args.len() };
     let shorten = |(at, arg): (usize, &[u8])| match arg.len() {
         _ if hidden(at) => b"(redacted)".to_vec(),
-        len if len > MAX_LEN => {
-            let more = format!("... ({} more bytes)", len - MAX_LEN);
-            [&arg[..MAX_LEN], more.as_bytes()].concat()
+        len if len > max_len => {
+            let more = format!("... ({} more bytes)", len - max_len);
+            [&arg[..max_len], more.as_bytes()].concat()
         }
         _ => arg.to_vec(),
     };
@@ -92,13 +91,13 @@ mod tests {
     #[test]
     fn arguments_are_shortened_as_redis_does() {
         let many: OwnedArgs = (0..33).map(|n: u32| n.to_string()).collect();
-        let short = shorten(many.as_args(), |_| false);
+        let short = shorten(&Config::default(), many.as_args(), |_| false);
         assert_eq!((short.len(), &short[31][..]), (32, &b"... (2 more arguments)"[..]));
         let long: OwnedArgs = ["a".repeat(128), "b".repeat(130)].into_iter().collect();
-        let short = shorten(long.as_args(), |_| false);
+        let short = shorten(&Config::default(), long.as_args(), |_| false);
         assert_eq!(short[0].len(), 128);
         assert!(short[1].ends_with(b"bb... (2 more bytes)"));
-        assert_eq!(shorten(long.as_args(), |at| at == 1)[1], b"(redacted)");
+        assert_eq!(shorten(&Config::default(), long.as_args(), |at| at == 1)[1], b"(redacted)");
     }
 
     #[test]
