@@ -73,10 +73,12 @@ pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &F
     let demands =
         Demands { sees_scripts: needs_data, needs_data, writes: binary::writes(request), key: request.key() };
     let is_flush = matches!(request, BinaryRequest::FlushAll { .. });
-    // Users with limited permissions must use the text protocol.
-    if features.any(Features::ACL) && needs_data && !permission::is_unlimited(context) {
+    let is_limited = features.any(Features::ACL);
+    if is_limited && needs_data && context.client.needs_login() {
         binary::refuse(context, frame, Status::AuthFailure);
-    } else if disabled::binary(context, request) {
+    } else if (is_limited && !permission::admits_binary(context, request))
+        || disabled::binary(context, request)
+    {
         binary::decline(context, frame, Status::AuthFailure);
     } else {
         match obstacle(context, features, &demands)? {

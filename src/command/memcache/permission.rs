@@ -6,6 +6,7 @@
 use crate::engine::admit::permission;
 use crate::engine::context::RequestContext;
 use crate::engine::table;
+use shoal_protocol::memcache::binary::Request as Binary;
 use shoal_protocol::memcache::{KeyScratch, Request, Verb};
 use shoal_protocol::resp::OwnedArgs;
 
@@ -36,8 +37,7 @@ pub(super) fn admits(context: &RequestContext, request: &Request) -> bool {
         Request::MoveTime { .. } => may(context, &[b"debug", b"sleep", b"0"]),
         Request::Watch(_) => may(context, &[b"monitor"]),
         Request::Dump { .. } => may(context, &[b"keys", b"*"]),
-        Request::Stats(words) if words.clone().next() == Some(b"cachedump") => may(context, &[b"keys", b"*"]),
-        Request::Stats(_) => may(context, &[b"info"]),
+        Request::Stats(words) => may_see_stats(context, words.clone().next()),
         Request::CacheMemlimit { .. }
         | Request::Tuning { .. }
         | Request::Crawler(_)
@@ -47,10 +47,37 @@ pub(super) fn admits(context: &RequestContext, request: &Request) -> bool {
     }
 }
 
-/// Whether the connection's user has all permissions.
+/// [`admits`] for the binary protocol.
 #[cold]
-pub(super) fn is_unlimited(context: &RequestContext) -> bool {
-    !context.client.needs_login() && context.client.user.is_free()
+pub(super) fn admits_binary(context: &RequestContext, request: &Binary) -> bool {
+    match request {
+        Binary::Get { key, .. } => may(context, &[b"get", key]),
+        Binary::Touch { key, with_value: true, .. } => may(context, &[b"getex", key]),
+        Binary::Touch { key, .. } => may(context, &[b"expire", key, b"1"]),
+        Binary::Store { verb, key, .. } => may_store(context, *verb, key),
+        Binary::Delete { key, .. } | Binary::TooLarge { key, .. } => may(context, &[b"del", key]),
+        Binary::Arith { key, .. } => may(context, &[b"incrby", key, b"1"]),
+        Binary::FlushAll { .. } => may(context, &[b"flushall"]),
+        Binary::Stats(words) => may_see_stats(context, words.clone().next()),
+        Binary::Noop
+        | Binary::Version
+        | Binary::Quit
+        | Binary::ListMechanisms
+        | Binary::Authenticate { .. }
+        | Binary::AuthenticateOn
+        | Binary::Unknown
+        | Binary::Broken(_)
+        | Binary::Ignored => true,
+    }
+}
+
+fn may_see_stats(context: &RequestContext, topic: Option<&[u8]>) -> bool {
+    match topic {
+        Some(b"cachedump") => may(context, &[b"keys", b"*"]),
+        Some(b"reset") => may(context, &[b"config", b"resetstat"]),
+        Some(b"conns") => may(context, &[b"client", b"list"]),
+        _ => may(context, &[b"info"]),
+    }
 }
 
 fn may_store(context: &RequestContext, verb: Verb, key: &[u8]) -> bool {
