@@ -100,6 +100,13 @@ impl Session {
         self.row(&args).is_ok_and(|row| filter(row).allows(key)) && self.may(db, command)
     }
 
+    /// Whether the user may run `command`, a read of one key, on every key of the database `db`.
+    pub(super) fn may_on_all_keys(&self, db: usize, command: &[&str]) -> bool {
+        let args = args_of(command);
+        let reads_all = |row| permission::may_read_all(self.state(), &self.user, db, row, args.as_args());
+        self.may(db, command) && self.row(&args).is_ok_and(reads_all)
+    }
+
     /// Checks that the user may run `command`, and records a refusal in ACL LOG.
     pub(super) fn require(&self, command: &[&str]) -> Result<(), Failure> {
         self.require_in(0, command)

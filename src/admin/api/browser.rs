@@ -148,6 +148,16 @@ pub(super) async fn show(Extension(session): Extension<Session>, named: Paramete
     }
 }
 
+/// Whether the user may read every value, whatever its key, type and database.
+pub(super) fn may_read_everything(session: &Session) -> bool {
+    let reads_all_of = |db| {
+        let may_run =
+            |(command, rest): &OnKey| session.may_on_all_keys(db, &[&[*command, ""], *rest].concat());
+        READERS.iter().all(|(_, readers)| readers.iter().any(may_run))
+    };
+    session.user().is_free() || (0..session.state().keyspace.databases()).all(reads_all_of)
+}
+
 /// A key, as one user may see it.
 struct Key<'a> {
     session: &'a Session,

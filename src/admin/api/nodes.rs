@@ -1,12 +1,14 @@
 //! The statistics and the slow commands of all nodes.
 
+use super::browser::may_read_everything;
 use super::{Answer, shown};
 use crate::admin::info;
 use crate::admin::session::{Session, bytes, field, items, number, pairs, text};
+use crate::engine::table::{self, command::Group};
 use crate::ordered::ColdSort;
 use axum::{Extension, Json};
 use serde_json::json;
-use shoal_protocol::resp::Reply;
+use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -65,6 +67,8 @@ fn latencies(reply: &Reply) -> BTreeMap<i64, i64> {
 /// GET /api/slowlog
 pub(super) async fn slow_commands(Extension(session): Extension<Session>) -> Answer {
     let logs = session.connect(0)?.run_on_each(&["SLOWLOG", "GET", &SLOW_COMMANDS.to_string()]).await?;
+    // An entry does not tell its database, and a script may store its arguments under any key.
+    let sees_values = may_read_everything(&session);
     let mut all = Vec::new();
     for (node, log) in &logs {
         for entry in items(log) {
@@ -73,7 +77,7 @@ pub(super) async fn slow_commands(Extension(session): Extension<Session>) -> Ans
                 "node": node,
                 "time": number(time),
                 "duration_us": number(duration),
-                "command": items(args).iter().map(|arg| shown(bytes(arg))).collect::<Vec<_>>(),
+                "command": visible_words(&session, sees_values, args),
                 "client": shown(bytes(client)),
                 "client_name": shown(bytes(name)),
             }));
@@ -82,4 +86,24 @@ pub(super) async fn slow_commands(Extension(session): Extension<Session>) -> Ans
     all.cold_sort_by_key(|entry| Reverse(entry["time"].as_i64()));
     all.truncate(SLOW_COMMANDS);
     Ok(Json(json!({ "commands": all })))
+}
+
+/// The words of a `logged` command. Unless the user `sees_values`, these are only its name and the user's own keys.
+fn visible_words(session: &Session, sees_values: bool, logged: &Reply) -> Vec<String> {
+    let words: OwnedArgs = items(logged).iter().map(bytes).collect();
+    let args = words.as_args();
+    let command = args.get(0).and_then(|_| table::find_any_count(args)).map(|row| row.command);
+    let is_message = command.is_some_and(|command| command.group == Group::PubSub);
+    let sees_all = if is_message { session.may(0, &["PSUBSCRIBE", "*"]) } else { sees_values };
+    let name_words = command.map_or(1, |command| command.name.split('|').count());
+    let mut keys = Vec::new();
+    // The log may have cut the command short.
+    if let Some(command) = command.filter(|command| command.takes(args.len())) {
+        command.keys.iter().for_each(|spec| _ = spec.visit(args, &mut |at| keys.push(at)));
+    }
+    let word = |(at, arg)| {
+        let is_own_key = || keys.contains(&at) && session.may_find(0, &["SLOWLOG", "GET"], arg);
+        if sees_all || at < name_words || is_own_key() { shown(arg) } else { "(redacted)".into() }
+    };
+    args.iter().enumerate().map(word).collect()
 }
