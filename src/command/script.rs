@@ -87,6 +87,7 @@ pub const COMMANDS: &[Command] = &[
                 "Sets the debug mode of server-side Lua scripts.",
             ),
             command("script|exists", -3, Group::Scripting, script_exists)
+                .fact(Fact::KeepsScripts)
                 .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Greatest))
                 .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
@@ -98,6 +99,7 @@ pub const COMMANDS: &[Command] = &[
                     "Determines whether server-side Lua scripts exist in the script cache.",
                 ),
             command("script|flush", -2, Group::Scripting, script_flush)
+                .fact(Fact::KeepsScripts)
                 .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Same))
                 .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
@@ -117,6 +119,7 @@ pub const COMMANDS: &[Command] = &[
             command("script|load", 3, Group::Scripting, script_load)
                 .fact(Fact::KeepsMemory)
                 .fact(Fact::Compiles)
+                .fact(Fact::KeepsScripts)
                 .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Same))
                 .flags(flags([flag::NOSCRIPT, flag::STALE, flag::SCRIPT]))

@@ -7,6 +7,7 @@
 
 mod bridge;
 mod foreign;
+mod guard;
 mod memcached;
 mod probe;
 mod pubsub;

@@ -17,7 +17,7 @@ use crate::engine::settle::Reply;
 use crate::engine::table::command::{Command, Databases, Group, Spread, flag};
 use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::inspect::Reach;
-use crate::engine::table::{self, Row, spec};
+use crate::engine::table::{self, Row, rename, spec};
 use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::pubsub::Kind;
@@ -306,6 +306,8 @@ fn is_passed(
         } else if !client.is_free() && is_open() {
             let text = "NOPERM in proxy mode, scripts and SORT's patterns need a user with all permissions";
             Err(CmdError::new(text))
+        } else if command.is(Fact::CallsFunction) && rename::concerns_scripts(&state.config) {
+            refuse("the servers' functions would not obey rename-command")
         } else if let InProxy::Refused(why) = command.in_proxy {
             refuse(why)
         } else {
@@ -317,6 +319,8 @@ fn is_passed(
         InProxy::Publishes if is_before_redis(state, client) => Ok(true),
         _ if is_queued => refuse("a transaction can only have commands on keys"),
         InProxy::Subscribes(_) | InProxy::CountsSubscribers => Ok(is_before_redis(state, client)),
+        // The servers then get scripts only with a guard, and know them by other digests.
+        _ if command.is(Fact::KeepsScripts) && rename::concerns_scripts(&state.config) => Ok(false),
         InProxy::Passed => Ok(true),
         InProxy::Answered => Ok(false),
         InProxy::Refused(why) => refuse(why),

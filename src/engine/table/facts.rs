@@ -31,6 +31,8 @@ pub(crate) enum Fact {
     Sliced,
     /// Calls a script by its digest.
     CallsDigest,
+    /// Works on the scripts that can be called so.
+    KeepsScripts,
     /// Calls a function of a library.
     CallsFunction,
     /// Keeps its arguments outside the data, although `maxmemory` allows it as in Redis.

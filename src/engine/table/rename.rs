@@ -7,6 +7,7 @@ use crate::config::{Config, to_bytes};
 use crate::engine::client::Caller;
 use crate::engine::error::CmdError;
 use crate::engine::table;
+use crate::engine::table::command::{Command, flag};
 use crate::error::Error;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
@@ -40,6 +41,24 @@ pub fn resolve(config: &Config, args: Args) -> Result<Option<OwnedArgs>, CmdErro
         return Ok(Some(OwnedArgs::from_iter(std::iter::once(own.as_bytes()).chain(args.iter().skip(1)))));
     }
     if config.renamed().iter().any(|(own, _)| is(own)) { Err(table::unknown(args)) } else { Ok(None) }
+}
+
+/// The old and new names of the renamed commands that scripts can call.
+pub(crate) fn for_scripts(config: &Config) -> impl Iterator<Item = &(String, String)> {
+    let is_callable = |command: &Command| !command.flags.has(flag::NOSCRIPT);
+    config.renamed().iter().filter(move |(own, new)| {
+        let Some(row) = table::by_name(own.as_bytes()).filter(|_| own != new) else { return false };
+        match row.command.subcommands {
+            [] => is_callable(row.command),
+            // Of CONFIG and the like, a script can only read the help.
+            all => all.iter().filter(|command| is_callable(command)).count() > 1,
+        }
+    })
+}
+
+/// Whether scripts that run at upstream servers must be kept from some command.
+pub(crate) fn concerns_scripts(config: &Config) -> bool {
+    for_scripts(config).next().is_some()
 }
 
 /// Checks that the renamed commands exist and that no new name is taken by another command.

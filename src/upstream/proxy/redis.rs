@@ -1,7 +1,7 @@
 //! Commands of RESP for servers that speak it. Replies pass unchanged, unless several servers answer together.
 
 use super::scan::scan;
-use super::{Fault, Step, ask_all, by_target, foreign, parts, pubsub, reply};
+use super::{Fault, Step, ask_all, by_target, foreign, guard, parts, pubsub, reply};
 use crate::engine::table::Row;
 use crate::engine::table::command::{Command, Group, Merge, Spread, flag};
 use crate::engine::table::facts::{Fact, InProxy};
@@ -42,7 +42,9 @@ pub(super) fn command<'a>(
         _ => common_target(pool, [(command, args)], None)?,
     };
     let effect = effect(command);
-    Ok(Step::Relay(exchange.send(&target, Expect::Resp(1), effect, |out| args.write_request(out)), effect))
+    let pool = Rc::clone(pool);
+    let write = |out: &mut Vec<u8>| guard::write(pool.state(), command, args, out);
+    Ok(Step::Relay(exchange.send(&target, Expect::Resp(1), effect, write), effect))
 }
 
 pub(super) fn effect(command: &Command) -> Effect {
@@ -90,8 +92,10 @@ pub(super) fn queue_target(pool: &Pool, queue: &Queue, known: Option<Target>) ->
 /// Sends a transaction that watches no keys.
 pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Result<Step<'a>, Fault> {
     let number = if queue.iter().all(|(row, _)| row.command.keys.is_empty() && !row.is(Fact::Foreign)) {
-        exchange
-            .send_to_any(Expect::Resp(queue.len() + 2), Effect::Writes, |out| write_transaction(out, queue))
+        let pool = Rc::clone(exchange.pool());
+        exchange.send_to_any(Expect::Resp(queue.len() + 2), Effect::Writes, |out| {
+            write_transaction(&pool, out, queue)
+        })
     } else {
         send_transaction(exchange, queue_target(exchange.pool(), queue, None)?, queue)
     };
@@ -101,12 +105,17 @@ pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Resu
 }
 
 pub(super) fn send_transaction(exchange: &mut Exchange, target: Target, queue: &Queue) -> usize {
-    exchange.send(&target, Expect::Resp(queue.len() + 2), Effect::Writes, |out| write_transaction(out, queue))
+    let pool = Rc::clone(exchange.pool());
+    exchange.send(&target, Expect::Resp(queue.len() + 2), Effect::Writes, |out| {
+        write_transaction(&pool, out, queue)
+    })
 }
 
-fn write_transaction(out: &mut Vec<u8>, queue: &Queue) {
+fn write_transaction(pool: &Pool, out: &mut Vec<u8>, queue: &Queue) {
     write_request(out, &[b"MULTI"]);
-    queue.iter().for_each(|(row, args)| foreign::split(row.command, args.as_args()).1.write_request(out));
+    for (row, args) in queue {
+        guard::write(pool.state(), row.command, foreign::split(row.command, args.as_args()).1, out);
+    }
     write_request(out, &[b"EXEC"]);
 }
 
