@@ -6,8 +6,10 @@
 //! Invariant: a server is down only while one task checks it.
 
 use super::pipeline::Dialect;
+use super::role::{Role, RoleCheck};
 use super::{Client, ClientError, Endpoint, within};
-use crate::config::to_path;
+use crate::config::table::Id;
+use crate::config::{id, to_path};
 use crate::state::unix_ms;
 use crate::state::upstream::ServerStats;
 use crate::text::error_code::ErrorCode;
@@ -38,8 +40,13 @@ pub(crate) struct Dialer {
     /// Gives the endpoint for a new connection, or the reason why there is none.
     pub locate: Box<dyn Fn() -> io::Result<Endpoint>>,
     pub stats: Arc<ServerStats>,
-    /// A Sentinel gets the password only if it asks for one: mostly only its servers have one.
+    /// Logs why requests have failed.
+    pub log: Box<dyn Fn(&str)>,
     pub is_sentinel: bool,
+    /// The directive that has its password.
+    pub login: Id,
+    /// Set if Sentinels name the server, which may have another role by now.
+    pub role_check: Option<RoleCheck>,
     /// Whether others take its keys while it is down. Then it is also down if it fails quickly.
     pub is_ejectable: bool,
     /// Set once a connection for RESP3 has had to speak RESP2.
@@ -47,11 +54,21 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Opens a connection that uses database `db`, within the timeout.
+    /// Opens a connection that uses database `db`, within the timeout. A server of Sentinels must be the primary.
     pub(crate) async fn open(&self, dialect: Dialect, db: usize) -> Result<Client, ClientError> {
+        self.open_as(Some(Role::Primary), dialect, db).await
+    }
+
+    /// [`Dialer::open`] for another `role`, or for any.
+    pub(super) async fn open_as(
+        &self,
+        role: Option<Role>,
+        dialect: Dialect,
+        db: usize,
+    ) -> Result<Client, ClientError> {
         let endpoint = (self.locate)().map_err(ClientError::Connect)?;
         let opening = async {
-            let mut client = self.logged_in(&endpoint, dialect).await?;
+            let mut client = self.logged_in(&endpoint, role, dialect).await?;
             if dialect == Dialect::Resp3 {
                 match client.call(["HELLO", "3"]).await {
                     Ok(Reply::Error(text)) if ErrorCode::of(&text) == ErrorCode::NoAuth => {
@@ -62,7 +79,7 @@ impl Dialer {
                     Err(error) if is_slow(&error) => return Err(error),
                     // twemproxy closes the connection at a command that it does not know.
                     Err(_) => {
-                        client = self.logged_in(&endpoint, dialect).await?;
+                        client = self.logged_in(&endpoint, role, dialect).await?;
                         self.lacks_resp3.set(true);
                     }
                 }
@@ -81,7 +98,12 @@ impl Dialer {
         Ok(client)
     }
 
-    async fn logged_in(&self, endpoint: &Endpoint, dialect: Dialect) -> Result<Client, ClientError> {
+    async fn logged_in(
+        &self,
+        endpoint: &Endpoint,
+        role: Option<Role>,
+        dialect: Dialect,
+    ) -> Result<Client, ClientError> {
         let mut client = if endpoint.address.is_socket() {
             let socket = UnixStream::connect(to_path(&endpoint.address.host)).await;
             Client::over(socket.map_err(ClientError::Connect)?, endpoint.timeout)
@@ -90,10 +112,28 @@ impl Dialer {
         };
         if matches!(dialect, Dialect::Text | Dialect::Binary) {
             client.log_in_to_memcached(&endpoint.login, dialect == Dialect::Binary).await?;
-        } else if !self.is_sentinel || matches!(client.call(["PING"]).await?, Reply::Error(_)) {
+        } else if self.is_sentinel {
+            self.log_in_to_sentinel(&mut client, &endpoint.login).await?;
+        } else {
             client.log_in(&endpoint.login).await?;
         }
+        if let (Some(check), Some(role)) = (&self.role_check, role) {
+            check.require(&mut client, role).await?;
+        }
         Ok(client)
+    }
+
+    async fn log_in_to_sentinel(&self, client: &mut Client, login: &[Vec<u8>]) -> Result<(), ClientError> {
+        let is_open = !matches!(client.call(["PING"]).await?, Reply::Error(_));
+        // It gets the servers' password only if it asks for one: mostly only they have one.
+        if is_open && self.login == id::UPSTREAM_AUTH {
+            return Ok(());
+        }
+        match client.log_in(login).await {
+            // Sentinels get their password one after the other.
+            Err(ClientError::Refused(_)) if is_open => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// Counts `requests` as failed, for this reason, and the server as failing.
@@ -111,7 +151,7 @@ impl Dialer {
         stats.failed.fetch_add(requests as u64, Relaxed);
         if now_ms - stats.logged_ms.load(Relaxed) >= LOG_INTERVAL_MS {
             stats.logged_ms.store(now_ms, Relaxed);
-            tracing::warn!("{why}");
+            (self.log)(why);
         }
     }
 
@@ -144,6 +184,20 @@ impl Dialer {
         });
     }
 
+    /// Checks a failing server that gets no requests, which would show that it is back.
+    pub(crate) fn recheck(self: &Rc<Self>) {
+        if self.stats.is_down() || self.stats.is_suspected.swap(true, Relaxed) {
+            return;
+        }
+        let dialer = Rc::clone(self);
+        spawn_local(async move {
+            if dialer.check(Dialect::Resp2).await.is_ok() {
+                dialer.stats.is_failing.store(false, Relaxed);
+            }
+            dialer.stats.is_suspected.store(false, Relaxed);
+        });
+    }
+
     /// Keeps requests from the server until it answers in this `dialect`.
     pub(super) fn take_down(self: &Rc<Self>, dialect: Dialect, error: &ClientError) {
         *self.stats.why_down.lock() = format!("{}: {error}", self.name);
@@ -154,7 +208,7 @@ impl Dialer {
 
     /// Whether the server is ready for requests.
     async fn check(&self, dialect: Dialect) -> Result<bool, ClientError> {
-        let mut client = self.open(dialect, 0).await?;
+        let mut client = self.open_as(None, dialect, 0).await?;
         match dialect {
             Dialect::Resp2 | Dialect::Resp3 => client.queue(["PING"]),
             Dialect::Text | Dialect::Binary => client.queue_memcached_check(dialect == Dialect::Binary),

@@ -14,6 +14,7 @@ pub(crate) mod indexes;
 pub(crate) mod memcached;
 pub(crate) mod pipeline;
 pub(crate) mod redirection;
+pub(crate) mod role;
 pub(crate) mod topology;
 
 pub(crate) use endpoint::{Address, Endpoint, Url};

@@ -7,6 +7,7 @@
 //! Invariant: a request is sent at most once, and has a reply or a [`Failure`] within the timeout.
 
 use super::dialer::{Dialer, NO_LOGIN, is_slow};
+use super::role::Role;
 use super::{Client, ClientError, MAX_IDLE_BUFFER_BYTES, READ_BYTES, memcached, mentions};
 use crate::text::error_code::ErrorCode;
 use crate::worker::tasks::spawn_local;
@@ -158,8 +159,10 @@ pub(crate) struct Ticket {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Shared,
-    /// Shared reads, which a replica in a Redis Cluster is to answer instead of redirecting them.
-    ReplicaReads,
+    /// Shared reads at a replica. One in a Redis Cluster has to be told not to redirect them.
+    ReplicaReads {
+        is_cluster: bool,
+    },
     /// Requests that may rely on earlier ones, so that they must not go to a new connection unnoticed.
     Private,
 }
@@ -292,7 +295,12 @@ impl Shared {
             if matches!(&error, ClientError::Refused(text) if ErrorCode::of(text) == ErrorCode::NoAuth) {
                 // The server has run none of the requests.
                 self.queue.borrow_mut().sent = 0;
-                return self.fail("the server wants a login: set upstream-auth", FIRST_BACKOFF);
+                let why = if self.dialer.is_sentinel {
+                    "the Sentinel wants a login: set upstream-sentinel-auth"
+                } else {
+                    "the server wants a login: set upstream-auth"
+                };
+                return self.fail(why, FIRST_BACKOFF);
             }
             let queue = self.queue.borrow();
             // Servers close idle connections, perhaps just as they are needed again. The rest of a request that has been
@@ -319,8 +327,10 @@ impl Shared {
 
     async fn connect(&self) -> Result<Client, ClientError> {
         self.renewals.set(self.dialer.stats.renewals.load(Relaxed));
-        let mut client = self.dialer.open(self.dialect, self.db).await?;
-        if self.purpose == Purpose::ReplicaReads {
+        let role =
+            if matches!(self.purpose, Purpose::ReplicaReads { .. }) { Role::Replica } else { Role::Primary };
+        let mut client = self.dialer.open_as(Some(role), self.dialect, self.db).await?;
+        if let Purpose::ReplicaReads { is_cluster: true } = self.purpose {
             // If this is refused, so are the reads, which then go to the primary.
             client.call(["READONLY"]).await?;
         }

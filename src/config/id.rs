@@ -208,6 +208,7 @@ pub(crate) const UPSTREAM_DISTRIBUTION: Id = Id::of("upstream-distribution");
 pub(crate) const UPSTREAM_HASH_TAG: Id = Id::of("upstream-hash-tag");
 pub(crate) const UPSTREAM_TIMEOUT: Id = Id::of("upstream-timeout");
 pub(crate) const UPSTREAM_AUTH: Id = Id::of("upstream-auth");
+pub(crate) const UPSTREAM_SENTINEL_AUTH: Id = Id::of("upstream-sentinel-auth");
 pub(crate) const UPSTREAM_KEY_PREFIX: Id = Id::of("upstream-key-prefix");
 pub(crate) const UPSTREAM_EJECT: Id = Id::of("upstream-eject");
 pub(crate) const UPSTREAM_READ_REPLICAS: Id = Id::of("upstream-read-replicas");

@@ -5,24 +5,29 @@
 
 use super::cache::Cache;
 use super::id;
+use super::table::Id;
 
 /// Stands for a password in snapshots, logs and messages.
 pub(super) const HIDDEN: &str = "<hidden>";
 /// Begins the name of a password that the cluster's metadata hold encrypted.
 pub(crate) const SEALED: &str = "<sealed>";
-const SETTING: &str = "upstream-auth=";
+/// The directives, and settings of caches, that are such passwords.
+pub(crate) const LOGINS: [Id; 2] = [id::UPSTREAM_AUTH, id::UPSTREAM_SENTINEL_AUTH];
 
 /// The printed `value` of the directive with this `name`, with what `replacement` gives for each password or stand-in.
 pub(crate) fn replace(name: &str, value: &str, mut replacement: impl FnMut(&str) -> String) -> String {
-    if name == id::UPSTREAM_AUTH.name() && !value.is_empty() {
+    let is_login = |name| LOGINS.map(Id::name).contains(&name);
+    if is_login(name) && !value.is_empty() {
         return replacement(value);
     }
     if name != id::CACHE.name() {
         return value.into();
     }
-    let words = value.split(' ').map(|word| match word.strip_prefix(SETTING) {
-        Some("") | None => word.into(),
-        Some(password) => format!("{SETTING}{}", replacement(password)),
+    let words = value.split(' ').map(|word| match word.split_once('=') {
+        Some((setting, password)) if is_login(setting) && !password.is_empty() => {
+            format!("{setting}={}", replacement(password))
+        }
+        _ => word.into(),
     });
     words.collect::<Vec<_>>().join(" ")
 }
@@ -61,9 +66,12 @@ pub(crate) fn why_missing(password: &[u8]) -> Option<&'static str> {
 
 /// What to tell the operator if the password of `cache` is missing.
 pub(crate) fn advice_on(cache: &Cache) -> Option<String> {
-    let (name, why) = (&cache.name, why_missing(of_cache(cache)?.as_bytes())?);
-    Some(format!(
-        "the upstream-auth of cache '{name}' is missing, as {why}. Its servers are not used until you run CACHE SET {name} \
-         upstream-auth=PASSWORD"
-    ))
+    let advice = |(setting, value): (&str, String)| {
+        let (name, why) = (&cache.name, why_missing(within(setting, &value).pop()?.as_bytes())?);
+        Some(format!(
+            "the {setting} of cache '{name}' is missing, as {why}. Its servers are not used until you run CACHE SET {name} \
+             {setting}=PASSWORD"
+        ))
+    };
+    cache.upstream.written().filter_map(advice).reduce(|first, second| format!("{first}; {second}"))
 }

@@ -5,7 +5,7 @@
 //! servers of its own never gets their password.
 
 use super::cache::{Caches, MAX_CACHES, shown};
-use super::passwords::HIDDEN;
+use super::passwords::{HIDDEN, LOGINS};
 use super::table::Id;
 use super::{Config, id, to_bytes, value};
 use crate::ordered::ColdSort;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The directives that describe the servers together.
-pub(crate) const DIRECTIVES: [Id; 12] = [
+pub(crate) const DIRECTIVES: [Id; 13] = [
     id::UPSTREAM,
     id::UPSTREAM_MODE,
     id::UPSTREAM_WRITES,
@@ -22,6 +22,7 @@ pub(crate) const DIRECTIVES: [Id; 12] = [
     id::UPSTREAM_HASH_TAG,
     id::UPSTREAM_TIMEOUT,
     id::UPSTREAM_AUTH,
+    id::UPSTREAM_SENTINEL_AUTH,
     id::UPSTREAM_TLS,
     id::UPSTREAM_KEY_PREFIX,
     id::UPSTREAM_EJECT,
@@ -273,6 +274,8 @@ pub(crate) struct Settings {
     pub timeout: Duration,
     /// Nothing, a password, or a user and a password.
     pub login: Vec<Vec<u8>>,
+    /// The login for Sentinels, if it differs.
+    pub sentinel_login: Vec<Vec<u8>>,
     pub is_tls: bool,
     /// The database at the servers, unless it has the same number as here.
     pub db: Option<usize>,
@@ -284,7 +287,9 @@ impl Settings {
         let Some(Listed { kind, primary_name, servers, .. }) = parse_servers(&[&text(id::UPSTREAM)])? else {
             return Ok(None);
         };
-        let login = text(id::UPSTREAM_AUTH);
+        let [login, sentinel_login] = LOGINS
+            .map(&text)
+            .map(|login| login.splitn(2, ' ').filter(|_| !login.is_empty()).map(to_bytes).collect());
         let is_proxy = text(id::UPSTREAM_MODE) == "proxy";
         let settings = Settings {
             kind,
@@ -299,7 +304,8 @@ impl Settings {
             ejects: is_proxy && !kind.is_discovered() && text(id::UPSTREAM_EJECT) == "yes",
             reads_replicas: is_proxy && kind != Kind::Memcached && text(id::UPSTREAM_READ_REPLICAS) == "yes",
             timeout: Duration::from_millis(text(id::UPSTREAM_TIMEOUT).parse().expect("it is a number")),
-            login: login.splitn(2, ' ').filter(|_| !login.is_empty()).map(to_bytes).collect(),
+            login,
+            sentinel_login,
             is_tls: text(id::UPSTREAM_TLS) == "yes",
             db,
         };
@@ -339,7 +345,7 @@ impl Overrides {
             Some(id) => {
                 let words: Vec<&str> = match id {
                     id::UPSTREAM | id::UPSTREAM_KEY_PREFIX => given.split(',').collect(),
-                    id::UPSTREAM_AUTH => given.splitn(2, ',').collect(),
+                    _ if LOGINS.contains(&id) => given.splitn(2, ',').collect(),
                     _ => vec![given],
                 };
                 let value = value::parse(id.row(), &words, "").map_err(|why| format!("{name}: {why}"))?;
@@ -360,7 +366,7 @@ impl Overrides {
 
     /// [`Overrides::written`] without the password.
     pub(crate) fn shown(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let is_secret = |name| name == id::UPSTREAM_AUTH.name();
+        let is_secret = |name| LOGINS.map(Id::name).contains(&name);
         self.written().map(move |(name, text)| (name, if is_secret(name) { HIDDEN.into() } else { text }))
     }
 }
@@ -411,7 +417,7 @@ impl Config {
             let has_servers = own.contains_key(id::UPSTREAM.name());
             let text = |id: Id| match own.get(id.name()) {
                 Some(text) => text.clone(),
-                None if has_servers && id == id::UPSTREAM_AUTH => String::new(),
+                None if has_servers && LOGINS.contains(&id) => String::new(),
                 None => print(id),
             };
             let db = own.get(DB_SETTING).and_then(|db| db.parse().ok()).or(has_servers.then_some(0));

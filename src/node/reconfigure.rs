@@ -123,7 +123,7 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     if let Some(opened) = for_caches {
         listeners.caches.move_to(config, opened, change.touches(id::BIND));
     }
-    if change.touches(id::CACHE) || change.touches(id::UPSTREAM_AUTH) {
+    if change.touches(id::CACHE) || passwords::LOGINS.into_iter().any(|id| change.touches(id)) {
         warn_of_passwords(state);
     }
     if change.touches(id::TLS_AUTH_CLIENTS_USER) {
@@ -173,10 +173,13 @@ fn warn_of_passwords(state: &State) {
     if is_member && state.snapshots.is_loading() {
         return;
     }
-    if let Some(why) = passwords::why_missing(config.text(id::UPSTREAM_AUTH).as_bytes()) {
-        tracing::warn!(
-            "upstream-auth is missing, as {why}. The servers are not used until CONFIG SET gives it again"
-        );
+    for login in passwords::LOGINS {
+        if let Some(why) = passwords::why_missing(config.text(login).as_bytes()) {
+            let name = login.name();
+            tracing::warn!(
+                "{name} is missing, as {why}. The servers are not used until CONFIG SET gives it again"
+            );
+        }
     }
     for cache in config.named_caches().iter() {
         if let Some(advice) = passwords::advice_on(cache) {

@@ -44,7 +44,7 @@ pub(crate) struct ServerStats {
     pub why_down: Mutex<String>,
     /// Whether it is being checked because one client's connection has failed.
     pub is_suspected: AtomicBool,
-    /// Whether it was the Sentinels' primary and is not used any longer, so that its state is unknown.
+    /// Whether it is no longer the Sentinels' primary or a member of its cluster, so that its state is unknown.
     pub is_retired: AtomicBool,
     /// [`Upstream::health_changes`].
     health_changes: Arc<AtomicU64>,

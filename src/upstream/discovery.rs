@@ -13,6 +13,8 @@ pub(super) struct View {
     pub shards: Vec<Shard>,
     /// A Sentinel's count of failovers, by which a view is known to be outdated; 0 in a cluster.
     pub epoch: u64,
+    /// The ids of a cluster's nodes that have failed, but are still members.
+    pub failed: Vec<String>,
 }
 
 /// The requests whose replies make a view.
@@ -52,6 +54,7 @@ fn of_sentinel(name: &str, fields: &Reply, primary: Reply) -> Result<View, Strin
     Ok(View {
         shards: vec![Shard { address, slots: vec![0..=0], ..Shard::default() }],
         epoch: epoch.and_then(|field| text(&field[1])?.parse().ok()).unwrap_or(0),
+        failed: Vec::new(),
     })
 }
 
@@ -84,7 +87,14 @@ fn of_cluster(teller: &Address, nodes: Reply, slots: &Reply) -> Result<View, Str
     }
     // All workers and nodes must agree on the order, as a cursor of SCAN refers to it.
     shards.cold_sort_by_key(|shard| (shard.slots.is_empty(), shard.address.clone()));
-    Ok(View { shards, epoch: 0 })
+    Ok(View { shards, epoch: 0, failed: lines.lines().filter_map(failed_id).collect() })
+}
+
+/// The id in a line of CLUSTER NODES, if its node has failed.
+fn failed_id(line: &str) -> Option<String> {
+    let mut words = line.split(' ');
+    let id = words.next()?;
+    words.nth(1)?.split(',').any(|flag| flag == "fail").then(|| id.into())
 }
 
 /// The id and the host name in a line of CLUSTER NODES: `id ip:port@bus,name ...`.

@@ -164,12 +164,7 @@ impl Exchange {
         effect: Effect,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> usize {
-        let asked = *self.began.get_or_insert_with(|| {
-            self.arriving.replace(std::mem::take(&mut self.arrived));
-            Instant::now()
-        });
-        let number = self.len;
-        self.len += 1;
+        let (number, asked) = self.begin_request();
         if let Some(reads) = &mut self.at_replicas
             && let Some(replica) = replicas::choose(&self.pool, *to)
         {
@@ -183,6 +178,25 @@ impl Exchange {
         } else {
             self.send_to_primary(number, *to, expect, effect, asked, write);
         }
+        number
+    }
+
+    /// The number of a new request, and when its timeout begins.
+    #[inline]
+    fn begin_request(&mut self) -> (usize, Instant) {
+        let asked = *self.began.get_or_insert_with(|| {
+            self.arriving.replace(std::mem::take(&mut self.arrived));
+            Instant::now()
+        });
+        self.len += 1;
+        (self.len - 1, asked)
+    }
+
+    /// Sends a command that only this `replica` can answer.
+    pub(super) fn ask_replica(&mut self, replica: usize, words: &[&[u8]]) -> usize {
+        let (number, asked) = self.begin_request();
+        let pipeline = &self.pool.server(replica).replica_pipelines[self.dialect as usize];
+        pipeline.send(self.ticket(number, Expect::Resp(1), asked), |out| write_request(out, words));
         number
     }
 

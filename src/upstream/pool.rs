@@ -6,6 +6,7 @@ use super::slots::Slots;
 use super::upkeep;
 use crate::client::dialer::Dialer;
 use crate::client::pipeline::{Dialect, Failure, Pipeline, Purpose};
+use crate::client::role::RoleCheck;
 use crate::client::{Address, Endpoint};
 use crate::config::upstream::{Kind, Settings};
 use crate::config::{id, passwords};
@@ -88,6 +89,8 @@ pub(super) struct Server {
     /// The places of its replicas that may be read, and whether these are being looked for.
     pub replicas: RefCell<Vec<usize>>,
     pub is_surveyed: Cell<bool>,
+    /// Whether it is being asked for its role.
+    pub is_asked_for_role: Cell<bool>,
     /// How many moves of its host name this pool has acted on.
     pub moves: Cell<u64>,
     /// Whether it is a memcached before 1.6.10, and its count of connections when it said so.
@@ -161,6 +164,7 @@ impl Pool {
                 ejects,
                 reads_replicas,
                 login: own.login.clone(),
+                sentinel_login: own.sentinel_login.clone(),
                 ..present.settings.clone()
             }
         };
@@ -287,16 +291,22 @@ impl Pool {
         Some(at)
     }
 
-    /// Adds a server, and returns its place.
-    fn add(&self, address: Address, is_sentinel: bool) -> usize {
+    fn dialer(&self, address: &Address, is_sentinel: bool) -> Dialer {
+        let settings = self.settings();
+        let (directive, login) = if is_sentinel && !settings.sentinel_login.is_empty() {
+            (id::UPSTREAM_SENTINEL_AUTH, settings.sentinel_login.clone())
+        } else {
+            (id::UPSTREAM_AUTH, settings.login.clone())
+        };
         let (state, upstream, own) =
             (Arc::downgrade(&self.state), Arc::clone(&self.upstream), address.clone());
         let locate = Box::new(move || {
-            let Settings { login, timeout, is_tls, .. } = &upstream.settings;
+            let Settings { timeout, is_tls, .. } = &upstream.settings;
             if matches!(&login[..], [only] if passwords::is_missing(only)) {
-                return Err(io::Error::other(
-                    "its password is missing at this node: set upstream-auth again",
-                ));
+                return Err(io::Error::other(format!(
+                    "its password is missing at this node: set {} again",
+                    directive.name()
+                )));
             }
             let state = state.upgrade().ok_or_else(|| io::Error::other("the node has stopped"))?;
             let source = state.config.text(id::BIND_SOURCE_ADDR);
@@ -305,17 +315,31 @@ impl Pool {
             let tls = is_tls.then(|| tls.ok_or_else(lacking)).transpose()?;
             Ok(Endpoint { address: own.clone(), source, login: login.clone(), tls, timeout: *timeout })
         });
-        let dialer = Rc::new(Dialer {
+        let state = Arc::downgrade(&self.state);
+        let log = Box::new(move |why: &str| {
+            if let Some(state) = state.upgrade() {
+                tracing::warn!("{}", state.config.for_log(why));
+            }
+        });
+        Dialer {
             name: format!("upstream {address}"),
             locate,
             stats: self.upstream.stats(address.to_string()),
+            log,
             is_sentinel,
+            login: directive,
+            role_check: (settings.kind == Kind::RedisSentinel && !is_sentinel).then(RoleCheck::default),
             is_ejectable: self.settings().ejects
                 && self.servers.borrow().len() < self.settings().servers.len(),
             lacks_resp3: Rc::clone(&self.lacks_resp3),
-        });
+        }
+    }
+
+    /// Adds a server, and returns its place.
+    fn add(&self, address: Address, is_sentinel: bool) -> usize {
+        let dialer = Rc::new(self.dialer(&address, is_sentinel));
         let db = if is_sentinel { 0 } else { self.db };
-        let as_replica = if self.is_cluster() { Purpose::ReplicaReads } else { Purpose::Shared };
+        let as_replica = Purpose::ReplicaReads { is_cluster: self.is_cluster() };
         let mut servers = self.servers.borrow_mut();
         servers.push(Server {
             address,
@@ -325,6 +349,7 @@ impl Pool {
                 .map(|dialect| Pipeline::new(&dialer, dialect, db, as_replica)),
             replicas: RefCell::default(),
             is_surveyed: Cell::new(false),
+            is_asked_for_role: Cell::new(false),
             moves: Cell::new(dialer.stats.moves.load(Relaxed)),
             is_early: Cell::new(None),
             dialer,

@@ -8,6 +8,8 @@ use crate::client::{Address, Info};
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
+const INFO: &[&[u8]] = &[b"INFO", b"replication"];
+
 /// Any replica that can answer for a `target`.
 pub(super) fn choose(pool: &Pool, target: Target) -> Option<usize> {
     let chosen = fastrand::choice(pool.server(pool.resolve(target)).replicas.borrow().iter().copied());
@@ -19,7 +21,10 @@ pub(super) async fn survey(pool: Rc<Pool>, primary: usize) {
     if pool.server(primary).is_surveyed.replace(true) {
         return;
     }
-    let own = ask(&pool, &[primary]).await.remove(0);
+    let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
+    let number = exchange.command(&Target::Server(primary), Effect::Reads, INFO);
+    exchange.finish().await;
+    let own = exchange.info(number);
     let addresses = match &pool.slots {
         Some(slots) if pool.is_cluster() => slots.replicas(primary),
         _ => own.fields().filter_map(|(_, value)| listed_address(value)).collect(),
@@ -35,11 +40,11 @@ pub(super) async fn survey(pool: Rc<Pool>, primary: usize) {
     server.is_surveyed.set(false);
 }
 
-/// What each of the `servers` says about replication; nothing if it fails.
+/// What each of the `servers`, which are replicas, says about replication; nothing if it fails.
 async fn ask(pool: &Rc<Pool>, servers: &[usize]) -> Vec<Info> {
     let mut exchange = Exchange::new(Rc::clone(pool), Dialect::Resp2);
     for server in servers {
-        exchange.command(&Target::Server(*server), Effect::Reads, &[b"INFO", b"replication"]);
+        exchange.ask_replica(*server, INFO);
     }
     exchange.finish().await;
     (0..servers.len()).map(|number| exchange.info(number)).collect()

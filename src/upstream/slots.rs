@@ -29,7 +29,7 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 const EPOCH_LIFETIME: Duration = Duration::from_secs(10);
 /// After the first Sentinel has answered, a new pool waits for the others: a quarter of the timeout, and at most this.
 const MAX_GRACE: Duration = Duration::from_secs(2);
-const SILENCE: &str = "no node of the upstream cluster answers";
+const SILENCE: &str = "no Sentinel or node of the upstream cluster answers";
 
 /// The map of a Redis Cluster. Nodes are given by their places in the pool.
 pub(super) struct Slots {
@@ -38,8 +38,10 @@ pub(super) struct Slots {
     shards: RefCell<Vec<(usize, Shard)>>,
     /// Its epoch, and when that was last told.
     epoch: Cell<(u64, Instant)>,
-    /// Its nodes.
-    nodes: RefCell<Vec<usize>>,
+    /// Its nodes, with their ids.
+    nodes: RefCell<Vec<(usize, String)>>,
+    /// The nodes of earlier maps that have failed, and may come back.
+    lost: RefCell<Vec<(usize, String)>>,
     /// How many nodes are configured.
     seeds: usize,
     /// How often the map has been asked for, and when last.
@@ -60,6 +62,7 @@ impl Slots {
             shards: RefCell::default(),
             epoch: Cell::new((0, Instant::now())),
             nodes: RefCell::default(),
+            lost: RefCell::default(),
             seeds,
             asked: Cell::default(),
             learned: Cell::new(0),
@@ -102,6 +105,22 @@ impl Slots {
     pub(super) fn refresh(&self, pool: &Rc<Pool>) {
         if self.asked.get().1.is_none_or(|last| last.elapsed() >= REFRESH_INTERVAL) {
             spawn_local(self.ask_next(pool));
+        }
+    }
+
+    /// Finds out whether failed nodes of a cluster are back. They return as replicas, which may never get a request.
+    pub(super) fn look_for_returns(&self, pool: &Rc<Pool>) {
+        let is_failing = |node: usize| pool.server(node).dialer.stats.is_failing.load(Relaxed);
+        let primaries = self.primaries();
+        let mut needs_map = self.lost.borrow().iter().any(|(node, _)| is_failing(*node));
+        for (node, _) in &*self.nodes.borrow() {
+            if is_failing(*node) && !primaries.contains(node) {
+                pool.server(*node).dialer.recheck();
+                needs_map = true;
+            }
+        }
+        if needs_map {
+            self.refresh(pool);
         }
     }
 
@@ -148,7 +167,7 @@ impl Slots {
         let (times, nodes, pool) = (self.asked.get().0, self.nodes.borrow(), Rc::clone(pool));
         self.asked.set((times + 1, Some(Instant::now())));
         let turn = times % (self.seeds + if pool.is_cluster() { nodes.len() } else { 0 });
-        let node = turn.checked_sub(self.seeds).map_or(turn, |at| nodes[at]);
+        let node = turn.checked_sub(self.seeds).map_or(turn, |at| nodes[at].0);
         async move {
             let slots = pool.slots.as_ref().expect("only a cluster has slots");
             if !slots.is_known() && !pool.is_cluster() {
@@ -211,23 +230,43 @@ impl Slots {
         self.epoch.set((view.epoch, Instant::now()));
         let mut nodes = Vec::new();
         for (node, shard) in &shards {
-            nodes.push(*node);
-            nodes.extend(shard.replicas.iter().filter_map(|(_, address)| pool.admit(address)));
+            nodes.push((*node, shard.id.clone()));
+            nodes.extend(
+                shard.replicas.iter().filter_map(|(id, address)| Some((pool.admit(address)?, id.clone()))),
+            );
         }
         self.owners.borrow_mut().learn(shards.iter().map(|(node, shard)| (*node, shard)));
         if self.shards.replace(shards) != *self.shards.borrow() {
             pool.rearranged.send_replace(());
         }
-        // Requests need not wait for a node that the cluster has given up.
-        for gone in self.nodes.replace(nodes.clone()).into_iter().filter(|node| !nodes.contains(node)) {
-            let why = if pool.is_cluster() {
-                "it has failed or left the cluster"
-            } else {
-                pool.server(gone).dialer.stats.is_retired.store(true, Relaxed);
-                "it is no longer the primary"
-            };
-            pool.server(gone).pipelines.iter().for_each(|pipeline| pipeline.close(why));
+        self.replace_nodes(pool, nodes, &view.failed);
+    }
+
+    /// Takes over the `nodes` of a new map. The others are no longer shown, unless their ids are among the `failed` members.
+    fn replace_nodes(&self, pool: &Pool, nodes: Vec<(usize, String)>, failed: &[String]) {
+        let is_gone = |(node, _): &(usize, String)| nodes.iter().all(|(other, _)| other != node);
+        let why = if pool.is_cluster() {
+            "it has failed or left the cluster"
+        } else {
+            "it is no longer the primary"
+        };
+        let mut lost = self.lost.borrow_mut();
+        lost.retain(is_gone);
+        for (node, id) in self.nodes.take().into_iter().filter(is_gone) {
+            // Requests need not wait for a node that the cluster has given up.
+            pool.server(node).pipelines.iter().for_each(|pipeline| pipeline.close(why));
+            pool.server(node).replicas.take();
+            lost.push((node, id));
         }
+        for (node, _) in lost.extract_if(.., |(_, id)| !failed.contains(id)) {
+            // A configured node goes on being asked for the map.
+            if node >= self.seeds {
+                let stats = &pool.server(node).dialer.stats;
+                stats.is_retired.store(true, Relaxed);
+                stats.is_failing.store(false, Relaxed);
+            }
+        }
+        self.nodes.replace(nodes);
     }
 }
 
@@ -243,7 +282,10 @@ async fn ask(pool: Rc<Pool>, node: usize) -> Result<View, Failure> {
     slots.heard.notify_waiters();
     let view = match (exchange.decoded(0), exchange.decoded(1)) {
         (Ok(first), Ok(second)) => slots.view(&pool, node, [first, second]),
-        (Err(failure), _) | (_, Err(failure)) => Err(Failure::new(false, failure.to_string())),
+        (Err(failure), _) | (_, Err(failure)) => {
+            let hint = if pool.is_cluster() { "" } else { "; no Sentinel can be asked for the primary" };
+            Err(Failure::new(false, format!("{failure}{hint}")))
+        }
     };
     view.inspect_err(|failure| *slots.failure.borrow_mut() = failure.clone())
 }

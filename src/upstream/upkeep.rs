@@ -1,8 +1,9 @@
 //! What a pool finds out in the background, because no request would notice it: a failover while the old primary still
-//! answers, a host name that leads elsewhere, and replicas.
+//! answers, a node that is back, a host name that leads elsewhere, and replicas.
 
 use super::pool::{Pool, Server};
-use super::replicas;
+use super::{Dialect, Effect, Exchange, Target, replicas};
+use crate::client::role::Role;
 use crate::state::unix_ms;
 use crate::worker::tasks::spawn_local;
 use std::net::IpAddr;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How often a Sentinel is asked. All else is done once in a round of so many ticks.
+/// How often a Sentinel and its primary are asked. All else is done once in a round of so many ticks.
 const TICK: Duration = Duration::from_millis(200);
 const ROUND_TICKS: usize = 5;
 /// The least time between two lookups of a host name, by any worker.
@@ -25,8 +26,16 @@ pub(super) async fn run(pool: Weak<Pool>) {
         if let Some(slots) = pool.slots.as_ref().filter(|_| needs_map(&pool, starts_round)) {
             slots.refresh(&pool);
         }
+        if pool.settings().primary_name.is_some()
+            && let [primary] = pool.primaries()[..]
+        {
+            spawn_local(check_role(Rc::clone(&pool), primary));
+        }
         if starts_round {
             visit_primaries(&pool);
+            if let Some(slots) = &pool.slots {
+                slots.look_for_returns(&pool);
+            }
         }
         drop(pool);
         tokio::time::sleep(TICK).await;
@@ -38,6 +47,30 @@ fn needs_map(pool: &Pool, starts_round: bool) -> bool {
     !pool.is_cluster()
         || starts_round && (pool.settings().reads_replicas || pool.rearranged.receiver_count() > 0)
         || pool.primaries().into_iter().any(|node| pool.server(node).dialer.stats.is_failing.load(Relaxed))
+}
+
+/// Replaces the connections to the Sentinels' `primary` if it has become a replica. A Sentinel closes them when it demotes
+/// a server, but an operator's REPLICAOF or FAILOVER does not.
+async fn check_role(pool: Rc<Pool>, primary: usize) {
+    let dialer = Rc::clone(&pool.server(primary).dialer);
+    let Some(check) = &dialer.role_check else { return };
+    if pool.server(primary).is_asked_for_role.replace(true) {
+        return;
+    }
+    let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
+    let number = exchange.command(&Target::Server(primary), Effect::Reads, check.request());
+    exchange.finish().await;
+    let server = pool.server(primary);
+    match exchange.decoded(number).map(|reply| Role::of(&reply)) {
+        Ok(Some(Role::Primary)) => {}
+        Ok(None) => check.note_refusal(),
+        // A new connection to a replica fails, while those of other dialects may still be open.
+        Ok(Some(Role::Replica)) | Err(_) => {
+            dialer.stats.note_demoted();
+            server.replicas.take();
+        }
+    }
+    server.is_asked_for_role.set(false);
 }
 
 fn visit_primaries(pool: &Rc<Pool>) {

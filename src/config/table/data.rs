@@ -155,6 +155,14 @@ pub(super) const UPSTREAM: Group = Group {
         )
         .sensitive()
         .shared(),
+        row(
+            "upstream-sentinel-auth",
+            Kind::Words(upstream::login),
+            "",
+            "The password for the Sentinels, or a user and a password. Without it, a Sentinel that asks for one gets upstream-auth.",
+        )
+        .sensitive()
+        .shared(),
         row("upstream-tls", BOOL, "no", "Connect to the servers with TLS, as the tls- directives set it up.")
             .shared(),
     ],

@@ -20,7 +20,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The directives that may have passwords.
-const HOLDERS: [Id; 2] = [id::UPSTREAM_AUTH, id::CACHE];
+const HOLDERS: [Id; 3] = [id::UPSTREAM_AUTH, id::UPSTREAM_SENTINEL_AUTH, id::CACHE];
 
 type Agreed = BTreeMap<Setting, Option<Vec<u8>>>;
 
