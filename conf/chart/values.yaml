@@ -28,7 +28,7 @@ users: {}
 # requirepass or `user default`: the chart cannot check that, and anybody could use the cache.
 existingSecret: ""
 
-# Named caches, with the settings of docs/caches.md. The service gets their ports.
+# Named caches, with the settings of docs/caches.md. The service gets their ports for RESP and memcached.
 #   sessions: {db: 1, maxmemory: 1gb, policy: noeviction, ttl: 20m}
 caches: {}
 
@@ -75,6 +75,18 @@ tls:
 service:
   type: ClusterIP
   annotations: {}
+  # Whether the services get the ports of the State Server. These have no password and no TLS, and a load balancer may hide
+  # the addresses that state-server-allow checks.
+  stateServer: false
+
+# Admits only the nodes to the cluster port, and only these peers to the others. Each list is the `from` of a NetworkPolicy,
+# but an empty one admits nobody. `podSelector: {}` means all pods of this namespace.
+networkPolicy:
+  enabled: false
+  clients: [{podSelector: {}}]
+  # Metrics and the dashboard: add Prometheus here.
+  admin: [{podSelector: {}}]
+  stateServer: []
 
 # These two need the Prometheus Operator.
 serviceMonitor:

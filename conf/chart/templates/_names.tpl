@@ -39,3 +39,12 @@ app.kubernetes.io/name: {{ include "shoal.name" . }}
 {{- end -}}
 {{- toYaml $ports -}}
 {{- end }}
+
+{{/* Those of them that the services have. */}}
+{{- define "shoal.publishedPorts" -}}
+{{- $ports := include "shoal.ports" . | fromYaml -}}
+{{- range $name := keys $ports -}}
+  {{- if and (hasPrefix "state-server" $name) (not $.Values.service.stateServer) }}{{ $_ := unset $ports $name }}{{ end -}}
+{{- end -}}
+{{- toYaml $ports -}}
+{{- end }}

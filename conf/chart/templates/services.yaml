@@ -14,7 +14,7 @@ spec:
     {{- include "shoal.selector" . | nindent 4 }}
   # By name, so that a new port leads only to the pods that have it already.
   ports:
-    {{- range $name, $port := include "shoal.ports" . | fromYaml }}
+    {{- range $name, $port := include "shoal.publishedPorts" . | fromYaml }}
     - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
     {{- end }}
 ---
@@ -33,7 +33,7 @@ spec:
   selector:
     {{- include "shoal.selector" . | nindent 4 }}
   ports:
-    {{- range $name, $port := include "shoal.ports" . | fromYaml }}
+    {{- range $name, $port := include "shoal.publishedPorts" . | fromYaml }}
     - {name: {{ $name }}, port: {{ $port }}}
     {{- end }}
     - {name: admin, port: 9121}

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::json;
 use yaml_rust2::YamlLoader;
 
-use super::helm::{Helm, everything, named, word};
+use super::helm::{Helm, everything, list, named, word};
 use crate::harness::disk::says;
 use crate::harness::{self, text};
 use crate::packages::ROOT;
@@ -133,4 +133,28 @@ fn pods_restart_for_their_files_and_not_for_their_number() {
     let mut values = everything();
     values["replicas"] = json!(5);
     assert_eq!(template(values), before);
+}
+
+/// A LoadBalancer published the State Server's port, which has no password, along with the others.
+#[test]
+fn the_state_server_is_reached_only_if_asked() {
+    let Some(helm) = Helm::new() else { return };
+    let ports = |of: &yaml_rust2::Yaml| {
+        Vec::from_iter(list(&of["ports"]).iter().filter_map(|it| it["port"].as_i64()))
+    };
+    for is_asked in [false, true] {
+        let mut values = everything();
+        let mut admitted = vec![vec![9121], vec![11212, 11443, 6390, 6380, 26379]];
+        if is_asked {
+            values["networkPolicy"]["stateServer"] = json!([{"ipBlock": {"cidr": "10.0.1.0/24"}}]);
+            admitted.push(vec![42424]);
+        } else {
+            values["service"] = json!({"type": "LoadBalancer"});
+        }
+        let objects = helm.render(&values).expect("valid");
+        assert_eq!(ports(&objects.get("Service", "shoal")["spec"]).contains(&42424), is_asked);
+        let rules = list(&objects.get("NetworkPolicy", "shoal")["spec"]["ingress"]);
+        assert_eq!(rules[0]["from"][0]["podSelector"], objects.set()["selector"]);
+        assert_eq!(Vec::from_iter(rules[1..].iter().map(ports)), admitted);
+    }
 }
