@@ -51,6 +51,7 @@ mod packages;
 mod parallel_scripts;
 mod paused;
 mod probation;
+mod protections;
 mod proxy;
 mod reach;
 mod recovery;

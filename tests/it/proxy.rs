@@ -302,3 +302,43 @@ async fn an_embedded_cache_is_a_client_of_the_servers() {
     assert_eq!(node.cache("c").get("k").await.unwrap(), Some(7));
     assert_has(&all[0].connect_memcached().line("get k").unwrap(), "VALUE k");
 }
+
+/// Scripts run at the server, where they could call what `rename-command` had disabled.
+#[test]
+fn scripts_obey_rename_command() {
+    for program in ["redis-server", "redis-server-8", "valkey-server"] {
+        let Some(all) = servers(program, 1, &[]) else { continue };
+        let node = proxy(
+            &upstream("redis", &all),
+            &["--rename-command", "FLUSHALL", "", "--rename-command", "INCR", "Plus"],
+        );
+        let mut client = node.connect();
+        let counts = r##""#!lua\nreturn redis.call('pLUS', KEYS[1])""##;
+        let digest = ask(&mut client, &format!("SCRIPT LOAD {counts}"));
+        let replies = pipeline(&mut client, &format!("MULTI;EVALSHA {digest} 1 n;EVAL {counts} 1 n;EXEC"));
+        assert_eq!(replies[3].to_string(), "[:1 :2]", "{program}");
+        assert_eq!(ask(&mut client, "EVAL \"return redis.status_reply(redis.call('get', 'n'))\" 0"), "+2");
+        for call in [
+            "redis.call('Flush' .. 'All')",
+            "redis.pcall('incr', 'n')",
+            "server.call('flushall')",
+            "_G.redis.call('flushall')",
+            "getfenv(0).redis.call('flushall')",
+            "loadstring('return redis')().call('flushall')",
+            "getmetatable(redis).__index(0, 'call')('flushall')",
+            "end",
+        ] {
+            let line = format!("EVAL \"return {call}\" 0");
+            let replies = pipeline(&mut client, &format!("{line};MULTI;{line};EXEC"));
+            assert!(replies[0].is_error() && replies[3].items()[0].is_error(), "{program}: {call}");
+        }
+        let unguarded = ask(&mut all[0].connect(), "SCRIPT LOAD \"redis.call('flushall')\"");
+        assert_has(&ask(&mut client, &format!("EVALSHA {unguarded} 0")), "-NOSCRIPT");
+        assert_eq!(ask(&mut client, &format!("SCRIPT EXISTS {digest} {unguarded}")), "[:1 :0]");
+        assert_has(&ask(&mut client, "FCALL f 0"), "rename-command");
+        assert_eq!(ask(&mut client, "GET n"), "\"2\"");
+
+        let node = proxy(&upstream("redis", &all), &["--rename-command", "CONFIG", ""]);
+        assert_has(&ask(&mut node.connect(), "FCALL f 0"), "Function not found");
+    }
+}

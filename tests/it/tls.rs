@@ -3,6 +3,8 @@
 //!
 //! The clients of the other tests do not support TLS; they connect through a [`Tunnel`].
 
+mod settings;
+
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -42,8 +44,13 @@ impl Authority {
 
     /// Signs a certificate for `name`, replacing an existing one.
     pub fn sign(&self, name: &str) {
+        self.sign_with(name, |params| params.distinguished_name.push(rcgen::DnType::CommonName, name));
+    }
+
+    fn sign_with(&self, name: &str, adjust: impl FnOnce(&mut CertificateParams)) {
         let names = ["localhost".to_string(), "127.0.0.1".to_string()];
-        let params = CertificateParams::new(names).expect("names");
+        let mut params = CertificateParams::new(names).expect("names");
+        adjust(&mut params);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         fs::write(self.dir.join(format!("{name}.crt")), certificate.pem()).expect("written");

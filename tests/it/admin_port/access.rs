@@ -190,6 +190,8 @@ fn the_port_follows_the_tls_settings() {
     };
     assert_eq!((over_tls(Some((&authority, "node"))), over_tls(None)), (Some(200), None));
     assert_eq!(http.get("/metrics").status, 200);
+    run(&node, &["CONFIG SET tls-auth-clients-user CN", "ACL SETUSER node on +get"]);
+    assert_eq!(over_tls(Some((&authority, "node"))), Some(403));
     run(&node, &["CONFIG SET port 0 tls-auth-clients no"]);
     assert_refused(&http, 403, "https");
     assert_eq!(over_tls(None), Some(200));
@@ -223,4 +225,28 @@ fn requests_and_connections_are_bounded() {
         stream.write_all(b"TP/1.0\r\n\r\n").is_ok() && stream.read(&mut [0; 12]).is_ok_and(|read| read > 0)
     };
     assert!(slow.iter().filter(|stream| goes_on(stream)).count() <= 128);
+}
+
+/// The slow log showed values that the key browser kept from the same user.
+#[test]
+fn the_slow_log_shows_values_only_to_those_who_may_read_them() {
+    let (node, http) = node(&["--slowlog-log-slower-than", "0"]);
+    for (rules, sees_key, sees_value) in [
+        ("~* +@read", true, true),
+        ("~*", true, false),
+        ("~* +@read -@hash", true, false),
+        ("~own:* +@read", false, false),
+        ("%W~* +@read", false, false),
+        ("~* +@read db=0", true, false),
+    ] {
+        run(&node, &[&format!("ACL SETUSER ops reset on >word +select +slowlog|get +cluster|each {rules}")]);
+        run(&node, &["SELECT 1", "HSET card number hush", "EVAL return 0 hush", "PUBLISH news rumour"]);
+        node.connect_memcached().exchange(b"set item 0 0 4\r\nhush\r\n").expect("an answer");
+        let shown = http.login("ops:word").get("/api/slowlog").json().to_string();
+        assert_eq!(
+            ["HSET", "card", "hush", "rumour"].map(|word| shown.contains(word)),
+            [true, sees_key, sees_value, false],
+            "{rules}"
+        );
+    }
 }

@@ -184,6 +184,8 @@ fn what_cannot_be_followed_stops_the_import_with_its_cause() {
         );
         assert_eq!([ask(&node, "DBSIZE"), read(&node, &format!("GET {key}"))], [":1", "1"], "{cause}");
         assert_eq!([ask(&node, "REPLICAOF NO ONE"), ask(&node, "SET a 1")], ["+OK", "+OK"]);
-        assert!(log(&node).contains(cause) && log(&node).contains("incomplete"));
+        assert!(
+            log(&node).contains(&cause.replace("\"new\"", "*redacted*")) && log(&node).contains("incomplete")
+        );
     }
 }

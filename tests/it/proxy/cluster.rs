@@ -76,3 +76,21 @@ fn clients_see_no_redirection_and_no_failover() {
     assert_eq!((reply.as_ref().map(text), ask(&mut client, "INCR {f}")), (Some("1".into()), ":2".into()));
     await_news(&mut subscriber, &nodes[1]);
 }
+
+/// No request went to the former primary, so nothing showed that it answered again.
+#[test]
+fn a_node_that_is_back_as_a_replica_stops_failing() {
+    let Some(mut nodes) = redis_cluster("redis-server", &[]) else { return };
+    let node = proxy(&upstream("redis-cluster", &nodes[1..2]), &["--upstream-timeout", "500"]);
+    let mut client = node.connect();
+    eventually("it is used", || ask(&mut client, "SET {f} 1") == "+OK");
+    let mut former = nodes.remove(0);
+    crate::harness::cluster::signal(&former, "KILL");
+    former.wait(std::time::Duration::from_secs(20)).unwrap();
+    ask(&mut client, "GET {f}");
+    tell(&nodes[1], "CLUSTER FAILOVER TAKEOVER");
+    eventually("it is replaced", || ask(&mut client, "SET {f} 2") == "+OK");
+    assert_has(&ask(&mut client, "INFO upstream"), "failing");
+    let _back = former.start_again().unwrap();
+    eventually("all are well", || ask(&mut client, "INFO upstream").matches("state=ok").count() == 3);
+}

@@ -203,3 +203,61 @@ fn replicas_answer_only_reads_that_may_be_stale() {
     drop(all.pop());
     assert_eq!(ask(&mut client, "GET k"), "\"v\"");
 }
+
+/// An outdated Sentinel named a replica, whose old values were served.
+#[test]
+fn a_demoted_server_is_not_used() {
+    for denied in ["", "-role"] {
+        let Some(all) = servers("redis-server", 1, &[]) else { return };
+        let dir = TempDir::new().unwrap();
+        let sentinels = [sentinel(&dir, &all[0], "")];
+        pipeline(&mut all[0].connect(), &format!("SET k old;ACL SETUSER app on >pw ~* &* +@all {denied}"));
+        let [node, warm] = ["proxy", "warm"].map(|mode| {
+            proxy(
+                &upstream("redis-sentinel main", &sentinels),
+                &["--upstream-mode", mode, "--upstream-auth", "app pw", "--upstream-timeout", "500"],
+            )
+        });
+        let mut client = Client::connect_resp(node.resp_addr(), 3).unwrap();
+        eventually("it is used", || ask(&mut client, "GET k") == "\"old\"");
+        // This closes no connection.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        ask(&mut all[0].connect(), &format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
+        eventually("it is left", || ask(&mut client, "GET k").contains("it is a replica"));
+        for line in ["GET k", "DBSIZE", "WATCH k", "XREAD BLOCK 1 STREAMS s 0", "SUBSCRIBE news"] {
+            assert_has(&ask(&mut node.connect(), line), "-ERR ");
+        }
+        assert_has(&ask(&mut warm.connect(), "GET k"), "-ERR ");
+        ask(&mut all[0].connect(), "REPLICAOF NO ONE");
+        eventually("it is well", || !ask(&mut client, "INFO upstream").contains("failing"));
+        eventually("it is used again", || ask(&mut client, "GET k") == "\"old\"");
+    }
+}
+
+#[test]
+fn sentinels_have_a_login_of_their_own_and_their_replicas_are_read() {
+    let Some(all) = pair() else { return };
+    let dir = TempDir::new().unwrap();
+    let sentinels = [sentinel(&dir, &all[0], "requirepass other\nuser watcher on >hush &* +@all")];
+    let listed = upstream("redis-sentinel main", &sentinels);
+    let node = proxy(&listed, &["--upstream-timeout", "300", "--upstream-read-replicas", "yes"]);
+    let mut client = node.connect();
+    eventually("it says so", || ask(&mut client, "GET k").contains("set upstream-sentinel-auth"));
+    ask(&mut client, "CONFIG SET upstream-sentinel-auth 'watcher hush' upstream-timeout 60000");
+    assert_eq!(ask(&mut client, "SET k v"), "+OK");
+    await_replica_read(&mut client, "k", &all[1]);
+    assert!(!ask(&mut client, "INFO upstream").contains("failing"));
+
+    ask(&mut client, "CONFIG SET upstream ''");
+    ask(
+        &mut client,
+        &format!(
+            "CACHE SET c db=1 upstream={} upstream-sentinel-auth=watcher,hush",
+            listed.replace(' ', ",")
+        ),
+    );
+    assert_eq!(pipeline(&mut node.connect(), "SELECT 1;APPEND k w")[1].to_string(), ":2");
+    assert_eq!(ask(&mut client, "SAVE"), "+OK");
+    let saved = std::fs::read(node.dir().join("dump.rdb")).unwrap();
+    assert!(!format!("{} {}", saved.escape_ascii(), ask(&mut client, "CACHE LIST")).contains("hush"));
+}
