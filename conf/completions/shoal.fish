@@ -44,22 +44,28 @@ complete -c shoal -n $node -l timeout -r
 complete -c shoal -n $node -l unixsocket -r
 complete -c shoal -n $node -l unixsocketperm -r
 complete -c shoal -n $node -l unixsocketgroup -r
+complete -c shoal -n $node -l bind-source-addr -r
 complete -c shoal -n $node -l tls-port -r
 complete -c shoal -n $node -l memcached-tls-port -r
 complete -c shoal -n $node -l tls-cert-file -r
 complete -c shoal -n $node -l tls-key-file -r
+complete -c shoal -n $node -l tls-key-file-pass -r
 complete -c shoal -n $node -l tls-client-cert-file -r
 complete -c shoal -n $node -l tls-client-key-file -r
+complete -c shoal -n $node -l tls-client-key-file-pass -r
 complete -c shoal -n $node -l tls-ca-cert-file -r
 complete -c shoal -n $node -l tls-ca-cert-dir -r
 complete -c shoal -n $node -l tls-auth-clients -x -a 'no yes optional'
+complete -c shoal -n $node -l tls-auth-clients-user -x -a 'CN URI off'
 complete -c shoal -n $node -l tls-auto-reload-interval -r
 complete -c shoal -n $node -l tls-replication -x -a 'yes no'
 complete -c shoal -n $node -l tls-cluster -x -a 'yes no'
 complete -c shoal -n $node -l tls-protocols -r
+complete -c shoal -n $node -l tls-ciphers -r
 complete -c shoal -n $node -l tls-ciphersuites -r
 complete -c shoal -n $node -l tls-prefer-server-ciphers -x -a 'yes no'
 complete -c shoal -n $node -l tls-session-caching -x -a 'yes no'
+complete -c shoal -n $node -l tls-session-cache-timeout -r
 complete -c shoal -n $node -l workers -r
 complete -c shoal -n $node -l databases -r
 complete -c shoal -n $node -l dir -r
@@ -70,6 +76,8 @@ complete -c shoal -n $node -l supervised -x -a 'upstart systemd auto no'
 complete -c shoal -n $node -l shutdown-timeout -r
 complete -c shoal -n $node -l shutdown-on-sigint -r
 complete -c shoal -n $node -l shutdown-on-sigterm -r
+complete -c shoal -n $node -l set-proc-title -x -a 'yes no'
+complete -c shoal -n $node -l proc-title-template -r
 complete -c shoal -n $node -l availability-zone -r
 complete -c shoal -n $node -l oom-score-adj -x -a 'no yes relative absolute'
 complete -c shoal -n $node -l oom-score-adj-values -r
@@ -78,6 +86,10 @@ complete -c shoal -n $node -l loglevel -x -a 'debug verbose notice warning nothi
 complete -c shoal -n $node -l logfile -r
 complete -c shoal -n $node -l log-format -x -a 'legacy logfmt json'
 complete -c shoal -n $node -l log-timestamp-format -x -a 'legacy iso8601 milliseconds'
+complete -c shoal -n $node -l hide-user-data-from-log -x -a 'yes no'
+complete -c shoal -n $node -l syslog-enabled -x -a 'yes no'
+complete -c shoal -n $node -l syslog-ident -r
+complete -c shoal -n $node -l syslog-facility -x -a 'user local0 local1 local2 local3 local4 local5 local6 local7'
 complete -c shoal -n $node -l requirepass -r
 complete -c shoal -n $node -l aclfile -r
 complete -c shoal -n $node -l acllog-max-len -r
@@ -111,6 +123,7 @@ complete -c shoal -n $node -l upstream-eject -x -a 'yes no'
 complete -c shoal -n $node -l upstream-read-replicas -x -a 'yes no'
 complete -c shoal -n $node -l upstream-timeout -r
 complete -c shoal -n $node -l upstream-auth -r
+complete -c shoal -n $node -l upstream-sentinel-auth -r
 complete -c shoal -n $node -l upstream-tls -x -a 'yes no'
 complete -c shoal -n $node -l lazyfree-lazy-eviction -x -a 'yes no'
 complete -c shoal -n $node -l lazyfree-lazy-expire -x -a 'yes no'
@@ -142,6 +155,8 @@ complete -c shoal -n $node -l stream-node-max-entries -r
 complete -c shoal -n $node -l busy-reply-threshold -r
 complete -c shoal -n $node -l slowlog-log-slower-than -r
 complete -c shoal -n $node -l slowlog-max-len -r
+complete -c shoal -n $node -l slowlog-entry-max-argc -r
+complete -c shoal -n $node -l slowlog-entry-max-string-len -r
 complete -c shoal -n $node -l commandlog-request-larger-than -r
 complete -c shoal -n $node -l commandlog-large-request-max-len -r
 complete -c shoal -n $node -l commandlog-reply-larger-than -r
@@ -175,6 +190,7 @@ complete -c shoal -n $node -l cluster-secret-previous -r
 complete -c shoal -n $node -l cluster-lease-time -r
 complete -c shoal -n $node -l cluster-disk-timeout -r
 complete -c shoal -n $node -l cluster-evict-delay -r
+complete -c shoal -n $node -l cluster-report-stalls -x -a 'yes no'
 complete -c shoal -n $node -l cluster-forget-timeout -r
 complete -c shoal -n $node -l copies -r
 complete -c shoal -n $node -l witness -x -a 'yes no'
@@ -200,7 +216,9 @@ complete -c shoal -n $node -l cluster-preferred-endpoint-type -x -a 'ip hostname
 complete -c shoal -n $node -l replicaof -r
 complete -c shoal -n $node -l primaryauth -r
 complete -c shoal -n $node -l primaryuser -r
+complete -c shoal -n $node -l replica-serve-stale-data -x -a 'yes no'
 complete -c shoal -n $node -l replica-ignore-maxmemory -x -a 'yes no'
+complete -c shoal -n $node -l replica-announced -x -a 'yes no'
 complete -c shoal -n $node -l replica-announce-ip -r
 complete -c shoal -n $node -l replica-announce-port -r
 complete -c shoal -n $node -l min-replicas-to-write -r
@@ -210,4 +228,5 @@ complete -c shoal -n $node -l repl-backlog-size -r
 complete -c shoal -n $node -l repl-backlog-ttl -r
 complete -c shoal -n $node -l repl-dialect -x -a 'common redis valkey'
 complete -c shoal -n $node -l repl-modules -x -a 'auto yes no'
+complete -c shoal -n $node -l propagation-error-behavior -x -a 'ignore panic panic-on-replicas'
 # end of generated

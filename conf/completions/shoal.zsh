@@ -45,22 +45,28 @@ _shoal_words() {
             --unixsocket
             --unixsocketperm
             --unixsocketgroup
+            --bind-source-addr
             --tls-port
             --memcached-tls-port
             --tls-cert-file
             --tls-key-file
+            --tls-key-file-pass
             --tls-client-cert-file
             --tls-client-key-file
+            --tls-client-key-file-pass
             --tls-ca-cert-file
             --tls-ca-cert-dir
             --tls-auth-clients
+            --tls-auth-clients-user
             --tls-auto-reload-interval
             --tls-replication
             --tls-cluster
             --tls-protocols
+            --tls-ciphers
             --tls-ciphersuites
             --tls-prefer-server-ciphers
             --tls-session-caching
+            --tls-session-cache-timeout
             --workers
             --databases
             --dir
@@ -71,6 +77,8 @@ _shoal_words() {
             --shutdown-timeout
             --shutdown-on-sigint
             --shutdown-on-sigterm
+            --set-proc-title
+            --proc-title-template
             --availability-zone
             --oom-score-adj
             --oom-score-adj-values
@@ -79,6 +87,10 @@ _shoal_words() {
             --logfile
             --log-format
             --log-timestamp-format
+            --hide-user-data-from-log
+            --syslog-enabled
+            --syslog-ident
+            --syslog-facility
             --requirepass
             --aclfile
             --acllog-max-len
@@ -112,6 +124,7 @@ _shoal_words() {
             --upstream-read-replicas
             --upstream-timeout
             --upstream-auth
+            --upstream-sentinel-auth
             --upstream-tls
             --lazyfree-lazy-eviction
             --lazyfree-lazy-expire
@@ -143,6 +156,8 @@ _shoal_words() {
             --busy-reply-threshold
             --slowlog-log-slower-than
             --slowlog-max-len
+            --slowlog-entry-max-argc
+            --slowlog-entry-max-string-len
             --commandlog-request-larger-than
             --commandlog-large-request-max-len
             --commandlog-reply-larger-than
@@ -176,6 +191,7 @@ _shoal_words() {
             --cluster-lease-time
             --cluster-disk-timeout
             --cluster-evict-delay
+            --cluster-report-stalls
             --cluster-forget-timeout
             --copies
             --witness
@@ -201,7 +217,9 @@ _shoal_words() {
             --replicaof
             --primaryauth
             --primaryuser
+            --replica-serve-stale-data
             --replica-ignore-maxmemory
+            --replica-announced
             --replica-announce-ip
             --replica-announce-port
             --min-replicas-to-write
@@ -211,10 +229,12 @@ _shoal_words() {
             --repl-backlog-ttl
             --repl-dialect
             --repl-modules
+            --propagation-error-behavior
         ) ;;
     esac
     case $first:$previous in
         compare:* | restore:* | health:*) ;;
+        *:--tls-auth-clients-user) values=(CN URI off) ;;
         *:--acl-pubsub-default) values=(allchannels resetchannels) ;;
         *:--repl-modules) values=(auto yes no) ;;
         *:--repl-dialect) values=(common redis valkey) ;;
@@ -223,6 +243,7 @@ _shoal_words() {
         *:--appendfsync) values=(everysec always no) ;;
         *:--upstream-hash) values=(fnv1a_64 fnv1_64 fnv1a_32 fnv1_32 one_at_a_time md5 crc16 crc32 crc32a hsieh murmur jenkins) ;;
         *:--redirect) values=(forward moved) ;;
+        *:--propagation-error-behavior) values=(ignore panic panic-on-replicas) ;;
         *:--cluster-preferred-endpoint-type) values=(ip hostname unknown-endpoint) ;;
         *:--upstream-distribution) values=(ketama modula random libmemcached-modula libmemcached-consistent all) ;;
         *:--log-timestamp-format) values=(legacy iso8601 milliseconds) ;;
@@ -236,6 +257,7 @@ _shoal_words() {
         *:--cluster-view) values=(standalone cluster) ;;
         *:--rdb-version-check) values=(strict relaxed) ;;
         *:--supervised) values=(upstart systemd auto no) ;;
+        *:--syslog-facility) values=(user local0 local1 local2 local3 local4 local5 local6 local7) ;;
         *:--maxmemory-policy) values=(volatile-lru volatile-lfu volatile-random volatile-ttl volatile-lrm volatile-adaptive allkeys-lru allkeys-lfu allkeys-random allkeys-lrm allkeys-adaptive noeviction) ;;
         *:--upstream-mode) values=(warm proxy) ;;
         *:--memcached-flush-all | \
@@ -246,7 +268,10 @@ _shoal_words() {
         *:--tls-prefer-server-ciphers | \
         *:--tls-session-caching | \
         *:--daemonize | \
+        *:--set-proc-title | \
         *:--disable-thp | \
+        *:--hide-user-data-from-log | \
+        *:--syslog-enabled | \
         *:--import-mode | \
         *:--upstream-eject | \
         *:--upstream-read-replicas | \
@@ -266,9 +291,12 @@ _shoal_words() {
         *:--appendonly | \
         *:--no-appendfsync-on-rewrite | \
         *:--aof-load-truncated | \
+        *:--cluster-report-stalls | \
         *:--witness | \
         *:--region-auto | \
-        *:--replica-ignore-maxmemory) values=(yes no) ;;
+        *:--replica-serve-stale-data | \
+        *:--replica-ignore-maxmemory | \
+        *:--replica-announced) values=(yes no) ;;
     esac
     # end of generated
 }

@@ -17,7 +17,6 @@ pub(crate) struct InUse {
     /// That of `tls-client-cert-file`.
     pub(crate) client: Option<Summary>,
     /// Of the certificates that follow those two in their files, the one that expires first.
-    #[cfg(feature = "tls")]
     pub(crate) intermediate: Option<Summary>,
     /// The authority that expires first.
     pub(crate) authority: Option<Summary>,

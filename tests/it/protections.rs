@@ -63,8 +63,7 @@ fn lines_reach_the_system_log() {
     command.args(["--port", &addr.port().to_string(), "--memcached-port", "0"]);
     command.args(["--syslog-enabled", "yes", "--syslog-ident", "cache", "--syslog-facility", "local3"]);
     let node = Server::other(command, Some(addr), None).expect("it starts");
-    let script =
-        r"redis.log(redis.LOG_VERBOSE, 'quiet marker') redis.log(redis.LOG_WARNING, 'marker %s\n\0.')";
+    let script = r"redis.log(redis.LOG_DEBUG, 'quiet marker') redis.log(redis.LOG_WARNING, 'marker %s\n\0.')";
     node.connect().call(&["EVAL", script, "0"]).unwrap();
     let line = reader.join().unwrap().expect("a line");
     assert!(
@@ -140,6 +139,8 @@ fn a_follower_uses_its_source_address_and_serves_no_stale_data() {
 #[test]
 fn keys_are_logged_only_if_asked() {
     let node = harness::node(&[]);
+    // Once it answers, it has looked for a file to start from.
+    assert_eq!(ask(&node, "PING"), "+PONG");
     fs::write(node.dir().join("dump.rdb"), b"REDIS0004\x00\x04hush\x01v\x00\x04hush\x01w\xff").unwrap();
     for hides in ["yes", "no"] {
         ask(&node, &format!("CONFIG SET hide-user-data-from-log {hides}"));

@@ -446,7 +446,7 @@ pub(super) const SNAPSHOTS: Group = Group {
             BOOL,
             "no",
             "Leave out values of types that Shoal lacks when a file is loaded or restored and during an import, instead \
-             of stopping. The log names the keys.",
+             of stopping. The log lists them.",
         )
         .shared(),
         row("rdb-del-sync-files", BOOL, "no", "Remove snapshots made to bring a copy up to date.").inert(),

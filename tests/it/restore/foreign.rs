@@ -128,7 +128,7 @@ fn a_snapshot_loads_and_is_restored_without_its_unknown_types() {
     assert_restore(&["--skip-unknown-types"], &[&file], &target, 0, "(array=2,vectorset=1)");
     ask(&target, "CONFIG SET skip-unknown-types yes");
     assert_restore(&[], &[&file], &target, 0, "key \"vectors\" of database 0 is left out");
-    let loaded = started_in(&dir, &["--skip-unknown-types", "yes"]);
+    let loaded = started_in(&dir, &["--skip-unknown-types", "yes", "--hide-user-data-from-log", "no"]);
     assert_eq!(figure(&mut loaded.connect(), "shoal_skipped_types"), "array=2,vectorset=1");
     assert!(log(&loaded).contains("\"ring\""), "{}", log(&loaded));
     for node in [&loaded, &target] {

@@ -37,7 +37,7 @@ fn a_certificate_logs_its_user_in() {
     let port = free_port().unwrap();
     let (node, addr) =
         authority.node(&["--tls-auth-clients-user", "CN", "--memcached-tls-port", &port.to_string()]);
-    assert!(log(&node).contains("any client can become the default user"));
+    eventually("it warns", || log(&node).contains("any client can become the default user"));
     ask(&node, "ACL SETUSER reader on ~* +@read +acl|whoami");
     authority.sign("reader");
     authority.sign_with("longer", |params| {
