@@ -213,3 +213,16 @@ fn a_limited_user_speaks_the_binary_protocol() {
         assert_eq!(header[7], status, "{opcode:#x} {key}");
     }
 }
+
+/// A script that has strayed before runs as a distributed transaction, which got past the check.
+#[test]
+fn no_script_reads_stale_data_in_a_cluster() {
+    let cluster = harness::cluster::Cluster::start_with(2, &["--cluster-lease-time", "5000"]);
+    let (node, script) = (&cluster.nodes[0], "EVAL \"return redis.call('exists', 'k')\" 0");
+    assert_eq!(ask(node, script), ":0");
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    ask(node, "CONFIG SET replica-serve-stale-data no");
+    ask(node, &format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
+    cluster.await_that("the link is down", || ask(node, "GET k").starts_with("-MASTERDOWN"));
+    assert!(ask(node, script).starts_with("-MASTERDOWN"));
+}

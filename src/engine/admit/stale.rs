@@ -21,12 +21,10 @@ pub(crate) fn applies(state: &State, client: &Client) -> bool {
 /// Refuses a command that needs data, or a transaction with one.
 pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), CmdError> {
     let (state, client) = (context.state, &*context.client);
-    let needs_data = |(command, args): (&Command, Args)| {
-        // A script is checked while it runs, but its keys may take it to another node.
-        let mut may_leave = false;
-        if command.flags.has(flag::SCRIPT) && state.cluster.is_on() {
-            command.keys.iter().for_each(|spec| _ = spec.visit(args, &mut |_| may_leave = true));
-        }
+    let needs_data = |(command, _): (&Command, Args)| {
+        // A script is checked while it runs. But in a cluster it may run on behalf of this node, and so without a check.
+        let runs_script = command.flags.has(flag::SCRIPT) && !command.keys.is_empty();
+        let may_leave = runs_script && state.cluster.is_on();
         may_leave || !command.flags.has(flag::STALE)
     };
     if applies(state, client) && super::commands(client, command, args).any(needs_data) {
