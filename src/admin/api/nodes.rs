@@ -95,7 +95,9 @@ fn visible_words(session: &Session, sees_values: bool, logged: &Reply) -> Vec<St
     let command = args.get(0).and_then(|_| table::find_any_count(args)).map(|row| row.command);
     let is_message = command.is_some_and(|command| command.group == Group::PubSub);
     let sees_all = if is_message { session.may(0, &["PSUBSCRIBE", "*"]) } else { sees_values };
-    let name_words = command.map_or(1, |command| command.name.split('|').count());
+    let has_subcommand =
+        args.get(0).and_then(table::by_name).is_some_and(|row| !row.command.subcommands.is_empty());
+    let name_words = 1 + usize::from(has_subcommand);
     let mut keys = Vec::new();
     // The log may have cut the command short.
     if let Some(command) = command.filter(|command| command.takes(args.len())) {
