@@ -57,6 +57,19 @@ impl Session {
         Ok(Session { user, has_logged_in: true, ..self })
     }
 
+    /// Logs in as the user that the certificate `names`, or stays the default user if that needs no password.
+    pub(super) fn without_password(self, names: &[String]) -> Result<Session, Failure> {
+        if !names.is_empty() {
+            if let Some(user) = permission::certified_user(self.state(), &self.detached(), names) {
+                return Ok(Session { user, has_logged_in: true, ..self });
+            }
+            if self.state().may_lack_users() {
+                return Err(Failure::unavailable("this node does not know its cluster's users yet"));
+            }
+        }
+        if self.user.is_open() { Ok(self) } else { Err(Failure::needs_login()) }
+    }
+
     pub(super) fn state(&self) -> &State {
         &self.host.state
     }
@@ -85,6 +98,13 @@ impl Session {
         let filter =
             |row| KeyFilter::of_user(self.state(), &self.user, db, row, args.as_args(), Access::READ);
         self.row(&args).is_ok_and(|row| filter(row).allows(key)) && self.may(db, command)
+    }
+
+    /// Whether the user may run `command`, a read of one key, on every key of the database `db`.
+    pub(super) fn may_on_all_keys(&self, db: usize, command: &[&str]) -> bool {
+        let args = args_of(command);
+        let reads_all = |row| permission::may_read_all(self.state(), &self.user, db, row, args.as_args());
+        self.may(db, command) && self.row(&args).is_ok_and(reads_all)
     }
 
     /// Checks that the user may run `command`, and records a refusal in ACL LOG.

@@ -7,6 +7,7 @@
 
 use super::Batches;
 use crate::client::{self, Address, ClientError, Endpoint};
+use crate::config::id;
 use crate::engine::client::Client;
 use crate::engine::client::job::Migration;
 use crate::engine::error::{self, CmdError};
@@ -241,8 +242,10 @@ impl Destination {
         let port = migration.port.parse().map_err(|_| NOT_CONNECTED)?;
         let endpoint = Endpoint {
             address: Address { host: migration.host.clone(), port },
+            source: worker.state.config.text(id::BIND_SOURCE_ADDR),
             login: migration.login.clone(),
-            tls: None,
+            // As in Redis, `tls-cluster` covers keys that are moved.
+            tls: worker.state.cluster.tls().map(|tls| tls.connector),
             timeout: migration.timeout,
         };
         client::Client::connect(&endpoint).await.map(Destination).map_err(failed)

@@ -180,7 +180,8 @@ pub(super) fn endpoint(state: &State, address: Address) -> Result<Endpoint, Stri
     let login = state.import_login();
     let tls = login.is_tls.then(|| tls::connector(&state.config)).transpose();
     let tls = tls.map_err(|error| crate::error::chain(&error))?;
-    Ok(Endpoint { address, login: login.words, tls, timeout: REQUEST_TIMEOUT })
+    let source = state.config.text(id::BIND_SOURCE_ADDR);
+    Ok(Endpoint { address, source, login: login.words, tls, timeout: REQUEST_TIMEOUT })
 }
 
 impl Session {
@@ -253,7 +254,11 @@ impl Session {
     pub(super) fn note_problem(&self, problem: Option<String>) {
         let mut progress = self.progress.borrow_mut();
         if let Some(problem) = problem.as_ref().filter(|_| progress.problem != problem) {
-            tracing::warn!("the import from {} is held up: {problem}", self.source());
+            tracing::warn!(
+                "the import from {} is held up: {}",
+                self.source(),
+                self.state.config.for_log(problem)
+            );
         }
         progress.problem = problem;
     }

@@ -123,8 +123,14 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     if let Some(opened) = for_caches {
         listeners.caches.move_to(config, opened, change.touches(id::BIND));
     }
-    if change.touches(id::CACHE) || change.touches(id::UPSTREAM_AUTH) {
+    if change.touches(id::CACHE) || passwords::LOGINS.into_iter().any(|id| change.touches(id)) {
         warn_of_passwords(state);
+    }
+    if change.touches(id::TLS_AUTH_CLIENTS_USER) {
+        warn_of_open_default_user(state);
+    }
+    if [id::PROC_TITLE_TEMPLATE, id::BIND, id::PORT, id::TLS_PORT].into_iter().any(|id| change.touches(id)) {
+        crate::process::title::show(config);
     }
     if change.touches(id::LOGLEVEL) {
         log::set_level(config);
@@ -151,6 +157,15 @@ pub fn warn_of_little_memory(state: &State) {
     }
 }
 
+/// Logs that certificates do not confine their clients, if anybody can be the default user.
+pub(super) fn warn_of_open_default_user(state: &State) {
+    if state.config.choice(id::TLS_AUTH_CLIENTS_USER) != "off" && state.acl.default_user().is_open() {
+        tracing::warn!(
+            "tls-auth-clients-user is set, but any client can become the default user: give that a password, or turn it off"
+        );
+    }
+}
+
 /// Logs which passwords of upstream servers are missing, or will be after a restart.
 fn warn_of_passwords(state: &State) {
     let (config, is_member) = (&state.config, state.cluster.is_on());
@@ -158,10 +173,13 @@ fn warn_of_passwords(state: &State) {
     if is_member && state.snapshots.is_loading() {
         return;
     }
-    if let Some(why) = passwords::why_missing(config.text(id::UPSTREAM_AUTH).as_bytes()) {
-        tracing::warn!(
-            "upstream-auth is missing, as {why}. The servers are not used until CONFIG SET gives it again"
-        );
+    for login in passwords::LOGINS {
+        if let Some(why) = passwords::why_missing(config.text(login).as_bytes()) {
+            let name = login.name();
+            tracing::warn!(
+                "{name} is missing, as {why}. The servers are not used until CONFIG SET gives it again"
+            );
+        }
     }
     for cache in config.named_caches().iter() {
         if let Some(advice) = passwords::advice_on(cache) {

@@ -155,6 +155,14 @@ pub(super) const UPSTREAM: Group = Group {
         )
         .sensitive()
         .shared(),
+        row(
+            "upstream-sentinel-auth",
+            Kind::Words(upstream::login),
+            "",
+            "The password for the Sentinels, or a user and a password. Without it, a Sentinel that asks for one gets upstream-auth.",
+        )
+        .sensitive()
+        .shared(),
         row("upstream-tls", BOOL, "no", "Connect to the servers with TLS, as the tls- directives set it up.")
             .shared(),
     ],
@@ -356,8 +364,8 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
         .alias("commandlog-execution-slower-than"),
         row("slowlog-max-len", COUNT63, "128", "Slow commands kept.")
             .alias("commandlog-slow-execution-max-len"),
-        row("slowlog-entry-max-argc", Kind::Int { min: 2, max: i32::MAX as i64 }, "32", "Arguments kept of a slow command.").inert(),
-        row("slowlog-entry-max-string-len", Kind::Int { min: 1, max: i64::MAX }, "128", "Bytes kept of each.").inert(),
+        row("slowlog-entry-max-argc", Kind::Int { min: 2, max: i32::MAX as i64 }, "32", "Arguments kept of a slow command."),
+        row("slowlog-entry-max-string-len", Kind::Int { min: 1, max: i64::MAX }, "128", "Bytes kept of each."),
         row(
             "commandlog-request-larger-than",
             OR_NEVER,
@@ -438,7 +446,7 @@ pub(super) const SNAPSHOTS: Group = Group {
             BOOL,
             "no",
             "Leave out values of types that Shoal lacks when a file is loaded or restored and during an import, instead \
-             of stopping. The log names the keys.",
+             of stopping. The log lists them.",
         )
         .shared(),
         row("rdb-del-sync-files", BOOL, "no", "Remove snapshots made to bring a copy up to date.").inert(),
