@@ -5,6 +5,7 @@ use super::draft::Unfinished;
 use super::schema::{Field, Kind, Schema, Source, Storage};
 use super::terms::Strings;
 use super::vector::Space;
+use crate::memory;
 use crate::store::budget::Budget;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::hash::Hash;
@@ -119,8 +120,7 @@ impl<'a> Content<'a> {
 
     /// Whether it is left out of an index although there is the time and the memory to read it.
     pub(crate) fn is_misfit(self, schema: &Schema, budget: &mut Budget) -> bool {
-        let take =
-            &mut |bytes| if crate::memory::has_room(bytes) { Ok(()) } else { Err(Unfinished::Needs(bytes)) };
+        let take = &mut |bytes| if memory::has_room(bytes) { Ok(()) } else { Err(Unfinished::Needs(bytes)) };
         let paths = &mut None;
         schema.fields.iter().any(|field| {
             !budget.is_overdrawn()
@@ -138,6 +138,10 @@ impl<'a> Content<'a> {
         take: Take,
     ) -> Result<Input<'a>, Unfinished> {
         let input = match self.select(&field.source, paths, budget) {
+            // A misfit is never tried again. All that is known of the need is that the present room is too little.
+            Err(PathError::NoMemory) => {
+                return Err(Unfinished::Needs(memory::room_for_data().min(memory::system_limit())));
+            }
             Err(error) => return Err(Unfinished::Misfit(error.to_string())),
             Ok(Selected::Nothing) => Some(Input::Value(Value::Missing)),
             Ok(Selected::Bytes(bytes)) => of_bytes(field, bytes, budget, take)?,
