@@ -186,7 +186,7 @@ fn warn_of_passwords(state: &State) {
             tracing::warn!("{advice}");
         } else if !is_member && config.restores_cache(&cache.name) && passwords::of_cache(cache).is_some() {
             tracing::warn!(
-                "the upstream-auth of cache '{}' is not saved with the data: for the next start, put the cache into the \
+                "the passwords of cache '{}' are not saved with the data: for the next start, put the cache into the \
                  configuration file, as CONFIG REWRITE does",
                 cache.name
             );

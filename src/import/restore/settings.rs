@@ -91,7 +91,8 @@ async fn check_passwords(target: &mut Target, shares: &[Share]) -> Result<(), St
         let Some(advice) = passwords::advice_on(cache) else { continue };
         if shares.iter().flat_map(Share::memory).any(|(db, bytes)| db == cache.db && bytes > 0) {
             return Err(format!(
-                "{advice}. To do without them, give it upstream=none upstream-auth=default. Then restore again"
+                "{advice}. To do without them, give it upstream=none upstream-auth=default \
+                 upstream-sentinel-auth=default. Then restore again"
             ));
         }
         say(&advice);
