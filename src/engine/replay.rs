@@ -280,7 +280,7 @@ impl Replayer {
         }
         keys.author = self.author;
         keys.confine();
-        keys.save_before(row.command, args);
+        keys.save_before(row.command, args).expect("a replay is granted all memory");
         // The command changed something on the primary, so it does not block here. Like a request that has
         // waited, it ignores keys of another type.
         let blocks = row.command.flags.has(flag::BLOCKING);

@@ -89,7 +89,10 @@ pub(super) fn inner<'s>(
     keys: &mut Keys<'s>,
 ) {
     if keys.is_tentative() && !row.command.flags.has(flag::SCRIPT) {
-        keys.undoably(row.command, args, |keys| command(context, row, args, keys));
+        if let Err(error) = keys.undoably(row.command, args, |keys| command(context, row, args, keys)) {
+            context.out.error(error.text());
+            record::failed(context, row, &error);
+        }
     } else {
         command(context, row, args, keys);
     }

@@ -6,6 +6,7 @@
 mod part;
 
 use super::Keys;
+use crate::engine::error::{CmdError, TAKES_TOO_MUCH};
 use crate::engine::pubsub::Message;
 use crate::engine::run::script_run::Remote;
 use crate::engine::table::command::{Command, flag};
@@ -155,14 +156,15 @@ impl Keys<'_> {
         self.held.iter().map(|(number, _)| *number).collect()
     }
 
-    /// Calls `run`, which runs this command on undoable partitions, and keeps its events for their commit.
+    /// Calls `run`, which runs this command on undoable partitions, and keeps its events for their commit. Fails instead if
+    /// there is no memory to undo the command.
     pub(crate) fn undoably<R>(
         &mut self,
         command: &Command,
         args: Args,
         run: impl FnOnce(&mut Self) -> R,
-    ) -> R {
-        self.save_before(command, args);
+    ) -> Result<R, CmdError> {
+        self.save_before(command, args)?;
         let (result, events) = recording(|| run(self));
         let sharding = self.state.keyspace.sharding();
         for event in events {
@@ -176,43 +178,50 @@ impl Keys<'_> {
                 (None, _) => self.state.notify(event.class, &event.name, event.db, &event.key),
             }
         }
-        result
+        Ok(result)
     }
 
     /// Saves what a command may change in place, in those partitions that are undoable.
-    pub(crate) fn save_before(&mut self, command: &Command, args: Args) {
+    pub(crate) fn save_before(&mut self, command: &Command, args: Args) -> Result<(), CmdError> {
         if !command.may_change() || command.flags.has(flag::SCRIPT) {
-            return;
+            return Ok(());
         }
+        let mut has_saved = true;
         for spec in command.keys {
             // XREADGROUP calls its keys read-only, as in Redis. Overwritten keys are saved when that happens.
             let is_source = command.keys.len() > 1 && spec.usage.contains(&Usage::RO);
             if !is_source && !spec.usage.contains(&Usage::NotKey) {
                 let is_replaced = spec.usage.iter().any(|usage| matches!(usage, Usage::OW | Usage::RM));
-                spec.visit(args, &mut |at| self.save_key(command, args, at, is_replaced));
+                spec.visit(args, &mut |at| has_saved &= self.save_key(command, args, at, is_replaced));
             }
         }
+        if has_saved { Ok(()) } else { Err(TAKES_TOO_MUCH) }
     }
 
-    fn save_key(&mut self, command: &Command, args: Args, at: usize, is_replaced: bool) {
-        let (key, db) = (&args[at], self.db);
-        let Some((place, h)) = self.held_at(key) else { return };
+    /// False if there is no memory for it.
+    fn save_key(&mut self, command: &Command, args: Args, at: usize, is_replaced: bool) -> bool {
+        let (key, db, grants) = (&args[at], self.db, self.grants());
+        let Some((place, h)) = self.held_at(key) else { return true };
         let partition = &mut *self.held[place].1;
         partition.save_copy_of_remains(db, h, key);
         let (Some(uncommitted), Some(entry)) = (&mut partition.uncommitted, partition.dbs[db].find(h, key))
         else {
-            return;
+            return true;
         };
         if entry.is_expired(self.due_ms) || uncommitted.has_saved(db, key) {
-            return;
+            return true;
         }
         if entry.field_expiry().is_some_and(|at_ms| at_ms <= self.now_ms) {
             uncommitted.note_expired(db, key);
         }
         match part::before(self.state, command, args, at, entry, is_replaced) {
-            Before::Whole => uncommitted.save_copy(db, entry),
+            Before::Whole => {
+                let Ok(_memory) = grants.for_work(part::bytes_of_copy(entry)) else { return false };
+                uncommitted.save_copy(db, entry);
+            }
             Before::Parts(parts) => parts.into_iter().for_each(|part| uncommitted.save_part(db, entry, part)),
         }
+        true
     }
 
     /// Saves that the running command has removed `members` from the set at `key`, which it still has to remove if that

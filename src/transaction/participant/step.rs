@@ -382,7 +382,8 @@ impl<'w> Running<'_, 'w, '_> {
             keys.cover(partitions, u64::MAX);
         }
         let began_ns = self.context.clock.now_ns();
-        let result = keys.undoably(row.command, args, |keys| run::execute(self.context, row, args, keys));
+        let ran = keys.undoably(row.command, args, |keys| run::execute(self.context, row, args, keys));
+        let result = ran.inspect_err(|refusal| self.context.out.error(refusal.text())).flatten();
         if state.warm.is_on() {
             state.warm.transactions.add(self.id, keys.take_waits());
         }

@@ -35,6 +35,14 @@ pub(super) fn is_string(entry: &Entry) -> bool {
     !matches!(entry.value(), ValueRef::Object(_))
 }
 
+/// The memory that a copy of the value of `entry` takes. Long strings and documents share theirs.
+pub(super) fn bytes_of_copy(entry: &Entry) -> usize {
+    match entry.value() {
+        ValueRef::Object(object) if !matches!(object, Object::Json(_)) => object.weight(),
+        _ => 0,
+    }
+}
+
 /// What to save of `entry`, whose key is argument `at`. `is_replaced` says that the command only overwrites or removes
 /// the key.
 pub(super) fn before(
@@ -185,11 +193,19 @@ fn of_zset(command: &Command, args: Args, zset: &ZSet) -> Option<Part> {
         let (len, count) = (zset.len(), pop_count(command, args)?.min(zset.len()));
         Some([0..count, len - count..len])
     };
+    // If the members may not fit, the whole value is asked for, which can be refused.
+    let if_few = |ranks: Range<usize>| {
+        let bytes = ranks.len() * (zset.weight() / zset.len().max(1));
+        crate::memory::has_room(4 * bytes).then_some(ranks)
+    };
     Some(match command.edit {
         Edit::Members => Part::of_zset(zset, args.iter().skip(2)),
-        Edit::Pop(end) => Part::of_ranks(zset, [ends()?[usize::from(end == End::Back)].clone()]),
-        Edit::PopNamed => Part::of_ranks(zset, ends()?),
-        Edit::Ranks(removed) => Part::of_ranks(zset, [removed(args, zset)?]),
+        Edit::Pop(end) => Part::of_ranks(zset, [if_few(ends()?[usize::from(end == End::Back)].clone())?]),
+        Edit::PopNamed => {
+ let [front, back] = ends()?;
+ Part::of_ranks(zset, [if_few(front)?, back])
+}
+        Edit::Ranks(removed) => Part::of_ranks(zset, [if_few(removed(args, zset)?)?]),
         _ => return None,
     })
 }
