@@ -16,6 +16,7 @@ use crate::store::index::filter::Filter;
 use crate::store::index::schema::Schema;
 use crate::store::index::words::unsupported;
 use crate::store::table::Keyed;
+use crate::store::types::json;
 use shoal_protocol::resp::Args;
 
 /// Every node keeps all definitions in the cluster's metadata.
@@ -105,7 +106,8 @@ pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Rou
 
 fn parse(name: &[u8], words: Vec<&[u8]>) -> Result<Schema, CmdError> {
     check_length(words.iter().copied().chain([name]))?;
-    Schema::parse(name, words.into_iter().map(Vec::from).collect()).map_err(CmdError::with)
+    Schema::parse_within(name, words.into_iter().map(Vec::from).collect(), &mut json::Budget::of_read())
+        .map_err(CmdError::with)
 }
 
 /// The change that makes the index of a schema, if there is room for it. A node needs all schemas in order to start.

@@ -176,8 +176,7 @@ impl<'a> Match<'a> {
                 "SEARCH_LIMIT_OVER There are too many paths for a document of this size",
             ));
         }
-        let selected =
-            self.content().map_or(Ok(Selected::Nothing), |content| content.select(source, &mut None, budget));
+        let selected = self.content().map_or(Ok(Selected::Nothing), |content| content.select(source, budget));
         let selected = selected.map_err(|why| CmdError::with(format!("SEARCH_LIMIT_OVER {why}")))?;
         let (bytes, cost_ns) = match &selected {
             Selected::Nothing => (0, 0),

@@ -62,13 +62,8 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// What it has at `source`. Its `paths` have a common budget, which the first one makes.
-    pub(crate) fn select(
-        self,
-        source: &Source,
-        paths: &mut Option<json::Budget>,
-        budget: &mut Budget,
-    ) -> Result<Selected<'a>, PathError> {
+    /// What it has at `source`. Each path has its own limit, as callers can pause or stop between them.
+    pub(crate) fn select(self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, PathError> {
         budget.spend(FIELD_NS);
         Ok(match (self, &source.path) {
             (Content::Hash(hash, due_ms), _) => match hash.stored(&source.text) {
@@ -79,15 +74,13 @@ impl<'a> Content<'a> {
                 }
             },
             (Content::Json(json), Some(path)) => {
-                let visits = paths.get_or_insert_with(|| json::Budget::of(json));
-                visits.rest();
-                let before = visits.spent();
+                let visits = &mut json::Budget::of(json);
                 // Matches are copied or printed next, which counts too: a large one may come many times.
                 let selected = path.select(json, visits).and_then(|nodes| {
                     let further: usize = nodes.iter().skip(1).map(|node| node.weight()).sum();
                     visits.spend(further / 8).map(|()| nodes)
                 });
-                budget.spend((visits.spent() - before) * VISIT_NS);
+                budget.spend(visits.spent() * VISIT_NS);
                 let nodes = selected?;
                 if nodes.is_empty() { Selected::Nothing } else { Selected::Nodes(nodes) }
             }
@@ -121,10 +114,9 @@ impl<'a> Content<'a> {
     /// Whether it is left out of an index although there is the time and the memory to read it.
     pub(crate) fn is_misfit(self, schema: &Schema, budget: &mut Budget) -> bool {
         let take = &mut |bytes| if memory::has_room(bytes) { Ok(()) } else { Err(Unfinished::Needs(bytes)) };
-        let paths = &mut None;
         schema.fields.iter().any(|field| {
             !budget.is_overdrawn()
-                && matches!(self.input(schema, field, paths, budget, take), Err(Unfinished::Misfit(_)))
+                && matches!(self.input(schema, field, budget, take), Err(Unfinished::Misfit(_)))
         })
     }
 
@@ -133,11 +125,10 @@ impl<'a> Content<'a> {
         self,
         schema: &Schema,
         field: &Field,
-        paths: &mut Option<json::Budget>,
         budget: &mut Budget,
         take: Take,
     ) -> Result<Input<'a>, Unfinished> {
-        let input = match self.select(&field.source, paths, budget) {
+        let input = match self.select(&field.source, budget) {
             // A misfit is never tried again. All that is known of the need is that the present room is too little.
             Err(PathError::NoMemory) => {
                 return Err(Unfinished::Needs(memory::room_for_data().min(memory::system_limit())));

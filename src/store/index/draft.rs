@@ -8,7 +8,6 @@ use super::room::Room;
 use super::schema::Schema;
 use super::terms::{Splitter, Strings};
 use crate::store::budget::Budget;
-use crate::store::types::json;
 
 /// So many bytes are not held against a quota until the document is complete: it may free as much as it takes.
 const SCRATCH_BYTES: usize = 64 << 10;
@@ -41,7 +40,6 @@ pub(crate) struct Draft {
     pub(super) held_bytes: usize,
     replaced_bytes: usize,
     unsplit: Option<Unsplit>,
-    paths: Option<json::Budget>,
 }
 
 /// A field whose strings are being split.
@@ -65,13 +63,12 @@ impl Draft {
             held_bytes: 0,
             replaced_bytes: 0,
             unsplit: None,
-            paths: None,
         }
     }
 
     /// Notes that the document has changed.
     pub(crate) fn restart(&mut self) {
-        (self.done, self.held_bytes, self.replaced_bytes, self.paths) = (0, 0, 0, None);
+        (self.done, self.held_bytes, self.replaced_bytes) = (0, 0, 0);
         if let Some(unsplit) = &mut self.unsplit {
             (unsplit.copied, unsplit.is_current) = (None, false);
         }
@@ -125,7 +122,7 @@ impl Draft {
         let mut unsplit = self.unsplit.take_if(|unsplit| unsplit.field == number);
         let strings = match unsplit.as_mut().and_then(|unsplit| unsplit.copied.take()) {
             Some(strings) => strings,
-            None => match content.input(schema, field, &mut self.paths, budget, &mut take)? {
+            None => match content.input(schema, field, budget, &mut take)? {
                 Input::Value(value) => return Ok(Some(value).filter(|value| value != old)),
                 Input::Strings(strings) => strings,
             },

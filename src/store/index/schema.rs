@@ -101,8 +101,17 @@ impl Kind {
 }
 
 impl Schema {
-    /// The schema of FT.CREATE `name` `words`..., or the error to answer with.
+    /// The schema of a definition that was accepted before. It must open although free memory or the limits differ.
     pub(crate) fn parse(name: &[u8], words: Vec<Vec<u8>>) -> Result<Schema, String> {
+        Schema::parse_within(name, words, &mut json::Budget::unlimited())
+    }
+
+    /// The schema of FT.CREATE `name` `words`..., or the error to answer with.
+    pub(crate) fn parse_within(
+        name: &[u8],
+        words: Vec<Vec<u8>>,
+        paths: &mut json::Budget,
+    ) -> Result<Schema, String> {
         let encoded = postcard::to_stdvec(&(name, &words)).expect("plain data");
         let mut schema = Schema {
             name: name.to_vec(),
@@ -122,7 +131,6 @@ impl Schema {
         while !left.take("SCHEMA") {
             schema.read_option(&mut left)?;
         }
-        let paths = &mut json::Budget::of_read();
         while let Some(source) = left.next() {
             schema.read_field(source, &mut left, paths)?;
         }

@@ -211,3 +211,12 @@ fn queries_beyond_the_limits_are_refused() {
         refusal("x".repeat(2 << 20)).contains("too long") && refusal("$p ".repeat(2000)).contains("too long")
     );
 }
+
+#[test]
+fn a_stored_definition_opens_although_a_new_one_would_be_refused() {
+    let fields = String::from_iter((0..24).map(|n| format!(" $.{} AS f{n} TAG", "a".repeat(60_000))));
+    let words: Vec<Vec<u8>> = format!("ON JSON SCHEMA{fields}").split(' ').map(Vec::from).collect();
+    let budget = &mut crate::store::types::json::Budget::of_read();
+    assert!(Schema::parse_within(b"i", words.clone(), budget).is_err());
+    assert_eq!(Schema::parse(b"i", words).unwrap().fields.len(), 24);
+}

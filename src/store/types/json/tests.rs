@@ -411,3 +411,14 @@ fn the_deepest_document_fits_a_small_stack() {
     };
     std::thread::Builder::new().stack_size(512 << 10).spawn(run).unwrap().join().unwrap();
 }
+
+#[test]
+fn many_linear_paths_get_more_visits_than_a_repetitive_one() {
+    let document = json(&format!("[{:?}]", "x".repeat(500_000)));
+    let (path, budget) = (Path::parse(b"$[*]").unwrap(), &mut Budget::of(&document));
+    for _ in 0..17 {
+        assert_eq!(path.select(&document, budget).map(|matches| matches.len()), Ok(1));
+    }
+    assert_eq!(budget.spend(20_000_000), Ok(()));
+    assert_eq!(budget.spend(20_000_000), Err(PathError::TooCostly));
+}

@@ -14,7 +14,10 @@ const BASE_VISITS: usize = 5_000_000;
 /// Up to so many [passes](super::passes) over a document, each byte of its text allows further visits.
 const FEW_PASSES: usize = 16;
 const VISITS_PER_BYTE: usize = 8;
-/// With more passes, a byte allows two visits, up to so many.
+/// If only the paths together make more passes, a byte allows so many visits, up to about half a second's worth.
+const SHARED_VISITS_PER_BYTE: usize = 64;
+const MAX_SHARED_VISITS: usize = 25_000_000;
+/// If one path makes more passes, a byte allows two visits, up to so many.
 const MAX_FURTHER_VISITS: usize = 5_000_000;
 /// Each of the first steps of a path brings the visits for a lookup, so a request may have any number of simple paths.
 const FREE_STEPS: usize = 8;
@@ -64,7 +67,7 @@ impl Budget {
         Budget::new(10_000)
     }
 
-    /// For a write that has succeeded before, perhaps under other limits.
+    /// For a write or a definition that has succeeded before, perhaps under other limits.
     pub fn unlimited() -> Budget {
         Budget { is_limited: false, ..Budget::new(usize::MAX / 2) }
     }
@@ -86,11 +89,6 @@ impl Budget {
     pub fn add_value(&mut self, value: &Json) {
         self.bytes += value.text_len();
         self.matches += value.text_len() / 2;
-    }
-
-    /// Forgets the passes and matches so far, for a caller that can pause between its paths. The visits stay spent.
-    pub fn rest(&mut self) {
-        (self.passes, self.matches) = (0, self.spare_matches + self.bytes / 2);
     }
 
     pub fn spent(&self) -> usize {
@@ -141,8 +139,10 @@ impl Budget {
     ) -> R {
         self.passes = self.passes.saturating_add(path.passes);
         self.base += VISITS_PER_STEP * path.steps.len().min(FREE_STEPS);
-        let further = if self.is_repetitive() {
+        let further = if path.passes > FEW_PASSES {
             MAX_FURTHER_VISITS.min(2 * self.bytes)
+        } else if self.is_repetitive() {
+            MAX_SHARED_VISITS.min(SHARED_VISITS_PER_BYTE * self.bytes)
         } else {
             VISITS_PER_BYTE * self.bytes
         };

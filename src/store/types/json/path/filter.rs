@@ -2,7 +2,7 @@
 
 use super::select::Search;
 use super::{Budget, PathError, Step, VISIT_NS, are_static, passes};
-use crate::process::uptime_ns;
+use crate::process::thread_cpu_ns;
 use crate::store::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
 use smallvec::{SmallVec, smallvec};
@@ -186,12 +186,12 @@ impl Pattern {
         if self.bytes == PATTERN_SIZES[0] {
             return budget.spend(worst).map(|()| regex.is_match(&string));
         }
-        // A larger one may take a thousand times as long for one string as for another, which only the clock tells.
+        // A larger one may take a thousand times as long for one string as for another, which only its CPU time tells.
         budget.risk(worst)?;
-        let began_ns = uptime_ns();
+        let began_ns = thread_cpu_ns();
         let is_match = regex.is_match(&string);
-        let taken = (uptime_ns() - began_ns) as usize / VISIT_NS;
-        // Anything beyond that bound is time for which the thread did not run.
+        let taken = thread_cpu_ns().saturating_sub(began_ns) as usize / VISIT_NS;
+        // Anything beyond that bound is not the work of the expression.
         budget.spend(taken.min(16 * worst)).map(|()| is_match)
     }
 }
