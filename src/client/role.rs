@@ -42,24 +42,35 @@ impl Role {
 
 /// Asks one server for its role. It keeps to a request that works, as each refusal counts at the server.
 #[derive(Default)]
-pub(crate) struct RoleCheck(Cell<usize>);
+pub(crate) struct RoleCheck {
+    request: Cell<usize>,
+    has_met_replica: Cell<bool>,
+}
 
 impl RoleCheck {
     /// The request to send, in RESP2.
     pub(crate) fn request(&self) -> &'static [&'static [u8]] {
-        REQUESTS[self.0.get()]
+        REQUESTS[self.request.get()]
     }
 
     /// Goes on to the next request, as the server has refused this one.
     pub(crate) fn note_refusal(&self) {
-        self.0.set((self.0.get() + 1) % REQUESTS.len());
+        self.request.set((self.request.get() + 1) % REQUESTS.len());
+    }
+
+    /// Whether a new connection has found a replica instead of the primary since the last call.
+    pub(crate) fn take_demotion(&self) -> bool {
+        self.has_met_replica.take()
     }
 
     /// Fails unless the server at a new connection has the `wanted` role.
     pub(super) async fn require(&self, client: &mut Client, wanted: Role) -> Result<(), ClientError> {
         let why = match self.ask(client).await? {
             Some(role) if role == wanted => return Ok(()),
-            Some(Role::Replica) => "it is a replica, although a Sentinel has named it as the primary",
+            Some(Role::Replica) => {
+                self.has_met_replica.set(true);
+                "it is a replica, although a Sentinel has named it as the primary"
+            }
             Some(Role::Primary) => "it is no longer a replica",
             None => "it does not tell whether it is the primary: allow ROLE",
         };
@@ -67,13 +78,13 @@ impl RoleCheck {
     }
 
     async fn ask(&self, client: &mut Client) -> Result<Option<Role>, ClientError> {
-        for at in (0..REQUESTS.len()).cycle().skip(self.0.get()).take(REQUESTS.len()) {
+        for at in (0..REQUESTS.len()).cycle().skip(self.request.get()).take(REQUESTS.len()) {
             match client.call(REQUESTS[at]).await? {
                 Reply::Error(text) if ErrorCode::of(&text) == ErrorCode::NoAuth => {
                     return Err(ClientError::Refused(text));
                 }
                 reply if let Some(role) = Role::of(&reply) => {
-                    self.0.set(at);
+                    self.request.set(at);
                     return Ok(Some(role));
                 }
                 _ => {}

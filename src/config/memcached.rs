@@ -145,63 +145,58 @@ fn set(config: &mut Config, letter: char, value: &str) -> Result<(), Reason> {
         return config.assign(id::LOGLEVEL, &["verbose"]);
     }
     let pending = config.memcached.get_or_insert_default();
-    let (id, value): (Id, &str) =
-        match letter {
-            'p' => {
-                pending.port = value.parse().ok();
-                (id::MEMCACHED_PORT, value)
-            }
-            'l' => {
-                pending.addresses.extend(value.split(',').map(address).collect::<Result<Vec<_>, _>>()?);
-                let hosts: Vec<String> = pending.addresses.iter().map(|(host, _)| host.clone()).collect();
-                return config.assign(id::BIND, &hosts.iter().map(String::as_str).collect::<Vec<_>>());
-            }
-            'Z' => {
-                pending.has_tls = true;
-                return Ok(());
-            }
-            's' => (id::MEMCACHED_UNIXSOCKET, value),
-            'a' => (id::UNIXSOCKETPERM, value),
-            'A' => (id::MEMCACHED_SHUTDOWN, "yes"),
-            'd' => (id::DAEMONIZE, "yes"),
-            'u' => (id::RUN_AS_USER, value),
-            'm' => (id::MAXMEMORY, &size(value, "mb")),
-            'M' => (id::MAXMEMORY_POLICY, "noeviction"),
-            'c' => (id::MAXCLIENTS, value),
-            'P' => (id::PIDFILE, value),
-            'L' => (id::DISABLE_THP, "no"),
-            't' => (id::WORKERS, value),
-            'b' => (id::TCP_BACKLOG, value),
-            'I' => (id::MEMCACHED_MAX_ITEM_SIZE, &size(value, "")),
-            'F' => (id::MEMCACHED_FLUSH_ALL, "no"),
-            'Y' => (id::MEMCACHED_AUTH_FILE, value),
-            'X' | 'W' => {
-                config.renamed.push((if letter == 'X' { "keys" } else { "monitor" }.into(), String::new()));
-                return Ok(());
-            }
-            'o' => return value.split(',').try_for_each(|option| set_extended(config, option)),
-            'S' => {
-                return Err(
-                    "SASL's own files are not read: list user:password in a file, and name it with -Y".into(),
-                );
-            }
-            'U' if value == "0" => return Ok(()),
-            'B' if value == "auto" => return Ok(()),
-            'B' => return Err(
-                "the port always speaks both protocols, with the same logins and rights: remove this option"
-                    .into(),
-            ),
-            'k' => {
-                return Err(
-                    "memory is not locked: keep it from swap by the cgroup, as MemorySwapMax=0 does".into()
-                );
-            }
-            'e' => return Err("there is no memory file: --save keeps the items through a restart".into()),
-            _ => {
-                config.ignored.push(format!("-{letter}"));
-                return Ok(());
-            }
-        };
+    let (id, value): (Id, &str) = match letter {
+        'p' => {
+            pending.port = value.parse().ok();
+            (id::MEMCACHED_PORT, value)
+        }
+        'l' => {
+            pending.addresses.extend(value.split(',').map(address).collect::<Result<Vec<_>, _>>()?);
+            let hosts: Vec<String> = pending.addresses.iter().map(|(host, _)| host.clone()).collect();
+            return config.assign(id::BIND, &hosts.iter().map(String::as_str).collect::<Vec<_>>());
+        }
+        'Z' => {
+            pending.has_tls = true;
+            return Ok(());
+        }
+        's' => (id::MEMCACHED_UNIXSOCKET, value),
+        'a' => (id::UNIXSOCKETPERM, value),
+        'A' => (id::MEMCACHED_SHUTDOWN, "yes"),
+        'd' => (id::DAEMONIZE, "yes"),
+        'u' => (id::RUN_AS_USER, value),
+        'm' => (id::MAXMEMORY, &size(value, "mb")),
+        'M' => (id::MAXMEMORY_POLICY, "noeviction"),
+        'c' => (id::MAXCLIENTS, value),
+        'P' => (id::PIDFILE, value),
+        'L' => (id::DISABLE_THP, "no"),
+        't' => (id::WORKERS, value),
+        'b' => (id::TCP_BACKLOG, value),
+        'I' => (id::MEMCACHED_MAX_ITEM_SIZE, &size(value, "")),
+        'F' => (id::MEMCACHED_FLUSH_ALL, "no"),
+        'Y' => (id::MEMCACHED_AUTH_FILE, value),
+        'X' | 'W' => {
+            config.renamed.push((if letter == 'X' { "keys" } else { "monitor" }.into(), String::new()));
+            return Ok(());
+        }
+        'o' => return value.split(',').try_for_each(|option| set_extended(config, option)),
+        'S' => {
+            return Err(
+                "SASL's own files are not read: list user:password in a file, and name it with -Y".into()
+            );
+        }
+        'U' if value == "0" => return Ok(()),
+        'B' if value == "auto" => return Ok(()),
+        'k' => {
+            return Err(
+                "memory is not locked: keep it from swap by the cgroup, as MemorySwapMax=0 does".into()
+            );
+        }
+        'e' => return Err("there is no memory file: --save keeps the items through a restart".into()),
+        _ => {
+            config.ignored.push(format!("-{letter}"));
+            return Ok(());
+        }
+    };
     config.assign(id, &[value])
 }
 

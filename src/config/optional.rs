@@ -14,13 +14,12 @@ pub(crate) const HAS_TLS: bool = cfg!(feature = "tls");
 const HAS_ADMIN: bool = cfg!(feature = "admin");
 
 /// Directives without effect that would protect something, and why they must keep their defaults.
-const UNENFORCED: [(Id, &str); 3] = [
+const UNENFORCED: [(Id, &str); 2] = [
     (Id::of("socket-mark-id"), "Shoal marks no packets: have the firewall match its ports or its user"),
     (
         Id::of("cluster-replica-no-failover"),
         "any node with a copy may be promoted: use a witness or a standby site instead",
     ),
-    (Id::of("aof-timestamp-enabled"), "the log cannot be cut back to a moment: keep backups instead"),
 ];
 
 /// Whether [`check`] has given this `reason`, to which a list of the valid values would add nothing.

@@ -12,6 +12,7 @@ use crate::persistence::{self, file};
 use crate::server::{listeners, tls, unix};
 use crate::state::State;
 use crate::state::memcache::logins;
+use crate::transport::outgoing;
 use std::ffi::OsString;
 
 /// [`config::parse_command_line`] for the `shoal` program, whose `--check-config` finds what would stop a start. Call this before
@@ -24,6 +25,7 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
 pub(super) fn load(config: Config, workers: usize) -> Result<(State, tls::Tls), Error> {
     rename::check(&config)?;
     config.check_caches().map_err(Error::Conflict)?;
+    outgoing::probe(&config.text(id::BIND_SOURCE_ADDR)).map_err(|error| Error::Failed(error.to_string()))?;
     let (tls, upstream_tls) = (tls::load(&config)?, tls::for_upstreams(&config)?);
     let state = State::new(config, workers, acl::catalogue());
     acl::load_users(&state)?;

@@ -28,6 +28,8 @@ use tokio::time::{sleep, timeout};
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before another attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often the sessions that wait for their turn hear that the transfer goes on.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) const GARBLED: &str = "a node's answer cannot be understood";
 
@@ -41,6 +43,7 @@ pub(super) struct Sessions {
     pub(super) has_fields: bool,
     /// That of all nodes together, for [`Purpose::Follow`].
     pub(super) start: Start,
+    reminded: Instant,
 }
 
 impl Sessions {
@@ -60,6 +63,7 @@ impl Sessions {
                 nodes,
                 has_fields: false,
                 start: Start::default(),
+                reminded: Instant::now(),
             };
             match sessions.open_and_cut(purpose).await {
                 Ok(()) => return Ok(sessions),
@@ -132,6 +136,20 @@ impl Sessions {
             SnapshotError::Failed(why) => self.blame(node, &why),
             error => error,
         })
+    }
+
+    /// Keeps the other sessions from ending while the first is read, which takes long for a large record.
+    pub(super) fn remind_others(&mut self) {
+        if self.reminded.elapsed() < REMINDER_INTERVAL {
+            return;
+        }
+        self.reminded = Instant::now();
+        for node in self.nodes.iter().copied().skip(1) {
+            let (worker, number) = (Rc::clone(&self.worker), self.number);
+            spawn_local(async move {
+                let _ = ask_node(&worker, node, number, Ask::Wait).await;
+            });
+        }
     }
 
     fn blame(&self, node: Option<NodeId>, why: &str) -> SnapshotError {

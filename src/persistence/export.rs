@@ -180,6 +180,7 @@ impl Live {
         else {
             return self.writer.take().map(FileWriter::finish).transpose().map_err(|error| error.to_string());
         };
+        sessions.remind_others();
         let answer = sessions.ask(sessions.nodes[0], Ask::Read).await?;
         let (has_more, mut keys) = answer.split_last().ok_or(GARBLED)?;
         let mut extras = Default::default();

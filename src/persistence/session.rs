@@ -112,10 +112,15 @@ impl Drop for Session<'_> {
 impl<'a> Session<'a> {
     /// The next question; `None` if the session is over. It is, too, once it `is_over`.
     fn next(&self, is_over: &dyn Fn() -> bool) -> Option<Order> {
-        let began = Instant::now();
+        let mut began = Instant::now();
         while began.elapsed() < SILENCE_TIMEOUT && !self.state.is_stopping() && !is_over() {
-            if let Ok(order) = self.orders.recv_timeout(POLL_INTERVAL) {
-                return Some(order);
+            match self.orders.recv_timeout(POLL_INTERVAL) {
+                Ok((Ask::Wait, reply)) => {
+                    began = Instant::now();
+                    reply(Ok(Bytes::new()));
+                }
+                Ok(order) => return Some(order),
+                Err(_) => {}
             }
         }
         None

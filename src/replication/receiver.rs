@@ -220,8 +220,12 @@ impl Applier {
             if state.snapshots.concern_requests()
                 && let (Record::Entry(head), Some((db, key))) = (record, effect::first_key(effects))
             {
-                while saves_key(state, head.partition, db, hash(key)) {
-                    tokio::task::yield_now().await;
+                while let Some(delay) = saves_key(state, head.partition, db, hash(key)) {
+                    if delay.is_zero() {
+                        tokio::task::yield_now().await;
+                    } else {
+                        tokio::time::sleep(delay).await;
+                    }
                 }
             }
             loop {

@@ -110,6 +110,8 @@ pub(crate) enum Ask {
     Read,
     /// Give it up.
     Close,
+    /// Go on waiting, as another node is being read. Older releases refuse this, which does no harm.
+    Wait,
 }
 
 /// Why a snapshot, or one node's part in it, has not been taken.

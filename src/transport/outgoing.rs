@@ -25,6 +25,14 @@ pub(crate) async fn connect(source: &str, target: impl ToSocketAddrs) -> io::Res
     Err(failure)
 }
 
+/// Fails unless `source` is empty, or connections can come from it.
+pub(crate) fn probe(source: &str) -> io::Result<()> {
+    if source.is_empty() {
+        return Ok(());
+    }
+    std::net::TcpListener::bind((source, 0)).map(drop).map_err(|error| unusable(format!("{source}: {error}")))
+}
+
 fn unusable(why: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("bind-source-addr: {why}"))
 }

@@ -61,9 +61,12 @@ async fn check_role(pool: Rc<Pool>, primary: usize) {
     let number = exchange.command(&Target::Server(primary), Effect::Reads, check.request());
     exchange.finish().await;
     let server = pool.server(primary);
+    let is_demoted = check.take_demotion();
     match exchange.decoded(number).map(|reply| Role::of(&reply)) {
         Ok(Some(Role::Primary)) => {}
         Ok(None) => check.note_refusal(),
+        // A primary that is only busy keeps its connections.
+        Err(_) if !is_demoted => {}
         // A new connection to a replica fails, while those of other dialects may still be open.
         Ok(Some(Role::Replica)) | Err(_) => {
             dialer.stats.note_demoted();

@@ -81,19 +81,20 @@ fn what_cannot_be_enforced_is_refused() {
     for (name, usual, other) in [
         ("socket-mark-id", "0", "7"),
         ("cluster-slave-no-failover", "no", "yes"),
-        ("aof-timestamp-enabled", "no", "yes"),
         ("json.max-document-size", "0", "1mb"),
         ("ldap.servers", "", "ldap://directory"),
     ] {
         assert!(check(&format!("--{name} {usual}")) && !check(&format!("--{name} {other}")), "{name}");
         assert!(ask(&node, &format!("CONFIG SET {name} {other}")).starts_with("-ERR"), "{name}");
     }
-    assert_eq!(ask(&node, "CONFIG SET aof-timestamp-enabled no cluster-replica-no-failover no"), "+OK");
-    for option in
-        ["-k", "-B ascii", "-e file", "-o drop_privileges", "-o sock_cookie_id=1", "-o ssl_min_version=4"]
-    {
+    assert_eq!(ask(&node, "CONFIG SET aof-timestamp-enabled yes cluster-replica-no-failover no"), "+OK");
+    for option in ["-k", "-e file", "-o drop_privileges", "-o sock_cookie_id=1", "-o ssl_min_version=4"] {
         assert!(!check(option), "{option}");
     }
+    for option in ["-B ascii", "-B binary", "--aof-timestamp-enabled yes", "--bind-source-addr 127.0.0.1"] {
+        assert!(check(option), "{option}");
+    }
+    assert!(!check("--bind-source-addr 192.0.2.1"));
     assert!(check(
         "-B auto -o no_drop_privileges,ssl_min_version=tlsv1.2,ssl_ciphers=HIGH,read_buf_mem_limit=64"
     ));

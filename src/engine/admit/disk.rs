@@ -16,6 +16,10 @@ use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::Condition;
 use shoal_protocol::resp::Args;
+use std::time::Duration;
+
+/// The delay before a write looks again whether a snapshot has room for the old value.
+const ROOM_DELAY: Duration = Duration::from_millis(1);
 
 /// Why a request of either protocol does not run.
 pub(crate) enum Obstacle {
@@ -89,7 +93,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
         if state.snapshots.are_behind() {
             return Err(Stop::Hold(Flow::Reserved));
         }
-        if saves_large_value(state, client.db, command, args) {
+        if saves_large_value(state, client.db, command, args).is_some() {
             return Err(Stop::Hold(Flow::Contended));
         }
     }
@@ -111,15 +115,21 @@ fn failure(state: &State) -> Option<CmdError> {
     state.snapshots.refuse_writes(&state.config).then_some(error::UNSAVED)
 }
 
-/// Takes a step in saving the keys that a command names; returns whether there is more to do. The command itself would do
-/// it all at once, which keeps others waiting if a key is a large collection.
-pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> bool {
-    let Needs::Keys(keys) = needs(&state.keyspace.sharding(), db, command, args, None) else { return false };
-    keys.iter().any(|key| saves_key(state, key.partition, db, key.hash))
+/// Takes a step in saving the keys that a command names; returns the delay before the next, if there is more to do. The
+/// command itself would do it all at once, which keeps others waiting if a key is a large collection.
+pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> Option<Duration> {
+    let Needs::Keys(keys) = needs(&state.keyspace.sharding(), db, command, args, None) else { return None };
+    keys.iter().find_map(|key| saves_key(state, key.partition, db, key.hash))
 }
 
 /// [`saves_large_value`] for the key of database `db` that has the hash `h` and lies in `partition`.
-pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> bool {
-    let step = |mut partition: Guard<'_>| partition.dbs.get_mut(db).is_some_and(|db| db.preserve_some(h));
-    state.snapshots.need_old_values() && state.keyspace.try_enter(partition).is_none_or(step)
+pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> Option<Duration> {
+    if !state.snapshots.need_old_values() {
+        return None;
+    }
+    let step = |mut partition: Guard<'_>| {
+        let db = partition.dbs.get_mut(db)?;
+        db.preserve_some(h).then(|| if db.lacks_room_to_preserve(h) { ROOM_DELAY } else { Duration::ZERO })
+    };
+    state.keyspace.try_enter(partition).map_or(Some(Duration::ZERO), step)
 }

@@ -154,6 +154,13 @@ impl Db {
             || self.saving.as_ref().is_some_and(|saving| saving.large.iter().any(|large| large.h == h))
     }
 
+    /// Whether [`Db::preserve_some`] gets no further until parts are taken from the outbox.
+    pub(crate) fn lacks_room_to_preserve(&self, h: u32) -> bool {
+        self.saving.as_ref().is_some_and(|saving| {
+            saving.large.iter().any(|large| large.h == h) && !saving.outbox.admits_part(true)
+        })
+    }
+
     #[cold]
     fn save_ahead(&mut self, h: u32, ahead: Ahead) {
         self.with_saving(|saving, table| {

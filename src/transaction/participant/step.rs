@@ -47,17 +47,18 @@ pub(super) async fn help_snapshot(net: &Net, step: &Step) {
     for work in &step.work {
         if let Work::Apply(number, change) = work {
             for (db, key) in &change.keys {
-                while saves_key(&net.worker().state, *number, *db, hash(key)) {
-                    net.sleep(Duration::ZERO).await;
+                while let Some(delay) = saves_key(&net.worker().state, *number, *db, hash(key)) {
+                    net.sleep(delay).await;
                 }
             }
         }
         let Work::Call(call) = work else { continue };
         let Ok(row) = table::find(call.args.as_args()) else { continue };
         while row.command.may_change()
-            && saves_large_value(&net.worker().state, call.db, row.command, call.args.as_args())
+            && let Some(delay) =
+                saves_large_value(&net.worker().state, call.db, row.command, call.args.as_args())
         {
-            net.sleep(Duration::ZERO).await;
+            net.sleep(delay).await;
         }
     }
 }

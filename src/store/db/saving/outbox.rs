@@ -16,9 +16,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::{Duration, Instant};
 
 /// At most this much of a large record counts as backlog, which would otherwise hold up the writes to all other keys.
 const MAX_BACKLOG_OF_RECORD: usize = 4 << 20;
+/// A write that waits keeps asking for room. One that has not asked for this long has gone.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The partition into which a key of a database is loaded unless the file names another.
 type Place = dyn Fn(usize, &[u8]) -> u8 + Send + Sync;
@@ -51,8 +54,8 @@ struct Queue {
     large: HashMap<u64, Parts>,
     last_number: u64,
     large_bytes: usize,
-    /// Whether a write has found no room since a large record was last completed.
-    holds_up_write: bool,
+    /// When a write last found no room, unless a large record has been completed since.
+    refused: Option<Instant>,
     /// Tables that were dropped.
     orphans: Vec<Db>,
 }
@@ -254,7 +257,7 @@ impl Outbox {
 
     /// Whether a write waits until parts are taken.
     pub(crate) fn holds_up_write(&self) -> bool {
-        self.queue.lock().holds_up_write
+        self.queue.lock().refused.is_some_and(|refused| refused.elapsed() < WRITER_TIMEOUT)
     }
 
     /// Whether a write may encode more of a large record. One that `can_wait` leaves more memory to others.
@@ -267,7 +270,9 @@ impl Outbox {
         } else {
             memory::has_room(bytes / 2)
         };
-        queue.holds_up_write |= !has_room;
+        if !has_room {
+            queue.refused = Some(Instant::now());
+        }
         has_room
     }
 
@@ -296,7 +301,9 @@ impl Outbox {
             return;
         }
         queue.large_bytes += part.len();
-        queue.holds_up_write &= !is_last;
+        if is_last {
+            queue.refused = None;
+        }
         let record = queue.large.entry(number).or_default();
         let before = record.backlog();
         record.bytes += part.len();
