@@ -232,7 +232,8 @@ impl ClientShared {
         /// Near the limit of the process, an inbox may still hold so many bytes.
         const MIN_BYTES: usize = 64 << 10;
         let bytes = self.inbox_bytes() + len;
-        let is_large = bytes > crate::memory::ALWAYS_ALLOWED || (bytes > MIN_BYTES && crate::memory::is_short());
+        let is_large =
+            bytes > crate::memory::ALWAYS_ALLOWED || (bytes > MIN_BYTES && crate::memory::is_short());
         is_large && bytes > crate::memory::room_for_work() / 2
     }
 

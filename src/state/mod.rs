@@ -250,7 +250,8 @@ impl State {
 
     /// How often a change is copied on its way to the replicas, the log and followers, with its effect.
     pub(crate) fn copies_of_a_change(&self) -> usize {
-        let replicas = if self.cluster.is_on() { self.cluster.local_map().copies.saturating_sub(1) } else { 0 };
+        let replicas =
+            if self.cluster.is_on() { self.cluster.local_map().copies.saturating_sub(1) } else { 0 };
         let buffers = [self.writes_effects(), self.log.is_on(), self.exports.taps.is_on()];
         replicas + buffers.into_iter().filter(|is_used| *is_used).count()
     }

@@ -87,7 +87,8 @@ impl Incoming {
                 let (length, kind, id) = header.ok_or(TooLarge { kind: PART, length: bytes.len() })?;
                 let mut payload = Vec::new();
                 // A request may become a value, but an answer is passed on.
-                let mut reserve = || crate::memory::has_room(length) && payload.try_reserve_exact(length).is_ok();
+                let mut reserve =
+                    || crate::memory::has_room(length) && payload.try_reserve_exact(length).is_ok();
                 if length > frame::limit(kind)
                     || !(if kind == frame::REPLY { aside(reserve) } else { reserve() })
                 {

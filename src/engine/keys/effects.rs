@@ -79,7 +79,8 @@ impl<'a> Keys<'a> {
         let is_only_change = self.state.writes_effects() && !self.has_changed();
         self.announce(notify::GENERIC, if expires_at.is_some() { "expire" } else { "persist" }, key);
         // A command would not tell that a client has won the right to refresh the value.
-        let is_long = |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_)) && !entry.is_marked(Mark::Won);
+        let is_long =
+            |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_)) && !entry.is_marked(Mark::Won);
         if !is_only_change || !self.peek(key).is_some_and(is_long) {
             return;
         }

@@ -20,7 +20,8 @@ use crate::state::replication::{Replication, Role};
 use crate::state::stats::Stats;
 use std::collections::BTreeMap;
 
-const SENSELESS: &str = "a record cannot be applied: it is of a later version of Shoal, or `databases` was higher";
+const SENSELESS: &str =
+    "a record cannot be applied: it is of a later version of Shoal, or `databases` was higher";
 
 /// The loading of a node's copies.
 pub(crate) struct Replay<'s> {

@@ -154,7 +154,8 @@ pub(crate) fn is_used_up(state: &State, db: usize) -> bool {
 
 /// Whether the node or the cache with database `db` is full and has nothing to evict, or the process is near its limit.
 pub(crate) fn has_no_room(state: &State, db: usize) -> bool {
-    crate::memory::is_short() || is_stuck(state, if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) })
+    crate::memory::is_short()
+        || is_stuck(state, if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) })
 }
 
 /// Whether a value in database `db` that has this `weight` may take `more` bytes at once. A short request can ask for so much

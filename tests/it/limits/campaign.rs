@@ -229,8 +229,10 @@ fn stand_by(nodes: &[Server], is_over: &AtomicBool, waited_ms: &AtomicU64) {
 
 /// The directories in which the system describes the workers of `node`.
 fn workers(node: &Server) -> Vec<PathBuf> {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().map(|thread| thread.unwrap().path());
-    let is_worker = |thread: &PathBuf| std::fs::read(thread.join("comm")).is_ok_and(|name| name.starts_with(b"worker"));
+    let threads =
+        std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().map(|thread| thread.unwrap().path());
+    let is_worker =
+        |thread: &PathBuf| std::fs::read(thread.join("comm")).is_ok_and(|name| name.starts_with(b"worker"));
     let workers = Vec::from_iter(threads.filter(is_worker));
     assert!(!workers.is_empty());
     workers

@@ -180,7 +180,10 @@ fn a_change_that_could_not_be_undone_for_lack_of_memory_is_refused() {
     let cluster = capped_cluster(&[300; 2], &["--cluster-lease-time", "5000"]);
     let (client, job) = (&mut cluster.nodes[0].connect(), "x".repeat(100_000));
     (1..=1000).for_each(|len| assert_eq!(client.call(&["RPUSH", "queue", &job]).unwrap(), Value::Int(len)));
-    for script in ["return redis.call('LTRIM', KEYS[1], 0, 0)", "redis.call('INCR', 'n') return redis.call('LPOP', KEYS[1], 150)"] {
+    for script in [
+        "return redis.call('LTRIM', KEYS[1], 0, 0)",
+        "redis.call('INCR', 'n') return redis.call('LPOP', KEYS[1], 150)",
+    ] {
         assert_out_of_memory(&client.call(&["EVAL", script, "1", "queue"]).unwrap(), script);
     }
     assert_eq!(client.line("LLEN queue").unwrap(), Value::Int(1000));

@@ -202,9 +202,9 @@ fn of_zset(command: &Command, args: Args, zset: &ZSet) -> Option<Part> {
         Edit::Members => Part::of_zset(zset, args.iter().skip(2)),
         Edit::Pop(end) => Part::of_ranks(zset, [if_few(ends()?[usize::from(end == End::Back)].clone())?]),
         Edit::PopNamed => {
- let [front, back] = ends()?;
- Part::of_ranks(zset, [if_few(front)?, back])
-}
+            let [front, back] = ends()?;
+            Part::of_ranks(zset, [if_few(front)?, back])
+        }
         Edit::Ranks(removed) => Part::of_ranks(zset, [if_few(removed(args, zset)?)?]),
         _ => return None,
     })
