@@ -16,12 +16,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::time::{Duration, Instant};
 
 /// At most this much of a large record counts as backlog, which would otherwise hold up the writes to all other keys.
 const MAX_BACKLOG_OF_RECORD: usize = 4 << 20;
-/// A write that waits keeps asking for room. One that has not asked for this long has gone.
-const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The partition into which a key of a database is loaded unless the file names another.
 type Place = dyn Fn(usize, &[u8]) -> u8 + Send + Sync;
@@ -54,8 +51,8 @@ struct Queue {
     large: HashMap<u64, Parts>,
     last_number: u64,
     large_bytes: usize,
-    /// When a write last found no room, unless a large record has been completed since.
-    refused: Option<Instant>,
+    /// Whether a write has found no room since a large record was last completed.
+    holds_up_write: bool,
     /// Tables that were dropped.
     orphans: Vec<Db>,
 }
@@ -257,7 +254,7 @@ impl Outbox {
 
     /// Whether a write waits until parts are taken.
     pub(crate) fn holds_up_write(&self) -> bool {
-        self.queue.lock().refused.is_some_and(|refused| refused.elapsed() < WRITER_TIMEOUT)
+        self.queue.lock().holds_up_write
     }
 
     /// Whether a write may encode more of a large record. One that `can_wait` leaves more memory to others.
@@ -270,9 +267,7 @@ impl Outbox {
         } else {
             memory::has_room(bytes / 2)
         };
-        if !has_room {
-            queue.refused = Some(Instant::now());
-        }
+        queue.holds_up_write |= !has_room;
         has_room
     }
 
@@ -301,9 +296,7 @@ impl Outbox {
             return;
         }
         queue.large_bytes += part.len();
-        if is_last {
-            queue.refused = None;
-        }
+        queue.holds_up_write &= !is_last;
         let record = queue.large.entry(number).or_default();
         let before = record.backlog();
         record.bytes += part.len();
