@@ -192,6 +192,11 @@ impl Client {
             if self.input.len() > self.max_reply_bytes {
                 return Err(ClientError::Garbled(format!("a reply of over {} bytes", self.max_reply_bytes)));
             }
+            // The buffer may double, and the reply is decoded beside it.
+            if !crate::memory::has_room(3 * self.input.len()) {
+                let why = format!("the process has no memory for a reply of over {} bytes", self.input.len());
+                return Err(ClientError::Read(std::io::Error::new(std::io::ErrorKind::OutOfMemory, why)));
+            }
             self.fill().await?;
         }
     }

@@ -79,6 +79,10 @@ pub(super) fn check_all(state: &State) {
     {
         largest.end("the followers that are away have together missed more than twice repl-backlog-size");
     }
+    if bytes_of(open().filter(|feed| feed.is_connected())) > most {
+        // What has been sent serves only to resume, so a follower that keeps up is never dropped for it.
+        open().filter(|feed| feed.is_connected()).for_each(|feed| feed.status().trim(0));
+    }
     while bytes_of(open()) > most
         && let Some(worst) = open().max_by_key(|feed| (!feed.is_connected(), feed.status().kept_bytes()))
     {
@@ -88,9 +92,4 @@ pub(super) fn check_all(state: &State) {
 
 fn bytes_of<'f>(feeds: impl Iterator<Item = &'f Feed>) -> usize {
     feeds.map(|feed| feed.status().kept_bytes()).sum()
-}
-
-/// Whether the process can turn `bytes` of entries into commands, merge these and append them to a feed.
-pub(super) fn has_room_for(bytes: usize) -> bool {
-    3 * bytes <= memory::room_for_work().max(memory::SMALL_BYTES)
 }

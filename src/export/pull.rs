@@ -188,7 +188,7 @@ impl Answer {
     fn take<'e>(&mut self, number: u8, entries: impl Iterator<Item = (EntryId, &'e [u8])>) -> bool {
         for (id, effects) in entries {
             // An entry is copied twice before it leaves.
-            if self.room == 0 || effects.len() > memory::SMALL_BYTES.max(memory::room_for_work() / 3) {
+            if self.room == 0 || !memory::has_room(3 * effects.len()) {
                 return false;
             }
             self.room = self.room.saturating_sub(effects.len() + ENTRY_BYTES);

@@ -96,7 +96,8 @@ async fn pull_from(worker: &Rc<Worker>, node: Option<NodeId>, pump: &RefCell<Pum
         let turn = state.exports.pulls.take(node, PULLS_AT_ONCE).await;
         let (question, asked_ns) = (pump.borrow().question(first), state.cluster.now_ns());
         let (summary, entries) = pull::ask(worker, node, feed.number, &question).await?;
-        if !limits::has_room_for(entries.len()) {
+        // The entries are turned into commands, which are merged, and appended to the feed.
+        if !crate::memory::has_room(3 * entries.len()) {
             // The positions have not moved, so the same entries come again.
             drop((entries, turn));
             limits::check_all(state);

@@ -6,9 +6,10 @@ use super::session::{End, Session};
 use super::shard::{Fate, Shard};
 use super::snapshot;
 use super::standby::Echo;
-use super::writer::Writer;
+use super::writer::{COPIES, Writer};
 use crate::client::shown;
 use crate::engine::parse::is;
+use crate::memory;
 use crate::persistence::foreign;
 use crate::persistence::outline::{self, Outline};
 use crate::state::export::standby::{CACHES, INDEX, STALLED, TIME};
@@ -24,6 +25,8 @@ const BATCH_BYTES: u64 = 64 << 10;
 pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
     let (mut parser, mut db, mut offset, mut snapshots) = (StreamParser::default(), 0, 0, 0);
     let (mut bytes, mut repairs) = (Vec::new(), Repairs::default());
+    // The offset up to which the parser has been fed.
+    let mut fed = 0;
     loop {
         if shard.feed().snapshots == snapshots {
             repairs.read_if_due(session, shard).await?;
@@ -42,11 +45,20 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
         if let Some(snapshot) = shard.change(|feed| feed.snapshot.take()) {
             (snapshots, repairs) = (shard.feed().snapshots, Repairs::default());
             offset = shard.change(|feed| feed.received - feed.stream.len());
+            fed = offset;
             (parser, db) = (StreamParser::default(), snapshot::load(session, shard, snapshot).await?);
         } else if shard.feed().stream.len() > 0 {
             bytes.clear();
             let read = shard.change(|feed| (&mut feed.stream).take(BATCH_BYTES).read_to_end(&mut bytes));
             read.map_err(|error| End::Restart(format!("cannot read back what {address} has sent: {error}")))?;
+            fed += bytes.len() as u64;
+            let unfinished = fed.saturating_sub(offset) as usize;
+            if unfinished > memory::SMALL_BYTES && !memory::has_room((1 + COPIES) * unfinished) {
+                return Err(End::Stop(format!(
+                    "at offset {offset} of the stream from {address}: the process has no memory for a command or \
+                     transaction of over {unfinished} bytes"
+                )));
+            }
             parser.feed(&bytes);
             repairs.follow(&shard.feed().id);
             let mut writer = session.writer.lock().await;

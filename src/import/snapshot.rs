@@ -4,6 +4,7 @@
 
 use super::session::{Break, End, Session};
 use super::shard::Shard;
+use super::writer::COPIES;
 use crate::client::indexes::{Described, describe};
 use crate::client::{Address, shown};
 use crate::config::id;
@@ -133,7 +134,7 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
         FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot.peek()))?.skipping_unknown(skips);
     let (mut part, mut stream_db, mut sharded) = (Part::default(), 0, String::new());
     while !batches.is_closed()
-        && let Some(item) = check.next()?
+        && let Some(item) = check.next_that_fits()?
     {
         part.indexes.note(item);
     }
@@ -141,7 +142,7 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
     let mut file = FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot))?.skipping_unknown(skips);
     while batches.blocking_send(std::mem::take(&mut part)).is_ok() {
         let mut add = |request: [&[u8]; 3]| part.commands.push((0, OwnedArgs::from_iter(request)));
-        match file.next()? {
+        match file.next_that_fits()? {
             None => break,
             Some(Item::Aux { name, value }) => match &name[..] {
                 b"repl-stream-db" => stream_db = parse_u64(&value).unwrap_or(0) as usize,
@@ -164,7 +165,7 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
             Some(Item::Decoded(_)) => unreachable!("this reader decodes nothing"),
             Some(Item::Keys(batch)) if is_shoal => part.commands = parcels(&batch),
             Some(Item::Keys(batch)) => {
-                for key in batch.decode(limits) {
+                for key in batch.decode_within(limits, || rdb::Room::with_copies(COPIES)) {
                     let key = key?;
                     let ValueRef::Object(Object::Bloom(filter)) = key.entry.value() else {
                         part.commands.push((key.db, command(&key)));

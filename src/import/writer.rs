@@ -33,6 +33,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// How often a command is copied on its way from the source to this node's connection.
+pub(super) const COPIES: usize = 3;
 /// The commands without the flag `write` that a primary sends.
 const OTHERS: [&str; 7] =
     ["publish", "spublish", "pfcount", "eval", "evalsha", "script|load", "script|flush"];

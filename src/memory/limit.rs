@@ -3,7 +3,7 @@
 //! The limit follows from what the system allows the process and what the process uses, so it needs no setting
 //! and grows with the data. `docs/limits.md` states it for users.
 
-use super::{aside, bytes_aside, counted, used};
+use super::{SMALL_BYTES, aside, bytes_aside, counted, room_for_work, used};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -75,11 +75,12 @@ pub(crate) fn is_crowded() -> bool {
     bytes_aside() > spare(0).max(ALWAYS_ALLOWED)
 }
 
-/// Whether a value of `bytes` can be allocated. A short request may ask for more than there is, and a failed
+/// Whether so many `bytes` can be allocated. A short request may ask for more than there is, and a failed
 /// allocation would end the process.
 #[inline]
 pub fn has_room(bytes: usize) -> bool {
-    bytes <= ALWAYS_ALLOWED || bytes <= spare(0) / 4 * 3
+    // Callers estimate, and an embedded node has no reserve to cover their errors.
+    bytes <= SMALL_BYTES || bytes <= room_for_work().min(spare(0) / 4 * 3)
 }
 
 /// Makes room for `more` bytes in a buffer of replies. If it `may_refuse`, returns false instead of exceeding the

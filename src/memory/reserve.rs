@@ -8,6 +8,9 @@
 //! | less than the reserve: it is *short* | refuses what would keep more memory. Reads and deletions go on |
 //! | less than half of it: it is *critical* | closes the connections that hold most, and makes no [`Grant`] |
 //! | less than a quarter | gives up the copies that other nodes write to |
+//!
+//! Work that knows its size ahead takes a [`Grant`]. Work that grows in steps, or runs under its request's grant, asks
+//! [`has_room`](super::has_room) before each step.
 
 use super::limit::{allowed, spare};
 use super::used;

@@ -35,6 +35,7 @@ use crate::config::features::Features;
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
 use crate::state::sync::event_count::EventCount;
+use crate::store::rdb::Room;
 
 use memcache::logins;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -254,6 +255,12 @@ impl State {
             if self.cluster.is_on() { self.cluster.local_map().copies.saturating_sub(1) } else { 0 };
         let buffers = [self.writes_effects(), self.log.is_on(), self.exports.taps.is_on()];
         replicas + buffers.into_iter().filter(|is_used| *is_used).count()
+    }
+
+    /// The memory for decoding a value that is to be stored.
+    pub(crate) fn room_for_payload(&self) -> Room {
+        // The value is encoded again as an effect, which is copied to the log and to each replica.
+        Room::with_copies(if self.writes_effects() { 1 + self.copies_of_a_change() } else { 0 })
     }
 
     /// Whether any other node could receive, store and log so many `bytes`, as far as they have told.

@@ -4,6 +4,7 @@ mod campaign;
 mod followers;
 mod process;
 mod requests;
+mod sources;
 
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{command, eventually, node, raw, text};

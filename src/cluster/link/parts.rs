@@ -86,9 +86,10 @@ impl Incoming {
                 let header = frame::header(bytes).filter(|_| has_room);
                 let (length, kind, id) = header.ok_or(TooLarge { kind: PART, length: bytes.len() })?;
                 let mut payload = Vec::new();
+                // A refusal ends the link, so a message may use most of the reserve.
+                let most = crate::memory::room_for_replay().max(crate::memory::ALWAYS_ALLOWED);
                 // A request may become a value, but an answer is passed on.
-                let mut reserve =
-                    || crate::memory::has_room(length) && payload.try_reserve_exact(length).is_ok();
+                let mut reserve = || length <= most && payload.try_reserve_exact(length).is_ok();
                 if length > frame::limit(kind)
                     || !(if kind == frame::REPLY { aside(reserve) } else { reserve() })
                 {

@@ -341,6 +341,10 @@ fn attach(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, Faul
     if !configured_limits(keys.state()).item_fits(key.len(), client_flags, len) {
         return Ok(Stored { outcome: Outcome::NotStored, version: 0, len: storing.data.len() });
     }
+    let _grant = keys.grant_for_editing(key, len).map_err(|_| Fault::OutOfMemory)?;
+    if !keys.may_resend(key) {
+        return Err(Fault::OutOfMemory);
+    }
     keys.edit(key, storing.data.len(), |value| match storing.verb {
         Verb::Prepend => drop(value.splice(..0, storing.data.iter().copied())),
         _ => value.extend_from_slice(storing.data),

@@ -233,13 +233,16 @@ fn delete_here(keys: &mut Keys, key: &[u8], meta: &Meta) -> Code {
         return Code::Ex;
     }
     let (invalidates, empties) = (meta.has(b'I'), meta.has(b'x'));
-    if !invalidates && !empties {
+    let version = entry.cas();
+    // An invalidation must not fail, so a value is deleted if there is no memory to replicate it as stale.
+    let stays_stale = invalidates && keys.may_resend(key);
+    if !stays_stale && !empties {
         item::delete(keys, key, "md");
         return Code::Hd;
     }
     if empties {
         // An invalidated item gets a new version below.
-        let cas = if invalidates { 0 } else { entry.cas() };
+        let cas = if invalidates { 0 } else { version };
         let extras = Extras { expires_at: exptime.flatten(), client_flags: meta.client_flags(), cas };
         keys.put(key, Payload::text(b""), extras);
         keys.announce(notify::STRING, "set", key);

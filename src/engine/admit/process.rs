@@ -98,15 +98,14 @@ pub(super) fn admit_scripted(
     if is_full && command.flags.has(flag::DENYOOM) {
         return Err(error::PROCESS_IS_FULL);
     }
-    let fits = cost(state, command, args) <= memory::room_for_work().max(SMALL_BYTES);
-    if fits { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
+    if memory::has_room(cost(state, command, args)) { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
 }
 
 /// Whether the process can store an item of memcached with so many `bytes`.
 #[inline]
 pub(crate) fn has_room_for_item(state: &State, bytes: usize) -> bool {
     let copies = || state.copies_of_a_change() + usize::from(bytes < MIN_LENT_BYTES);
-    bytes <= SMALL_BYTES || bytes * copies() <= memory::room_for_work()
+    bytes <= SMALL_BYTES || memory::has_room(bytes * copies())
 }
 
 fn keeps_memory_here(context: &RequestContext, command: &Command, args: Args) -> bool {

@@ -5,6 +5,7 @@ use crate::config::notify;
 use crate::engine::replay;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Databases};
+use crate::memory;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
@@ -79,8 +80,8 @@ impl<'a> Keys<'a> {
         let is_only_change = self.state.writes_effects() && !self.has_changed();
         self.announce(notify::GENERIC, if expires_at.is_some() { "expire" } else { "persist" }, key);
         // A command would not tell that a client has won the right to refresh the value.
-        let is_long =
-            |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_)) && !entry.is_marked(Mark::Won);
+        let keeps_mark = |entry: &Entry| entry.is_marked(Mark::Won) && self.may_resend(key);
+        let is_long = |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_)) && !keeps_mark(entry);
         if !is_only_change || !self.peek(key).is_some_and(is_long) {
             return;
         }
@@ -170,7 +171,7 @@ impl<'a> Keys<'a> {
         let is_one = self.held.len() == 1;
         // An answer is joined and kept, and travels like a change. Without its record, a retry gets UNKNOWN.
         let fits = out.len() < Output::SHARE_MIN
-            || out.len() * (3 + self.state.copies_of_a_change()) <= crate::memory::room_for_work();
+            || memory::has_room(out.len() * (3 + self.state.copies_of_a_change()));
         for (number, partition) in &mut self.held {
             let is_covered = cover.is_none_or(|cover| cover.contains(*number));
             let Some(own) = partition.replication.as_mut().filter(|_| is_covered) else { continue };

@@ -4,9 +4,9 @@
 
 use super::Keys;
 use crate::engine::error::{CmdError, NO_ROOM, TAKES_TOO_MUCH};
-use crate::memory::{Grant, SMALL_BYTES};
+use crate::memory::{self, Grant, SMALL_BYTES};
 use crate::state::State;
-use crate::store::entry::{Entry, ValueRef};
+use crate::store::entry::{Entry, INLINE_MAX, ValueRef};
 use std::sync::Arc;
 
 /// What a command asks for memory. It does not borrow the keys, so the command can hold values meanwhile.
@@ -32,6 +32,13 @@ impl<'s> Keys<'s> {
         // Keys share a long string.
         let is_cloned = (stays || is_undoable) && matches!(entry.value(), ValueRef::Object(_));
         self.grants().for_change(if is_cloned { entry.weight() } else { 0 }, entry.weight())
+    }
+
+    /// Whether there is memory to send replicas and the log the whole value of `key`, as memcached's commands do.
+    pub(crate) fn may_resend(&self, key: &[u8]) -> bool {
+        let bytes = self.peek(key).filter(|_| self.state.writes_effects()).map_or(0, Entry::weight);
+        let grants = Grants { sends_values: true, ..self.grants() };
+        bytes <= INLINE_MAX || (!memory::is_short() && grants.for_change(0, bytes).is_ok())
     }
 
     /// Memory to change the string at `key` in place, and to extend it to `len` bytes if it is shorter.

@@ -12,8 +12,7 @@ impl Keys<'_> {
         if self.is_replaying() || self.state.snapshots.is_loading() {
             return Room::unlimited();
         }
-        // The value is encoded again as an effect, which is copied to the log and to each replica.
-        Room::with_copies(if self.state.writes_effects() { 1 + self.state.copies_of_a_change() } else { 0 })
+        self.state.room_for_payload()
     }
 
     /// Makes `entry` that of `key`, with its version. Unless it `replaces`, a key that exists or has a tombstone stays as

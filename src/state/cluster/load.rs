@@ -3,6 +3,7 @@
 use super::activity::Activity;
 use crate::cluster::metadata::NodeId;
 use crate::config::{Config, id};
+use crate::memory;
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
@@ -98,6 +99,8 @@ struct Told {
     storage: Option<Storage>,
     activity: Option<Activity>,
     room: Option<usize>,
+    /// The bytes of this node's own data at that time.
+    counted: usize,
     at_ns: u64,
 }
 
@@ -123,7 +126,7 @@ impl Loads {
     ) {
         let mut all = self.told.lock();
         all.retain(|_, told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
-        all.insert(node, Told { load, storage, activity, room, at_ns: now_ns });
+        all.insert(node, Told { load, storage, activity, room, counted: memory::counted(), at_ns: now_ns });
     }
 
     /// The figures of `node`, if it has told them lately.
@@ -141,11 +144,13 @@ impl Loads {
         self.read(node, now_ns, |told| Some((told.load, told.activity.clone())))
     }
 
-    /// The least free memory that the process of another node has lately had, in bytes.
+    /// The least free memory that the process of another node is likely to have, in bytes.
     pub(crate) fn least_room(&self, now_ns: u64) -> usize {
         let all = self.told.lock();
         let recent = all.values().filter(|told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
-        recent.filter_map(|told| told.room).min().unwrap_or(usize::MAX)
+        // What this node has stored since a report may all have been copied to that node.
+        let grown = |told: &Told| memory::counted().saturating_sub(told.counted);
+        recent.filter_map(|told| Some(told.room?.saturating_sub(grown(told)))).min().unwrap_or(usize::MAX)
     }
 
     fn read<T>(&self, node: NodeId, now_ns: u64, read: impl FnOnce(&Told) -> Option<T>) -> Option<T> {

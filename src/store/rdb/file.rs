@@ -124,6 +124,8 @@ pub(crate) enum Cause {
     Cut,
     /// A value is too long for a batch. The reader then decodes it itself.
     TooLong,
+    /// The key, quoted, whose value does not fit into the free memory.
+    NoMemory(String),
     /// It does not begin as an RDB file does.
     NotRdb,
     /// The server that it is named after, and its version.
@@ -149,6 +151,7 @@ impl fmt::Display for Cause {
             Cause::Io(error) => write!(f, "{error}"),
             Cause::Cut => write!(f, "unexpected end of file: it is truncated, or a length in it is corrupt"),
             Cause::TooLong => write!(f, "a value is too long for a batch"),
+            Cause::NoMemory(key) => write!(f, "the process has no memory for the value of key {key}"),
             Cause::NotRdb => {
                 write!(f, "not an RDB file: it begins with neither REDIS nor VALKEY and a version")
             }

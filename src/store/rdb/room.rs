@@ -43,7 +43,7 @@ impl Room {
         let taken = usize::try_from(memory::of_thread() - self.before).unwrap_or(0).max(text_bytes);
         // Half as much as the value has taken stays free for others.
         let needed = text_bytes.saturating_mul(copies).saturating_add(more).saturating_add(taken / 2);
-        if needed > memory::SMALL_BYTES && needed > memory::room_for_work() {
+        if !memory::has_room(needed) {
             self.is_exceeded.set(true);
         }
         !self.is_exceeded()

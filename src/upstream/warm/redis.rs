@@ -6,6 +6,7 @@
 use super::{Failed, Found, Lifetime};
 use crate::engine::encoding;
 use crate::engine::replay::Replayer;
+use crate::memory;
 use crate::state::State;
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::replication::effect;
@@ -18,6 +19,9 @@ use crate::upstream::flags::flagged;
 use crate::upstream::{Dialect, Effect, Exchange, Pool, Target};
 use shoal_protocol::resp::Reply;
 use std::rc::Rc;
+
+/// What a line of a reply takes beyond its text, on its way into a collection.
+const LINE_BYTES: usize = 64;
 
 /// Fetches a value of any type.
 pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &[u8]) -> Found {
@@ -37,7 +41,14 @@ pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &
     };
     let value = match dump {
         Reply::Null => return Ok(None),
-        Reply::Bulk(payload) => rdb::restore(&payload, &encoding::limits(state), Leniency::default()).ok(),
+        Reply::Bulk(payload) => {
+            let room = state.room_for_payload();
+            let value = rdb::restore_within(&payload, &encoding::limits(state), Leniency::default(), &room);
+            if room.is_exceeded() {
+                return Err(Refusal::NoRoom);
+            }
+            value.ok()
+        }
         Reply::Error(_) => None,
         _ => return Err(Refusal::Silent),
     };
@@ -60,12 +71,20 @@ async fn ask<const N: usize>(
     exchange: &mut Exchange,
     target: &Target,
     requests: [&[&[u8]]; N],
-) -> Result<[Reply; N], Failed> {
+) -> Result<[Reply; N], Refusal> {
     exchange.clear();
     let asked = requests.map(|request| exchange.command(target, Effect::Reads, request));
     exchange.finish().await;
+    // The text is decoded, and may be turned into commands and then into a value.
+    let cost = |reply: &[u8]| match reply {
+        [b'*', ..] => 4 * reply.len() + LINE_BYTES * memchr::memchr_iter(b'\n', reply).count(),
+        _ => 2 * reply.len(),
+    };
+    if !memory::has_room(asked.iter().filter_map(|asked| exchange.reply(*asked).ok()).map(cost).sum()) {
+        return Err(Refusal::NoRoom);
+    }
     let decode = |asked| Some(Reply::decode(exchange.reply(asked).ok()?).ok()??.0);
-    asked.into_iter().filter_map(decode).collect::<Vec<_>>().try_into().map_err(|_| Failed)
+    asked.into_iter().filter_map(decode).collect::<Vec<_>>().try_into().map_err(|_| Refusal::Silent)
 }
 
 /// Reads a value without DUMP.

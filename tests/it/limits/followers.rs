@@ -28,10 +28,13 @@ fn write_beside_a_healthy_follower(node: &Server, megabytes: usize) {
 
 #[test]
 fn followers_that_stall_are_dropped_before_memory_runs_out() {
-    let node = capped(400, &["--maxmemory", "50mb"]);
-    let _stalled: Vec<_> = (2..8).map(|port| follower(&node, port)).collect();
-    write_beside_a_healthy_follower(&node, 100);
-    eventually("they are dropped", || figure(&mut node.connect(), "connected_slaves") == 0);
+    // With a long backlog, the healthy follower keeps as much as the others, and was dropped in their place.
+    for backlog in ["1mb", "200mb"] {
+        let node = capped(400, &["--maxmemory", "50mb", "--repl-backlog-size", backlog]);
+        let _stalled: Vec<_> = (2..8).map(|port| follower(&node, port)).collect();
+        write_beside_a_healthy_follower(&node, 120);
+        eventually("they are dropped", || figure(&mut node.connect(), "connected_slaves") == 0);
+    }
 }
 
 #[test]

@@ -189,3 +189,31 @@ fn a_change_that_could_not_be_undone_for_lack_of_memory_is_refused() {
     assert_eq!(client.line("LLEN queue").unwrap(), Value::Int(1000));
     assert_eq!(text(&client.line("LTRIM queue 0 0").unwrap()), "OK");
 }
+
+#[test]
+fn an_item_is_deleted_if_there_is_no_memory_to_log_it_as_stale() {
+    let node = capped(300, &["--appendonly", "yes"]);
+    let (client, memcached) = (&mut node.connect(), &mut node.connect_memcached());
+    for (len, reply) in [(1_000_000, "HD X W"), (70_000_000, "EN")] {
+        assert_eq!(client.line(&format!("SETRANGE item {len} x")).unwrap(), Value::Int(len + 1));
+        assert_eq!(memcached.line("md item I").unwrap().trim_end(), "HD");
+        assert_eq!(memcached.line("mg item").unwrap().trim_end(), reply);
+    }
+}
+
+#[test]
+fn short_requests_do_not_overrun_a_small_replica() {
+    let cluster = capped_cluster(&[2000, 300], &["--cluster-lease-time", "5000"]);
+    let (client, key) = (&mut cluster.nodes[0].connect(), key_at(&cluster.nodes[0], "bits"));
+    let replica = cluster.nodes[1].resp_addr().to_string();
+    let has_figures = |line: &str| line.starts_with(&replica) && !line.trim_end().ends_with('-');
+    eventually("the replica has told its memory", || {
+        text(&client.line("CLUSTER STATUS").unwrap()).lines().any(has_figures)
+    });
+    let replies =
+        (0..6).map(|n| client.call(&["SETRANGE", &format!("{{{key}}}{n}"), "60000000", "x"]).unwrap());
+    let stored = replies.filter(|reply| !reply.is_error()).count();
+    assert!((1..=2).contains(&stored), "{stored} values are stored");
+    let first = format!("{{{key}}}0");
+    assert_eq!(cluster.nodes[1].connect().call(&["STRLEN", &first]).unwrap(), Value::Int(60_000_001));
+}

@@ -3,7 +3,7 @@
 use super::{Access, Cause, FileError, KEY_FIELD_VERSION, Version, quoted, section};
 use crate::store::attachment::Attachment;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
-use crate::store::rdb::{self, NODE_PACK, Reader, Value, kind, legacy, streams};
+use crate::store::rdb::{self, NODE_PACK, Reader, Room, Value, kind, legacy, streams};
 use crate::store::types::Limits;
 use crate::store::types::listpack::Listpack;
 use crate::store::value::Object;
@@ -70,9 +70,20 @@ struct Own<'a> {
 impl Batch {
     /// Decodes the keys. Like Redis, it skips empty collections, which some of its versions have written.
     pub(crate) fn decode(&self, limits: &Limits) -> impl Iterator<Item = Result<Key, FileError>> {
+        self.decode_within(limits, Room::unlimited)
+    }
+
+    /// [`Batch::decode`], which fails at a key that exceeds its `room`.
+    pub(crate) fn decode_within(
+        &self,
+        limits: &Limits,
+        room: fn() -> Room,
+    ) -> impl Iterator<Item = Result<Key, FileError>> {
         self.frames.iter().filter_map(move |frame| {
-            let reader = Reader::new(&self.bytes[frame.at..frame.end]);
-            frame.decode(self.version, self.start + frame.at as u64, reader, limits).transpose()
+            let (bytes, offset) = (&self.bytes[frame.at..frame.end], self.start + frame.at as u64);
+            let room = room();
+            let key = frame.decode(self.version, offset, Reader::within(bytes, &room), limits);
+            if room.is_exceeded() { Some(Err(no_memory(offset, bytes))) } else { key.transpose() }
         })
     }
 
@@ -177,6 +188,12 @@ impl<'a> Encoded<'a> {
         }
         Ok(Some(entry))
     }
+}
+
+/// The error for a key at `offset` that does not fit. The `bytes` begin with its type and name.
+pub(super) fn no_memory(offset: u64, bytes: &[u8]) -> FileError {
+    let key = Reader::new(&bytes[1..]).string().unwrap_or_default();
+    FileError { offset, cause: Cause::NoMemory(quoted(&key)) }
 }
 
 fn read_own(mut reader: Reader<'_>) -> Option<Own<'_>> {

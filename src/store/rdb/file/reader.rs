@@ -1,6 +1,6 @@
 //! Reads a file from a stream, item by item.
 
-use super::batch::{Batch, Frame, Key};
+use super::batch::{Batch, Frame, Key, no_memory};
 use super::indexes::{self, SavedIndex};
 use super::input::Input;
 use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
@@ -44,9 +44,9 @@ pub(crate) struct FileReader<R> {
     next: Frame,
     /// The item after those keys, if it has been read.
     waiting: Option<Item>,
-    /// A longer value is decoded here, with these limits.
+    /// A longer value is decoded here, with these limits. Without limits it is refused.
     max_batched_bytes: usize,
-    limits: Limits,
+    limits: Option<Limits>,
     /// Such a key that follows the others, and the bytes that had been taken of it.
     long: Option<(Frame, Vec<u8>)>,
     is_done: bool,
@@ -72,7 +72,7 @@ impl<R: BufRead> FileReader<R> {
             next: Frame::default(),
             waiting: None,
             max_batched_bytes: usize::MAX,
-            limits: Limits::default(),
+            limits: None,
             long: None,
             is_done: false,
         })
@@ -86,7 +86,14 @@ impl<R: BufRead> FileReader<R> {
     /// Has values of more than `bytes` decoded as they are read, from the next item on.
     pub(crate) fn decode_beyond(&mut self, bytes: usize, limits: Limits) {
         self.max_batched_bytes = bytes;
-        self.limits = limits;
+        self.limits = Some(limits);
+    }
+
+    /// [`FileReader::next`], which fails at a value that the free memory cannot hold in its encoded form.
+    pub(crate) fn next_that_fits(&mut self) -> Result<Option<Item>, FileError> {
+        // The batch doubles as it grows, and its old buffer is there meanwhile.
+        self.max_batched_bytes = (crate::memory::room_for_work() / 3).max(BATCH_BYTES);
+        self.next()
     }
 
     /// The next item if it is a named field. This reads no key, which may be large.
@@ -130,12 +137,13 @@ impl<R: BufRead> FileReader<R> {
     fn decode_long(&mut self, frame: &Frame, mut taken: &[u8]) -> Result<Option<Key>, FileError> {
         self.input.hand_over(0);
         let offset = self.input.offset();
+        let Some(limits) = &self.limits else { return Err(no_memory(offset, taken)) };
         let mut failure = None;
         let pass = RefCell::new(|buffer: &mut [u8]| {
             self.input.pass(&mut taken, buffer).map_err(|error| failure = Some(error)).is_ok()
         });
         let stream = |buffer: &mut [u8]| pass.borrow_mut()(buffer);
-        let key = frame.decode(self.version, offset, Reader::of_stream(&stream), &self.limits);
+        let key = frame.decode(self.version, offset, Reader::of_stream(&stream), limits);
         failure.map_or(key, Err)
     }
 
