@@ -392,6 +392,7 @@ fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
         _ => return Err(error::wrong_arity(cx.command.name)),
     };
     let limits = list_limits(cx.state);
+    let count = count.map(|count| (count, reply::Delivery::of(cx)));
     let list = cx.keys.update_as::<List>(key)?;
     let Some(list) = list else {
         if count.is_some() {
@@ -402,11 +403,11 @@ fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
         return Ok(());
     };
     let empty = match count {
-        Some(0) => {
+        Some((0, _)) => {
             cx.out.array(0);
             return Ok(());
         }
-        Some(count) => pop_many(cx.out, list, end, count, limits),
+        Some((count, delivery)) => pop_many(cx.out, delivery, list, end, count, limits)?,
         None => {
             list.pop(end, limits, |element| reply::element(cx.out, element));
             list.is_empty()
@@ -418,8 +419,14 @@ fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
 
 /// Removes up to `count` elements from `end` and replies with them as an array. Returns whether these were
 /// all elements; the list then still contains them and must be removed.
-#[must_use]
-fn pop_many(out: &mut Output, list: &mut List, end: End, count: usize, limits: ListLimits) -> bool {
+fn pop_many(
+    out: &mut Output,
+    delivery: reply::Delivery,
+    list: &mut List,
+    end: End,
+    count: usize,
+    limits: ListLimits,
+) -> Result<bool, CmdError> {
     let len = list.len();
     let count = count.min(len);
     out.array(count);
@@ -428,10 +435,11 @@ fn pop_many(out: &mut Output, list: &mut List, end: End, count: usize, limits: L
         End::Back => (len - 1, End::Front),
     };
     list.iter_from(from, toward).take(count).for_each(|element| reply::element(out, element));
+    delivery.check(out)?;
     if count < len {
         list.trim(if end == End::Front { count..len } else { 0..len - count }, limits);
     }
-    count == len
+    Ok(count == len)
 }
 
 /// LREM key count element
@@ -573,13 +581,14 @@ impl<'a> Several<'a> {
     /// without a reply, if no list exists.
     pub fn pop(&self, cx: &mut Cx) -> Result<bool, CmdError> {
         let limits = list_limits(cx.state);
+        let delivery = reply::Delivery::of(cx);
         for key in self.keys {
             let Some(list) = one_of_several::<List>(cx.keys, cx.client.request.waiting, key)? else {
                 continue;
             };
             cx.out.array(2);
             cx.out.bulk(key);
-            let empty = pop_many(cx.out, list, self.end, self.count, limits);
+            let empty = pop_many(cx.out, delivery, list, self.end, self.count, limits)?;
             popped_one_of_several(cx, key, self.end, self.count, empty);
             return Ok(true);
         }

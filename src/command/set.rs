@@ -60,7 +60,7 @@ pub const COMMANDS: &[Command] = &[
         "key member [member ...]",
         "Determines whether multiple members belong to a set.",
     ),
-    command("smove", 4, Group::Set, smove).edits(Edit::Members).inspect(&MOVES).spread(Spread::Together).flags(REMOVE).keys(spec::MOVE).doc(
+    command("smove", 4, Group::Set, smove).fact(Fact::MayGrow).edits(Edit::Members).inspect(&MOVES).spread(Spread::Together).flags(REMOVE).keys(spec::MOVE).doc(
         "1.0.0",
         "source destination member",
         "Moves a member from one set to another.",

@@ -21,12 +21,41 @@ pub fn element(out: &mut Output, element: Element<'_>) {
 pub(super) fn run_bounded(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     cx.out.bound();
     let result = (cx.command.run)(cx, args);
-    // Large values are sent from where they are stored, unless the reply goes to a script or through the cluster.
-    let is_copied = |cx: &Cx| cx.client.is_peer() || cx.client.request.in_script || cx.keys.is_copy();
     if cx.out.unbound() && (memory::may_copy(cx.out.len()) || !is_copied(cx)) {
         result
     } else {
-        Err(error::REPLY_TOO_LARGE)
+        result.and(Err(error::REPLY_TOO_LARGE))
+    }
+}
+
+/// Whether the reply goes to a script or through the cluster. Otherwise large values are sent from where they are stored.
+#[inline]
+fn is_copied(cx: &Cx) -> bool {
+    cx.client.is_peer() || cx.client.request.in_script || cx.keys.is_copy()
+}
+
+/// Tells a command that removes what it returns whether its reply will arrive. If not, it must remove nothing.
+#[derive(Clone, Copy)]
+pub(crate) struct Delivery {
+    is_copied: bool,
+    /// Whether the command has already run elsewhere, so that nobody wants the reply.
+    is_settled: bool,
+}
+
+impl Delivery {
+    #[inline]
+    pub(crate) fn of(cx: &Cx) -> Delivery {
+        Delivery {
+            is_copied: is_copied(cx),
+            is_settled: cx.keys.grants().is_settled() || cx.keys.is_importing(),
+        }
+    }
+
+    /// Fails if there is no memory for the reply that has been written to `out`.
+    #[inline]
+    pub(crate) fn check(self, out: &Output) -> Result<(), CmdError> {
+        let arrives = !out.is_cut() && (!self.is_copied || memory::may_copy(out.len()));
+        if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 }
 

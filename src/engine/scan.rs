@@ -100,7 +100,9 @@ pub struct Reply {
 impl Reply {
     /// Creates a reply without elements, in the protocol version of `out`.
     pub fn new(out: &Output) -> Reply {
-        Reply { elements: Output::new(out.proto), len: 0 }
+        let mut elements = Output::new(out.proto);
+        elements.bound();
+        Reply { elements, len: 0 }
     }
 
     /// Adds an element.

@@ -41,8 +41,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const FEW_PARTITIONS: usize = 4;
 /// A write that has no room to encode a large value waits for the disk, but only this long for anything else.
 const MAX_HOLD_UP: Duration = Duration::from_secs(5);
-const NO_ROOM: &str =
-    "a large value has changed before it was saved, and there is no memory for a copy of it";
+const NO_ROOM: &str = "there is no memory for a copy of a large value that has changed before it was saved, or of the groups of a stream";
 
 /// The name and the value of a field.
 pub(crate) type Aux = (Vec<u8>, Vec<u8>);

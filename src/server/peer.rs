@@ -236,6 +236,8 @@ struct Peer {
     refused: HashSet<u64>,
     /// Blocked requests, by token.
     proxies: HashMap<u64, Arc<crate::state::clients::ClientShared>>,
+    /// The bytes of their answers that were made at once, and have not been handed to the link.
+    unsent_bytes: usize,
 }
 
 impl Peer {
@@ -262,6 +264,7 @@ impl Peer {
             answered: Vec::new(),
             refused: HashSet::new(),
             proxies: HashMap::new(),
+            unsent_bytes: 0,
         }
     }
 

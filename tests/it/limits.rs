@@ -3,6 +3,7 @@
 mod campaign;
 mod followers;
 mod process;
+mod replies;
 mod requests;
 mod sources;
 

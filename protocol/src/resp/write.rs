@@ -371,8 +371,12 @@ impl Output {
     }
 
     /// Moves all unsent data of `other` to the end of this output. Its replies keep the protocol version in
-    /// which they were written.
+    /// which they were written. If `other` is [cut](Self::is_cut), so is this one.
     pub fn append(&mut self, other: &mut Output) {
+        if other.is_cut() {
+            self.growth = Growth::Cut;
+            return other.clear();
+        }
         if self.is_empty() {
             let proto = self.proto;
             self.clear();

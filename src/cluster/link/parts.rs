@@ -46,6 +46,11 @@ impl Outgoing {
         self.frames.is_empty()
     }
 
+    /// The bytes that are left of all frames.
+    pub(super) fn bytes(&self) -> usize {
+        self.frames.iter().map(|frame| frame.payload.remaining()).sum()
+    }
+
     /// Appends the next part to `out`, if there is one. Returns the kind and the id of the frame that it completes.
     pub(super) fn append_part(&mut self, out: &mut Vec<u8>) -> Option<(u8, u64)> {
         let mut next = self.frames.pop_front()?;

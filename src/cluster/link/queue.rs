@@ -333,6 +333,12 @@ impl Sender {
         }
     }
 
+    /// The bytes of the answers that wait to be sent, and of large requests.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        let state = self.shared.state.lock();
+        (state.answers - state.answers_written) as usize + state.large.bytes()
+    }
+
     fn reply_in_parts(&self, id: u64, payload: impl Buf + Send + 'static) {
         let mut state = self.shared.state.lock();
         if id != 0 && state.closed.is_none() {

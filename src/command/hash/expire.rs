@@ -10,7 +10,7 @@ use crate::engine::encoding::hash_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, Time, is};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::ForFollowers;
+use crate::engine::table::facts::{Fact, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::types::hash::Hash;
@@ -21,12 +21,12 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("hexpire", -6, Group::Hash, hexpire).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hexpire", -6, Group::Hash, hexpire).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash in seconds.",
     ),
-    command("hexpireat", -6, Group::Hash, hexpireat).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hexpireat", -6, Group::Hash, hexpireat).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash to a Unix timestamp.",
@@ -45,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
             "key FIELDS numfields field [field ...]",
             "Returns the values of fields of a hash and deletes them.",
         ),
-    command("hgetex", -5, Group::Hash, hgetex).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(N)").doc(
+    command("hgetex", -5, Group::Hash, hgetex).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(N)").doc(
         "8.0.0",
         "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]",
         "Returns the values of fields of a hash after setting their expiration time.",
@@ -55,12 +55,12 @@ pub const COMMANDS: &[Command] = &[
         "key FIELDS numfields field [field ...]",
         "Removes the expiration time of fields of a hash.",
     ),
-    command("hpexpire", -6, Group::Hash, hpexpire).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hpexpire", -6, Group::Hash, hpexpire).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash in milliseconds.",
     ),
-    command("hpexpireat", -6, Group::Hash, hpexpireat).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hpexpireat", -6, Group::Hash, hpexpireat).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash to a Unix milliseconds timestamp.",

@@ -70,6 +70,7 @@ const fn set(name: &'static str, run: crate::engine::table::command::Run) -> Com
         .keys(spec::UPDATE)
         .categories(category::KEYSPACE)
         .fact(Fact::FitsItems)
+        .fact(Fact::MayGrow)
 }
 
 const fn ask(name: &'static str, run: crate::engine::table::command::Run) -> Command {

@@ -3,6 +3,7 @@
 use super::members_gone;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
+use crate::engine::reply::Delivery;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Edit, ForFollowers};
@@ -129,12 +130,15 @@ struct Pop {
 
 /// Removes members from the sorted set at `key` and replies with them; returns false if there are none.
 fn pop(cx: &mut Cx, key: &[u8], pop: Pop) -> Result<bool, CmdError> {
+    let delivery = Delivery::of(cx);
     let found = blocking::one_of_several::<ZSet>(cx.keys, cx.client.request.waiting, key)?;
     let Some(zset) = found else { return Ok(false) };
     let Pop { highest, count, shape } = pop;
     let out = &mut *cx.out;
     shape.open(out, key, count.min(zset.len()));
-    zset.pop(highest, count, |member, score| shape.member(out, member, score));
+    let ranks = zset.visit_end(highest, count, |member, score| shape.member(out, member, score));
+    delivery.check(out)?;
+    zset.remove_ranks(ranks);
     let is_empty = zset.is_empty();
     let event = if highest { "zpopmax" } else { "zpopmin" };
     members_gone(cx, key, event, is_empty);

@@ -16,11 +16,14 @@ use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
+use crate::memory::SMALL_BYTES;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
+/// The memory that delivering an entry takes, without its fields: for the lists of pending entries, and in the reply.
+const DELIVERY_BYTES: usize = 256;
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] =
@@ -88,7 +91,7 @@ pub const COMMANDS: &[Command] =
                 "key group [[IDLE min-idle-time] start end count [consumer]]",
                 "Returns the information and entries from a stream consumer group's pending entries list.",
             ),
-        command("xreadgroup", -7, Family::Stream, xreadgroup).exports(ForFollowers::Told).in_resp3(&ReplyShape::MapOfPairs).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
+        command("xreadgroup", -7, Family::Stream, xreadgroup).fact(Fact::MayGrow).exports(ForFollowers::Told).in_resp3(&ReplyShape::MapOfPairs).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
             .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS, flag::NEEDS_KEY]))
             .keys(&[read::behind_streams(4)])
             .inspect(&read::OF_GROUP)
@@ -319,9 +322,10 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let read = ReadArgs::parse(args, true)?;
     let (group, consumer) = read.group.ok_or(error::SYNTAX)?;
     let mut starts = SmallVec::<[_; 4]>::new();
+    let mut bytes = 0;
     for (key, arg) in read.keys.iter().zip(read.ids) {
         let stream = cx.keys.update_as::<Stream>(key)?;
-        if !stream.is_some_and(|stream| stream.groups().contains_key(group)) {
+        let Some(stream) = stream.filter(|stream| stream.groups().contains_key(group)) else {
             return Err(CmdError::quoting(&[
                 b"NOGROUP No such key '",
                 key,
@@ -329,6 +333,13 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
                 group,
                 b"' in XREADGROUP with GROUP option",
             ]));
+        };
+        // The entries are counted only if they may be many.
+        if arg == b">"
+            && read.count > SMALL_BYTES / DELIVERY_BYTES
+            && let Some(start) = stream.groups()[group].last_id.next()
+        {
+            bytes += DELIVERY_BYTES * stream.range(start, StreamId::MAX).take(read.count).count();
         }
         starts.push(match arg {
             b"$" => return Err(meaningless('$')),
@@ -337,6 +348,7 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             arg => Some(stream_id(arg, 0)?),
         });
     }
+    let _grant = cx.keys.grants().for_work(bytes)?;
     let reply = cx.out.mark();
     let map = read::open_streams(cx.out);
     let mut streams = 0;

@@ -95,7 +95,7 @@ pub(super) fn admit_scripted(
         return Ok(());
     }
     let is_full = if may_be_stopped { memory::is_short() } else { memory::is_critical() };
-    if is_full && command.flags.has(flag::DENYOOM) {
+    if is_full && adds_too_much(command) {
         return Err(error::PROCESS_IS_FULL);
     }
     if memory::has_room(cost(state, command, args)) { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
@@ -115,9 +115,16 @@ fn keeps_memory_here(context: &RequestContext, command: &Command, args: Args) ->
     if client.is_queueing(command) || command.is(Fact::KeepsMemory) || is_long_name {
         return true;
     }
-    commands(client, command, args).any(|(command, _)| command.flags.has(flag::DENYOOM))
+    commands(client, command, args).any(|(command, _)| adds_too_much(command))
         && !place::runs_elsewhere(context, command, args)
         && !context.state.upstreams.is_proxied(client.db)
+}
+
+/// Whether `command` is refused for the data that it adds, now that memory is short.
+fn adds_too_much(command: &Command) -> bool {
+    // Consumers of a full queue must go on for longer than its producers.
+    command.flags.has(flag::DENYOOM)
+        || (command.is(Fact::MayGrow) && memory::used() > memory::used_leaving(3))
 }
 
 /// The most memory that the arguments of a command take beyond the input, in bytes.

@@ -14,6 +14,7 @@ use crate::engine::record::{self, Cost};
 use crate::engine::table::command::{Cx, Group, flag};
 use crate::engine::table::{self, needs};
 use crate::engine::{parse, run};
+use crate::memory;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{Mail, Unblock, client_flag};
@@ -30,6 +31,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+
+/// The replies that one change makes for waiters at most. Other clients of its worker wait meanwhile.
+const MAX_MAILED_BYTES: usize = 256 << 20;
 
 /// The reply to a request that timed out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -240,6 +244,7 @@ pub fn one_of_several<'k, T: Stored>(
 /// Serves the clients that wait for `ready` keys. The caller holds no partition.
 pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
     let mut ready = VecDeque::from(ready);
+    let mut mailed = 0;
     while let Some((db, key)) = ready.pop_front() {
         // Thousands may wait for what one of them takes, so look for one waiter at a time, after the last one
         // that has to wait on.
@@ -251,7 +256,7 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
             let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), hears) else { break };
             drop(partition);
             let is_served = waiter.begin() && {
-                ready.extend(serve_one(context, &waiter));
+                ready.extend(serve_one(context, &waiter, &mut mailed));
                 waiter.is_over()
             };
             if !is_served {
@@ -282,8 +287,15 @@ fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms: i64) -> b
     }
 }
 
-/// Runs a waiter's request; returns the keys that it made ready for others.
-fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
+/// Runs a waiter's request; returns the keys that it made ready for others. `mailed` counts the bytes of the replies.
+fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut usize) -> Vec<DbKey> {
+    // All readers of a stream get the same entry, and no reply leaves before the last is made. Those for which there is no
+    // memory ask again by themselves, so that each reply can leave at once.
+    if *mailed > MAX_MAILED_BYTES || !memory::has_room(4 * *mailed) {
+        waiter.wait_on();
+        waiter.send_on();
+        return Vec::new();
+    }
     let row = table::by_number(waiter.row);
     let args = waiter.request.as_args();
     let (mut held, is_first) = loop {
@@ -351,6 +363,9 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     }
     let is_admitted = admitted.is_ok();
     let result = admitted.and_then(|()| crate::engine::reply::run_bounded(&mut cx, args));
+    if result.as_ref().is_err_and(CmdError::is_lack_of_memory) {
+        keys.note_states();
+    }
     keys.note_effects(row.command, args);
     let mut waits = Waits::default();
     let waits_on = || result == Err(error::WRONG_TYPE) && !row.command.flags.has(flag::NEEDS_KEY);
@@ -383,6 +398,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
         keys.record(waiter.attempt, &out);
     }
     let ready = keys.leave(&mut waits);
+    *mailed += out.len();
     waiter.client.send(Mail::Unblocked { reply: out.take_bytes(), waits });
     ready
 }

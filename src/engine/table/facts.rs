@@ -39,6 +39,8 @@ pub(crate) enum Fact {
     CallsFunction,
     /// Keeps its arguments outside the data, although `maxmemory` allows it as in Redis.
     KeepsMemory,
+    /// May add to the data, although `maxmemory` allows it as in Redis, since it also helps to free memory.
+    MayGrow,
     /// Compiles a script or a library.
     Compiles,
     /// Reads strings and nothing else, so it may get stale ones.

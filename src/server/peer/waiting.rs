@@ -29,6 +29,12 @@ impl Peer {
         sender: &Sender,
         frame: &Frame,
     ) -> bool {
+        // Many readers of one stream may ask at once, and their answers must leave before more are made.
+        let unsent = self.unsent_bytes + sender.unsent_bytes();
+        if !crate::memory::has_room(4 * unsent) {
+            self.is_held_up = true;
+            return false;
+        }
         let (token, request) = match frame.payload.split_first_chunk::<8>() {
             Some((token, request)) => (u64::from_le_bytes(*token), request),
             None => (0, &[][..]),
@@ -80,10 +86,14 @@ impl Peer {
         self.proxies.insert(token, Arc::clone(&client.shared));
         let (worker, sender, id) = (Rc::clone(&self.worker), sender.clone(), frame.id);
         let this = Rc::downgrade(this);
+        let bytes = out.len();
+        self.unsent_bytes += bytes;
         spawn_local(async move {
             let waited = wait(&worker, &mut client, &mut out).await;
             if let Some(peer) = this.upgrade() {
-                peer.borrow_mut().proxies.remove(&token);
+                let mut peer = peer.borrow_mut();
+                peer.proxies.remove(&token);
+                peer.unsent_bytes -= bytes;
             }
             match waited {
                 Waited::Lost => sender.lose(id),

@@ -19,6 +19,7 @@ use crate::store::extra::Extra;
 use crate::store::hasher::hash;
 use crate::store::rdb::file::{self, Record};
 use crate::store::table::{Keyed, Segments, Table};
+use crate::store::value::Object;
 use hashbrown::HashSet;
 use outbox::{Frozen, Piece};
 use std::sync::Arc;
@@ -272,6 +273,12 @@ impl Saving {
         if outbox.omits_modules.load(Relaxed) && Extra::ModuleValues.is_in(entry) {
             return;
         }
+        // The groups of a stream are encoded in one piece, which is copied twice.
+        if let ValueRef::Object(Object::Stream(stream)) = entry.value()
+            && !memory::has_room(3 * stream.bytes_of_groups())
+        {
+            return outbox.give_up();
+        }
         let begin = |out: &mut Vec<u8>| {
             if out.is_empty() {
                 file::select(db, out);
@@ -352,7 +359,6 @@ mod tests {
     use crate::store::types::Limits;
     use crate::store::types::bloom::{Bloom, Header};
     use crate::store::types::set::Set;
-    use crate::store::value::Object;
 
     fn change(db: &mut Db, keys: usize, random: &mut fastrand::Rng) {
         let (key, limits) = (format!("key {}", random.usize(..keys)).into_bytes(), Limits::default());

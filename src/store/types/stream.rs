@@ -269,6 +269,13 @@ impl Stream {
             + self.producers.as_ref().map_or(0, |own| own.weight())
     }
 
+    /// About the memory of its groups and producers, with their names.
+    pub(crate) fn bytes_of_groups(&self) -> usize {
+        let groups: usize =
+            self.groups.iter().map(|(name, group)| name.len() + group.allocated_bytes()).sum();
+        groups + self.producers.as_ref().map_or(0, |own| own.weight())
+    }
+
     fn node_bytes(&self) -> usize {
         let step = self.nodes.len() / SAMPLES + 1;
         let measured = self.nodes.iter().step_by(step);

@@ -448,15 +448,25 @@ impl ZSet {
 
     /// Removes up to `count` members with the lowest scores, or with `highest` those with the highest, and
     /// passes each to `taken`, starting from that end; returns the number removed.
-    pub fn pop(&mut self, highest: bool, count: usize, mut taken: impl FnMut(&[u8], f64)) -> usize {
+    pub fn pop(&mut self, highest: bool, count: usize, taken: impl FnMut(&[u8], f64)) -> usize {
+        self.remove_ranks(self.visit_end(highest, count, taken))
+    }
+
+    /// Visits the members that [`ZSet::pop`] would take, and returns their ranks.
+    pub(crate) fn visit_end(
+        &self,
+        highest: bool,
+        count: usize,
+        mut visit: impl FnMut(&[u8], f64),
+    ) -> Range<usize> {
         let len = self.len();
         let count = count.min(len);
         let ranks = if highest { len - count..len } else { 0..count };
         let mut buffer = itoa::Buffer::new();
         for (member, score) in self.iter_ranks(ranks.clone(), highest) {
-            taken(member.as_bytes(&mut buffer), score);
+            visit(member.as_bytes(&mut buffer), score);
         }
-        self.remove_ranks(ranks)
+        ranks
     }
 
     // Random members and scans.

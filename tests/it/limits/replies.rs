@@ -1,0 +1,106 @@
+//! Short requests that read or take much, at nodes with little free memory.
+
+use super::{assert_out_of_memory, capped, capped_cluster, figure};
+use crate::harness::{eventually, text};
+use shoal_testkit::Value;
+use shoal_testkit::resp::Client;
+
+/// Has a script run `statement` for each `i` up to `count`.
+fn repeat(client: &mut Client, count: usize, statement: &str) {
+    for first in (1..=count).step_by(1000) {
+        let script = format!("for i = {first}, {} do {statement} end", count.min(first + 999));
+        assert!(!client.call(&["EVAL", &script, "0"]).unwrap().is_error(), "{script}");
+    }
+}
+
+/// Writes until that is refused.
+fn fill(client: &mut Client) {
+    let is_refused = |key| client.line(&format!("SETRANGE filler:{key} 100000 x")).unwrap().is_error();
+    assert!((0..5000).any(is_refused));
+}
+
+#[test]
+fn one_entry_reaches_more_blocked_readers_than_memory_holds_copies() {
+    for limits in [&[300][..], &[300; 2]] {
+        let cluster = capped_cluster(limits, &["--cluster-lease-time", "5000"]);
+        let value = "x".repeat(200_000);
+        let mut readers = Vec::from_iter(cluster.nodes.iter().cycle().take(800).map(|node| node.connect()));
+        for reader in &mut readers {
+            reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "news", "0"]).unwrap();
+        }
+        let mut clients = Vec::from_iter(cluster.nodes.iter().map(|node| node.connect()));
+        for client in &mut clients {
+            eventually("they wait", || figure(client, "blocked_clients") >= 800 / limits.len());
+        }
+        clients[0].call(&["XADD", "news", "*", "text", &value]).unwrap();
+        for mut reader in readers {
+            let reply = reader.recv().unwrap();
+            assert!(text(&reply.items()[0].items()[1].items()[0].items()[1].items()[1]) == value);
+        }
+    }
+}
+
+#[test]
+fn a_scan_is_bounded_like_any_reply() {
+    let node = capped(300, &[]);
+    let client = &mut node.connect();
+    repeat(
+        client,
+        25_000,
+        "local name = i .. ('x'):rep(2000) redis.call('SET', name, 1) redis.call('SADD', 'set', name)",
+    );
+    for line in ["SCAN 0 COUNT 1000000", "SSCAN set 0 COUNT 1000000"] {
+        assert_out_of_memory(&client.line(line).unwrap(), line);
+    }
+    assert_eq!(client.line("SSCAN set 0 COUNT 100").unwrap().items().len(), 2);
+}
+
+#[test]
+fn a_pop_whose_reply_does_not_fit_removes_nothing() {
+    let node = capped(300, &[]);
+    let client = &mut node.connect();
+    repeat(
+        client,
+        25_000,
+        "local job = i .. ('x'):rep(2000) redis.call('RPUSH', 'list', job) redis.call('ZADD', 'sorted', i, job)",
+    );
+    for line in [
+        "LPOP list 25000",
+        "BLMPOP 0 1 list RIGHT COUNT 24000",
+        "ZPOPMIN sorted 25000",
+        "ZMPOP 1 sorted MAX COUNT 24000",
+    ] {
+        assert!(text(&client.line(line).unwrap()).starts_with("OOM the command was not run"), "{line}");
+    }
+    for line in ["LLEN list", "ZCARD sorted"] {
+        assert_eq!(client.line(line).unwrap(), Value::Int(25_000));
+    }
+}
+
+#[test]
+fn consumers_go_on_for_longer_than_producers_but_not_for_ever() {
+    let node = capped(300, &[]);
+    let client = &mut node.connect();
+    repeat(client, 200_000, "redis.call('XADD', 'jobs', '*', 'n', i)");
+    repeat(client, 50, "redis.call('XGROUP', 'CREATE', 'jobs', i, 0)");
+    fill(client);
+    assert_out_of_memory(&client.line("XREADGROUP GROUP 1 c STREAMS jobs >").unwrap(), "the whole backlog");
+    assert_eq!(client.line("XPENDING jobs 1").unwrap().items()[0], Value::Int(0));
+    let read =
+        |n| client.line(&format!("XREADGROUP GROUP {} c COUNT 500 STREAMS jobs >", 1 + n % 50)).unwrap();
+    let (reads, refusal) = (0..20_000).map(read).enumerate().find(|(_, reply)| reply.is_error()).unwrap();
+    assert_out_of_memory(&refusal, "a small read");
+    assert!(reads > 0);
+    assert_eq!(client.line("XGROUP DESTROY jobs 1").unwrap(), Value::Int(1));
+}
+
+#[test]
+fn a_snapshot_fails_if_it_has_no_memory_for_the_groups_of_a_stream() {
+    let node = capped(300, &["--stop-writes-on-bgsave-error", "no"]);
+    let client = &mut node.connect();
+    client.line("XGROUP CREATE jobs g 0 MKSTREAM").unwrap();
+    repeat(client, 20_000, "redis.call('XGROUP', 'CREATECONSUMER', 'jobs', 'g', i .. ('x'):rep(4000))");
+    assert!(client.line("SAVE").unwrap().is_error());
+    client.line("XGROUP DESTROY jobs g").unwrap();
+    assert_eq!(text(&client.line("SAVE").unwrap()), "OK");
+}
