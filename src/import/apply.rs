@@ -20,13 +20,38 @@ use std::ops::RangeInclusive;
 
 /// How much of the stream is applied at a time.
 const BATCH_BYTES: u64 = 64 << 10;
+/// What a command and an argument take beyond their bytes, in the lists of the parser, the writer and the node.
+const COMMAND_BYTES: usize = 768;
+const ARGUMENT_BYTES: usize = 96;
+
+/// The command or transaction whose end has not been read yet. It counts from the start of a batch.
+#[derive(Default)]
+struct Unfinished {
+    offset: u64,
+    bytes: usize,
+    /// The memory that applying it will take.
+    cost: usize,
+}
+
+impl Unfinished {
+    /// Adds a `batch` of a stream that has been applied up to `offset`; false if there is no memory for that.
+    fn admit(&mut self, offset: u64, batch: &[u8]) -> bool {
+        if offset != self.offset {
+            *self = Unfinished { offset, ..Unfinished::default() };
+        }
+        let count = |mark: &str| memchr::memmem::find_iter(batch, mark).count();
+        self.bytes += batch.len();
+        self.cost +=
+            (1 + COPIES) * batch.len() + COMMAND_BYTES * count("\r\n*") + ARGUMENT_BYTES * count("\r\n$");
+        self.bytes <= memory::SMALL_BYTES || self.cost <= memory::room_before(self.cost)
+    }
+}
 
 /// Applies everything that `shard` receives, until it is closed.
 pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
     let (mut parser, mut db, mut offset, mut snapshots) = (StreamParser::default(), 0, 0, 0);
     let (mut bytes, mut repairs) = (Vec::new(), Repairs::default());
-    // The offset up to which the parser has been fed.
-    let mut fed = 0;
+    let mut unfinished = Unfinished::default();
     loop {
         if shard.feed().snapshots == snapshots {
             repairs.read_if_due(session, shard).await?;
@@ -45,18 +70,17 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
         if let Some(snapshot) = shard.change(|feed| feed.snapshot.take()) {
             (snapshots, repairs) = (shard.feed().snapshots, Repairs::default());
             offset = shard.change(|feed| feed.received - feed.stream.len());
-            fed = offset;
+            unfinished = Unfinished::default();
             (parser, db) = (StreamParser::default(), snapshot::load(session, shard, snapshot).await?);
         } else if shard.feed().stream.len() > 0 {
             bytes.clear();
             let read = shard.change(|feed| (&mut feed.stream).take(BATCH_BYTES).read_to_end(&mut bytes));
             read.map_err(|error| End::Restart(format!("cannot read back what {address} has sent: {error}")))?;
-            fed += bytes.len() as u64;
-            let unfinished = fed.saturating_sub(offset) as usize;
-            if unfinished > memory::SMALL_BYTES && !memory::has_room((1 + COPIES) * unfinished) {
+            if !unfinished.admit(offset, &bytes) {
                 return Err(End::Stop(format!(
                     "at offset {offset} of the stream from {address}: the process has no memory for a command or \
-                     transaction of over {unfinished} bytes"
+                     transaction of about {} bytes or more",
+                    unfinished.bytes
                 )));
             }
             parser.feed(&bytes);

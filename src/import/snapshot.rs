@@ -27,19 +27,37 @@ use tokio::sync::mpsc::{Sender, channel};
 
 /// The size of the reads from the spool.
 const READ_BYTES: usize = 256 << 10;
-/// How many chunks of a Bloom filter, of the same size, make a part.
-const CHUNKS_AT_ONCE: usize = 16;
+/// A part ends with the command that makes it this long. A batch of compressed values may make many parts.
+const PART_BYTES: usize = 1 << 20;
 
 /// What rebuilds a part of a snapshot.
 #[derive(Default)]
 struct Part {
     /// Each with its database.
     commands: Vec<(usize, OwnedArgs)>,
+    /// The size of those that store keys.
+    bytes: usize,
     /// The directives `sharded` and `cache` of a Shoal source.
     caches: Option<(String, String)>,
     is_of_valkey: bool,
     /// Only the first part has them.
     indexes: SavedIndexes,
+}
+
+impl Part {
+    /// Adds a `command` for database `db`, and sends the part if it is full.
+    fn add(&mut self, db: usize, command: OwnedArgs, batches: &Sender<Part>) {
+        self.bytes += command.as_args().extent();
+        self.commands.push((db, command));
+        if self.bytes >= PART_BYTES {
+            // Empty parts push a large one through the channel, so that it is stored before the next value is measured.
+            let empty = if self.bytes > 2 * PART_BYTES { batches.max_capacity() + 1 } else { 0 };
+            for _ in 0..=empty {
+                // The reader notices by itself that the channel is closed.
+                let _ = batches.blocking_send(std::mem::take(self));
+            }
+        }
+    }
 }
 
 /// The search indexes of a snapshot.
@@ -77,7 +95,7 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
     let is_shoal = shard.feed().is_shoal;
     let reader = tokio::task::spawn_blocking(move || read(&state, snapshot, is_shoal, &sender));
     let mut is_first = true;
-    while let Some(Part { commands, caches, is_of_valkey, indexes }) = batches.recv().await {
+    while let Some(Part { commands, caches, is_of_valkey, indexes, .. }) = batches.recv().await {
         if shard.feed().snapshots != number {
             return Ok(0);
         }
@@ -163,22 +181,23 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
             Some(Item::Indexes(_) | Item::ModuleData(_)) => {}
             Some(Item::Skipped(unknown)) => state.note_skipped(&unknown),
             Some(Item::Decoded(_)) => unreachable!("this reader decodes nothing"),
-            Some(Item::Keys(batch)) if is_shoal => part.commands = parcels(&batch),
+            Some(Item::Keys(batch)) if is_shoal => {
+                let commands = parcels(&batch);
+                drop(batch);
+                commands.into_iter().for_each(|(db, command)| part.add(db, command, batches));
+            }
             Some(Item::Keys(batch)) => {
                 for key in batch.decode_within(limits, || rdb::Room::with_copies(COPIES)) {
                     let key = key?;
-                    let ValueRef::Object(Object::Bloom(filter)) = key.entry.value() else {
-                        part.commands.push((key.db, command(&key)));
-                        continue;
-                    };
-                    for (nth, command) in load_filter(&key, filter).enumerate() {
-                        part.commands.push((key.db, command));
-                        // The chunks of a large filter do not wait all at once.
-                        if nth % CHUNKS_AT_ONCE == CHUNKS_AT_ONCE - 1
-                            && batches.blocking_send(std::mem::take(&mut part)).is_err()
-                        {
-                            break;
-                        }
+                    if batches.is_closed() {
+                        break;
+                    }
+                    if let ValueRef::Object(Object::Bloom(filter)) = key.entry.value() {
+                        load_filter(&key, filter).for_each(|command| part.add(key.db, command, batches));
+                    } else {
+                        let (db, command) = (key.db, command(&key));
+                        drop(key);
+                        part.add(db, command, batches);
                     }
                 }
             }

@@ -20,6 +20,7 @@ use crate::config::optional::HAS_LUA;
 use crate::engine::parse::is;
 use crate::engine::table;
 use crate::engine::table::command::{Command, flag};
+use crate::memory;
 use crate::ordered::CollectTree;
 use crate::persistence::foreign;
 use crate::state::State;
@@ -33,8 +34,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a command is copied on its way from the source to this node's connection.
-pub(super) const COPIES: usize = 3;
+/// How often a command is copied on its way from the source to this node's connection. Buffers that double count twice.
+pub(super) const COPIES: usize = 5;
 /// The commands without the flag `write` that a primary sends.
 const OTHERS: [&str; 7] =
     ["publish", "spublish", "pfcount", "eval", "evalsha", "script|load", "script|flush"];
@@ -176,6 +177,10 @@ impl Writer {
 
     /// Adds a command that stores something as the source, or that `shard` of it, has it.
     pub(super) fn add(&mut self, shard: Option<usize>, db: usize, args: Args) -> Result<(), End> {
+        if args.extent() > memory::SMALL_BYTES && !memory::has_room(COPIES * args.extent()) {
+            let key = rdb::file::quoted(args.get(1).unwrap_or_default());
+            return Err(End::Stop(format!("the process has no memory for the value of key {key}")));
+        }
         self.add_from(Origin::Copy, shard, db, args)
     }
 
@@ -413,8 +418,8 @@ impl Writer {
         let lacks_key = OF_MISSING_KEY.iter().any(|words| mentions(text, words));
         if quoted_codes(text).any(|code| code == ErrorCode::OutOfMemory) {
             Err(End::Stop(format!(
-                "the data does not fit into maxmemory: raise it, add nodes, or allow eviction with a maxmemory-policy and \
-                 'replica-ignore-maxmemory no'. {what}"
+                "the data does not fit into maxmemory or the memory of the process: raise it, add nodes, or allow eviction \
+                 with a maxmemory-policy and 'replica-ignore-maxmemory no'. {what}"
             )))
         } else if quoted_codes(text).any(passes) {
             Err(End::Restart(what))

@@ -10,7 +10,7 @@ use super::settings;
 use super::snapshot::{Head, LONG_DELAY, is_for_valkey};
 use super::spool::Spool;
 use crate::config::id;
-use crate::memory::aside;
+use crate::memory::{self, aside};
 use crate::state::export::standby::Offer;
 use crate::state::export::{Dialect, Feed, Positions};
 use crate::state::search::{self, Definition};
@@ -21,9 +21,13 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
-/// How many bytes of the spool are read at once.
-const CHUNK_BYTES: u64 = 256 << 10;
+/// How many bytes of the spool are read at once. A client that does not read keeps them.
+const CHUNK_BYTES: u64 = 128 << 10;
+
+/// Turns to read or write a spool, each of which takes a thread.
+static SPOOLING: Semaphore = Semaphore::const_new(2);
 
 /// The file, as a reply.
 pub(crate) struct Reply {
@@ -85,6 +89,9 @@ impl Reply {
         options: Export,
     ) -> Result<Reply, String> {
         let state = &*worker.state;
+        if memory::is_short() && memory::is_crowded() {
+            return Err("the buffers of clients and followers leave no memory for another snapshot".into());
+        }
         let mut head = loop {
             match Head::now(state) {
                 Some(head) => break head,
@@ -152,7 +159,7 @@ impl Reply {
         }
         if self.spool.len() > 0 {
             let read = self.with_spool(|spool| {
-                let mut chunk = Vec::new();
+                let mut chunk = aside(|| Vec::with_capacity(CHUNK_BYTES as usize));
                 aside(|| spool.take(CHUNK_BYTES).read_to_end(&mut chunk)).map(|_| Some(chunk))
             });
             return read.await?.map_err(|error| format!("cannot read the spooled snapshot: {error}"));
@@ -165,6 +172,7 @@ impl Reply {
         &mut self,
         work: impl FnOnce(&mut Spool) -> R + Send + 'static,
     ) -> Result<R, String> {
+        let _turn = SPOOLING.acquire().await.map_err(|error| error.to_string())?;
         let mut spool = std::mem::take(&mut self.spool);
         let (result, spool) = super::unblocked(move || Ok((work(&mut spool), spool))).await?;
         self.spool = spool;

@@ -53,6 +53,9 @@ type Reply = Box<dyn FnOnce(Answer) + Send>;
 pub(super) async fn ask(state: &Arc<State>, number: u64, ask: Ask) -> Answer {
     let (reply, answer) = tokio::sync::oneshot::channel();
     let reply: Reply = Box::new(|answer| drop(reply.send(answer)));
+    // Any number of followers may ask at once, and must not start a thread each to learn that the node is busy.
+    let _opening =
+        if matches!(ask, Ask::Open(_)) { Some(state.snapshots.openings.take((), 1).await) } else { None };
     match ask {
         Ask::Open(purpose) => open(state, number, purpose, reply)?,
         ask => drop(state.snapshots.sessions.lock().get(&number).ok_or(ENDED)?.send((ask, reply))),
@@ -75,7 +78,7 @@ fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Resu
     if purpose == Purpose::Rules && !has_rules(&state.config) {
         return Err(SnapshotError::NoPart);
     }
-    if state.snapshots.keep_keys() {
+    if state.snapshots.keep_keys() || state.snapshots.is_turn_taken() {
         return Err(SnapshotError::Busy);
     }
     let (state, (sender, orders)) = (Arc::clone(state), unbounded());

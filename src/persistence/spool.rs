@@ -1,5 +1,6 @@
 //! A queue of bytes that wait to be sent or applied: the first few megabytes in memory, the rest in files without a name.
 
+use crate::memory;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -8,6 +9,8 @@ use std::path::Path;
 
 /// How much a spool holds before it uses files.
 const MEMORY_BYTES: u64 = 4 << 20;
+/// It uses them sooner once the buffers of the process take one part in this many of the free memory: each follower has a spool.
+const ROOM_DIVISOR: usize = 8;
 /// The size from which another part begins, in memory and on disk. A part is freed once all of it has been taken.
 const MEMORY_PART_BYTES: usize = 64 << 10;
 const FILE_PART_BYTES: u64 = 256 << 20;
@@ -55,7 +58,8 @@ impl Spool {
     /// Appends `bytes`, or nothing if it fails. Files are made in `dir`, or else where temporary files go.
     pub(crate) fn push(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
         let more = bytes.len() as u64;
-        let fits = self.len + more <= MEMORY_BYTES;
+        let is_roomy = memory::bytes_aside() < memory::room_for_data() / ROOM_DIVISOR;
+        let fits = self.len + more <= if is_roomy { MEMORY_BYTES } else { MEMORY_PART_BYTES as u64 };
         match self.parts.back_mut() {
             _ if more == 0 => {}
             Some(Part::Memory(last)) if fits && last.len() < MEMORY_PART_BYTES => {

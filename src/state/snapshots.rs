@@ -7,6 +7,7 @@ use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use crate::config::features::{Features, Switches};
 use crate::config::{Config, id};
+use crate::state::sync::turns::Turns;
 use bytes::Bytes;
 use crossbeam::channel::Sender;
 use parking_lot::{Mutex, MutexGuard};
@@ -221,6 +222,8 @@ pub(crate) struct Snapshots {
     status: Mutex<Status>,
     /// Whether a snapshot is being taken or prepared. There is one at a time.
     is_taken: AtomicBool,
+    /// Turns to start the thread of a session.
+    pub(crate) openings: Turns<()>,
     /// The threads that take snapshots, by the numbers that their coordinators gave them.
     pub(crate) sessions: Mutex<HashMap<u64, Sender<Order>>>,
     /// The bytes that writes have encoded for the snapshot and that wait for the disk, and at how many writes wait, too.
@@ -330,6 +333,11 @@ impl Snapshots {
     /// Takes the turn unless somebody has it.
     pub(crate) fn try_turn(&self) -> Option<Turn<'_>> {
         (!self.is_taken.swap(true, Ordering::Acquire)).then(|| Turn(self))
+    }
+
+    /// Whether somebody has the [`Turn`].
+    pub(crate) fn is_turn_taken(&self) -> bool {
+        self.is_taken.load(Ordering::Acquire)
     }
 
     /// Has the saving that is in progress given up, if there is one; `then` learns whether it was.

@@ -267,10 +267,11 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         let mut outcome = Outcome::Missing;
         while let Some(found) = asked.join_next().await {
             match found {
-                Ok(Ok(Some(_))) if fetch.check.is_none() && evict::has_no_room(state, fetch.db) => {
-                    return Outcome::Failed(Refusal::NoRoom);
-                }
                 Ok(Ok(Some((entry, lifetime)))) => {
+                    let is_full = fetch.check.is_none() && evict::has_no_room(state, fetch.db);
+                    if is_full || !fetch.claim_room(state, &entry) {
+                        return Outcome::Failed(Refusal::NoRoom);
+                    }
                     return Outcome::Found(expiring(state, fetch, entry, lifetime, asked_ms));
                 }
                 Ok(Ok(None)) => {}

@@ -34,18 +34,20 @@ pub(in crate::engine) fn is_concerned(args: Args) -> bool {
 #[inline(never)]
 pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
     let since_ns = context.client.request.lacks_memory_since_ns.take();
+    let is_import = context.client.is_importer() && !context.client.is_peer();
+    let is_overdue = since_ns.is_some_and(|since_ns| uptime_ns() - since_ns > PATIENCE_NS);
     let (error, may_pass) = match try_admit(context, command, args) {
         Ok(true) => return Ok(()),
         Ok(false) => (error::TAKES_TOO_MUCH, true),
         // An import ends at its first error.
-        Err(Stop::Refuse(error)) => (error, context.client.is_importer() && !context.client.is_peer()),
+        Err(Stop::Refuse(error)) => (error, is_import && !context.client.request.has_waited_in_vain),
         Err(hold) => return Err(hold),
     };
-    let since_ns = since_ns.unwrap_or_else(uptime_ns);
-    if !may_pass || uptime_ns() - since_ns > PATIENCE_NS {
+    if !may_pass || is_overdue {
+        context.client.request.has_waited_in_vain = is_import;
         return Err(error.into());
     }
-    context.client.request.lacks_memory_since_ns = Some(since_ns);
+    context.client.request.lacks_memory_since_ns = Some(since_ns.unwrap_or_else(uptime_ns));
     Err(Stop::Hold(Flow::Reserved))
 }
 

@@ -41,6 +41,8 @@ pub struct InFlight {
     pub(crate) grant: crate::memory::Grant,
     /// Since when it waits for memory.
     pub(crate) lacks_memory_since_ns: Option<u64>,
+    /// Whether an import has been refused memory. It learns that at the end of its batch, so the rest must not wait as well.
+    pub(crate) has_waited_in_vain: bool,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
     /// Whether a script runs its current command.

@@ -2,18 +2,32 @@
 
 use super::notes::Notes;
 use super::{Refusal, ServerId};
+use crate::memory::{self, SMALL_BYTES};
+use crate::state::State;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::sync::event_count::EventCount;
 use crate::store::entry::Entry;
 use hashbrown::HashMap;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// How many fetches a client waits for at once, so that none times out in a queue. A request with more keys takes several
 /// rounds, each of which looks at all keys; so they grow from the first number to the second.
 const MAX_AWAITED: (usize, usize) = (1024, 16_384);
+
+/// The bytes of the values that this process has fetched and not yet stored.
+static UNSTORED: AtomicUsize = AtomicUsize::new(0);
+
+/// One value's part of [`UNSTORED`].
+struct Claim(usize);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        UNSTORED.fetch_sub(self.0, Ordering::Relaxed);
+    }
+}
 
 /// How far a fetch has come.
 pub(crate) enum Outcome {
@@ -48,6 +62,7 @@ pub(crate) struct Fetch {
     /// Whether its cache has given a lifetime to a value that has none upstream.
     pub is_cut_short: AtomicBool,
     outcome: Mutex<Outcome>,
+    claim: Mutex<Option<Claim>>,
     /// 1 once it has ended.
     ended: EventCount,
     blocked: Condvar,
@@ -70,6 +85,7 @@ impl Fetch {
                 .unwrap_or_default(),
             is_cut_short: false.into(),
             outcome: Mutex::new(Outcome::Pending),
+            claim: Mutex::new(None),
             ended: EventCount::default(),
             blocked: Condvar::new(),
         }
@@ -82,6 +98,19 @@ impl Fetch {
     /// Whether anybody but its partition has it, or an earlier fetch of its key.
     pub(crate) fn is_in_use(self: &Arc<Self>) -> bool {
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.is_outdated) > 1
+    }
+
+    /// Counts the `entry` that it has found; false if there is no memory to store that with all others that wait.
+    pub(crate) fn claim_room(&self, state: &State, entry: &Entry) -> bool {
+        let claim = Claim(entry.weight());
+        let before = UNSTORED.fetch_add(claim.0, Ordering::Relaxed);
+        let all = before + claim.0;
+        // A request stores its values at once, and they become effects. As much again stays free for replies.
+        let needed = all * if state.writes_effects() { 2 + state.copies_of_a_change() } else { 1 };
+        // Measuring takes too long to do it for each small value.
+        let fits = before / SMALL_BYTES == all / SMALL_BYTES || needed <= memory::room_before(needed);
+        *self.claim.lock() = fits.then_some(claim);
+        fits
     }
 
     /// Ends it, unless it has ended.
@@ -113,6 +142,7 @@ impl Fetch {
 
     /// Takes what it has found, unless that has expired by `now_ms`.
     pub(crate) fn take(&self, now_ms: i64) -> Option<Entry> {
+        *self.claim.lock() = None;
         let mut outcome = self.outcome.lock();
         match std::mem::replace(&mut *outcome, Outcome::Taken) {
             Outcome::Found(entry) if !entry.is_expired(now_ms) => return Some(entry),

@@ -82,7 +82,11 @@ impl Partition {
             // It was admitted or forwarded just before the mode changed.
             Phase::Proxy => Err(Refusal::Switching),
             Phase::Warm if access != Access::Read && state.warm.holds_writes(db) => Err(Refusal::Switching),
-            Phase::Warm if !is_redis => Ok(()),
+            // A memcached that fails counts as empty, but this one has the key. A write goes on, as it may be an invalidation.
+            Phase::Warm if !is_redis => match fetches.failure(db, key) {
+                Some(why @ Refusal::NoRoom) if access == Access::Read && !self.knows(db, key) => Err(why),
+                _ => Ok(()),
+            },
             Phase::Warm if access != Access::Read && state.warm.is_far_behind() => Err(Refusal::FarBehind),
             Phase::Warm => {
                 // A key of a snapshot may be read unchecked, but no write must build on it.

@@ -91,8 +91,8 @@ impl<R: BufRead> FileReader<R> {
 
     /// [`FileReader::next`], which fails at a value that the free memory cannot hold in its encoded form.
     pub(crate) fn next_that_fits(&mut self) -> Result<Option<Item>, FileError> {
-        // The batch doubles as it grows, and its old buffer is there meanwhile.
-        self.max_batched_bytes = (crate::memory::room_for_work() / 3).max(BATCH_BYTES);
+        // The batch doubles as it grows, and the caller makes several copies of it.
+        self.max_batched_bytes = (crate::memory::room_for_work() / 8).max(BATCH_BYTES);
         self.next()
     }
 
