@@ -5,6 +5,7 @@
 //! common sum in steps, so the count costs no contention and is exact to [`STEP`] bytes per thread.
 
 mod aside;
+mod doubling;
 mod limit;
 #[cfg_attr(not(feature = "mimalloc"), path = "memory/absent.rs")]
 mod mimalloc;
@@ -15,6 +16,7 @@ pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
 pub(crate) use aside::{Aside, aside, bytes_aside};
+pub(crate) use doubling::{list_growth, table_growth};
 pub use limit::has_room;
 pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies,

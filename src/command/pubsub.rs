@@ -8,6 +8,7 @@ use crate::engine::table::command::{
 };
 use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::spec::{self, KeySpec};
+use crate::memory::Grant;
 use crate::state::State;
 use crate::state::pubsub::Kind;
 use shoal_protocol::resp::{Args, Output};
@@ -236,8 +237,14 @@ pub(crate) fn words(kind: Kind) -> (&'static str, &'static str) {
 }
 
 fn enter(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
+    let _memory = grant_for_subscribing(cx.state, kind, args.from(1))?;
     subscribe_to(cx.state, cx.client, kind, args.from(1), cx.out);
     Ok(())
+}
+
+/// Memory for the node's table of subscriptions to take these `names`.
+pub(crate) fn grant_for_subscribing(state: &State, kind: Kind, names: Args) -> Result<Grant, CmdError> {
+    Grant::of(state.pubsub.growth(kind, names.len())).ok_or(error::PROCESS_IS_FULL)
 }
 
 /// Subscribes a connection at this node, and confirms that.
@@ -309,9 +316,13 @@ fn pubsub_channels(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> 
     if args.len() > 3 {
         return Err(error::bad_subcommand("PUBSUB", &args[1]));
     }
-    let names = cx.state.pubsub.names(kind, args.get(2));
-    cx.out.array(names.len());
-    names.iter().for_each(|name| cx.out.bulk(name));
+    let out = &mut *cx.out;
+    let (reply, mut len) = (out.deferred_array(), 0);
+    cx.state.pubsub.each_name(kind, args.get(2), |name| {
+        out.bulk(name);
+        len += 1;
+    });
+    out.set_deferred(reply, len);
     Ok(())
 }
 

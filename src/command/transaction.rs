@@ -9,7 +9,10 @@ use crate::engine::run::multi;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
+use crate::memory::{self, Grant};
+use crate::state::keyspace::partition::DbKey;
 use shoal_protocol::resp::Args;
+use smallvec::SmallVec;
 
 const CONTROL: crate::engine::table::command::Flags =
     flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::ALLOW_BUSY]);
@@ -80,6 +83,7 @@ fn discard(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// WATCH key [key ...]
 fn watch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let _memory = grant_for_watching(cx, args.from(1))?;
     let db = cx.keys.db;
     for key in args.from(1) {
         let watching = &mut cx.client.watching;
@@ -98,6 +102,18 @@ fn watch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.ok();
     Ok(())
+}
+
+/// Memory for the tables of the connection and of the partitions to take these `keys`.
+fn grant_for_watching(cx: &mut Cx, keys: Args) -> Result<Grant, CmdError> {
+    let own = &cx.client.watching.keys;
+    let mut bytes = memory::table_growth::<DbKey>(own.len(), own.capacity(), keys.len());
+    let mut numbers: SmallVec<[u8; 16]> = keys.iter().map(|key| cx.keys.partition_of(key)).collect();
+    numbers.sort_unstable();
+    for same in numbers.chunk_by(|one, other| one == other) {
+        cx.keys.with_partition(same[0], |partition| bytes += partition.watched_growth(same.len()));
+    }
+    Grant::of(bytes).ok_or(error::PROCESS_IS_FULL)
 }
 
 /// UNWATCH

@@ -98,6 +98,9 @@ fn call_by_own_name(
         if let Some(error) = place::redirect::moved(context, row.command, args) {
             return admit::reject(context, args, &error);
         }
+        let Some(_memory) = run::multi::grant_for_queueing(context.client) else {
+            return admit::reject(context, args, &error::PROCESS_IS_FULL);
+        };
         run::multi::queue(context, row, args)
     } else if flags.has(flag::EXEC) {
         run::exec::call(context, row, args)

@@ -341,7 +341,7 @@ fn note(state: &State, shared: &ClientShared, noted: &Noted, cost: Cost) {
         if let Some(data) = noted.data {
             args.extend(shorten(config, Args::new(data, &[Span { start: 0, len: data.len() }]), |_| false));
         }
-        let name = shared.labels.lock().name.clone();
+        let name = shared.labels.lock().name.iter().take(Logged::MAX_NAME_BYTES).copied().collect();
         log.add(Logged { id: 0, at, cost, args, addr: shared.addr.clone(), name }, config.size(max));
     };
     if passes(config.int(id::SLOWLOG_LOG_SLOWER_THAN), 1000, cost.nanos) {

@@ -168,7 +168,16 @@ impl Prefixes {
     #[cold]
     pub fn count(&self, key: &[u8], count: impl FnOnce(&mut PrefixCounts)) {
         let Some(end) = memchr::memchr(b':', key) else { return };
-        count(self.counts.lock().entry(key[..end].into()).or_default());
+        let mut counts = self.counts.lock();
+        if let Some(known) = counts.get_mut(&key[..end]) {
+            return count(known);
+        }
+        let growth =
+            crate::memory::table_growth::<(Box<[u8]>, PrefixCounts)>(counts.len(), counts.capacity(), 1);
+        // Reads add prefixes too, and nothing refuses those.
+        if !crate::memory::is_short() && crate::memory::has_room(growth) {
+            count(counts.entry(key[..end].into()).or_default());
+        }
     }
 
     /// All counters, by prefix.

@@ -123,6 +123,16 @@ impl PubSub {
         self.for_events.fetch_add(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
+    /// The bytes by which the table of this `kind` grows for so many `more` names.
+    pub(crate) fn growth(&self, kind: Kind, more: usize) -> usize {
+        let table = match kind {
+            Kind::Channel => self.channels.read(),
+            Kind::Shard => self.shards.read(),
+            Kind::Pattern => return 0,
+        };
+        crate::memory::table_growth::<(Box<[u8]>, Receivers)>(table.len(), table.capacity(), more)
+    }
+
     /// Removes a subscription of `client`.
     pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
         let leave = |receivers: &mut Receivers| {
@@ -243,10 +253,17 @@ impl PubSub {
 
     /// The channels or shard channels that have subscribers and match `pattern`.
     pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
+        let mut names = Vec::new();
+        self.each_name(kind, pattern, |name| names.push(Box::from(name)));
+        names
+    }
+
+    /// Visits the [`PubSub::names`] without copying them.
+    pub(crate) fn each_name(&self, kind: Kind, pattern: Option<&[u8]>, mut visit: impl FnMut(&[u8])) {
         let channels = if kind == Kind::Shard { self.shards.read() } else { self.channels.read() };
         let names =
             channels.keys().filter(|name| pattern.is_none_or(|pattern| glob_match(pattern, name, false)));
-        names.cloned().collect()
+        names.for_each(|name| visit(name));
     }
 
     /// Visits each channel, shard channel and pattern with its subscribers.

@@ -6,12 +6,18 @@
 //! Only the last `*` ever needs backtracking: if an earlier `*` matched more, the rest of the pattern would
 //! have to match a shorter text, in which it has already failed at every position. Matching is therefore a
 //! loop with a single backtracking point, takes at most pattern length x text length steps, and needs no
-//! recursion.
+//! recursion. In a long text, a long pattern is searched for 64 elements at a time instead.
 //!
 //! Invariant: the result is that of Redis's `stringmatchlen`, including its peculiarities (see the tests).
 
 /// Number of runs of `*` after which Redis gives up, because each requires a recursive call there.
 const MAX_STARS: usize = 1000;
+/// The elements of a pattern that are compared at once.
+const BLOCK: usize = u64::BITS as usize;
+/// In up to so many bytes of text, backtracking is cheap enough.
+const SHORT_TEXT: usize = 1024;
+/// The positions of a long text that are tried together.
+const WINDOW: usize = 8192;
 
 /// Whether `pattern` matches all of `text`; with `nocase`, ASCII letters match in either case.
 ///
@@ -38,6 +44,12 @@ pub fn glob_match(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
                     return false;
                 }
                 retry = Some((p, t));
+                if pattern.len() - p > BLOCK && text.len() - t > SHORT_TEXT {
+                    let Some(skipped) = place_segment(&pattern[p..], &text[t..], nocase) else {
+                        return false;
+                    };
+                    (t, retry) = (t + skipped, None);
+                }
                 continue;
             }
             if let Some(next) = match_one(pattern, p, text[t], nocase) {
@@ -67,6 +79,62 @@ pub fn glob_match(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     }
 }
 
+/// The only position in `text` worth trying for `pattern`, which follows a star: the first at which its part before the next
+/// star matches or, if there is no such star, that at which it ends with the text.
+#[cold]
+fn place_segment(pattern: &[u8], text: &[u8], nocase: bool) -> Option<usize> {
+    let (len, end) = elements(pattern).fold((0, 0), |(len, _), p| (len + 1, element_end(pattern, p)));
+    let last = text.len().checked_sub(len)?;
+    if end == pattern.len() {
+        return Some(last);
+    }
+    (0..=last).step_by(WINDOW).find_map(|from| {
+        let mut possible = vec![true; WINDOW.min(last + 1 - from)];
+        let mut rest = elements(pattern);
+        for done in (0..len).step_by(BLOCK) {
+            let block: Vec<usize> = rest.by_ref().take(BLOCK).collect();
+            rule_out(&mut possible, pattern, &block, &text[from + done..], nocase);
+            if !possible.contains(&true) {
+                break;
+            }
+        }
+        possible.iter().position(|is_possible| *is_possible).map(|at| from + at)
+    })
+}
+
+/// Clears the `possible` positions of `text` at which the elements in `block` do not match (the shift-and algorithm).
+fn rule_out(possible: &mut [bool], pattern: &[u8], block: &[usize], text: &[u8], nocase: bool) {
+    let mut masks: [Option<u64>; 256] = [None; 256];
+    // Bit n is set if the text so far ends with the elements up to number n.
+    let mut matched = 0_u64;
+    let last = block.len() - 1;
+    for (at, &byte) in text[..possible.len() + last].iter().enumerate() {
+        let with_next =
+            |mask: u64, p: &usize| (mask << 1) | u64::from(match_one(pattern, *p, byte, nocase).is_some());
+        let mask = *masks[usize::from(byte)].get_or_insert_with(|| block.iter().rfold(0, with_next));
+        matched = ((matched << 1) | 1) & mask;
+        if at >= last {
+            possible[at - last] &= matched >> last != 0;
+        }
+    }
+}
+
+/// The positions of the elements before the first star, with which `pattern` must not begin.
+fn elements(pattern: &[u8]) -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(0), move |p: &usize| {
+        let next = element_end(pattern, *p);
+        (*pattern.get(next)? != b'*').then_some(next)
+    })
+}
+
+fn element_end(pattern: &[u8], p: usize) -> usize {
+    match pattern[p] {
+        b'[' => match_class(pattern, p + 1, 0, false).1,
+        b'\\' => pattern.len().min(p + 2),
+        _ => p + 1,
+    }
+}
+
 /// The part of `pattern` that determines the hash slot of all matching keys; `None` if they may be in several
 /// slots: `{user1}:*` gives `{user1}`, `plain` gives `plain`, `user*` gives `None`.
 ///
@@ -87,15 +155,18 @@ pub fn slot_bytes(pattern: &[u8]) -> Option<&[u8]> {
 fn match_one(pattern: &[u8], p: usize, byte: u8, nocase: bool) -> Option<usize> {
     match pattern[p] {
         b'?' => Some(p + 1),
-        b'[' => match_class(pattern, p + 1, byte, nocase),
+        b'[' => {
+            let (matches, end) = match_class(pattern, p + 1, byte, nocase);
+            matches.then_some(end)
+        }
         // A backslash at the end of the pattern represents itself.
         b'\\' if p + 1 < pattern.len() => same(pattern[p + 1], byte, nocase).then_some(p + 2),
         literal => same(literal, byte, nocase).then_some(p + 1),
     }
 }
 
-/// Matches `byte` against the class that begins at `p`, after the `[`.
-fn match_class(pattern: &[u8], mut p: usize, byte: u8, nocase: bool) -> Option<usize> {
+/// Matches `byte` against the class that begins at `p`, after the `[`; also returns where the class ends.
+fn match_class(pattern: &[u8], mut p: usize, byte: u8, nocase: bool) -> (bool, usize) {
     let negated = pattern.get(p) == Some(&b'^');
     if negated {
         p += 1;
@@ -122,7 +193,7 @@ fn match_class(pattern: &[u8], mut p: usize, byte: u8, nocase: bool) -> Option<u
             }
         }
     }
-    (found != negated).then_some(p)
+    (found != negated, p)
 }
 
 /// Bytes are compared as signed values, as in the C code of Redis: values above 0x7f sort before letters.
@@ -229,6 +300,28 @@ mod tests {
         assert!(!glob_match(&[&pattern[..], b"b"].concat(), &text, false));
         assert!(glob_match(&pattern, &text, false));
         assert!(!glob_match(&b"*?".repeat(50_000), &text, false));
+    }
+
+    #[test]
+    fn a_long_text_matches_like_a_short_one() {
+        for times in [10, 16, 17, 32, 50] {
+            let (segment, found) = ("a?[*b]\\*".repeat(times), "axb*".repeat(times));
+            for end in ["", "*", "c", "c*", "*c", "*d*", "?*?", "[c"] {
+                let pattern = format!("*{segment}{end}");
+                for text in
+                    [found[1..].to_string(), format!("{found}c"), format!("axb*{found}cd"), found.clone()]
+                {
+                    for padding in [SHORT_TEXT, WINDOW - 1, WINDOW] {
+                        let long = "-".repeat(padding) + text.as_str();
+                        assert_eq!(
+                            matches(&pattern, &long),
+                            matches(&pattern, &text),
+                            "{pattern} against {text}"
+                        );
+                    }
+                }
+            }
+        }
     }
 
     #[test]

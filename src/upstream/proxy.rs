@@ -20,7 +20,7 @@ pub(super) use foreign::KnownCommands;
 pub(crate) use session::Session;
 
 use super::{Dialect, Effect, Exchange, Expect, Failure, Pool, Target, pool};
-use crate::command::pubsub::subscribe_to;
+use crate::command::pubsub::{grant_for_subscribing, subscribe_to};
 use crate::config::id;
 use crate::config::upstream::{Kind, Mode};
 use crate::engine::client::{Client, Ending};
@@ -311,6 +311,10 @@ impl Writer<'_> {
     async fn change_client(&mut self, exchange: &Exchange, session: &Session, request: &Request) {
         let (state, args, began) = (&self.worker.state, self.proxied.args(request), Instant::now());
         if let Form::Subscribe(_, kind) = request.form {
+            let _memory = match grant_for_subscribing(state, kind, args.from(1)) {
+                Ok(grant) => grant,
+                Err(error) => return self.write(0, None, |_, _| Err(error.into())),
+            };
             let agreed = session.relay(state, self.client).subscribe(request.db, kind, args.from(1)).await;
             return self.write(began.elapsed().as_nanos() as u64, None, |client, out| {
                 agreed.map(|()| subscribe_to(state, client, kind, args.from(1), out))

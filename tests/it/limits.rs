@@ -1,6 +1,7 @@
 //! No request ends a node, and neither scripts nor unread replies make it evict keys.
 
 mod campaign;
+mod clients;
 mod followers;
 mod process;
 mod requests;

@@ -12,6 +12,7 @@ use crate::engine::parse;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
+use crate::memory;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::{Unblock, client_flag};
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -265,16 +266,21 @@ fn info(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 fn list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let filter = Filter::parse(cx.state, args, 2)?;
     let now_ms = crate::state::unix_ms();
-    let mut text = String::new();
+    let mut text = Vec::new();
     for client in filter.find(cx.state, now_ms) {
         if filter.skip_me != Some(true) || client.id != cx.client.shared.id {
-            text.push_str(&client_filter::describe(cx.state, &client, now_ms));
+            let line = client_filter::describe(cx.state, &client, now_ms);
+            if !memory::may_copy(text.len() + line.len()) {
+                return Err(error::REPLY_TOO_LARGE);
+            }
+            memory::extend_capacity(&mut text, line.len());
+            text.extend_from_slice(line.as_bytes());
         }
     }
     if other_clients::ask(cx, args, filter.ids(), Total::Lines) {
-        cx.out.bulk(text.as_bytes());
+        cx.out.bulk(&text);
     } else {
-        cx.out.verbatim(*b"txt", text.as_bytes());
+        cx.out.verbatim(*b"txt", &text);
     }
     Ok(())
 }

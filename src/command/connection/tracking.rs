@@ -115,6 +115,9 @@ fn start(
     mut prefixes: Vec<Box<[u8]>>,
 ) -> Result<(), CmdError> {
     let old = cx.client.tracking.as_ref().map_or(&[][..], |tracked| &tracked.tracker.prefixes);
+    // The new tracker gets a copy of the old prefixes, and other nodes are told all of them.
+    let bytes: usize = old.iter().map(|prefix| prefix.len() + 2 * size_of::<Vec<u8>>()).sum();
+    let _memory = cx.keys.grants().for_work(3 * bytes)?;
     check_prefixes(&prefixes, old)?;
     if mode == Mode::Broadcast && prefixes.is_empty() {
         prefixes.push(Box::default());
@@ -129,10 +132,27 @@ fn start(
     Ok(())
 }
 
+/// The position of the first `new` prefix that overlaps with any other.
+fn first_overlapping(new: &[Box<[u8]>], old: &[Box<[u8]>]) -> Option<usize> {
+    let mut sorted: Vec<(&[u8], usize)> = new.iter().chain(old).map(|prefix| &**prefix).zip(0..).collect();
+    sorted.cold_sort();
+    // A prefix is now followed by all that begin with it.
+    let (mut shortest, mut first) = (*sorted.first()?, new.len());
+    for &(prefix, at) in &sorted[1..] {
+        if prefix.starts_with(shortest.0) {
+            first = first.min(at).min(shortest.1);
+        } else {
+            shortest = (prefix, at);
+        }
+    }
+    (first < new.len()).then_some(first)
+}
+
 fn check_prefixes(new: &[Box<[u8]>], old: &[Box<[u8]>]) -> Result<(), CmdError> {
     let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
     let text = |prefix: &[u8]| String::from_utf8_lossy(prefix).into_owned();
-    for (at, prefix) in new.iter().enumerate() {
+    if let Some(at) = first_overlapping(new, old) {
+        let prefix = &new[at];
         if let Some(other) = old.iter().find(|other| overlap(prefix, other)) {
             return Err(CmdError::with(format!(
                 "ERR Prefix '{}' overlaps with an existing prefix '{}'. Prefixes for a single client must not overlap.",

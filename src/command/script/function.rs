@@ -533,6 +533,9 @@ fn function_list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn function_dump(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let libraries = cx.state.scripts.functions();
     let all = libraries.iter().flat_map(|libraries| libraries.all().values());
+    if !crate::memory::may_copy(all.clone().map(|library| library.code.len()).sum()) {
+        return Err(crate::engine::error::REPLY_TOO_LARGE);
+    }
     cx.out.bulk(&rdb::dump_libraries(all.map(|library| &*library.code)));
     Ok(())
 }

@@ -293,6 +293,8 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(CmdError::new("ERR Usernames can't contain spaces or null characters"));
     }
     let _alone = cx.state.cluster.open.users.lock();
+    let bytes = cx.state.acl.user(&args[2]).map_or(0, |user| user.rules().working_bytes());
+    let _memory = cx.keys.grants().for_work(bytes)?;
     let set = cx.state.acl.set_user(&args[2], args.from(3).iter(), all_channels(cx.state));
     let user = set.map_err(|error| match error {
         SetError::OpenSelector(start) => {
@@ -374,6 +376,7 @@ fn getuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.out.null();
         return Ok(());
     };
+    let _memory = cx.keys.grants().for_work(user.rules().working_bytes())?;
     let (rules, out) = (user.rules(), &mut *cx.out);
     let (first, others) = rules.selectors.split_first().expect("rules have one selector at least");
     out.map(6 + usize::from(first.describe_databases().is_some()));
@@ -418,6 +421,8 @@ fn write_selector(out: &mut Output, selector: &Selector) {
 /// ACL LIST
 fn list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let users = cx.state.acl.users();
+    let largest = users.iter().map(|user| user.rules().working_bytes()).max();
+    let _memory = cx.keys.grants().for_work(largest.unwrap_or(0))?;
     cx.out.array(users.len());
     users.iter().for_each(|user| cx.out.bulk(&line(user)));
     Ok(())
@@ -656,8 +661,13 @@ fn save(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     if acl_file::path(&cx.state.config).is_none() {
         return Err(NO_FILE);
     }
+    let users = cx.state.acl.users();
+    let _memory = cx
+        .keys
+        .grants()
+        .for_work(users.iter().map(|user| 3 * user.name.len() + user.rules().working_bytes()).sum())?;
     let mut text = Vec::new();
-    for user in cx.state.acl.users() {
+    for user in users {
         text.extend_from_slice(&line(&user));
         text.push(b'\n');
     }

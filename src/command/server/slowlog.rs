@@ -179,16 +179,17 @@ fn count(arg: &[u8]) -> Result<usize, CmdError> {
 }
 
 fn list(out: &mut Output, log: &CommandLog, count: usize) {
-    let entries = log.latest(count);
-    out.array(entries.len());
-    for entry in entries {
-        out.array(6);
-        out.int(entry.id as i64);
-        out.int(entry.at);
-        out.int(entry.cost as i64);
-        out.array(entry.args.len());
-        entry.args.iter().for_each(|arg| out.bulk(arg));
-        out.bulk(entry.addr.as_bytes());
-        out.bulk(&entry.name);
-    }
+    log.with_entries(|entries| {
+        out.array(entries.len().min(count));
+        for entry in entries.iter().take(count) {
+            out.array(6);
+            out.int(entry.id as i64);
+            out.int(entry.at);
+            out.int(entry.cost as i64);
+            out.array(entry.args.len());
+            entry.args.iter().for_each(|arg| out.bulk(arg));
+            out.bulk(entry.addr.as_bytes());
+            out.bulk(&entry.name);
+        }
+    });
 }

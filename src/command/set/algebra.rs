@@ -75,6 +75,9 @@ pub const COMMANDS: &[Command] = &[
         .doc("1.0.0", "destination key [key ...]", "Stores the union of multiple sets in a key."),
 ];
 
+/// So many sources are taken without looking for repetitions.
+const FEW_SOURCES: usize = 4;
+
 /// The source sets; `None` for a missing key.
 type Sources<'a> = SmallVec<[Option<&'a Set>; 4]>;
 
@@ -84,7 +87,10 @@ fn sources<'k>(keys: &'k mut Keys<'_>, names: Args) -> Result<Sources<'k>, CmdEr
         keys.read_as::<Set>(name)?;
     }
     let keys = &*keys;
-    names.iter().map(|name| keys.peek_as(name)).collect()
+    // A repeated key changes nothing, except that the first may be subtracted from itself.
+    let mut seen: HashSet<&[u8], ahash::RandomState> = HashSet::default();
+    let needed = names.iter().enumerate().filter(|&(at, name)| at < FEW_SOURCES || seen.insert(name));
+    needed.map(|(_, name)| keys.peek_as(name)).collect()
 }
 
 /// The memory of a copy of each source, whose members may no longer be packed.

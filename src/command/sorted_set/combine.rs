@@ -299,13 +299,18 @@ fn run(cx: &mut Cx, args: Args, operation: Operation, kind: Kind) -> Result<(), 
     let grants = cx.keys.grants();
     let mut sources = sources(cx.keys, args.from(first).first(count))?;
     let options = Options::parse(args, first + count, count, operation, kind)?;
-    let mut weights = options.weights;
-    if operation != Operation::Difference {
-        let mut order: Vec<usize> = (0..count).collect();
-        order.sort_by_key(|&at| sources[at].len());
-        sources = order.iter().map(|&at| sources[at]).collect();
-        weights = order.iter().map(|&at| weights[at]).collect();
+    let mut order: Vec<usize> = (0..count).collect();
+    let is_scored = operation != Operation::Difference && kind != Kind::Count;
+    if !is_scored || matches!(options.aggregate, Aggregate::Min | Aggregate::Max) {
+        // A repeated source changes nothing here, except that the first may be subtracted from itself.
+        let mut seen: HashSet<(&[u8], u64), ahash::RandomState> = HashSet::default();
+        order.retain(|&at| at < 2 || seen.insert((&args[first + at], options.weights[at].to_bits())));
     }
+    if operation != Operation::Difference {
+        order.sort_by_key(|&at| sources[at].len());
+    }
+    sources = order.iter().map(|&at| sources[at]).collect();
+    let weights: Vec<f64> = order.iter().map(|&at| options.weights[at]).collect();
     if kind == Kind::Count {
         cx.out.int(count_common(&sources, options.limit) as i64);
         return Ok(());

@@ -22,6 +22,9 @@ pub const COMMANDS: &[Command] = &[command("lcs", -3, Group::String, lcs)
         "Finds the longest common substring.",
     )];
 
+const NO_MEMORY: CmdError =
+    CmdError::new("ERR Insufficient memory, failed allocating transient memory for LCS");
+
 fn too_large(_: TooLarge) -> CmdError {
     CmdError::new("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")
 }
@@ -76,7 +79,8 @@ fn lcs(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.out.int(lcs::length(a, b, max_bytes).map_err(too_large)? as i64);
         return Ok(());
     }
-    let common = Subsequence::find(a, b, max_bytes).map_err(too_large)?;
+    lcs::check_limit(a, b, max_bytes).map_err(too_large)?;
+    let common = Subsequence::find(a, b, max_bytes).map_err(|_| NO_MEMORY)?;
     if !options.matches {
         cx.out.bulk(&common.text(a));
         return Ok(());

@@ -1,6 +1,8 @@
 //! WATCH of keys that other nodes serve: remembers the present version of each, which EXEC has checked there.
 
+use crate::engine::error::PROCESS_IS_FULL;
 use crate::engine::place::distributed::Distributed;
+use crate::memory::{self, Grant};
 use crate::routing::network;
 use crate::routing::{PendingRequest, is_overdue};
 use crate::state::transaction::{Answer, Ask, WatchedKey};
@@ -19,11 +21,19 @@ impl PendingRequest<'_> {
         let watching = &self.client.watching;
         let elsewhere = watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key));
         let known = watching.keys.iter().map(|(db, key)| (*db, &**key)).chain(elsewhere);
-        let mut known: HashSet<Vec<u8>> =
-            known.filter(|(other, _)| *other == db).map(|(_, key)| key.to_vec()).collect();
+        let mut new: HashSet<Vec<u8>> =
+            distributed.watching.elsewhere.iter().map(|watched| watched.key.clone()).collect();
+        for (_, key) in known.filter(|(other, _)| *other == db) {
+            new.remove(key);
+        }
+        let Some(grant) = Grant::of(memory::list_growth(&watching.elsewhere, new.len())) else {
+            return self.counted([&b"-"[..], PROCESS_IS_FULL.text(), b"\r\n"].concat());
+        };
+        self.client.watching.elsewhere.reserve(new.len());
+        drop(grant);
         let mut wanted: BTreeMap<u8, Vec<WatchedKey>> = BTreeMap::new();
         for watched in std::mem::take(&mut distributed.watching.elsewhere) {
-            if known.insert(watched.key.clone()) {
+            if new.remove(&watched.key) {
                 wanted.entry(worker.state.keyspace.partition_of(db, &watched.key)).or_default().push(watched);
             }
         }

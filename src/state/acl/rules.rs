@@ -4,9 +4,10 @@
 //! the same rules.
 
 use super::Terms;
-use super::selector::{Denied, Request, Selector};
+use super::selector::{Denied, RULE_BYTES, Request, Selector};
 use crate::text::number::hex_digits;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 
 /// A user's rules.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,6 +21,8 @@ pub struct Rules {
     sanitizing: &'static str,
     /// SHA-256 digests of its passwords, in hexadecimal.
     pub passwords: Vec<Box<str>>,
+    /// The same digests, to look them up.
+    known_passwords: BTreeSet<Box<str>>,
     /// The rules outside parentheses, followed by the selectors.
     pub selectors: Vec<Selector>,
 }
@@ -78,6 +81,7 @@ impl Rules {
             no_password: false,
             sanitizing: "sanitize-payload",
             passwords: Vec::new(),
+            known_passwords: BTreeSet::new(),
             selectors: vec![Selector::new(terms)],
         }
     }
@@ -102,10 +106,12 @@ impl Rules {
             b"nopass" => {
                 self.no_password = true;
                 self.passwords.clear();
+                self.known_passwords.clear();
             }
             b"resetpass" => {
                 self.no_password = false;
                 self.passwords.clear();
+                self.known_passwords.clear();
             }
             b"clearselectors" => self.selectors.truncate(1),
             b"reset" => *self = Rules::new(terms),
@@ -124,7 +130,7 @@ impl Rules {
     }
 
     fn add_password(&mut self, digest: Box<str>) {
-        if !self.passwords.contains(&digest) {
+        if self.known_passwords.insert(digest.clone()) {
             self.passwords.push(digest);
         }
         self.no_password = false;
@@ -133,6 +139,7 @@ impl Rules {
     fn remove_password(&mut self, digest: &str) -> Result<(), RuleError> {
         let known = self.passwords.iter().position(|known| **known == *digest);
         self.passwords.remove(known.ok_or(RuleError::NoSuchPassword)?);
+        self.known_passwords.remove(digest);
         Ok(())
     }
 
@@ -179,6 +186,12 @@ impl Rules {
     /// Whether the user may subscribe to a channel, or to a pattern of channels.
     pub fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.may_use_channel(channel, is_pattern))
+    }
+
+    /// About how many bytes it takes to copy or describe the rules. The text is joined from parts, in several steps.
+    pub(crate) fn working_bytes(&self) -> usize {
+        let passwords: usize = self.passwords.iter().map(|digest| digest.len() + RULE_BYTES).sum();
+        4 * (passwords + self.selectors.iter().map(Selector::weight).sum::<usize>())
     }
 
     /// The names of its flags.

@@ -9,6 +9,10 @@ use super::catalogue::Catalogue;
 use super::rules::RuleError;
 use crate::text::glob::glob_match;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What a rule takes beyond its text, in bytes.
+pub(super) const RULE_BYTES: usize = 64;
 
 /// How a request uses a key, or how keys that match a pattern may be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -61,7 +65,7 @@ pub enum Denied {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct KeyPattern {
     access: Access,
-    pattern: Box<[u8]>,
+    pattern: Arc<[u8]>,
 }
 
 /// A set of commands, keys and channels.
@@ -73,13 +77,19 @@ pub struct Selector {
     all_commands: bool,
     allowed: Box<[u64]>,
     /// First arguments, in lower case, with which an otherwise denied command is allowed.
-    first_args: BTreeMap<usize, Vec<Box<[u8]>>>,
+    first_args: BTreeMap<usize, BTreeSet<Box<[u8]>>>,
     /// The command rules: whether each allows or denies, and what it applies to.
     command_rules: Vec<(bool, String)>,
+    /// What the `command_rules` apply to.
+    ruled: BTreeSet<String>,
     all_keys: bool,
     keys: Vec<KeyPattern>,
+    /// The position of each pattern in `keys`.
+    key_positions: BTreeMap<Arc<[u8]>, usize>,
     all_channels: bool,
-    channels: Vec<Box<[u8]>>,
+    channels: Vec<Arc<[u8]>>,
+    /// The same patterns, to look them up.
+    known_channels: BTreeSet<Arc<[u8]>>,
     all_databases: bool,
     databases: BTreeSet<usize>,
 }
@@ -93,10 +103,13 @@ impl Selector {
             allowed: vec![0; terms.catalogue.len().div_ceil(64)].into(),
             first_args: BTreeMap::new(),
             command_rules: Vec::new(),
+            ruled: BTreeSet::new(),
             all_keys: false,
             keys: Vec::new(),
+            key_positions: BTreeMap::new(),
             all_channels: terms.all_channels,
             channels: Vec::new(),
+            known_channels: BTreeSet::new(),
             all_databases: true,
             databases: BTreeSet::new(),
         }
@@ -116,24 +129,36 @@ impl Selector {
         self.all_commands && self.all_keys && self.all_channels && self.all_databases
     }
 
+    /// About how many bytes it takes.
+    pub(super) fn weight(&self) -> usize {
+        let keys = self.keys.iter().map(|known| known.pattern.len());
+        let channels = self.channels.iter().map(|known| known.len());
+        let lens = keys.chain(channels).chain(self.ruled.iter().map(String::len));
+        size_of::<Selector>() + lens.map(|len| len + RULE_BYTES).sum::<usize>()
+    }
+
     /// Applies one rule.
     pub(super) fn apply(&mut self, catalogue: &Catalogue, rule: &[u8]) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"allkeys" | b"~*" => {
                 self.all_keys = true;
                 self.keys.clear();
+                self.key_positions.clear();
             }
             b"resetkeys" => {
                 self.all_keys = false;
                 self.keys.clear();
+                self.key_positions.clear();
             }
             b"allchannels" | b"&*" => {
                 self.all_channels = true;
                 self.channels.clear();
+                self.known_channels.clear();
             }
             b"resetchannels" => {
                 self.all_channels = false;
                 self.channels.clear();
+                self.known_channels.clear();
             }
             b"alldbs" => {
                 self.all_databases = true;
@@ -178,6 +203,7 @@ impl Selector {
         self.allowed.fill(if allow { u64::MAX } else { 0 });
         self.first_args.clear();
         self.command_rules.clear();
+        self.ruled.clear();
     }
 
     fn add_keys(&mut self, access: Access, pattern: &[u8]) -> Result<(), RuleError> {
@@ -185,12 +211,14 @@ impl Selector {
             return Err(RuleError::KeysAfterAll);
         }
         check_name(pattern)?;
-        match self.keys.iter_mut().find(|known| *known.pattern == *pattern) {
+        let pattern: Arc<[u8]> = pattern.into();
+        let at = *self.key_positions.entry(Arc::clone(&pattern)).or_insert(self.keys.len());
+        match self.keys.get_mut(at) {
             Some(known) => {
                 known.access.read |= access.read;
                 known.access.write |= access.write;
             }
-            None => self.keys.push(KeyPattern { access, pattern: pattern.into() }),
+            None => self.keys.push(KeyPattern { access, pattern }),
         }
         Ok(())
     }
@@ -200,8 +228,9 @@ impl Selector {
             return Err(RuleError::ChannelsAfterAll);
         }
         check_name(pattern)?;
-        if !self.channels.iter().any(|known| **known == *pattern) {
-            self.channels.push(pattern.into());
+        let pattern: Arc<[u8]> = pattern.into();
+        if self.known_channels.insert(Arc::clone(&pattern)) {
+            self.channels.push(pattern);
         }
         Ok(())
     }
@@ -235,10 +264,7 @@ impl Selector {
             self.set_family(catalogue, number, true);
         } else {
             let sub: Box<[u8]> = sub.to_ascii_lowercase().into_bytes().into();
-            let known = self.first_args.entry(number).or_default();
-            if !known.contains(&sub) {
-                known.push(sub);
-            }
+            self.first_args.entry(number).or_default().insert(sub);
         }
         self.note(name, true);
         Ok(())
@@ -265,7 +291,12 @@ impl Selector {
         let is_void = |old: &str| {
             old.strip_prefix(&*about).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
         };
-        self.command_rules.retain(|(_, old)| !is_void(old));
+        let first_below = self.ruled.range(format!("{about}|")..).next();
+        if self.ruled.contains(&about) || first_below.is_some_and(|old| is_void(old)) {
+            self.command_rules.retain(|(_, old)| !is_void(old));
+            self.ruled.retain(|old| !is_void(old));
+        }
+        self.ruled.insert(about.clone());
         self.command_rules.push((allow, about));
     }
 

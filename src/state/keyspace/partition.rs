@@ -126,6 +126,15 @@ impl Partition {
         }
     }
 
+    /// The bytes by which the table of watched keys grows for so many `more`.
+    pub(crate) fn watched_growth(&self, more: usize) -> usize {
+        crate::memory::table_growth::<(DbKey, Vec<Arc<AtomicBool>>)>(
+            self.watched.len(),
+            self.watched.capacity(),
+            more,
+        )
+    }
+
     /// Ends a watch.
     pub fn unwatch(&mut self, db: usize, key: &[u8], flag: &Arc<AtomicBool>) {
         let id = (db, key.into());
@@ -520,6 +529,20 @@ impl Partition {
     /// Any key that a client caches.
     pub fn tracked_key(&self) -> Option<Box<[u8]>> {
         self.tracked.keys().next().cloned()
+    }
+
+    /// The bytes by which the table of tracked keys grows for one more.
+    pub(crate) fn tracked_growth(&self) -> usize {
+        crate::memory::table_growth::<(Box<[u8]>, HashSet<Reader>)>(
+            self.tracked.len(),
+            self.tracked.capacity(),
+            1,
+        )
+    }
+
+    /// At `most` so many of the tracked keys.
+    pub(crate) fn some_tracked(&self, most: usize) -> Vec<Box<[u8]>> {
+        self.tracked.keys().take(most).cloned().collect()
     }
 
     /// The number of watched keys.

@@ -16,6 +16,7 @@
 
 use super::remote_subscribers::{Notification, RemoteSubscriber};
 use crate::cluster::metadata::NodeId;
+use crate::memory::Grant;
 use crate::state::clients::{ClientShared, Mail};
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
 use hashbrown::HashMap;
@@ -226,8 +227,9 @@ impl Tracker {
         }
         // There is one message for each prefix, since prefixes never overlap.
         for prefix in &self.prefixes {
-            let concerned = keys.iter().map(|(key, _)| &**key);
-            let concerned: Vec<&[u8]> = concerned.filter(|key| key.starts_with(prefix)).collect();
+            let first = keys.partition_point(|(key, _)| key < prefix);
+            let concerned = keys[first..].iter().map(|(key, _)| &**key);
+            let concerned: Vec<&[u8]> = concerned.take_while(|key| key.starts_with(prefix)).collect();
             if !concerned.is_empty() {
                 self.tell_keys(&concerned);
             }
@@ -331,6 +333,10 @@ impl Tracking {
 
     /// Records that `reader` has read `key`.
     pub fn remember(&self, partition: &mut Partition, key: &[u8], reader: Reader) {
+        let memory = Grant::of(partition.tracked_growth());
+        if memory.is_none() {
+            self.forget_all(partition);
+        }
         if partition.track(key, reader) {
             self.keys.fetch_add(1, Ordering::Relaxed);
         }
@@ -370,8 +376,14 @@ impl Tracking {
 
     /// Tells all readers of a partition's keys that these may have changed: this node would no longer know.
     pub fn forget_all(&self, partition: &mut Partition) {
-        while let Some(key) = partition.tracked_key() {
-            self.forget(partition, &key, NOBODY);
+        // Each search for keys passes the buckets that are already empty.
+        const BATCH: usize = 64;
+        loop {
+            let keys = partition.some_tracked(BATCH);
+            if keys.is_empty() {
+                return;
+            }
+            keys.iter().for_each(|key| self.forget(partition, key, NOBODY));
         }
     }
 

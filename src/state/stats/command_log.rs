@@ -1,6 +1,7 @@
 //! The latest commands that took long, or had a large request or reply (SLOWLOG, COMMANDLOG).
 
 use crate::config::{Config, id};
+use crate::memory;
 use parking_lot::Mutex;
 use shoal_protocol::resp::Args;
 use std::collections::VecDeque;
@@ -22,6 +23,11 @@ pub struct Logged {
     pub name: Vec<u8>,
 }
 
+impl Logged {
+    /// A longer name is cut off, as each entry has a copy of it.
+    pub(crate) const MAX_NAME_BYTES: usize = 16 << 10;
+}
+
 /// A log of limited length, latest entry first.
 #[derive(Default)]
 pub struct CommandLog {
@@ -37,6 +43,12 @@ impl CommandLog {
         let (entries, next) = &mut *self.entries.lock();
         entry.id = *next;
         *next += 1;
+        // A log that may be very long must not take the reserve.
+        let growth =
+            if entries.len() == entries.capacity() { 2 * entries.len() * size_of::<Logged>() } else { 0 };
+        if memory::is_short() || !memory::has_room(growth) {
+            entries.pop_back();
+        }
         entries.push_front(entry);
         entries.truncate(max);
     }
@@ -44,6 +56,11 @@ impl CommandLog {
     /// The latest `count` entries.
     pub fn latest(&self, count: usize) -> Vec<Logged> {
         self.entries.lock().0.iter().take(count).cloned().collect()
+    }
+
+    /// Shows the entries to `read` without copying them.
+    pub(crate) fn with_entries(&self, read: impl FnOnce(&VecDeque<Logged>)) {
+        read(&self.entries.lock().0);
     }
 
     /// The number of entries.

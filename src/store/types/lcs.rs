@@ -82,6 +82,11 @@ pub fn length(a: &[u8], b: &[u8], max_bytes: u64) -> Result<usize, TooLarge> {
     Ok(row[b.len()] as usize)
 }
 
+/// Checks that the table for `a` and `b` has at most `max_bytes`, whether or not they are free.
+pub(crate) fn check_limit(a: &[u8], b: &[u8], max_bytes: u64) -> Result<(), TooLarge> {
+    Table::check(a, b, max_bytes).map(drop)
+}
+
 /// The lengths for all pairs of prefixes, with one row per prefix of the first string.
 struct Table {
     cells: Vec<u32>,
