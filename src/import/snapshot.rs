@@ -152,7 +152,7 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
         FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot.peek()))?.skipping_unknown(skips);
     let (mut part, mut stream_db, mut sharded) = (Part::default(), 0, String::new());
     while !batches.is_closed()
-        && let Some(item) = check.next_that_fits()?
+        && let Some(item) = check.next_that_fits(0)?
     {
         part.indexes.note(item);
     }
@@ -160,7 +160,7 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
     let mut file = FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot))?.skipping_unknown(skips);
     while batches.blocking_send(std::mem::take(&mut part)).is_ok() {
         let mut add = |request: [&[u8]; 3]| part.commands.push((0, OwnedArgs::from_iter(request)));
-        match file.next_that_fits()? {
+        match file.next_that_fits(COPIES)? {
             None => break,
             Some(Item::Aux { name, value }) => match &name[..] {
                 b"repl-stream-db" => stream_db = parse_u64(&value).unwrap_or(0) as usize,
