@@ -100,6 +100,7 @@ impl Campaign<'_> {
                 }
                 8..10 => self.fill(),
                 10..13 => self.use_memcached(),
+                13 => self.wake_readers(),
                 _ => {
                     let at = self.requests.rng.usize(..commands.len());
                     self.use_command(&commands[at]);
@@ -128,11 +129,25 @@ impl Campaign<'_> {
         self.send(&Vec::from_iter((0..2000).map(request)), true);
     }
 
+    /// Has many clients wait for one large entry of a stream.
+    fn wake_readers(&mut self) {
+        let wait = |node: &Server| {
+            let mut reader = node.connect();
+            reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "news", "$"]).unwrap();
+            reader
+        };
+        let _readers = Vec::from_iter(self.nodes.iter().cycle().take(300).map(wait));
+        let entry = [words("XADD news MAXLEN 1 * text"), vec![self.requests.blob()]].concat();
+        self.send(&[entry], true);
+    }
+
     /// Sends a command alone, in a pipeline, a transaction or a script, or from many clients that do not read.
     fn use_command(&mut self, command: &Known) {
         let request = self.requests.draw(command);
         let bytes: usize = request.iter().map(|word| word.len() + 200).sum();
         let times = ((60 << 20) / bytes).clamp(1, LINGERING);
+        let is_on_large_value =
+            request.iter().any(|word| word.ends_with(b":many") || word.ends_with(b":wide"));
         match self.requests.rng.u8(..16) {
             0 => self.send(&vec![request; times], !command.may_block),
             1 => (0..times).for_each(|_| self.send(std::slice::from_ref(&request), false)),
@@ -141,6 +156,16 @@ impl Campaign<'_> {
                 true,
             ),
             4 | 5 => self.send(&[[words("EVAL return(redis.call(unpack(ARGV))) 0"), request].concat()], true),
+            // Each of these is too small to be counted ahead, and has a new key, member or name.
+            6 if !command.may_block && bytes < 4000 && request.len() > 1 && !is_on_large_value => {
+                let at = self.requests.rng.usize(1..request.len());
+                let numbered = |number: usize| {
+                    let mut request = request.clone();
+                    request[at] = [number.to_string().into_bytes(), vec![b'x'; 40_000]].concat();
+                    request
+                };
+                self.send(&Vec::from_iter((0..2000).map(numbered)), true);
+            }
             _ => self.send(&[request], !command.may_block),
         }
     }
