@@ -24,14 +24,6 @@ pub fn uptime_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// The time for which this thread has run, in ns. Unlike that of `getrusage`, it is exact between the scheduler's ticks.
-pub(crate) fn thread_cpu_ns() -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is valid for writing; every thread has this clock, so the call cannot fail.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
-
 /// The time until periodic work with this `interval` is due. All such work is due at multiples of its interval, so that an idle
 /// thread wakes up once for all of it: waking up costs more than most of that work.
 pub(crate) fn until_due(interval: Duration) -> Duration {
@@ -131,11 +123,12 @@ pub(crate) unsafe fn exempt_from_data_limit(address: usize, len: usize) {
     }
 }
 
-/// Whether the peer of the socket with this descriptor will send nothing more, although what it has sent may be unread. 0 stands
-/// for no socket.
-pub(crate) fn has_hung_up(fd: usize) -> bool {
+/// Whether the peer of the socket with this descriptor has closed it, although what it has sent may be unread. 0 stands for no
+/// socket. Only one that `is_unix` tells this from a peer that has stopped sending and still reads.
+pub(crate) fn has_hung_up(fd: usize, is_unix: bool) -> bool {
     let Ok(fd @ 1..) = i32::try_from(fd) else { return false };
-    let mut socket = libc::pollfd { fd, events: libc::POLLRDHUP, revents: 0 };
+    let mut socket =
+        libc::pollfd { fd, events: if is_unix { libc::POLLHUP } else { libc::POLLRDHUP }, revents: 0 };
     // SAFETY: the call is given one struct of the type that it fills in.
     unsafe { libc::poll(&mut socket, 1, 0) > 0 }
 }

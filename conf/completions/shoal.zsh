@@ -154,6 +154,8 @@ _shoal_words() {
             --stream-node-max-bytes
             --stream-node-max-entries
             --busy-reply-threshold
+            --search-timeout
+            --search-on-timeout
             --slowlog-log-slower-than
             --slowlog-max-len
             --slowlog-entry-max-argc
@@ -241,6 +243,7 @@ _shoal_words() {
         *:--loglevel) values=(debug verbose notice warning nothing) ;;
         *:--unknown-outcome) values=(error close) ;;
         *:--appendfsync) values=(everysec always no) ;;
+        *:--search-on-timeout) values=(fail return) ;;
         *:--upstream-hash) values=(fnv1a_64 fnv1_64 fnv1a_32 fnv1_32 one_at_a_time md5 crc16 crc32 crc32a hsieh murmur jenkins) ;;
         *:--redirect) values=(forward moved) ;;
         *:--propagation-error-behavior) values=(ignore panic panic-on-replicas) ;;

@@ -68,7 +68,7 @@ impl From<PathError> for CmdError {
         match error {
             PathError::Syntax { .. } => CmdError::with(error.to_string()),
             PathError::NotUtf8 => NOT_UTF8,
-            PathError::NoMemory => TAKES_TOO_MUCH,
+            PathError::NoMemory(_) => TAKES_TOO_MUCH,
             _ => CmdError::with(format!("ERR {error}")),
         }
     }

@@ -47,6 +47,16 @@ pub fn eventually_within(limit: Duration, what: &str, mut holds: impl FnMut() ->
     }
 }
 
+/// The reply to a `line` that is much work, and so may take long on a busy machine.
+pub fn patiently(client: &mut shoal_testkit::resp::Client, line: &str) -> Value {
+    match client.line(line) {
+        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            client.recv_within(Duration::from_secs(90)).expect("a connection").expect("a reply")
+        }
+        reply => reply.expect("a reply"),
+    }
+}
+
 /// A command that runs the binary, for other uses.
 pub fn command() -> Command {
     Command::new(BINARY)

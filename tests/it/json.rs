@@ -8,7 +8,7 @@ use shoal_testkit::resp::Client;
 /// Sends requests, and checks how their replies begin. Single quotes in a reply stand for the double ones of JSON.
 fn check(client: &mut Client, steps: &[(&str, &str)]) {
     for (line, expected) in steps {
-        let reply = client.line(line).expect("a reply").to_string().replace("\\\"", "'");
+        let reply = harness::patiently(client, line).to_string().replace("\\\"", "'");
         assert!(reply.starts_with(expected), "{line:.200}: {reply:.200}");
     }
 }
@@ -127,6 +127,45 @@ fn the_paths_of_a_request_have_one_budget() {
             (&format!("JSON.SET large $ {}", array(400_000)), "+OK"),
             ("JSON.GET large $[?(@>$[0])]", r#""[]""#),
             ("JSON.GET large $[?(@>$[:9999])]", refused),
+        ],
+    );
+}
+
+/// These were refused for their shape, or for the number of their keys.
+#[test]
+fn work_in_proportion_to_the_documents_is_not_refused() {
+    let node = harness::node(&[]);
+    // Lookups in a long array count as many visits, so these take little time.
+    let row = format!("[{}0]", "0,".repeat(127));
+    let rows = |count| format!("[{}]", vec![&*row; count].join(","));
+    let any = format!("[?({})]", ["@[0]==1"; 100].join("||"));
+    let each = |count, rest: &str| String::from_iter((0..count).map(|n| format!("k{n} {rest} ")));
+    check(
+        &mut node.connect(),
+        &[
+            (&format!("JSON.SET large $ {}", rows(6000)), "+OK"),
+            (&format!("JSON.GET large ${any}"), r#""[]""#),
+            ("JSON.DEL large $[?(@[0]<$[:100][0])]", ":0"),
+            (&format!("JSON.SET uneven $ [{}{}0]", (rows(100) + ",").repeat(8), "0,".repeat(9000)), "+OK"),
+            (&format!("JSON.GET uneven $[*]{any}"), r#""[]""#),
+            (&format!("JSON.MSET {}", each(1000, &format!("$ {}", rows(6)))), "+OK"),
+            (&format!("JSON.MGET {} ${any}", each(1000, "")), r#"["[]" "[]""#),
+            (&format!("JSON.MSET {}", each(1000, &format!("${} 1", any.replace("1)", "0)")))), "+OK"),
+            ("JSON.GET k999", r#""[1,1,1,1,1,1]""#),
+            ("JSON.GET large $[?(@[0]<$[:500][0])]", "-ERR the path visits"),
+        ],
+    );
+}
+
+/// A large expression was charged by its time, and could not search a long string at all.
+#[test]
+fn a_large_regular_expression_searches_a_long_string() {
+    let node = harness::node(&[]);
+    check(
+        &mut node.connect(),
+        &[
+            (&format!(r#"JSON.SET k $ '["{}ann@"]'"#, "a ".repeat(200_000)), "+OK"),
+            (r#"JSON.STRLEN k '$[?(@=~"[a-z]{1,255}@")]'"#, "[:400004]"),
         ],
     );
 }

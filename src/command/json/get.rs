@@ -1,6 +1,6 @@
 //! JSON.GET and JSON.MGET.
 
-use super::matches::select;
+use super::matches::{repeats, select};
 use super::reply::{self, Format};
 use super::{NO_PATH, read, reading, utf8};
 use crate::engine::error::{self, CmdError};
@@ -156,18 +156,23 @@ fn json_mget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (budget, mut seen) = (&mut Budget::of_read(), HashSet::new());
     let path = lenient_path(&args[args.len() - 1], budget)?;
     let (keys, mut forecast) = (args.first(args.len() - 1).from(1), Forecast::default());
-    reply::each(cx.out, keys.iter().zip((0..keys.len()).rev()).map(Some), |out, (key, left)| {
-        forecast.check(budget, left)?;
-        // A value of another type is reported as missing.
-        let (Ok(Some(document)), Some(path)) = (read(cx.keys, key), &path) else {
-            return reply::null(out);
-        };
-        if seen.insert(key) {
-            budget.add(document);
-        }
-        match Found::new(document, path, path.is_legacy(), budget)? {
-            Some(found) => found.reply(out, &Style::default()),
-            None => reply::null(out),
-        }
-    })
+    reply::each(
+        cx.out,
+        keys.iter().zip(repeats(keys.len(), |nth| &keys[nth])).map(Some),
+        |out, (key, left)| {
+            forecast.check(budget, left)?;
+            // A value of another type is reported as missing.
+            let (Ok(Some(document)), Some(path)) = (read(cx.keys, key), &path) else {
+                return reply::null(out);
+            };
+            // The work of a static path is in proportion to the reply, which has its own limit.
+            if path.is_static() || seen.insert(key) {
+                budget.add(document);
+            }
+            match Found::new(document, path, path.is_legacy(), budget)? {
+                Some(found) => found.reply(out, &Style::default()),
+                None => reply::null(out),
+            }
+        },
+    )
 }

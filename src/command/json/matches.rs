@@ -21,6 +21,20 @@ pub(super) fn may_take(bytes: usize) -> bool {
     bytes <= memory::ALWAYS_ALLOWED || bytes <= memory::request_limit(0)
 }
 
+/// For each of `count` keys, how often it is repeated right after. Only those belong in a forecast: other keys add to the budget.
+pub(super) fn repeats<'a>(
+    count: usize,
+    key: impl Fn(usize) -> &'a [u8],
+) -> impl ExactSizeIterator<Item = usize> {
+    let mut end = 0;
+    (0..count).map(move |nth| {
+        if end == nth {
+            end = (nth + 1..count).find(|later| key(*later) != key(nth)).unwrap_or(count);
+        }
+        end - nth - 1
+    })
+}
+
 /// The matches of `path`; only the first if it `is_legacy`.
 pub(super) fn select<'a>(
     document: &'a Json,

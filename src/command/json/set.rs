@@ -1,6 +1,6 @@
 //! The commands that put, merge and remove values of any type.
 
-use super::matches::{Rank, Room, Target, Targets};
+use super::matches::{Rank, Room, Target, Targets, repeats};
 use super::{
     NO_KEY, WRITES, check_parsing, current, exists, growing, is_root, path_at, reply, update, value, writing,
 };
@@ -181,7 +181,7 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (mut trial, mut values, mut copied) = (HashMap::new(), Vec::new(), 0);
     let (room, mut forecast) = (&mut Room::of(keys), Forecast::default());
     check_parsing(keys, args)?;
-    for ((key, path, text), left) in triples().zip((0..args.len() / 3).rev()) {
+    for ((key, path, text), left) in triples().zip(repeats(args.len() / 3, |nth| &args[1 + 3 * nth])) {
         forecast.check(&room.budget, left)?;
         let stored = current(keys, key)?;
         let within = if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, room.parse(path)?)) };

@@ -5,18 +5,22 @@
 use super::hit::{Hit, Match};
 use super::request::Search;
 use super::share::{self, Place, Work};
+use crate::config::id;
 use crate::engine::error::{CmdError, REPLY_TOO_LARGE};
 use crate::engine::run::walk::{Request, Walk};
 use crate::memory;
+use crate::process::uptime_ns;
 use crate::store::budget::Budget;
 use crate::store::index::{Cursor, Value};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BinaryHeap;
 
 /// How many documents ahead vectors are prefetched.
 const AHEAD: usize = 6;
 /// The most hits in a piece of a node's answer.
 pub(super) const PIECE_HITS: usize = 16;
+/// The limit if neither the query nor `search-timeout` sets one. A client may vanish without closing its connection.
+const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 
 const TOO_COSTLY: CmdError =
     CmdError::new("SEARCH_LIMIT_OVER The query has too many terms or patterns for a document of this size");
@@ -27,13 +31,24 @@ const TIMED_OUT: CmdError = CmdError::new("SEARCH_TIMEOUT Timeout limit was reac
 pub(super) struct Found {
     pub(super) total: usize,
     pub(super) hits: Vec<Hit>,
+    /// Whether the node has run out of time. It must come last: nodes of 0.2.0 neither send nor read it.
+    #[serde(deserialize_with = "false_if_missing")]
+    pub(super) is_partial: bool,
+}
+
+fn false_if_missing<'de, D: Deserializer<'de>>(rest: D) -> Result<bool, D::Error> {
+    bool::deserialize(rest).or(Ok(false))
 }
 
 pub(super) fn find(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
+    let config = &request.state.config;
     share::begin(request, &request.args[1], |schema| {
         let search = Search::begin(schema, request.args)?.ok();
         Ok(search.map(|search| Finding {
             best: Best::of(&search),
+            timeout_ms: search.timeout_ms.or(u64::try_from(config.int(id::SEARCH_TIMEOUT)).ok()),
+            may_be_partial: config.choice(id::SEARCH_ON_TIMEOUT) == "return",
+            is_partial: false,
             search,
             total: 0,
             open: None,
@@ -50,17 +65,34 @@ struct Finding {
     /// The position in the present partition, and the matches there.
     open: Option<(Cursor, usize)>,
     began_ms: Option<i64>,
+    /// The limit that the query or the configuration sets.
+    timeout_ms: Option<u64>,
+    may_be_partial: bool,
+    is_partial: bool,
+}
+
+impl Finding {
+    fn is_late(&mut self, place: &Place) -> bool {
+        let (limit_ms, now_ms) = match self.timeout_ms {
+            Some(0) => return false,
+            Some(limit_ms) => (limit_ms, (uptime_ns() / 1_000_000) as i64),
+            // This time stands still in a transaction or script, which only a limit that was asked for may disturb.
+            None => (DEFAULT_TIMEOUT_MS, place.keys.now_ms),
+        };
+        now_ms > self.began_ms.get_or_insert(now_ms).saturating_add_unsigned(limit_ms)
+    }
 }
 
 impl Work for Finding {
     type Found = Found;
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
-        let (search, due_ms, allowed) = (&self.search, place.keys.due_ms, place.filter);
-        let began_ms = *self.began_ms.get_or_insert(place.keys.now_ms);
-        if search.timeout_ms > 0 && place.keys.now_ms > began_ms.saturating_add_unsigned(search.timeout_ms) {
-            return Err(TIMED_OUT);
+        if self.is_late(place) {
+            self.is_partial = true;
+            self.total += self.open.take().map_or(0, |(_, matches)| matches);
+            return if self.may_be_partial { Ok(true) } else { Err(TIMED_OUT) };
         }
+        let (search, due_ms, allowed) = (&self.search, place.keys.due_ms, place.filter);
         let (filter, prefetched) = (&search.query.filter, search.query.distances.first());
         let is_done = place.read(budget, |db, index, budget| {
             // In an index that has been built anew, the partition is counted again. The client's node drops the double hits.
@@ -105,7 +137,7 @@ impl Work for Finding {
         self.open = None;
         self.best.aside.set(self.best.bytes);
         let hits = std::iter::from_fn(|| self.best.take_worst()).take(PIECE_HITS).collect();
-        Found { total: std::mem::take(&mut self.total), hits }
+        Found { total: std::mem::take(&mut self.total), hits, is_partial: self.is_partial }
     }
 }
 

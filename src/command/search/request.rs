@@ -14,8 +14,6 @@ use std::sync::Arc;
 
 /// The most for each number of LIMIT.
 const MAX_RESULTS: usize = 1_000_000;
-/// A client may vanish without closing its connection, and its searches must not pile up for ever.
-const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 /// A page that begins later than this is found in two rounds, so that the documents before it need not be read.
 const NEAR_OFFSET: usize = 100;
 /// The option with which the second round names the rank before the page.
@@ -34,7 +32,7 @@ pub(super) struct Search {
     /// Whether a JSON path gives an array of all its values, and not the first.
     pub(super) gives_arrays: bool,
     /// For how long each node may search; 0 for no limit.
-    pub(super) timeout_ms: u64,
+    pub(super) timeout_ms: Option<u64>,
     /// About its own memory.
     bytes: usize,
     /// For that and the results.
@@ -92,7 +90,7 @@ impl Search {
             returned: None,
             has_content: true,
             has_sort_keys: false,
-            timeout_ms: DEFAULT_TIMEOUT_MS,
+            timeout_ms: None,
         };
         let mut words = Words(&all);
         while let Some(word) = words.next() {
@@ -182,7 +180,7 @@ struct Options<'a> {
     returned: Option<Vec<(&'a [u8], &'a [u8])>>,
     has_content: bool,
     has_sort_keys: bool,
-    timeout_ms: u64,
+    timeout_ms: Option<u64>,
 }
 
 impl<'a> Options<'a> {
@@ -219,6 +217,7 @@ impl<'a> Options<'a> {
             "TIMEOUT" => {
                 self.timeout_ms = words
                     .number(option)
+                    .map(Some)
                     .map_err(|_| "SEARCH_PARSE_ARGS TIMEOUT requires a non negative integer")?
             }
             "FORMAT" if words.take("STRING") => {}
@@ -298,7 +297,7 @@ fn property(
     }
     match (schema.storage == Storage::Json && name.starts_with(b"$")).then(|| Path::parse_within(name, paths))
     {
-        Some(Err(PathError::TooCostly | PathError::NoMemory)) => {
+        Some(Err(PathError::TooCostly | PathError::NoMemory(_))) => {
             Err("SEARCH_LIMIT_OVER There are too many paths, or they are too long".into())
         }
         path => Ok(Property::Other(Source { text: name.to_vec(), path: path.and_then(Result::ok) })),

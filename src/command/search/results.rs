@@ -29,6 +29,7 @@ pub(super) fn ft_search(site: &mut Site, args: Args, answer: &[u8]) -> Result<Ro
     let picking = memory::aside(|| Picking {
         pieces,
         total: 0,
+        is_partial: false,
         found: BinaryHeap::with_capacity(most),
         taken: HashSet::with_capacity(most.min(search.needed())),
         nearest: BinaryHeap::new(),
@@ -46,6 +47,8 @@ struct Picking {
     search: Search,
     pieces: Pieces,
     total: usize,
+    /// Whether any node has run out of time.
+    is_partial: bool,
     found: BinaryHeap<Reverse<Hit>>,
     /// The hashes of the keys of the best. A key that is deleted and stored again during the search may be found twice.
     taken: HashSet<u128>,
@@ -82,6 +85,7 @@ impl Picking {
 
     fn add(&mut self, piece: Found) -> Result<(), CmdError> {
         self.total += piece.total;
+        self.is_partial |= piece.is_partial;
         self.aside.set(self.aside.bytes() + piece.hits.iter().map(Hit::bytes).sum::<usize>());
         self.search.claim(2 * self.aside.bytes())?;
         self.found.extend(piece.hits.into_iter().map(Reverse));
@@ -117,7 +121,7 @@ impl Picking {
 
     fn end(mut self, out: &mut Output, args: Args) -> Round {
         let search = &self.search;
-        if let Some(rank) = self.before_page.filter(|_| search.seeks_page()) {
+        if let Some(rank) = self.before_page.filter(|_| search.seeks_page() && !self.is_partial) {
             return Round::Next(args.iter().chain([AFTER.as_bytes(), &rank]).collect());
         }
         let total =
@@ -141,7 +145,10 @@ impl Picking {
         out.simple("total_results");
         out.int(total);
         out.simple("warning");
-        out.array(0);
+        out.array(usize::from(self.is_partial));
+        if self.is_partial {
+            out.simple("Timeout limit was reached");
+        }
         Round::Last
     }
 }

@@ -356,6 +356,20 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
         .alias("lua-time-limit"),
         row("lua-enable-insecure-api", BOOL, "no", "Offer getfenv, setfenv and newproxy to scripts.").alias("lua-enable-deprecated-api").hidden().inert(),
         row(
+            "search-timeout",
+            OR_NEVER,
+            "-1",
+            "Milliseconds for a search without TIMEOUT; 0 sets no limit. -1 is a minute, but no limit in a transaction or script.",
+        )
+        .shared(),
+        row(
+            "search-on-timeout",
+            Kind::Enum(&["fail", "return"]),
+            "fail",
+            "Whether a search that runs out of time fails, or returns what it has found.",
+        )
+        .shared(),
+        row(
             "slowlog-log-slower-than",
             OR_NEVER,
             "10000",

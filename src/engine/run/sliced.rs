@@ -10,7 +10,7 @@
 //! A read ends with an error once its client is gone. Other nodes hear of that from the client's node.
 
 use super::blocking;
-use super::walk::{ABANDONED, After, Ending, GRACE, Request, Walk, is_gone};
+use super::walk::{ABANDONED, After, Ending, GRACE, GRACE_WORK_NS, Request, Walk, is_gone};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
@@ -59,6 +59,8 @@ struct Position {
     /// What the reply waits for, and whether the next slice does too.
     waits: Waits,
     has_written: bool,
+    /// What its steps have spent of their budgets.
+    work_ns: usize,
 }
 
 /// How a slice ends.
@@ -123,7 +125,7 @@ fn go_on(
     progress: &mut Progress,
 ) -> Result<End, CmdError> {
     let age_ns = progress.began_ns.map_or(0, |began_ns| context.clock.now_ns().saturating_sub(began_ns));
-    let is_long = Duration::from_nanos(age_ns) > GRACE;
+    let is_long = Duration::from_nanos(age_ns) > GRACE && progress.position.work_ns > GRACE_WORK_NS;
     if is_long && !row.command.may_change() && (progress.is_abandoned || is_gone(&context.client.shared)) {
         return Err(ABANDONED);
     }
@@ -193,7 +195,9 @@ fn slice(
             _ => return Ok(End::Paused(Flow::Contended)),
         }
         let mut keys = context.keys(held, Routed::new());
+        let before_ns = budget.spent_ns();
         let is_done = walk.step(&mut keys, request, number, &mut budget);
+        at.work_ns += budget.spent_ns() - before_ns;
         budget.spend(PARTITION_NS);
         context.stats.steps.add(1);
         at.has_written |= keys.dirty > 0;

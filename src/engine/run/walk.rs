@@ -11,21 +11,23 @@ use crate::engine::place::rounds::{Rest, Round, Site, change_here};
 use crate::engine::table::command::{Command, Cx, flag};
 use crate::state::State;
 use crate::state::acl::selector::Access;
-use crate::state::clients::ClientShared;
+use crate::state::clients::{ClientShared, client_flag};
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::time::Duration;
 
-/// For so long a read goes on although its client seems gone. One that has only closed its sending direction looks the same.
+/// For so long a read goes on although its client seems gone. Over TCP, one that has only closed its sending direction looks the same.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
+/// It also gets so much work, by its [`Budget`]s: a short read must not fail because the machine is busy.
+pub(super) const GRACE_WORK_NS: usize = 10_000_000;
 
 /// The reply to a read that is given up. The requests behind it still run, as they would have.
 pub(super) const ABANDONED: CmdError =
-    CmdError::new("ERR the search was given up, as its client has hung up");
+    CmdError::new("ERR the search was given up, as its client has hung up or closed its sending direction");
 
 /// Whether `client` has hung up or was killed.
 pub(crate) fn is_gone(client: &ClientShared) -> bool {
-    client.is_closed() || crate::process::has_hung_up(client.fd())
+    client.is_closed() || crate::process::has_hung_up(client.fd(), client.has_flag(client_flag::UNIX))
 }
 
 /// Begins the walk of a request.
@@ -151,15 +153,24 @@ pub(crate) fn at_once(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     // The error would end a script, whose writes must not stay half done.
     let may_end = !cx.command.may_change() && (!cx.client.request.in_script || cx.keys.dirty == 0);
     let until_ms = cx.clock.unix_ms + GRACE.as_millis() as i64;
+    let mut work_ns = 0;
     loop {
         let request =
             Request::new(cx.state, cx.client, cx.command, later.as_ref().map_or(args, OwnedArgs::as_args))?;
         let (mut walk, mut ending) = (request.begin()?, Ending::default());
         for partition in cx.state.keyspace.sharding().partitions(request.db) {
-            while !walk.step(cx.keys, &request, partition, &mut Budget::slice())? {
-                cx.clock.look();
-                if may_end && cx.clock.unix_ms > until_ms && is_gone(&cx.client.shared) {
-                    return Err(ABANDONED);
+            loop {
+                let budget = &mut Budget::slice();
+                let is_done = walk.step(cx.keys, &request, partition, budget)?;
+                work_ns += budget.spent_ns();
+                if may_end && work_ns > GRACE_WORK_NS {
+                    cx.clock.look();
+                    if cx.clock.unix_ms > until_ms && is_gone(&cx.client.shared) {
+                        return Err(ABANDONED);
+                    }
+                }
+                if is_done {
+                    break;
                 }
             }
         }

@@ -77,7 +77,7 @@ impl<'a> Content<'a> {
                 let visits = &mut json::Budget::of(json);
                 // Matches are copied or printed next, which counts too: a large one may come many times.
                 let selected = path.select(json, visits).and_then(|nodes| {
-                    let further: usize = nodes.iter().skip(1).map(|node| node.weight()).sum();
+                    let further: usize = nodes.iter().skip(1).map(|node| node.text_len()).sum();
                     visits.spend(further / 8).map(|()| nodes)
                 });
                 budget.spend(visits.spent() * VISIT_NS);
@@ -129,10 +129,8 @@ impl<'a> Content<'a> {
         take: Take,
     ) -> Result<Input<'a>, Unfinished> {
         let input = match self.select(&field.source, budget) {
-            // A misfit is never tried again. All that is known of the need is that the present room is too little.
-            Err(PathError::NoMemory) => {
-                return Err(Unfinished::Needs(memory::room_for_data().min(memory::system_limit())));
-            }
+            // Unlike a misfit, this is tried again when there is room.
+            Err(PathError::NoMemory(bytes)) => return Err(Unfinished::Needs(bytes)),
             Err(error) => return Err(Unfinished::Misfit(error.to_string())),
             Ok(Selected::Nothing) => Some(Input::Value(Value::Missing)),
             Ok(Selected::Bytes(bytes)) => of_bytes(field, bytes, budget, take)?,

@@ -38,7 +38,8 @@ impl Room {
 
     /// Whether a document that has `needed` too much is worth another try.
     pub(crate) fn is_ample_for(self, needed: usize) -> bool {
-        self.has(needed + needed / 4) && !self.is_used_up()
+        // A path asks the process for a third more. An embedded node has no ceiling, and would otherwise try for ever.
+        self.has(needed + needed / 4) && !self.is_used_up() && memory::has_room(needed + needed / 3)
     }
 }
 

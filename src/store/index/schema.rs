@@ -207,7 +207,7 @@ impl Schema {
         };
         let path = (self.storage == Storage::Json).then(|| Path::parse_within(source, paths)).transpose();
         let path = path.map_err(|error| match error {
-            PathError::TooCostly | PathError::NoMemory => {
+            PathError::TooCostly | PathError::NoMemory(_) => {
                 "SEARCH_LIMIT_OVER The paths of the schema need too much memory".into()
             }
             _ => format!("SEARCH_PARSE_ARGS Invalid JSONPath '{}' in attribute '{told}'", shown(source)),

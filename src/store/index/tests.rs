@@ -220,3 +220,9 @@ fn a_stored_definition_opens_although_a_new_one_would_be_refused() {
     assert!(Schema::parse_within(b"i", words.clone(), budget).is_err());
     assert_eq!(Schema::parse(b"i", words).unwrap().fields.len(), 24);
 }
+
+/// Without a ceiling, a document whose path lacked memory was tried again without end.
+#[test]
+fn no_room_is_ample_for_more_than_the_process_has() {
+    assert!(Room::ANY.is_ample_for(1000) && !Room::ANY.is_ample_for(1 << 50));
+}

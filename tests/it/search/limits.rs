@@ -1,8 +1,8 @@
 //! Indexes and searches take only the memory that there is, and end with their clients.
 
 use super::{CREATE, count, fill};
-use crate::harness::cluster::Cluster;
-use crate::harness::{self, eventually, text};
+use crate::harness::cluster::{Cluster, SETTLES};
+use crate::harness::{self, eventually, eventually_within, text};
 use crate::keyspace::info;
 use crate::limits::capped;
 use crate::scripts::pipeline;
@@ -11,6 +11,7 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::{Client, encode};
 use std::io::Write;
 use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 fn words(count: usize, separator: &str) -> String {
@@ -24,7 +25,7 @@ fn aliases(source: &str, kind: &str, count: usize) -> String {
 
 /// The reply to a `line`, which may be an error.
 fn call(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
+    harness::patiently(client, line).to_string()
 }
 
 fn errors(client: &mut Client) -> String {
@@ -47,7 +48,10 @@ fn a_document_that_the_process_cannot_index_is_an_error_also_after_a_restart() {
     assert_eq!(call(&mut client, &format!("HSET large v {}", "x".repeat(8 << 16))), ":1");
     ask(&mut client, "HSET small other 1");
     let check = |client: &mut Client| {
-        assert_eq!(count(client, "*"), 1);
+        // While the large one is tried, it may hold the memory that the small one needs.
+        eventually_within(SETTLES, "the small one is found", || {
+            call(client, "FT.SEARCH docs * LIMIT 0 0") == "[:1]"
+        });
         let errors = errors(client);
         assert!(errors.contains("failures :1") && errors.contains("OOM there is no memory"), "{errors}");
     };
@@ -74,6 +78,33 @@ fn a_document_beyond_the_quota_is_indexed_once_there_is_room() {
     assert_eq!(pipeline(&mut client, ["SET other 1", "CACHE SET small maxmemory=50mb"]), ["+OK", "+OK"]);
     assert_eq!(count(&mut client, "w1"), 2);
     assert!(errors(&mut client).contains("failures :0"));
+}
+
+/// It counted as a misfit, and so stayed out of the index until its next write.
+#[test]
+fn a_document_whose_path_lacked_memory_is_indexed_once_there_is_room() {
+    let node = capped(300, &[]);
+    let mut client = node.connect();
+    ask(&mut client, &format!("JSON.SET k $ [[{}0]]", "0,".repeat(600_000)));
+    // The operand of the filter needs 67 MB to be free.
+    let ballast = 0..(info(&mut client, "memory_limit") - info(&mut client, "used_memory")) / 1_000_000 - 58;
+    pipeline(&mut client, ballast.clone().map(|n| format!("SETRANGE {n} 1000000 x")));
+    ask(&mut client, "FT.CREATE docs ON JSON SCHEMA $[?(@[*])][0] AS n NUMERIC");
+    eventually("it is left out", || errors(&mut client).contains("OOM there is no memory"));
+    pipeline(&mut client, ballast.map(|n| format!("DEL {n}")));
+    eventually("it is indexed", || call(&mut client, "FT.SEARCH docs * LIMIT 0 0") == "[:1]");
+}
+
+/// The fields shared one budget, so a document with many was left out.
+#[test]
+fn each_field_has_its_own_budget_for_its_path() {
+    let node = harness::node(&[]);
+    let mut client = node.connect();
+    let row = format!("[{}0]", "0,".repeat(127));
+    ask(&mut client, &format!("JSON.SET k $ [{row}]"));
+    let path = format!("$[0{0}][999{1}]", ",0".repeat(400), ",999".repeat(400));
+    ask(&mut client, &format!("FT.CREATE docs ON JSON SCHEMA {}", aliases(&path, "NUMERIC", 5)));
+    assert_eq!(call(&mut client, "FT.SEARCH docs * LIMIT 0 0"), "[:1]");
 }
 
 /// Its values are split in slices and get no postings. The other documents make a search go by postings.
@@ -112,18 +143,20 @@ fn definitions_queries_and_texts_that_grow_when_parsed_are_refused() {
     assert!(text(&reply).starts_with("OOM"), "{reply}");
 }
 
-/// Each of these searches would end without an error, after many seconds. The client's node counts the error only once all nodes have answered.
+/// Each of these searches would end without an error, after a minute or so. The client's node counts the error only once all nodes have answered.
 fn assert_searches_end(node: &Server) -> Vec<u8> {
     let mut other = node.connect();
-    fill(&mut other, 2000);
+    fill(&mut other, 20_000);
     ask(&mut other, CREATE);
-    assert_eq!(count(&mut other, "*"), 2000);
+    assert_eq!(call(&mut other, "FT.SEARCH docs * LIMIT 0 0 TIMEOUT 0"), "[:20000]");
     let endless = encode(&["FT.SEARCH", "docs", &"-*x* ".repeat(50_000), "TIMEOUT", "0"]);
     let mut leaving = node.connect();
     leaving.send_raw(&[&endless[..], b"SET behind 1\r\n"].concat()).expect("sent");
     drop(leaving);
-    eventually("the next request has run", || ask(&mut other, "EXISTS behind").int() == Some(1));
-    assert_eq!(info(&mut other, "total_error_replies"), 1);
+    eventually_within(SETTLES, "the next request has run", || {
+        ask(&mut other, "EXISTS behind").int() == Some(1)
+    });
+    eventually("the search has ended", || info(&mut other, "total_error_replies") == 1);
     let half_closed = after_half_close(node, b"FT.SEARCH docs word7 NOCONTENT\r\n").recv();
     assert_eq!(half_closed.expect("a reply").to_string(), r#"[:1 "doc:7"]"#);
     endless
@@ -142,12 +175,15 @@ fn a_search_ends_with_its_client_even_in_a_transaction() {
     let mut client =
         after_half_close(&node, &[b"MULTI\r\n", &endless[..], b"INCR behind\r\nEXEC\r\n"].concat());
     let [.., replies] = [(); 4].map(|()| client.recv().expect("a reply").to_string());
-    assert_eq!(replies, r#"[-"ERR the search was given up, as its client has hung up" :2]"#);
+    assert_eq!(
+        replies,
+        r#"[-"ERR the search was given up, as its client has hung up or closed its sending direction" :2]"#
+    );
 }
 
 #[test]
 fn a_search_ends_at_all_nodes_when_its_client_hangs_up_or_is_killed() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
     let endless = assert_searches_end(&cluster.nodes[0]);
     let (mut killed, mut other) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
     let id = ask(&mut killed, "CLIENT ID").int().expect("a number");
@@ -157,4 +193,60 @@ fn a_search_ends_at_all_nodes_when_its_client_hangs_up_or_is_killed() {
     });
     ask(&mut other, &format!("CLIENT KILL ID {id}"));
     eventually("the search has ended", || info(&mut other, "total_error_replies") == 2);
+}
+
+#[test]
+fn a_search_outlasts_a_half_closed_unix_socket_but_not_a_closed_one() {
+    let dir = shoal_testkit::TempDir::new().expect("a directory");
+    let path = dir.join("socket");
+    let node = harness::node(&["--unixsocket", &path.to_string_lossy()]);
+    let mut other = node.connect();
+    fill(&mut other, 20_000);
+    ask(&mut other, CREATE);
+    let send = |timeout_ms| {
+        let mut socket = UnixStream::connect(&path).expect("a connection");
+        let search = encode(&["FT.SEARCH", "docs", &"-*x* ".repeat(50_000), "TIMEOUT", timeout_ms]);
+        socket.write_all(&search).and_then(|()| socket.shutdown(Shutdown::Write)).expect("sent");
+        Client::over(socket)
+    };
+    assert_eq!(text(&send("1000").recv().expect("a reply")), "SEARCH_TIMEOUT Timeout limit was reached");
+    drop(send("0"));
+    eventually("the search has ended", || info(&mut other, "total_error_replies") == 2);
+}
+
+/// The directives had no effect, and neither had TIMEOUT in a transaction or script.
+fn assert_timeouts_are_obeyed(node: &Server) {
+    let client = &mut node.connect();
+    fill(client, 5000);
+    ask(client, CREATE);
+    let query = "-*x* ".repeat(5000);
+    let long = format!("FT.SEARCH docs '{query}'");
+    let assert_fails = |client: &mut Client, option: &str| {
+        let search = format!("{long} {option}");
+        let script = format!("EVAL 'return redis.call(unpack(ARGV))' 0 {search}");
+        let [plain, scripted, _, _, queued] =
+            [&*search, &*script, "MULTI", &*search, "EXEC"].map(|line| call(client, line));
+        for reply in [plain, scripted, queued] {
+            assert!(reply.contains("SEARCH_TIMEOUT"), "{reply:.200}");
+        }
+    };
+    assert_fails(client, "TIMEOUT 1");
+    ask(client, "CONFIG SET search-timeout 1");
+    assert_fails(client, "");
+    assert_eq!(call(client, &format!("FT.SEARCH docs '{query:.250}' LIMIT 0 0 TIMEOUT 0")), "[:5000]");
+    ask(client, "CONFIG SET search-on-timeout return");
+    assert!(count(client, &query) < 5000);
+    ask(client, "HELLO 3");
+    assert!(ask(client, &long).to_string().contains("Timeout limit was reached"));
+    assert!(!ask(client, "FT.SEARCH docs * TIMEOUT 0").to_string().contains("Timeout"));
+}
+
+#[test]
+fn timeouts_are_obeyed_on_one_node() {
+    assert_timeouts_are_obeyed(&harness::node(&[]));
+}
+
+#[test]
+fn timeouts_are_obeyed_on_three_nodes() {
+    assert_timeouts_are_obeyed(&Cluster::start_with(3, &["--cluster-lease-time", "5000"]).nodes[0]);
 }

@@ -59,7 +59,8 @@ pub(crate) enum PathError {
     RegexTooLarge,
     /// It has exceeded its [`Budget`].
     TooCostly,
-    NoMemory,
+    /// It needs at least so many bytes.
+    NoMemory(usize),
 }
 
 impl fmt::Display for PathError {
@@ -74,7 +75,7 @@ impl fmt::Display for PathError {
             PathError::TooDeep => write!(f, "the path's filters are nested more than {MAX_NESTING} deep"),
             PathError::RegexTooLarge => f.write_str("the path's regular expressions are too large"),
             PathError::TooCostly => f.write_str("the path visits the values of the document too many times"),
-            PathError::NoMemory => f.write_str("the path needs more memory than there is"),
+            PathError::NoMemory(_) => f.write_str("the path needs more memory than there is"),
         }
     }
 }
@@ -159,7 +160,8 @@ impl Path {
         budget: &mut Budget,
     ) -> Result<SmallVec<[Node<'a>; 1]>, PathError> {
         let root = document.root();
-        budget.apply(self, document, |budget| select::Search::new(root, budget).collect(&self.steps, root))
+        budget.begin(self, document);
+        select::Search::new(root, budget).collect(&self.steps, root)
     }
 
     /// Visits the matches in order, each with its place (see [`Draft`](super::Draft)), while `visit` returns true.
@@ -170,8 +172,7 @@ impl Path {
         mut visit: impl FnMut(Node<'a>, &[usize]) -> bool,
     ) -> Result<(), PathError> {
         let root = document.root();
-        budget.apply(self, document, |budget| {
-            select::Search::new(root, budget).run(&self.steps, root, &mut visit)
-        })
+        budget.begin(self, document);
+        select::Search::new(root, budget).run(&self.steps, root, &mut visit)
     }
 }

@@ -413,12 +413,12 @@ fn the_deepest_document_fits_a_small_stack() {
 }
 
 #[test]
-fn many_linear_paths_get_more_visits_than_a_repetitive_one() {
+fn many_linear_paths_share_the_visits_of_their_document() {
     let document = json(&format!("[{:?}]", "x".repeat(500_000)));
     let (path, budget) = (Path::parse(b"$[*]").unwrap(), &mut Budget::of(&document));
     for _ in 0..17 {
         assert_eq!(path.select(&document, budget).map(|matches| matches.len()), Ok(1));
     }
-    assert_eq!(budget.spend(20_000_000), Ok(()));
-    assert_eq!(budget.spend(20_000_000), Err(PathError::TooCostly));
+    assert_eq!(budget.spend(40_000_000), Ok(()));
+    assert_eq!(budget.spend(5_000_000), Err(PathError::TooCostly));
 }

@@ -1,7 +1,7 @@
 //! What the paths of one request may cost. They cannot pause, and `$..*..*..*` is short although its work multiplies with each step.
 //!
-//! Paths that go over a document only a few times may take as long as its size requires. All others get a fraction of a second,
-//! however large the document is. The unit is a *visit* of a value.
+//! Work in proportion to the documents is allowed, however large they are. Only a path that multiplies its work gets a fixed amount.
+//! The unit is a *visit* of a value. No clock is read, so all copies of a document give the same result.
 
 use super::{Json, Path, PathError};
 use crate::memory;
@@ -11,14 +11,16 @@ pub(crate) const VISIT_NS: usize = 20;
 
 /// The visits that any request may make.
 const BASE_VISITS: usize = 5_000_000;
-/// Up to so many [passes](super::passes) over a document, each byte of its text allows further visits.
+/// A path gets so many more, and some for each byte of the documents' text.
+const FURTHER_VISITS: usize = 5_000_000;
+const VISITS_PER_BYTE: usize = 64;
+/// With more [passes](super::passes) over a document, a [`Forecast`] may end the work early.
 const FEW_PASSES: usize = 16;
-const VISITS_PER_BYTE: usize = 8;
-/// If only the paths together make more passes, a byte allows so many visits, up to about half a second's worth.
-const SHARED_VISITS_PER_BYTE: usize = 64;
-const MAX_SHARED_VISITS: usize = 25_000_000;
-/// If one path makes more passes, a byte allows two visits, up to so many.
-const MAX_FURTHER_VISITS: usize = 5_000_000;
+/// A path with more passes gets two visits for a byte, up to [`FURTHER_VISITS`].
+const MANY_PASSES: usize = 1000;
+/// A join is quadratic if it goes through a list of more than so many visits for more than so many items.
+const SHORT_LIST_VISITS: usize = 2000;
+const FEW_ITEMS: usize = 256;
 /// Each of the first steps of a path brings the visits for a lookup, so a request may have any number of simple paths.
 const FREE_STEPS: usize = 8;
 const VISITS_PER_STEP: usize = 20;
@@ -32,8 +34,10 @@ pub(crate) struct Budget {
     bytes: usize,
     /// The passes over the latest document.
     passes: usize,
-    /// A bound of `allowed` that counts regular expressions at their worst. Replicas of 0.2.0 refuse a write beyond it.
-    nominal: usize,
+    /// How often the present path has gone through a long list for a join, and the visits for that.
+    long_lists: usize,
+    long_list_visits: usize,
+    /// The matches that the present path has left.
     pub(super) matches: usize,
     /// The matches that are allowed besides those for the size of a document.
     spare_matches: usize,
@@ -50,7 +54,8 @@ impl Budget {
             base: BASE_VISITS,
             bytes: 0,
             passes: 0,
-            nominal: usize::MAX,
+            long_lists: 0,
+            long_list_visits: 0,
             matches: spare_matches,
             spare_matches,
             parsed_bytes: 0,
@@ -88,7 +93,6 @@ impl Budget {
     /// Allows for a `value` that has become a part of a document.
     pub fn add_value(&mut self, value: &Json) {
         self.bytes += value.text_len();
-        self.matches += value.text_len() / 2;
     }
 
     pub fn spent(&self) -> usize {
@@ -111,11 +115,14 @@ impl Budget {
         self.require(self.spent <= self.allowed)
     }
 
-    /// Counts work that takes so many `visits` only at worst.
-    pub(super) fn risk(&mut self, visits: usize) -> Result<(), PathError> {
-        self.nominal = self.nominal.saturating_sub(visits);
-        self.allowed = self.allowed.min(self.nominal);
-        self.require(visits <= BASE_VISITS && self.spent <= self.allowed)
+    /// Notes that an operand which is the same for all items has taken so many `visits`. By the document's size alone, long
+    /// strings would pay for minutes of a quadratic join.
+    pub(super) fn note_join(&mut self, visits: usize) -> Result<(), PathError> {
+        if visits > SHORT_LIST_VISITS {
+            self.long_lists += 1;
+            self.long_list_visits += visits;
+        }
+        self.require(self.long_lists <= FEW_ITEMS || self.long_list_visits <= BASE_VISITS + FURTHER_VISITS)
     }
 
     /// A test of whether so many bytes can be allocated.
@@ -127,33 +134,22 @@ impl Budget {
     pub(super) fn parse(&mut self, bytes: usize) -> Result<(), PathError> {
         self.parsed_bytes += bytes;
         self.spend(bytes / 16)?;
-        if self.has_room()(self.parsed_bytes) { Ok(()) } else { Err(PathError::NoMemory) }
+        if self.has_room()(self.parsed_bytes) { Ok(()) } else { Err(PathError::NoMemory(self.parsed_bytes)) }
     }
 
-    /// Has `search` apply a `path` to a `document`. It cannot use what other documents have left over.
-    pub(super) fn apply<R>(
-        &mut self,
-        path: &Path,
-        document: &Json,
-        search: impl FnOnce(&mut Budget) -> R,
-    ) -> R {
+    /// Sets the limits for applying a `path` to a `document`.
+    pub(super) fn begin(&mut self, path: &Path, document: &Json) {
         self.passes = self.passes.saturating_add(path.passes);
         self.base += VISITS_PER_STEP * path.steps.len().min(FREE_STEPS);
-        let further = if path.passes > FEW_PASSES {
-            MAX_FURTHER_VISITS.min(2 * self.bytes)
-        } else if self.is_repetitive() {
-            MAX_SHARED_VISITS.min(SHARED_VISITS_PER_BYTE * self.bytes)
-        } else {
-            VISITS_PER_BYTE * self.bytes
+        let further = |bytes: usize| match path.passes {
+            ..=MANY_PASSES => FURTHER_VISITS + VISITS_PER_BYTE * bytes,
+            _ => FURTHER_VISITS.min(2 * bytes),
         };
-        let bytes = document.text_len();
-        self.nominal = self.spent.saturating_add(10_000_000 + 64 * bytes);
-        self.allowed = self.nominal.min(self.base + further);
-        let of_others = (self.matches + 1).saturating_sub(self.spare_matches + bytes / 2);
-        self.matches = self.matches + 1 - of_others;
-        let result = search(self);
-        self.matches += of_others;
-        result
+        // It cannot use what other documents have left over. Replicas of 0.2.0 would refuse such a write.
+        let own = self.spent.saturating_add(BASE_VISITS + further(document.text_len()));
+        self.allowed = own.min(self.base + further(self.bytes));
+        self.matches = self.spare_matches + document.text_len() / 2;
+        (self.long_lists, self.long_list_visits) = (0, 0);
     }
 
     #[inline]
@@ -165,19 +161,25 @@ impl Budget {
 /// Gives a row of like items up once it is plain that the budget will not last, and not only when all is spent.
 #[derive(Default)]
 pub(crate) struct Forecast {
-    /// What had been spent before the last item.
+    /// What had been spent before the last item, and what its size excuses.
     spent: usize,
     /// How many items in a row have cost far too much for the rest.
     costly_items: u8,
 }
 
 impl Forecast {
+    /// Notes that the present item has so many `bytes`. Work in proportion to them says nothing about the other items.
+    pub(super) fn excuse(&mut self, bytes: usize) {
+        self.spent += VISITS_PER_BYTE * bytes;
+    }
+
     /// Must be called before each item, with the number of those `left` after it.
     #[inline]
     pub fn check(&mut self, budget: &Budget, left: usize) -> Result<(), PathError> {
         const MAX_COSTLY_ITEMS: u8 = 4;
-        let rest = (budget.spent - std::mem::replace(&mut self.spent, budget.spent)).saturating_mul(left);
-        self.costly_items = if rest / 4 > budget.allowed { self.costly_items.saturating_add(1) } else { 0 };
+        let cost = budget.spent.saturating_sub(std::mem::replace(&mut self.spent, budget.spent));
+        let rest = cost.saturating_mul(left);
+        self.costly_items = if rest / 2 > budget.allowed { self.costly_items.saturating_add(1) } else { 0 };
         // A legacy path ends at its first match, which may be near.
         budget.require(
             self.costly_items <= MAX_COSTLY_ITEMS

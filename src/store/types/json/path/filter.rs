@@ -1,8 +1,7 @@
 //! The conditions of `[?(...)]`. An operand may have many values; a comparison holds if it does for any pair of them.
 
 use super::select::Search;
-use super::{Budget, PathError, Step, VISIT_NS, are_static, passes};
-use crate::process::thread_cpu_ns;
+use super::{Budget, PathError, Step, are_static, passes};
 use crate::store::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
 use smallvec::{SmallVec, smallvec};
@@ -14,6 +13,8 @@ const PATTERN_SIZES: [usize; 5] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 
 const MAX_PATTERN_LEN: usize = 16 << 10;
 /// The maximum number of its capturing groups. A search takes memory for each, in every state.
 const MAX_GROUPS: usize = 64;
+/// The [`passes`] of a join. One side is often a short list, so only a join within a join counts as multiplying its work.
+const JOIN_PASSES: usize = 32;
 
 #[derive(Clone, Debug)]
 pub(super) enum Filter {
@@ -61,10 +62,12 @@ impl Filter {
                 groups.iter().flatten().map(Filter::passes).fold(0, usize::saturating_add)
             }
             // These look at the same values for each item, or at all pairs.
-            Filter::Matches(Term::Root(_) | Term::Literal(_), _)
-            | Filter::Compare(Term::Root(_), _, Term::Root(_)) => usize::MAX,
+            Filter::Matches(term @ (Term::Root(_) | Term::Literal(_)), _) => term.passes().max(JOIN_PASSES),
+            Filter::Compare(a @ Term::Root(_), _, b @ Term::Root(_)) => {
+                a.passes().saturating_mul(b.passes()).max(JOIN_PASSES)
+            }
             Filter::Compare(Term::Current(a), _, Term::Current(b)) if !are_static(a) && !are_static(b) => {
-                usize::MAX
+                passes(a).max(passes(b)).saturating_mul(JOIN_PASSES)
             }
             Filter::Exists(term) | Filter::Matches(term, _) => term.passes(),
             Filter::Compare(left, _, right) => left.passes().max(right.passes()),
@@ -101,7 +104,7 @@ impl Term {
     fn passes(&self) -> usize {
         match self {
             Term::Current(steps) => passes(steps),
-            Term::Root(steps) if !are_static(steps) => usize::MAX,
+            Term::Root(steps) if !are_static(steps) => passes(steps).saturating_mul(JOIN_PASSES),
             Term::Root(_) | Term::Literal(_) => 1,
         }
     }
@@ -111,12 +114,16 @@ impl Term {
         current: Node<'a>,
         search: &mut Search<'a, '_>,
     ) -> Result<SmallVec<[Node<'t>; 1]>, PathError> {
-        let (steps, from) = match self {
-            Term::Literal(value) => return Ok(smallvec![value.root()]),
-            Term::Current(steps) => (steps, current),
-            Term::Root(steps) => (steps, search.root),
-        };
-        search.collect(steps, from)
+        match self {
+            Term::Literal(value) => Ok(smallvec![value.root()]),
+            Term::Current(steps) => search.collect(steps, current),
+            Term::Root(steps) => {
+                let before = search.budget.spent();
+                let values = search.collect(steps, search.root)?;
+                search.budget.note_join(search.budget.spent() - before)?;
+                Ok(values)
+            }
+        }
     }
 }
 
@@ -182,16 +189,8 @@ impl Pattern {
 
     fn matches(&self, value: Node, budget: &mut Budget) -> Result<bool, PathError> {
         let (Some(regex), Some(string)) = (&self.regex, value.as_str()) else { return Ok(false) };
-        let worst = (1 + string.len()) * (self.bytes >> 10);
-        if self.bytes == PATTERN_SIZES[0] {
-            return budget.spend(worst).map(|()| regex.is_match(&string));
-        }
-        // A larger one may take a thousand times as long for one string as for another, which only its CPU time tells.
-        budget.risk(worst)?;
-        let began_ns = thread_cpu_ns();
-        let is_match = regex.is_match(&string);
-        let taken = thread_cpu_ns().saturating_sub(began_ns) as usize / VISIT_NS;
-        // Anything beyond that bound is not the work of the expression.
-        budget.spend(taken.min(16 * worst)).map(|()| is_match)
+        // The library does not count its steps, and their time would differ between the copies of a document.
+        budget.spend((1 + string.len()) * (self.bytes >> 10))?;
+        Ok(regex.is_match(&string))
     }
 }

@@ -73,7 +73,8 @@ impl<'a, 'b> Search<'a, 'b> {
             fits = all.len() < all.capacity() || has_room(2 * size_of_val(&all[..]));
             fits
         })?;
-        if fits { Ok(all) } else { Err(PathError::NoMemory) }
+        // While the list doubles, the old one is still there.
+        if fits { Ok(all) } else { Err(PathError::NoMemory(3 * size_of_val(&all[..]))) }
     }
 
     /// Visits what `steps` lead to from `value`, while `visit` returns true.
@@ -115,10 +116,17 @@ impl<'a, 'b> Search<'a, 'b> {
     fn next(&mut self, frame: &mut Frame<'a, '_>) -> Result<Option<(usize, Node<'a>)>, PathError> {
         let len = frame.value.len();
         while let Some(nth) = frame.left.next() {
-            if self.budget.is_repetitive() {
+            let is_forecast = self.budget.is_repetitive();
+            if is_forecast {
                 frame.forecast.check(self.budget, frame.left.len())?;
             }
-            let mut in_turn = || frame.items.next().map(|item| (nth, item.value));
+            let mut in_turn = || {
+                let value = frame.items.next()?.value;
+                if is_forecast {
+                    frame.forecast.excuse(value.text_len());
+                }
+                Some((nth, value))
+            };
             // A lookup may scan a block.
             let lookup = 1 + len.min(128) / 8;
             let (cost, found) = match &frame.steps[0] {
