@@ -24,6 +24,14 @@ pub fn uptime_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
+/// The time for which this thread has run, in ns. Unlike that of `getrusage`, it is exact between the scheduler's ticks.
+pub(crate) fn thread_cpu_ns() -> u64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` is valid for writing; every thread has this clock, so the call cannot fail.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
 /// The time until periodic work with this `interval` is due. All such work is due at multiples of its interval, so that an idle
 /// thread wakes up once for all of it: waking up costs more than most of that work.
 pub(crate) fn until_due(interval: Duration) -> Duration {

@@ -419,6 +419,6 @@ fn many_linear_paths_share_the_visits_of_their_document() {
     for _ in 0..17 {
         assert_eq!(path.select(&document, budget).map(|matches| matches.len()), Ok(1));
     }
-    assert_eq!(budget.spend(40_000_000), Ok(()));
+    assert_eq!(budget.spend(28_000_000), Ok(()));
     assert_eq!(budget.spend(5_000_000), Err(PathError::TooCostly));
 }

@@ -1,7 +1,7 @@
 //! What the paths of one request may cost. They cannot pause, and `$..*..*..*` is short although its work multiplies with each step.
 //!
 //! Work in proportion to the documents is allowed, however large they are. Only a path that multiplies its work gets a fixed amount.
-//! The unit is a *visit* of a value. No clock is read, so all copies of a document give the same result.
+//! The unit is a *visit* of a value.
 
 use super::{Json, Path, PathError};
 use crate::memory;
@@ -14,6 +14,9 @@ const BASE_VISITS: usize = 5_000_000;
 /// A path gets so many more, and some for each byte of the documents' text.
 const FURTHER_VISITS: usize = 5_000_000;
 const VISITS_PER_BYTE: usize = 64;
+/// Beyond about half a second's worth, a byte allows only the visits for a few passes.
+const MAX_GENEROUS_VISITS: usize = 20_000_000;
+const MIN_VISITS_PER_BYTE: usize = 8;
 /// With more [passes](super::passes) over a document, a [`Forecast`] may end the work early.
 const FEW_PASSES: usize = 16;
 /// A path with more passes gets two visits for a byte, up to [`FURTHER_VISITS`].
@@ -34,6 +37,8 @@ pub(crate) struct Budget {
     bytes: usize,
     /// The passes over the latest document.
     passes: usize,
+    /// A bound of `allowed` that counts regular expressions at their worst. Replicas of 0.2.0 refuse a write beyond it.
+    nominal: usize,
     /// How often the present path has gone through a long list for a join, and the visits for that.
     long_lists: usize,
     long_list_visits: usize,
@@ -54,6 +59,7 @@ impl Budget {
             base: BASE_VISITS,
             bytes: 0,
             passes: 0,
+            nominal: usize::MAX,
             long_lists: 0,
             long_list_visits: 0,
             matches: spare_matches,
@@ -115,6 +121,13 @@ impl Budget {
         self.require(self.spent <= self.allowed)
     }
 
+    /// Counts work that takes so many `visits` only at worst.
+    pub(super) fn risk(&mut self, visits: usize) -> Result<(), PathError> {
+        self.nominal = self.nominal.saturating_sub(visits);
+        self.allowed = self.allowed.min(self.nominal);
+        self.require(visits <= BASE_VISITS && self.spent <= self.allowed)
+    }
+
     /// Notes that an operand which is the same for all items has taken so many `visits`. By the document's size alone, long
     /// strings would pay for minutes of a quadratic join.
     pub(super) fn note_join(&mut self, visits: usize) -> Result<(), PathError> {
@@ -141,13 +154,15 @@ impl Budget {
     pub(super) fn begin(&mut self, path: &Path, document: &Json) {
         self.passes = self.passes.saturating_add(path.passes);
         self.base += VISITS_PER_STEP * path.steps.len().min(FREE_STEPS);
-        let further = |bytes: usize| match path.passes {
-            ..=MANY_PASSES => FURTHER_VISITS + VISITS_PER_BYTE * bytes,
-            _ => FURTHER_VISITS.min(2 * bytes),
+        let generous = MAX_GENEROUS_VISITS.min(VISITS_PER_BYTE * self.bytes);
+        let further = match path.passes {
+            ..=MANY_PASSES => FURTHER_VISITS + generous.max(MIN_VISITS_PER_BYTE * self.bytes),
+            _ => FURTHER_VISITS.min(2 * self.bytes),
         };
-        // It cannot use what other documents have left over. Replicas of 0.2.0 would refuse such a write.
-        let own = self.spent.saturating_add(BASE_VISITS + further(document.text_len()));
-        self.allowed = own.min(self.base + further(self.bytes));
+        // It cannot use what other documents have left over.
+        self.nominal =
+            self.spent.saturating_add(BASE_VISITS + FURTHER_VISITS + VISITS_PER_BYTE * document.text_len());
+        self.allowed = self.nominal.min(self.base + further);
         self.matches = self.spare_matches + document.text_len() / 2;
         (self.long_lists, self.long_list_visits) = (0, 0);
     }

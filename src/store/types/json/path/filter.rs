@@ -1,7 +1,8 @@
 //! The conditions of `[?(...)]`. An operand may have many values; a comparison holds if it does for any pair of them.
 
 use super::select::Search;
-use super::{Budget, PathError, Step, are_static, passes};
+use super::{Budget, PathError, Step, VISIT_NS, are_static, passes};
+use crate::process::thread_cpu_ns;
 use crate::store::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
 use smallvec::{SmallVec, smallvec};
@@ -189,8 +190,16 @@ impl Pattern {
 
     fn matches(&self, value: Node, budget: &mut Budget) -> Result<bool, PathError> {
         let (Some(regex), Some(string)) = (&self.regex, value.as_str()) else { return Ok(false) };
-        // The library does not count its steps, and their time would differ between the copies of a document.
-        budget.spend((1 + string.len()) * (self.bytes >> 10))?;
-        Ok(regex.is_match(&string))
+        let worst = (1 + string.len()) * (self.bytes >> 10);
+        if self.bytes == PATTERN_SIZES[0] {
+            return budget.spend(worst).map(|()| regex.is_match(&string));
+        }
+        // A larger one may take a thousand times as long for one string as for another, which only its CPU time tells.
+        budget.risk(worst)?;
+        let began_ns = thread_cpu_ns();
+        let is_match = regex.is_match(&string);
+        let taken = thread_cpu_ns().saturating_sub(began_ns) as usize / VISIT_NS;
+        // Anything beyond that bound is not the work of the expression.
+        budget.spend(taken.min(16 * worst)).map(|()| is_match)
     }
 }
