@@ -47,6 +47,8 @@ pub(super) async fn run_here(
     let mut out = Output::with_capacity(proto(request), part.places.len().min(GUESSED_KEYS) * GUESSED_BYTES);
     let db = std::mem::replace(&mut client.db, request.db);
     let (multi, fetches) = (client.multi.take(), std::mem::take(&mut client.request.fetches));
+    // A later request of the pipeline may be between two of its slices.
+    let progress = client.request.progress.take();
     let cover = match part.target {
         Target::Partitions(partitions) => Some(partitions),
         Target::Partition(_) | Target::Node(_) => None,
@@ -108,7 +110,7 @@ pub(super) async fn run_here(
     let mut refused = client.is_refused();
     let why = client.peer().filter(|peer| peer.strayed.is_some() || peer.is_misrouted).map(why_refused);
     (client.db, client.caller, client.multi) = (db, caller, multi);
-    client.request.fetches = fetches;
+    (client.request.fetches, client.request.progress) = (fetches, progress);
     if let (Some(tracked), Some(caching)) = (&mut client.tracking, caching) {
         tracked.caching = caching;
     }

@@ -22,8 +22,7 @@ pub(super) struct Begun {
     _notice: DumpNotice,
 }
 
-/// The dump of `key` that `client` has begun. Between its slices, the client may run an earlier request that another node
-/// has refused.
+/// The dump of `key` that `client` has begun. Between its slices, the client may run an earlier transaction.
 pub(crate) fn begun(client: &Client, key: &[u8]) -> Option<Arc<Mutex<Dumping>>> {
     let begun = client.request.progress.as_ref()?.dump.as_ref()?;
     let is_meant = begun.db == client.db && *begun.key == *key;
