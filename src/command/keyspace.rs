@@ -15,6 +15,7 @@ use crate::engine::table::command::{
 };
 use crate::engine::table::facts::{Fact, ForFollowers};
 use crate::engine::table::spec;
+use crate::store::db::Ready;
 use shoal_protocol::resp::Args;
 
 const READ: Flags = flags([flag::READONLY, flag::FAST]);
@@ -23,7 +24,7 @@ const SUMMED: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum
 
 /// The family's rows.
 pub const COMMANDS: &[Command] = &[
-    row("copy", -3, copy)
+    row("copy", -3, copy).fact(Fact::Moves)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::COPY)
         .databases(Databases::Behind("db", 4))
@@ -48,17 +49,17 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .history(&[("3.0.3", "Accepts multiple `key` arguments.")])
         .doc("1.0.0", "key [key ...]", "Determines whether one or more keys exist."),
-    row("move", 3, move_).spread(Spread::Together).flags(WRITE).keys(spec::ACCESS_UPDATE).databases(Databases::At(&[2])).doc(
+    row("move", 3, move_).fact(Fact::Moves).spread(Spread::Together).flags(WRITE).keys(spec::ACCESS_UPDATE).databases(Databases::At(&[2])).doc(
         "1.0.0",
         "key db",
         "Moves a key to another database.",
     ),
-    row("rename", 3, rename).exports(ForFollowers::Rename).spread(Spread::Together).flags(flag::WRITE).keys(spec::RENAME).doc(
+    row("rename", 3, rename).fact(Fact::Moves).exports(ForFollowers::Rename).spread(Spread::Together).flags(flag::WRITE).keys(spec::RENAME).doc(
         "1.0.0",
         "key newkey",
         "Renames a key and overwrites the destination.",
     ),
-    row("renamenx", 3, renamenx).exports(ForFollowers::Rename)
+    row("renamenx", 3, renamenx).fact(Fact::Moves).exports(ForFollowers::Rename)
         .spread(Spread::Together)
         .flags(WRITE)
         .keys(spec::RENAME_IF_ABSENT)
@@ -162,12 +163,14 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
         return Ok(false);
     }
     let _memory = cx.keys.grant_for_moving(from, false)?;
-    if let Some(entry) = cx.keys.take(from) {
+    let ready = cx.keys.take_ready(from);
+    if let Some(entry) = cx.keys.take_with(from, ready.copy) {
         cx.keys.insert(cx.keys.db, entry.renamed(to).with_lock(None));
     }
     cx.keys.modified(notify::GENERIC, "rename_from", from);
     cx.keys.modified(notify::GENERIC, "rename_to", to);
     cx.keys.note_delete(from, true);
+    cx.keys.send_encoded(to, ready.encoded);
     Ok(true)
 }
 
@@ -192,10 +195,14 @@ fn copy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let free = cx.keys.read(from).is_some() && (in_db(cx, db, |cx| !cx.keys.exists(to)) || replace);
     if free && let Some(entry) = cx.keys.peek(from) {
         let _memory = cx.keys.grant_for_moving(from, true)?;
-        let mut copy = entry.copy_as(to).with_lock(None);
+        let ready = cx.keys.take_ready(from);
+        let mut copy = entry.copy_with(to, ready.copy).with_lock(None);
         copy.set_clock(cx.keys.recorder().fresh(cx.keys.now_ms));
         cx.keys.insert(db, copy);
-        in_db(cx, db, |cx| cx.keys.modified(notify::GENERIC, "copy_to", to));
+        in_db(cx, db, |cx| {
+            cx.keys.modified(notify::GENERIC, "copy_to", to);
+            cx.keys.send_encoded(to, ready.encoded);
+        });
     }
     cx.out.int(free.into());
     Ok(())
@@ -210,10 +217,14 @@ fn move_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let free = cx.keys.exists(key) && in_db(cx, db, |cx| !cx.keys.exists(key));
     let _memory = free.then(|| cx.keys.grant_for_moving(key, false)).transpose()?;
-    if free && let Some(entry) = cx.keys.take(key) {
+    let ready = if free { cx.keys.take_ready(key) } else { Ready::default() };
+    if free && let Some(entry) = cx.keys.take_with(key, ready.copy) {
         cx.keys.insert(db, entry.with_lock(None));
         cx.keys.modified(notify::GENERIC, "move_from", key);
-        in_db(cx, db, |cx| cx.keys.modified(notify::GENERIC, "move_to", key));
+        in_db(cx, db, |cx| {
+            cx.keys.modified(notify::GENERIC, "move_to", key);
+            cx.keys.send_encoded(key, ready.encoded);
+        });
     }
     cx.out.int(free.into());
     Ok(())

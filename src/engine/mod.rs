@@ -88,6 +88,8 @@ fn call_by_own_name(
     if features.any(Features::PROXY)
         && let Some(flow) = place::upstream::intercept(context, row, args)
     {
+        // Proxy mode may have begun between two slices of the request.
+        context.client.request.progress = None;
         return flow;
     }
     if !HAS_LUA && admit::lua::is_needed(context, row.command) {
@@ -105,6 +107,8 @@ fn call_by_own_name(
         run::scripted::call(context, row, args, prefetched.key)
     } else if row.command.is(Fact::Dumps) {
         run::dump::call(context, row, args, prefetched.key)
+    } else if row.command.is(Fact::Moves) || row.command.is(Fact::Restores) {
+        run::ahead::call(context, row, args, prefetched.key)
     } else if Longs::are_copied_ahead(context.state, row.command, args) {
         run::with_long_strings(context, row, args, prefetched.key)
     } else {

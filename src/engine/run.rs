@@ -1,8 +1,9 @@
 //! The stage that locks the partitions of a request and runs its command: alone, in a transaction (`multi.rs`, `exec.rs`), in a
-//! script (`scripted.rs`, `script_run.rs`), in slices (`sliced.rs`, `dump.rs`), or once a key is ready (`blocking.rs`).
+//! script (`scripted.rs`, `script_run.rs`), in slices (`sliced.rs`, `dump.rs`, `ahead.rs`), or once a key is ready (`blocking.rs`).
 //!
 //! Locks are only tried. If one is taken, nothing is done, and the request is called again.
 
+pub(crate) mod ahead;
 pub mod blocking;
 pub(crate) mod dump;
 pub(super) mod exec;

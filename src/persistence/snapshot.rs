@@ -41,6 +41,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const FEW_PARTITIONS: usize = 4;
 /// A write that has no room to encode a large value waits for the disk, but only this long for anything else.
 const MAX_HOLD_UP: Duration = Duration::from_secs(5);
+/// Such a write tries again all the time. After this long without that, its client is gone.
+const WRITE_ABSENCE_NS: u64 = 1_000_000_000;
 const NO_ROOM: &str =
     "a large value has changed before it was saved, and there is no memory for a copy of it";
 
@@ -263,7 +265,9 @@ impl<'a> Snapshot<'a> {
 
     /// Notes that nothing could be saved for this `time`. The snapshot is given up before that holds up a write for long.
     pub(super) fn note_standstill(&self, time: Duration) {
-        let is_awaited = self.outbox.holds_up_write() || self.state.snapshots.are_behind();
+        let waited_ns = self.state.snapshots.write_waited_ns.load(Ordering::Relaxed);
+        let is_there = crate::process::uptime_ns() < waited_ns + WRITE_ABSENCE_NS;
+        let is_awaited = self.outbox.holds_up_write() && is_there || self.state.snapshots.are_behind();
         let held_up = if is_awaited { self.held_up.get() + time } else { Duration::ZERO };
         self.held_up.set(held_up);
         if held_up > MAX_HOLD_UP {

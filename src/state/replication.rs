@@ -85,6 +85,8 @@ pub struct Replication {
     pub(crate) is_recording: bool,
     /// Whether any effect has had the whole value of a key. Only the owner of a scratch copy asks.
     pub(crate) has_put: bool,
+    /// Whether the effects lie in the buffer of a large value, which the log can take over.
+    has_encoded: bool,
     /// The version of the map from which this node learned of that epoch.
     pub since: u64,
     /// At the primary: the replicas that entries are sent to.
@@ -142,6 +144,7 @@ impl Replication {
             changed: Vec::new(),
             touched: None,
             has_put: false,
+            has_encoded: false,
             effects: Vec::new(),
             referred: Vec::new(),
             staged: Staged::default(),

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// What makes requests take a closer look before they run.
 #[derive(Clone, Copy)]
@@ -226,6 +226,8 @@ pub(crate) struct Snapshots {
     /// The bytes that writes have encoded for the snapshot and that wait for the disk, and at how many writes wait, too.
     pub(crate) backlog: Arc<AtomicUsize>,
     pub(crate) max_backlog: AtomicUsize,
+    /// When a write whose client is still there last found no room to encode a large value, as the uptime.
+    pub(crate) write_waited_ns: AtomicU64,
     /// The snapshots of a member of a cluster.
     pub(crate) files: Mutex<SavedFiles>,
     /// Those who want the cluster to save at once.

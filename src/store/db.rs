@@ -14,6 +14,7 @@ mod defrag;
 mod dumping;
 mod ghosts;
 mod index;
+mod ready;
 mod sample;
 mod saving;
 mod search;
@@ -21,6 +22,7 @@ mod search;
 pub(crate) use defrag::Visit;
 pub(crate) use dumping::Dumping;
 pub(crate) use index::Query;
+pub(crate) use ready::{Ready, Shelf};
 
 use super::attachment::{Attachment, Tags};
 mod meter;
@@ -99,6 +101,8 @@ pub struct Db {
     saving: Option<Box<saving::Saving>>,
     /// Present while large values are dumped.
     dumps: Option<Box<dumping::Dumps>>,
+    /// Present while large values are about to be moved or copied.
+    shelves: Option<Box<ready::Shelves>>,
     /// Present while it has search indexes.
     search: Option<Box<search::Indexes>>,
     /// Present once anybody wants to know: see [`Db::bytes`].

@@ -665,8 +665,14 @@ impl Entry {
 
     /// Copies the entry under another key, with its tags and its lock.
     pub fn copy_as(&self, key: &[u8]) -> Entry {
+        self.copy_with(key, None)
+    }
+
+    /// [`Entry::copy_as`] for a caller that may have a copy of the `object`.
+    pub(crate) fn copy_with(&self, key: &[u8], object: Option<Object>) -> Entry {
         let extras = Extras { cas: 0, ..self.extras() };
-        let mut copy = Entry::with_attachment(key, self.copy_of_value(), extras, self.attachment());
+        let payload = object.map_or_else(|| self.copy_of_value(), Payload::Object);
+        let mut copy = Entry::with_attachment(key, payload, extras, self.attachment());
         copy.header_mut().flags |= self.header().flags & RAW;
         copy.set_clock(self.clock());
         copy.set_default_lifetime(self.has_default_lifetime());

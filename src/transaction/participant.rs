@@ -5,6 +5,7 @@
 //! The partitions' ledgers (`state/transaction.rs`) decide, under the partitions' locks, what is allowed when. An answer
 //! that a commit relies on is sent once all in-sync replicas have what it rests on.
 
+mod ahead;
 mod copy;
 mod measure;
 mod one_phase;
@@ -151,13 +152,14 @@ async fn take_step(net: &Net, mut step: Step) -> Answer {
             Err(answer) => return answer,
         }
     }
+    let moving = ahead::work_for(net, &step).await;
     let began_ns = cluster.now_ns();
     if let Err(answer) = step::reserve(net, &step).await {
         return answer;
     }
     let (lease_epoch, end, mut participant) = (cluster.lease_epoch(), step.end, Participant::new(worker));
     let (id, answer) = (step.id, participant.work(step, &mut client, cluster.now_ns() - began_ns));
-    drop(client);
+    drop((client, moving));
     let (partners, waits) = (std::mem::take(&mut participant.partners), participant.end());
     if end == End::Continue && waits.is_empty() {
         return answer;

@@ -2,6 +2,7 @@
 
 mod dumps;
 mod memory;
+mod moves;
 
 use crate::harness::cluster::{Cluster, key_at, member};
 use crate::harness::text;

@@ -1,12 +1,13 @@
 //! DUMP, RESTORE and MIGRATE: serialised values for transfer to another key or server.
 
-use crate::config::{id, notify};
+use crate::config::notify;
 use crate::engine::client::Waiting;
 use crate::engine::client::job::{self, BackgroundJob};
 use crate::engine::encoding;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::run;
+use crate::engine::run::ahead::restoring;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
@@ -15,10 +16,9 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::db::Dumping;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Payload};
-use crate::store::rdb::{self, Leniency, RestoreError, Value};
+use crate::store::rdb::{self, RestoreError, Value};
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
@@ -57,13 +57,13 @@ pub const COMMANDS: &[Command] = &[
              [KEYS key [key ...]]",
             "Transfers keys to another server.",
         ),
-    command("restore", -4, Group::Generic, restore).inspect(&Inspect::CONDITIONAL)
+    command("restore", -4, Group::Generic, restore).fact(Fact::Restores).inspect(&Inspect::CONDITIONAL)
         .flags(flags([WRITE, flag::BY_RESULT]))
         .keys(spec::OVERWRITE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
         .history(RESTORE_HISTORY)
         .doc("2.6.0", RESTORE_SYNTAX, "Creates a key from the serialized representation of a value."),
-    command("restore-asking", -4, Group::Server, restore).inspect(&Inspect::CONDITIONAL)
+    command("restore-asking", -4, Group::Server, restore).fact(Fact::Restores).inspect(&Inspect::CONDITIONAL)
         .flags(flags([WRITE, flag::ASKING, flag::BY_RESULT]))
         .keys(spec::OVERWRITE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -209,28 +209,28 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         at_ms if options.absolute => Some(at_ms),
         ttl_ms => Some(ttl_ms.saturating_add(now_ms)),
     };
-    let leniency = Leniency {
-        any_version: cx.state.config.choice(id::RDB_VERSION_CHECK) == "relaxed",
-        any_checksum: cx.state.skip_checksums.load(Ordering::Relaxed),
-    };
     let room = cx.keys.room_for_payload();
-    let value =
-        rdb::restore_within(&args[3], &encoding::limits(cx.state), leniency, &room).map_err(|error| {
-            match error {
-                _ if room.is_exceeded() => error::TAKES_TOO_MUCH,
-                RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
-                RestoreError::Format if let Some(name) = rdb::file::unknown_type(&args[3]) => CmdError::with(
-                    format!("ERR Bad data format: Shoal cannot hold this value of the type {name}"),
-                ),
-                RestoreError::Format
-                    if let [kind, value @ ..] = &args[3]
-                        && let Some(why) = rdb::flaw_of_document(*kind, rdb::Reader::new(value)) =>
-                {
-                    CmdError::with(format!("ERR Bad data format: invalid JSON: {why}"))
-                }
-                RestoreError::Format => CmdError::new("ERR Bad data format"),
-            }
-        })?;
+    let (value, encoded) = match restoring::take(cx.client, &args[3]) {
+        Some(restored) => (restored.value, restored.encoded),
+        None => {
+            let (limits, leniency) = (encoding::limits(cx.state), restoring::leniency(cx.state));
+            (rdb::restore_within(&args[3], &limits, leniency, &room), None)
+        }
+    };
+    let value = value.map_err(|error| match error {
+        _ if room.is_exceeded() => error::TAKES_TOO_MUCH,
+        RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
+        RestoreError::Format if let Some(name) = rdb::file::unknown_type(&args[3]) => {
+            CmdError::with(format!("ERR Bad data format: Shoal cannot hold this value of the type {name}"))
+        }
+        RestoreError::Format
+            if let [kind, value @ ..] = &args[3]
+                && let Some(why) = rdb::flaw_of_document(*kind, rdb::Reader::new(value)) =>
+        {
+            CmdError::with(format!("ERR Bad data format: invalid JSON: {why}"))
+        }
+        RestoreError::Format => CmdError::new("ERR Bad data format"),
+    })?;
     cx.out.ok();
     if expires_at.is_some_and(|at_ms| cx.keys.is_past(at_ms)) {
         if cx.keys.remove(key) {
@@ -252,6 +252,7 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     cx.keys.insert(cx.keys.db, entry);
     cx.keys.modified(notify::GENERIC, "restore", key);
     cx.keys.note_replaced(key);
+    cx.keys.send_encoded(key, encoded);
     Ok(())
 }
 

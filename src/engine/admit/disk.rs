@@ -7,15 +7,20 @@ use super::{Stop, commands};
 use crate::cluster::disks;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::{self, CmdError};
+use crate::engine::run::ahead;
 use crate::engine::run::script_run::promises_no_writes;
+use crate::engine::run::walk::is_gone;
 use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{Needs, needs, reach};
+use crate::process::uptime_ns;
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::Condition;
+use crate::store::db::Db;
 use shoal_protocol::resp::Args;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The delay before a write looks again whether a snapshot has room for the old value.
@@ -93,8 +98,18 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
         if state.snapshots.are_behind() {
             return Err(Stop::Hold(Flow::Reserved));
         }
-        if saves_large_value(state, client.db, command, args).is_some() {
-            return Err(Stop::Hold(Flow::Contended));
+        let Needs::Keys(keys) = needs(&state.keyspace.sharding(), client.db, command, args, None) else {
+            continue;
+        };
+        for key in &keys {
+            let mut partition = state.keyspace.try_enter(key.partition).ok_or(Stop::Hold(Flow::Contended))?;
+            let Some(table) = partition.dbs.get_mut(client.db) else { continue };
+            if let Some(delay) = save_some(state, table, key.hash, || !is_gone(&client.shared)) {
+                return Err(Stop::Hold(if delay.is_zero() { Flow::Contended } else { Flow::Reserved }));
+            }
+            if table.has_shelves() && !ahead::has_begun(client) && table.is_attended(key.hash, uptime_ns()) {
+                return Err(Stop::Hold(Flow::Reserved));
+            }
         }
     }
     Ok(())
@@ -127,9 +142,20 @@ pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> Opti
     if !state.snapshots.need_old_values() {
         return None;
     }
-    let step = |mut partition: Guard<'_>| {
-        let db = partition.dbs.get_mut(db)?;
-        db.preserve_some(h).then(|| if db.lacks_room_to_preserve(h) { ROOM_DELAY } else { Duration::ZERO })
-    };
+    let step = |mut partition: Guard<'_>| save_some(state, partition.dbs.get_mut(db)?, h, || true);
     state.keyspace.try_enter(partition).map_or(Some(Duration::ZERO), step)
+}
+
+/// [`saves_key`] in its `table`. A snapshot is given up only for a write whose reply `is_awaited`.
+fn save_some(state: &State, table: &mut Db, h: u32, is_awaited: impl FnOnce() -> bool) -> Option<Duration> {
+    if !table.preserve_some(h) {
+        return None;
+    }
+    if !table.lacks_room_to_preserve(h) {
+        return Some(Duration::ZERO);
+    }
+    if is_awaited() {
+        state.snapshots.write_waited_ns.store(uptime_ns(), Ordering::Relaxed);
+    }
+    Some(ROOM_DELAY)
 }

@@ -37,6 +37,10 @@ pub(super) fn admit(
     is_full: bool,
 ) -> Result<(), CmdError> {
     let (state, client) = (context.state, &*context.client);
+    // What fills the memory may be the value that this request has made since it was admitted.
+    if crate::engine::run::ahead::has_begun(client) {
+        return Ok(());
+    }
     // Queueing a command takes memory, whatever the command.
     let needs_memory = || {
         client.is_queueing(command)

@@ -62,6 +62,14 @@ impl<'a> Keys<'a> {
         }
     }
 
+    /// Ends a command that has given `key` a value which may be `encoded` already. That is then its effect.
+    pub(crate) fn send_encoded(&mut self, key: &[u8], encoded: Option<Vec<u8>>) {
+        if let Some(encoded) = encoded.filter(|_| self.state.writes_effects()) {
+            let db = self.db;
+            self.enter(key).0.note_states_with(db, key, encoded);
+        }
+    }
+
     /// Lets replicas and upstream run this command in place of the present one, which is not deterministic or also concerns
     /// other partitions, if that has changed anything. `key` must be the command's key.
     pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {

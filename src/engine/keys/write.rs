@@ -4,7 +4,7 @@ use super::Keys;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::store::attachment::{Lock, Tags};
-use crate::store::db::Previous;
+use crate::store::db::{Previous, Ready};
 use crate::store::entry::{Entry, Extras, Payload};
 use crate::store::value::Object;
 
@@ -130,10 +130,22 @@ impl Keys<'_> {
 
     /// Removes the entry of `key` and returns it.
     pub fn take(&mut self, key: &[u8]) -> Option<Entry> {
+        self.take_with(key, None)
+    }
+
+    /// Takes what has been made of the value of `key` ahead of this command.
+    pub(crate) fn take_ready(&self, key: &[u8]) -> Ready {
+        let held = self.held_at(key).filter(|_| !self.is_replaying());
+        held.map(|(at, _)| self.held[at].1.dbs[self.db].take_ready(key)).unwrap_or_default()
+    }
+
+    /// [`Keys::take`] for a caller that may have a `copy` of the value, for undoing.
+    pub(crate) fn take_with(&mut self, key: &[u8], mut copy: Option<Object>) -> Option<Entry> {
         let (at, entry) = self.take_out(key)?;
         if let Some(uncommitted) = &mut self.held[at].1.uncommitted {
-            uncommitted.save_copy(self.db, &entry);
+            uncommitted.save_copy_with(self.db, &entry, &mut copy);
         }
+        drop(copy.and_then(|unused| self.state.lazyfree.dispose(unused, true)));
         Some(entry)
     }
 

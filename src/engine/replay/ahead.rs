@@ -6,13 +6,15 @@
 use crate::engine::encoding;
 use crate::memory;
 use crate::state::State;
-use crate::state::replication::effect::{Effect, Effects, Put};
+use crate::state::replication::effect::{self, Effect, Effects, Put};
 use crate::state::sync::elsewhere;
+use crate::store::db::Ready;
 use crate::store::rdb::{self, Reader, Value};
 use crate::store::types::Limits;
 use crate::store::value::Object;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::{Arc, LazyLock, Weak};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
@@ -64,6 +66,30 @@ pub(crate) async fn decode_lent(state: &Arc<State>, effects: &mut Vec<u8>) -> Op
     offer
 }
 
+/// What a command needs to move the large value that `effects` give `key` of database `db`, `with_copy` or without. The
+/// effects are lent as to [`decode_lent`].
+pub(crate) async fn ready_lent(
+    state: &State,
+    effects: &mut Vec<u8>,
+    (db, key): (usize, &[u8]),
+    with_copy: bool,
+) -> Option<Ready> {
+    let (range, is_object) = value_of(effects, db, key).filter(|(range, _)| {
+        range.len() >= MIN_BYTES && memory::has_room(2 * ROOM_IN_COPIES * range.len())
+    })?;
+    let (lent, limits) = (Bytes::from(std::mem::take(effects)), encoding::limits(state));
+    let value = lent.slice(range);
+    let work = move || {
+        let mut encoded = effect::buffer_for(value.len());
+        encoded.extend_from_slice(&value);
+        let copy = if with_copy && is_object { decode_object(&value, &limits) } else { None };
+        Ready { encoded: Some(encoded), copy }
+    };
+    let ready = elsewhere::compute("decode", work).await;
+    *effects = lent.into();
+    ready
+}
+
 /// Takes the value of `put`, if it is offered.
 #[inline]
 pub(super) fn take(put: &Put<'_>) -> Option<Object> {
@@ -102,9 +128,27 @@ fn large_values(effects: &[u8], with_prepared: bool) -> Vec<&[u8]> {
     values
 }
 
+/// Where `effects` have the value of `key` in database `db`, and whether it is an object.
+fn value_of(effects: &[u8], db: usize, key: &[u8]) -> Option<(Range<usize>, bool)> {
+    let mut all = Effects::new(effects);
+    loop {
+        if let Effect::Put(put) = all.next()?.ok()?
+            && (put.db, put.key) == (db, key)
+        {
+            let start = put.value.as_ptr().addr() - effects.as_ptr().addr();
+            return Some((start..start + put.value.len(), put.is_object()));
+        }
+    }
+}
+
 fn decode_value(value: &[u8], limits: &Limits) -> Option<(u128, Object)> {
+    Some((fingerprint(value), decode_object(value, limits)?))
+}
+
+/// The object that an effect holds as this `value`.
+pub(crate) fn decode_object(value: &[u8], limits: &Limits) -> Option<Object> {
     match rdb::take_value(&mut Reader::new(value), limits)? {
-        Value::Object(object) => Some((fingerprint(value), object)),
+        Value::Object(object) => Some(object),
         Value::String(_) => None,
     }
 }

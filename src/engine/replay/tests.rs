@@ -52,7 +52,9 @@ fn run(state: &State, client: &mut Client, line: &str) -> Vec<u8> {
     let stats = state.stats.worker(0);
     let mut context =
         RequestContext { state, stats, client, out: &mut out, clock: &mut clock, pause: Some(&|| {}) };
-    assert_eq!(call(&mut context, args.as_args(), &Prefetched::default()), Flow::Next);
+    while call(&mut context, args.as_args(), &Prefetched::default()) != Flow::Next {
+        assert!(crate::engine::run::ahead::has_begun(context.client), "nothing else makes it wait");
+    }
     out.take_bytes()
 }
 

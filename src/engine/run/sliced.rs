@@ -37,6 +37,8 @@ const UNFINISHED: &[u8] = b"*1\r\n";
 pub(crate) struct Progress {
     /// All that DUMP needs: it has no walk.
     pub(super) dump: Option<super::dump::Begun>,
+    /// The same for a request that moves or restores a large value.
+    pub(super) ahead: Option<super::ahead::Ahead>,
     /// The request of a later round.
     later: Option<OwnedArgs>,
     walk: Option<Box<dyn Walk>>,

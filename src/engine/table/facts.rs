@@ -31,6 +31,10 @@ pub(crate) enum Fact {
     Sliced,
     /// Answers with the dump of its key, which is made in slices if it is large.
     Dumps,
+    /// Gives the value of its first key to another key. A large one is encoded or copied before the command runs.
+    Moves,
+    /// Stores the value of a dump. A large one is decoded before the command runs.
+    Restores,
     /// Calls a script by its digest.
     CallsDigest,
     /// Works on the scripts that can be called so.

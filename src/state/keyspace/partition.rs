@@ -12,7 +12,9 @@ use crate::state::replication::{Head, Record, Replication, ReplicationStream, Ro
 use crate::state::transaction::Ledger;
 use crate::state::warm::notes::Notes;
 use crate::store::db::Db;
+use crate::store::entry::Entry;
 use crate::store::prefetch::prefetch;
+use crate::store::table::Keyed;
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -186,11 +188,27 @@ impl Partition {
 
     /// Writes the current state of all changed keys to the replicas' effects.
     pub fn note_states(&mut self) {
+        self.note_states_by(Replication::write_put);
+    }
+
+    /// [`Partition::note_states`] for a caller that has `encoded` the value of `key` in database `db`.
+    pub(crate) fn note_states_with(&mut self, db: usize, key: &[u8], encoded: Vec<u8>) {
+        let mut encoded = Some(encoded);
+        self.note_states_by(|own, other, entry| {
+            match encoded.take_if(|_| (other, entry.key()) == (db, key)) {
+                Some(encoded) => own.write_encoded_put(db, entry, encoded),
+                None => own.write_put(other, entry),
+            }
+        });
+    }
+
+    #[inline(always)]
+    fn note_states_by(&mut self, mut put: impl FnMut(&mut Replication, usize, &Entry)) {
         let Some(replication) = &mut self.replication else { return };
         replication.drain_changed(|replication, db, key| {
             replication.note_told(db, key);
             match self.dbs[db].find(crate::store::hasher::hash(key), key) {
-                Some(entry) => replication.write_put(db, entry),
+                Some(entry) => put(replication, db, entry),
                 None => effect::write_remove(replication.effects(), db, key),
             }
         });

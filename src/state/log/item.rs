@@ -1,7 +1,7 @@
 //! The items that a record of the log consists of. This layout is stored on disk: see docs/formats.md.
 
 use super::Record;
-use crate::state::replication::effect::{Reader, number};
+use crate::state::replication::effect::{Reader, append_large, number};
 use crate::state::replication::recent::EntryId;
 
 /// Something that happened to a partition, which is named first, or to the node.
@@ -46,6 +46,15 @@ impl<'a> Item<'a> {
     /// Appends the item to `out`.
     #[inline]
     pub(crate) fn write(self, out: &mut Vec<u8>) {
+        self.write_head(out);
+        if let Some(body) = self.body() {
+            number(out, body.len() as u64);
+            out.extend_from_slice(body);
+        }
+    }
+
+    #[inline(always)]
+    fn write_head(self, out: &mut Vec<u8>) {
         match self {
             Item::Entry(partition, id, _) => {
                 out.extend_from_slice(&[kind::ENTRY, partition]);
@@ -69,10 +78,6 @@ impl<'a> Item<'a> {
                 out.push(kind::SYNCED);
                 number(out, offset);
             }
-        }
-        if let Some(body) = self.body() {
-            number(out, body.len() as u64);
-            out.extend_from_slice(body);
         }
     }
 
@@ -109,6 +114,14 @@ impl Record<'_> {
     #[inline]
     pub(crate) fn add(&mut self, item: Item) {
         item.write(self.reserve(MAX_HEAD + item.body().map_or(0, <[u8]>::len)));
+    }
+
+    /// Adds an [`Item::Entry`], and takes over the buffer of its `effects`.
+    #[cold]
+    pub(crate) fn add_large_entry(&mut self, partition: u8, id: EntryId, effects: Vec<u8>) {
+        let out = self.reserve(MAX_HEAD);
+        Item::Entry(partition, id, &effects).write_head(out);
+        append_large(out, effects);
     }
 
     /// Adds an [`Item::Part`] whose effects are `head` and then `rest`.

@@ -103,6 +103,41 @@ pub fn write_command<'a>(
 
 /// Writes the effect that sets an entry.
 pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
+    write_put_by(out, db, entry, |out| match entry.value() {
+        ValueRef::Inline(text) => bytes(out, text),
+        ValueRef::Shared(text) => bytes(out, text),
+        ValueRef::Int(n) => bytes(out, itoa::Buffer::new().format(n).as_bytes()),
+        ValueRef::Object(object) => write_object(out, object),
+    });
+}
+
+/// [`write_put`] for an entry whose value has been `encoded`: a string as it is, an object as for [`rdb::take_value`].
+pub(crate) fn write_encoded_put(out: &mut Vec<u8>, db: usize, entry: &Entry, encoded: Vec<u8>) {
+    write_put_by(out, db, entry, |out| append_large(out, encoded));
+}
+
+/// A buffer in which to encode a large value of about so many `bytes`. It has room for what will surround the value in an
+/// entry, and in the queue of the log.
+pub(crate) fn buffer_for(bytes: usize) -> Vec<u8> {
+    crate::memory::aside(|| Vec::with_capacity(bytes + bytes / 16 + LATER_EFFECTS_BYTES))
+}
+
+/// [`bytes`] for a `value` whose buffer may replace `out`. Shifting it there is many times faster than filling new pages.
+pub(crate) fn append_large(out: &mut Vec<u8>, mut value: Vec<u8>) {
+    let len = value.len();
+    number(out, len as u64);
+    if value.capacity() - len < out.len() {
+        crate::memory::aside(|| crate::memory::extend_capacity(out, len));
+        return out.extend_from_slice(&value);
+    }
+    value.resize(out.len() + len, 0);
+    value.copy_within(..len, out.len());
+    value[..out.len()].copy_from_slice(out);
+    *out = value;
+}
+
+#[inline(always)]
+fn write_put_by(out: &mut Vec<u8>, db: usize, entry: &Entry, write_value: impl FnOnce(&mut Vec<u8>)) {
     let kind = match entry.value() {
         ValueRef::Object(_) => PUT_OBJECT,
         _ if entry.encoding() == "raw" => PUT_RAW,
@@ -117,12 +152,7 @@ pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
     number(out, extras.cas);
     number(out, u64::from(entry.clock()));
     out.push(entry.marks().bits());
-    match entry.value() {
-        ValueRef::Inline(text) => bytes(out, text),
-        ValueRef::Shared(text) => bytes(out, text),
-        ValueRef::Int(n) => bytes(out, itoa::Buffer::new().format(n).as_bytes()),
-        ValueRef::Object(object) => write_object(out, object),
-    }
+    write_value(out);
     if entry.is_attached() {
         write_attach(out, db, entry);
     }

@@ -66,13 +66,22 @@ impl Replication {
         (logged.last, logged.stamp) = (record.position(), record.stamp());
     }
 
-    /// At the primary: logs the entry that is being sent, in `record` if there is one.
+    /// At the primary: logs the entry that is being sent, in `record` if there is one. It may take effects that nobody else needs.
     #[inline]
     pub(super) fn log_sent(&mut self, partition: u8, record: Option<&mut Record>) {
-        let entry = Item::Entry(partition, self.last_entry(), &self.effects);
+        let id = self.last_entry();
+        let hands_over = std::mem::take(&mut self.has_encoded)
+            && self.replicas.is_empty()
+            && self.tail.is_none()
+            && self.referred.is_empty();
         let Some(logged) = &mut self.logged else { return };
-        let add = |record: &mut Record| {
-            add_entry(record, partition, entry, self.referred.iter().map(|argument| argument.text()));
+        let mut add = |record: &mut Record| {
+            if hands_over {
+                record.add_large_entry(partition, id, std::mem::take(&mut self.effects));
+            } else {
+                let entry = Item::Entry(partition, id, &self.effects);
+                add_entry(record, partition, entry, self.referred.iter().map(|argument| argument.text()));
+            }
             (record.position(), record.stamp())
         };
         (logged.last, logged.stamp) = match record {

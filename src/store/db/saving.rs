@@ -109,9 +109,9 @@ impl Db {
         self.saving.is_some()
     }
 
-    /// Whether a snapshot or a dump may be in the middle of a value.
+    /// Whether a snapshot or a request may be in the middle of a value.
     pub(super) fn is_encoding(&self) -> bool {
-        self.is_saving() || self.is_dumping(|_| true)
+        self.is_saving() || self.is_dumping(|_| true) || self.has_shelves()
     }
 
     /// Whether [`Db::save_some`] has more to do, with the keys or with their remains.
@@ -136,6 +136,9 @@ impl Db {
             self.save_ahead(h, Ahead::All);
         }
         while self.dumps.is_some() && self.dump_ahead(h) {}
+        if self.shelves.is_some() {
+            self.unlist_shelf(h);
+        }
     }
 
     /// [`Db::preserve`] before a change that leaves the value alone: a large one need not be complete.

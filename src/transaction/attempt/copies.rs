@@ -9,6 +9,7 @@ use crate::engine::client::Client;
 use crate::engine::keys::{Fetched, Needed, Routed};
 use crate::engine::replay::{Replayer, ahead};
 use crate::engine::run;
+use crate::engine::run::ahead::moving::Move;
 use crate::engine::table;
 use crate::engine::table::command::{Group, flag};
 use crate::engine::table::needs::other_database;
@@ -18,6 +19,8 @@ use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::Replication;
 use crate::state::transaction::{Ask, CopiedKeys, Output, PartitionChange, Values, Wanted, Work};
+use crate::store::db::Shelf;
+use crate::store::hasher::hash;
 use crate::transaction::ask;
 use shoal_protocol::resp;
 use std::collections::BTreeMap;
@@ -78,13 +81,22 @@ impl Attempt {
         let Ran { reply, changes, .. } = loop {
             let mut copies = self.fetch(&request, &needed, &values).await?;
             let state = Arc::clone(&self.net().worker().state);
-            let mut offers = Vec::new();
+            let (mut offers, mut shelf) = (Vec::new(), None);
             for copy in copies.iter_mut().filter(|copy| copy.effects.len() >= ahead::MIN_BYTES) {
                 offers.push(Box::pin(ahead::decode_lent(&state, &mut Rc::make_mut(copy).effects)).await);
+                if let Some(moved) = Move::of(&state, request.db, command, args)
+                    && shelf.is_none()
+                {
+                    let (effects, source) = (&mut Rc::make_mut(copy).effects, (request.db, &args[1]));
+                    let ready = Box::pin(ahead::ready_lent(&state, effects, source, moved.wants.copy)).await;
+                    shelf = ready.map(|ready| (copy.partition, Shelf::new(ready.into())));
+                }
             }
             // The command looks for its keys by the node's sharding.
             let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
-            let ran = self.run_on_scratch(&request, &needed, &copies);
+            let ran = self.run_on_scratch(&request, &needed, &copies, shelf.as_ref());
+            let unused = shelf.and_then(|(_, shelf)| shelf.lock().copy.take());
+            drop(unused.and_then(|unused| state.lazyfree.dispose(unused, true)));
             drop((kept, offers));
             if !ran.missed.is_empty() {
                 needed.extend(ran.missed);
@@ -173,7 +185,14 @@ impl Attempt {
         Ok(copies)
     }
 
-    fn run_on_scratch(&mut self, request: &Request, needed: &Needed, copies: &[Rc<CopiedKeys>]) -> Ran {
+    /// `shelf` has what has been made of the value of the first key, with its partition.
+    fn run_on_scratch(
+        &mut self,
+        request: &Request,
+        needed: &Needed,
+        copies: &[Rc<CopiedKeys>],
+        shelf: Option<&(u8, Shelf)>,
+    ) -> Ran {
         let worker = self.origin.net.worker();
         let (state, stats, began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
         // There must be at least one partition to look into.
@@ -185,6 +204,11 @@ impl Attempt {
                 let loaded = replayer.apply(state, stats, copy.partition, guard, &copy.effects);
                 debug_assert!(loaded.is_ok(), "copies are written by our own kind");
             }
+        }
+        if let Some((number, shelf)) = shelf
+            && let Some(mut copy) = scratch.enter_one(*number)
+        {
+            copy.dbs[request.db].list_shelf(hash(&request.args[1]), &request.args[1], shelf, 0);
         }
         // Only what the command changes from here on is recorded.
         for (_, mut copy) in scratch.enter() {
@@ -206,12 +230,13 @@ impl Attempt {
         });
         let (mut changes, mut has_put) = (BTreeMap::new(), false);
         let empty = PartitionChange { client: self.origin.caller.client, ..PartitionChange::default() };
+        let has_large = copies.iter().any(|copy| copy.effects.len() >= ahead::MIN_BYTES);
         for (number, mut copy) in held {
             let Some(own) = copy.replication.take() else { continue };
             has_put |= own.has_put;
             let (effects, keys) = own.into_effects();
             // Freeing a large collection here would hold up the worker.
-            if effects.len() >= ahead::MIN_BYTES {
+            if has_large || effects.len() >= ahead::MIN_BYTES {
                 copy.empty(&state.lazyfree);
             }
             if !effects.is_empty() {

@@ -97,7 +97,10 @@ pub(super) fn copy_keys(
             }
             let Some(entry) = table.find(h, key) else { continue };
             match part_of(entry) {
-                None => effect::write_put(&mut copies.effects, db, entry),
+                None => match table.take_encoded(key) {
+                    Some(encoded) => effect::write_encoded_put(&mut copies.effects, db, entry, encoded),
+                    None => effect::write_put(&mut copies.effects, db, entry),
+                },
                 Some(object) => {
                     let part = entry.with_value(Payload::Object(object));
                     effect::write_put(&mut copies.effects, db, &part);

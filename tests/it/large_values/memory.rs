@@ -105,6 +105,21 @@ fn a_snapshot_fails_if_a_write_can_neither_wait_for_it_nor_copy_its_value() {
     eventually_within(PATIENCE, "a later snapshot succeeds", || !ask(&mut client, "SAVE").is_error());
 }
 
+/// The transfer was ended after 5 s for the sake of a client that had long left.
+#[test]
+fn a_write_whose_client_has_gone_ends_no_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, mut client) = start(dir.path(), &[]);
+    fill(&mut client, "big", "hash", 1800, &noise(60_000));
+    let (unread, _) = begin_sync(&server, "REPLCONF capa eof rdb-only 1\r\nSYNC\r\n");
+    server.connect().send_raw(b"HDEL big 2\r\n").unwrap();
+    // No event shows that the snapshot has outlasted its patience.
+    std::thread::sleep(std::time::Duration::from_secs(9));
+    let all = 1800 * 60_000;
+    assert_eq!(std::io::copy(&mut unread.take(all), &mut std::io::sink()).unwrap(), all);
+    eventually_within(PATIENCE, "the write runs", || ask(&mut client, "HLEN big").int() == Some(1799));
+}
+
 /// A compressed string of about `megabytes`.
 fn compressed(megabytes: u32) -> Vec<u8> {
     let runs = (megabytes << 20) / 264;

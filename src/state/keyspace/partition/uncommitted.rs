@@ -18,6 +18,7 @@ use crate::store::entry::{Entry, Payload};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
+use crate::store::value::Object;
 use hashbrown::{HashSet, HashTable};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,8 +88,13 @@ impl Uncommitted {
 
     /// Saves a copy of `entry`, unless it is known what its key was.
     pub(crate) fn save_copy(&mut self, db: usize, entry: &Entry) {
+        self.save_copy_with(db, entry, &mut None);
+    }
+
+    /// [`Uncommitted::save_copy`], which takes this copy of the `object` if it needs one.
+    pub(crate) fn save_copy_with(&mut self, db: usize, entry: &Entry, object: &mut Option<Object>) {
         if !self.has_saved(db, entry.key()) {
-            let mut copy = entry.copy_as(entry.key());
+            let mut copy = entry.copy_with(entry.key(), object.take());
             copy.set_extras(entry.extras());
             copy.set_marks(entry.marks());
             self.save(db, entry.key(), Some(copy));

@@ -123,6 +123,12 @@ impl Replication {
         }
     }
 
+    /// Writes the effect that sets `entry`, whose value is `encoded`.
+    pub(crate) fn write_encoded_put(&mut self, db: usize, entry: &Entry, encoded: Vec<u8>) {
+        (self.has_put, self.has_encoded) = (true, true);
+        effect::write_encoded_put(self.effects(), db, entry, encoded);
+    }
+
     /// Writes the effect of a command that ran at `now_ms` on database `db`.
     pub(crate) fn write_command<'a>(
         &mut self,

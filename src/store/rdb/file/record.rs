@@ -68,6 +68,14 @@ impl Record {
         (Record::new(style, kind), kind)
     }
 
+    /// A record of `value` as [`rdb::take_value`] reads it. Writes its type.
+    pub(crate) fn of_effect(value: ValueRef<'_>, out: &mut Vec<u8>) -> Record {
+        let (mut record, kind) = Record::of_dump(value);
+        record.style.compress = false;
+        out.push(kind);
+        record
+    }
+
     /// Writes all that comes before the value of `entry`, which a region may have `displaced` to a partition.
     pub(crate) fn begin(
         entry: &Entry,
