@@ -33,6 +33,7 @@ mod timeouts;
 mod voters;
 mod wire;
 
+pub(crate) use disk::probe;
 pub use disk::{FILE_NAME, Owner, file_in};
 pub use error::{ConfirmError, ProposeError, StoreError};
 pub(crate) use forcing::Progress;

@@ -35,14 +35,17 @@ fn needed_port(config: &Config, is_member: bool) -> Result<Option<u16>, Error> {
     is_needed.then(port).transpose()
 }
 
-/// Checks that a member could write its file, which a node that runs has locked. Returns the port that [`set_up`] needs.
-pub(crate) fn probe(config: &Config) -> Result<Option<u16>, Error> {
+/// Checks that a member could read and write its file. Returns the node's cluster, and the port that [`set_up`] needs.
+pub(crate) fn probe(config: &Config) -> Result<(Option<u64>, Option<u16>), Error> {
     let path = consensus::file_in(&PathBuf::from(&*config.text(id::DIR)));
-    let is_member = path.exists();
-    if is_member || !config.text(id::JOIN).is_empty() {
-        crate::persistence::file::probe_writing(&path).map_err(|source| Error::Write { path, source })?;
+    let has_file = path.exists();
+    if has_file || !config.text(id::JOIN).is_empty() {
+        crate::persistence::file::probe_writing(&path)
+            .map_err(|source| Error::Write { path: path.clone(), source })?;
     }
-    needed_port(config, is_member)
+    let cluster =
+        if has_file { consensus::probe(&path).map_err(|source| Error::Read { path, source })? } else { None };
+    Ok((cluster, needed_port(config, cluster.is_some())?))
 }
 
 /// Opens the ports for other nodes, as far as `config` asks for them.

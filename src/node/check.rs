@@ -41,9 +41,13 @@ fn check(config: Config) -> Result<String, Error> {
         file::probe_writing(&path).map_err(|source| Error::Write { path, source })?;
     }
     service::switch_user(&config)?;
-    let (state, _) = load(config, 1)?;
+    let pid_warning = config.path(id::PIDFILE).and_then(|path| {
+        let error = file::probe_writing(&path).err()?;
+        Some(format!("Warning: cannot write pidfile {}: {error}\n", path.display()))
+    });
+    let (state, tls) = load(config, 1)?;
     let config = &state.config;
-    let cluster_port = crate::membership::probe(config)?;
+    let (cluster, cluster_port) = crate::membership::probe(config)?;
     let mut taken = Vec::from_iter(listeners::probe(config, cluster_port)?.iter().map(ToString::to_string));
     for directive in [id::UNIXSOCKET, id::MEMCACHED_UNIXSOCKET] {
         let Some(path) = config.path(directive) else { continue };
@@ -57,7 +61,9 @@ fn check(config: Config) -> Result<String, Error> {
             })?,
         }
     }
-    let mut remarks = persistence::start::probe(&state).map_err(Error::Failed)?;
+    let mut remarks = persistence::start::probe(&state, cluster).map_err(Error::Failed)?;
+    remarks.extend(tls.warnings().iter().map(|warning| format!("Warning: {warning}\n")));
+    remarks.extend(pid_warning);
     if !taken.is_empty() {
         remarks +=
             &format!("Warning: the node starts only once these are no longer in use: {}\n", taken.join(", "));

@@ -65,15 +65,26 @@ pub(crate) fn file(state: &State, path: &Path, source: Source<'_>, on_aux: OnAux
     read(state, BufReader::with_capacity(BUFFER_BYTES, file), Source { name, bytes, ..source }, on_aux)
 }
 
-/// Reads the file at `path` to its end, without decoding or keeping its keys.
-pub(super) fn probe(state: &State, path: &Path) -> Result<(), String> {
-    let read = || -> Result<(), String> {
-        let file = File::open(path).map_err(|error| error.to_string())?;
-        let mut reader = reader(state, BufReader::with_capacity(BUFFER_BYTES, file))?;
-        while reader.next().map_err(|error| error.to_string())?.is_some() {}
-        Ok(())
-    };
-    read().map_err(|why| format!("cannot load {}: {why}", path.display()))
+/// [`probe`] for the file at `path`.
+pub(super) fn probe_file(state: &State, path: &Path) -> Result<(), String> {
+    File::open(path)
+        .map_err(|error| error.to_string())
+        .and_then(|file| probe(state, BufReader::with_capacity(BUFFER_BYTES, file)))
+        .map_err(|why| format!("cannot load {}: {why}", path.display()))
+}
+
+/// Reads the file at the beginning of `input` to its end, without keeping its keys.
+pub(super) fn probe(state: &State, input: impl BufRead) -> Result<(), String> {
+    let (mut reader, limits) = (reader(state, input)?, encoding::limits(state));
+    while let Some(item) = reader.next().map_err(|error| error.to_string())? {
+        // Decoding takes memory from a running node, so it is left out where the checksum finds damage.
+        if let Item::Keys(batch) = item
+            && !state.config.flag(id::RDBCHECKSUM)
+        {
+            batch.decode(&limits).try_for_each(|key| key.map(drop)).map_err(|error| error.to_string())?;
+        }
+    }
+    Ok(())
 }
 
 /// A reader of `input` that is as strict as the directives say.

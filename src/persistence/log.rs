@@ -20,12 +20,12 @@ use crate::config::{Config, id};
 use crate::state::State;
 use crate::state::log::item::Item;
 use crate::state::replication::restored::{self, Description};
-use directory::Directory;
+use directory::{Directory, Manifest};
 use format::{Damage, Records};
 use replay::Replay;
 use std::fs::File;
 use std::io::BufReader;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -90,14 +90,8 @@ pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
     let described =
         description.ok_or("it is not the base of a log of Shoal").and_then(|all| replay.describe(&all));
     described.map_err(|why| format!("cannot load {}: {why}", base.display()))?;
-    let paths: Vec<_> =
-        (manifest.base..=manifest.last).map(|number| directory.records_path(number)).collect();
-    for (at, path) in paths.iter().enumerate() {
-        // A file is listed before it is used.
-        let is_unused =
-            |later: &Path| later.metadata().is_ok_and(|found| found.len() <= format::HEAD.len() as u64);
-        let is_last = paths[at + 1..].iter().all(|later| is_unused(later));
-        read_records(state, &mut replay, path, is_last)
+    for (path, is_last) in files_of_records(&directory, manifest) {
+        replay_file(state, &mut replay, &path, is_last)
             .map_err(|why| format!("cannot load {}: {why}", path.display()))?;
     }
     let is_refiled = replay.finish(is_member.then_some(restored::Source::Log))?;
@@ -115,25 +109,63 @@ pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
     Ok(())
 }
 
+/// Reads the node's own log as [`read`] does, but applies nothing and changes no file.
+pub(super) fn probe_files(state: &State) -> Result<(), String> {
+    let directory = Directory::of(&state.config);
+    let manifest = directory.manifest()?;
+    // They are opened first, as a running node may remove them while the base is read.
+    let listed = files_of_records(&directory, manifest);
+    let opened = Vec::from_iter(listed.iter().map(|(path, _)| File::open(path)));
+    load::probe_file(state, &directory.base_path(manifest.base))?;
+    for ((path, is_last), file) in listed.into_iter().zip(opened) {
+        file.map_err(|error| error.to_string())
+            .and_then(|file| read_records(state, &file, &path, is_last, &mut replay::probe))
+            .map_err(|why| format!("cannot load {}: {why}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// The files of records of `manifest`, and for each whether no later one has records.
+fn files_of_records(directory: &Directory, manifest: Manifest) -> Vec<(PathBuf, bool)> {
+    let paths = Vec::from_iter(directory.paths(manifest).skip(1));
+    // A file is listed before it is used.
+    let is_unused = |path: &Path| path.metadata().is_ok_and(|found| found.len() <= format::HEAD.len() as u64);
+    let last = paths.iter().rposition(|path| !is_unused(path)).unwrap_or(0);
+    paths.into_iter().enumerate().map(|(at, path)| (path, at >= last)).collect()
+}
+
 /// Applies the records of a file, and cuts off a torn end if it `is_last`.
-fn read_records(state: &State, replay: &mut Replay, path: &Path, is_last: bool) -> Result<(), String> {
+fn replay_file(state: &State, replay: &mut Replay, path: &Path, is_last: bool) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let file = File::options().read(true).write(true).open(path).map_err(text)?;
-    let len = file.metadata().map_err(text)?.len();
-    let mut records = Records::open(BufReader::with_capacity(BUFFER_BYTES, &file), len)?;
+    if let Some(end) = read_records(state, &file, path, is_last, &mut |record| replay.record(record))? {
+        file.set_len(end).map_err(text)?;
+    }
+    // What a killed process has written may not be synced, and later records will rely on it.
+    file.sync_data().map_err(text)
+}
+
+/// Passes each record of `file` to `take`. Returns the offset of an end that is to be cut off.
+fn read_records(
+    state: &State,
+    file: &File,
+    path: &Path,
+    is_last: bool,
+    take: &mut dyn FnMut(&[u8]) -> Result<(), &'static str>,
+) -> Result<Option<u64>, String> {
+    let len = file.metadata().map_err(|error| error.to_string())?.len();
+    let mut records = Records::open(BufReader::with_capacity(BUFFER_BYTES, file), len)?;
     let mut progress = Progress::new(state, path, len);
     let (offset, damage) = loop {
         let offset = records.offset();
         match records.read() {
-            Ok(Some(record)) => replay.record(record).map_err(|why| format!("at offset {offset}: {why}"))?,
-            // What a killed process has written may not be synced, and later records will rely on it.
-            Ok(None) => return file.sync_data().map_err(text),
+            Ok(Some(record)) => take(record).map_err(|why| format!("at offset {offset}: {why}"))?,
+            Ok(None) => return Ok(None),
             Err(damage) => break (offset, damage),
         }
         progress.note(offset)?;
     };
-    may_cut(&state.config, path, &damage, offset..len, is_last)?;
-    file.set_len(offset).and_then(|()| file.sync_data()).map_err(text)
+    may_cut(&state.config, path, &damage, offset..len, is_last).map(|()| Some(offset))
 }
 
 /// Decides whether a file is loaded without the bytes at `rest`, which begin with `damage`, and warns if so.

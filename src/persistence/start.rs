@@ -3,8 +3,7 @@
 use super::load::{self, Source};
 use super::log::newest::{self, Newest};
 use super::log::{self, replay::Replay};
-use super::{aside, complete, origin, spare};
-use crate::cluster::consensus;
+use super::{aside, complete, kept, origin, spare};
 use crate::config::{Config, id};
 use crate::engine::replay::Replayer;
 use crate::state::State;
@@ -18,6 +17,8 @@ use std::time::Duration;
 
 /// How long after the start clients wait for a small file, instead of being told that it is being loaded.
 const SMALL_FILE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How often a check reads files that a running node keeps changing.
+const MAX_PROBES: usize = 5;
 
 /// The node's snapshot.
 pub(crate) fn path(config: &Config) -> PathBuf {
@@ -60,23 +61,44 @@ fn unsavable(config: &Config) -> Option<String> {
 }
 
 /// Checks what [`restore`] needs, short of loading the data: a node that runs may leave no memory for that. Returns lines of remarks.
-pub(crate) fn probe(state: &State) -> Result<String, String> {
-    let (config, path) = (&state.config, path(&state.config));
-    let is_logged = config.flag(id::APPENDONLY);
-    if is_logged {
+pub(crate) fn probe(state: &State, cluster: Option<u64>) -> Result<String, String> {
+    let config = &state.config;
+    if config.flag(id::APPENDONLY) {
         log::probe(config)?;
-        newest::choose(config, consensus::file_in(super::file::directory_of(&path)).exists())?;
     }
-    let has_log = newest::may_be_log(config) && log::size(config) > 0;
-    let has_snapshot = path.try_exists().unwrap_or(state.keeps_data());
-    if has_snapshot && !has_log {
-        load::probe(state, &path)?;
+    let remarks = unsavable(config).map_or(String::new(), |warning| format!("Warning: {warning}\n"));
+    // A running node may be within a write, or replace a file. Only damage gives the same error twice.
+    let mut failure = String::new();
+    for _ in 0..MAX_PROBES {
+        match probe_newest(state, cluster) {
+            Ok(false) => return Ok(remarks),
+            Ok(true) => {
+                return Ok(remarks
+                    + "The data in dir was read, but not loaded: it must also fit maxmemory and databases.\n");
+            }
+            // The remedy after the semicolon may name a size, which grows with the log.
+            Err(why) if why.split(';').next() == failure.split(';').next() => return Err(why),
+            Err(why) => failure = why,
+        }
     }
-    let mut remarks = unsavable(config).map_or(String::new(), |warning| format!("Warning: {warning}\n"));
-    if has_log || has_snapshot {
-        remarks += "The data in dir was not loaded: a start also needs it to be intact, and to fit into maxmemory.\n";
+    Err(format!("{failure}. The files keep changing while they are read: try again"))
+}
+
+/// Reads the files that [`load_newest`] would load. Returns whether there are any.
+fn probe_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
+    cluster.map_or(Ok(()), |cluster| kept::scan(state, cluster))?;
+    match newest::foresee(&state.config, cluster.is_some())? {
+        Newest::OwnLog => return log::probe_files(state).map(|()| true),
+        Newest::RedisLog if log::redis::probe(state)? => return Ok(true),
+        _ => {}
     }
-    Ok(remarks)
+    let path = path(&state.config);
+    if !path.try_exists().unwrap_or(state.keeps_data()) {
+        return Ok(false);
+    }
+    let files = state.snapshots.files.lock().all.clone();
+    let earlier = files.iter().map(|(kept, _)| kept).filter(|kept| **kept != path);
+    earlier.chain([&path]).try_for_each(|path| load::probe_file(state, path)).map(|()| true)
 }
 
 /// Loads the data of a node that is a member of `cluster`, or of none, and opens the log. If it cannot, the node fails.

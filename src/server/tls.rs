@@ -18,8 +18,8 @@ use crate::cluster::link;
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id, plain, to_bytes};
 use crate::error::Error;
-use crate::state::State;
 use crate::state::certificates::InUse;
+use crate::state::{State, unix_ms};
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::CertificateDer;
@@ -49,6 +49,11 @@ pub struct Tls {
 }
 
 impl Tls {
+    /// A line about each certificate that is not valid now.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        summary::warnings(&self.in_use, unix_ms() / 1000)
+    }
+
     /// Has new connections use this setup. `source` is that of the node's certificates.
     pub(crate) fn install(self, state: &State, listeners: &Listeners, source: &mut [u8; 32]) {
         *listeners.tls.write() = self.clients;

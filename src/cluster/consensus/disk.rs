@@ -16,7 +16,8 @@ use crate::cluster::metadata::{Member, NodeId, raw};
 use openraft::storage::LogFlushed;
 use openraft::{BasicNode, Entry, EntryPayload, LogId, SnapshotMeta, Vote};
 use parking_lot::Mutex;
-use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::backends::InMemoryBackend;
+use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
@@ -281,16 +282,7 @@ pub(super) fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
         }
         _ => return Ok(None),
     }
-    let read = || -> io::Result<Option<Owner>> {
-        let database = open_file(&path)?;
-        let transaction = database.begin_read().map_err(io::Error::other)?;
-        match transaction.open_table(KEPT) {
-            Ok(kept) => kept_owner(&kept),
-            Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
-            Err(error) => Err(io::Error::other(error)),
-        }
-    };
-    match guarded(read) {
+    match guarded(|| owner_in(&open_file(&path)?)) {
         Err(error) if error.kind() != io::ErrorKind::ResourceBusy && is_begun(&path) => {
             std::fs::remove_file(&path).map(|()| None)
         }
@@ -302,22 +294,61 @@ pub(super) fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
 /// The members that the file in `directory` knows of.
 pub(super) fn members(directory: &Path) -> Result<Vec<Member>, StoreError> {
     let path = file_in(directory);
-    let find = || -> io::Result<Vec<Member>> {
-        let database = open_file(&path)?;
-        let transaction = database.begin_read().map_err(io::Error::other)?;
-        let kept = transaction.open_table(KEPT).map_err(io::Error::other)?;
-        let contents = read(&kept, &transaction.open_table(LOG).map_err(io::Error::other)?)?;
-        let applied = contents.snapshot.as_ref().and_then(|stored| stored.meta.last_log_id);
-        let stored = contents.snapshot.map(|stored| decode_metadata(&stored.data)).transpose()?;
-        let mut metadata = stored.unwrap_or_default();
-        for entry in contents.log.into_values().filter(|entry| Some(entry.log_id) > applied) {
-            if let EntryPayload::Normal(proposal) = entry.payload {
-                metadata.apply(proposal.change);
-            }
+    guarded(|| members_in(&open_file(&path)?)).map_err(|error| StoreError::at(&path, &error))
+}
+
+fn members_in(database: &Database) -> io::Result<Vec<Member>> {
+    let transaction = database.begin_read().map_err(io::Error::other)?;
+    let kept = transaction.open_table(KEPT).map_err(io::Error::other)?;
+    let contents = read(&kept, &transaction.open_table(LOG).map_err(io::Error::other)?)?;
+    let applied = contents.snapshot.as_ref().and_then(|stored| stored.meta.last_log_id);
+    let stored = contents.snapshot.map(|stored| decode_metadata(&stored.data)).transpose()?;
+    let mut metadata = stored.unwrap_or_default();
+    for entry in contents.log.into_values().filter(|entry| Some(entry.log_id) > applied) {
+        if let EntryPayload::Normal(proposal) = entry.payload {
+            metadata.apply(proposal.change);
         }
-        Ok(metadata.members.values().cloned().collect())
-    };
-    guarded(find).map_err(|error| StoreError::at(&path, &error))
+    }
+    Ok(metadata.members.values().cloned().collect())
+}
+
+fn owner_in(database: &Database) -> io::Result<Option<Owner>> {
+    let transaction = database.begin_read().map_err(io::Error::other)?;
+    match transaction.open_table(KEPT) {
+        Ok(kept) => kept_owner(&kept),
+        Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
+        Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+/// Reads the file at `path` as a start would, and returns its owner's cluster. This works on a copy in memory: opening a
+/// database writes to it, and a running node has locked it.
+pub(crate) fn probe(path: &Path) -> io::Result<Option<u64>> {
+    if is_begun(path) {
+        return Ok(None);
+    }
+    let (bytes, copy) = (read_between_writes(path)?, InMemoryBackend::new());
+    copy.set_len(bytes.len() as u64)?;
+    copy.write(0, &bytes)?;
+    guarded(|| {
+        let database = builder().create_with_backend(copy).map_err(io::Error::other)?;
+        let Some(owner) = owner_in(&database)?.filter(|owner| owner.cluster != 0) else { return Ok(None) };
+        members_in(&database)?;
+        start(Box::new(|| Ok(database)), owner).map(|_| Some(owner.cluster))
+    })
+}
+
+/// The bytes of a file, once two reads agree. A read that overlaps with writes may look like damage.
+fn read_between_writes(path: &Path) -> io::Result<Vec<u8>> {
+    const MAX_READS: usize = 100;
+    let mut bytes = std::fs::read(path)?;
+    for _ in 0..MAX_READS {
+        let before = std::mem::replace(&mut bytes, std::fs::read(path)?);
+        if before == bytes {
+            return Ok(bytes);
+        }
+    }
+    Err(io::Error::other("it keeps changing: try again"))
 }
 
 /// Whether a file is still empty because its node was killed while creating it: the database writes the first

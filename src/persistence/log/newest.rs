@@ -46,6 +46,15 @@ pub(in crate::persistence) fn may_be_log(config: &Config) -> bool {
 
 /// Chooses for a node that `is_member` of a cluster or not. It is an error if only the operator can.
 pub(in crate::persistence) fn choose(config: &Config, is_member: bool) -> Result<Newest, String> {
+    decide(config, is_member, |directory| directory.lock().is_ok())
+}
+
+/// What [`choose`] will say once the running node has stopped. This takes no lock.
+pub(in crate::persistence) fn foresee(config: &Config, is_member: bool) -> Result<Newest, String> {
+    decide(config, is_member, |_| true)
+}
+
+fn decide(config: &Config, is_member: bool, is_free: fn(&Directory) -> bool) -> Result<Newest, String> {
     let (directory, path) = (Directory::of(config), start::path(config));
     let (is_logged, snapshot) = (config.flag(id::APPENDONLY), path.display());
     let failed =
@@ -69,7 +78,7 @@ pub(in crate::persistence) fn choose(config: &Config, is_member: bool) -> Result
             return Ok(Newest::Snapshot);
         }
         // Another node may share the directory, and be writing the log.
-        Standing::Ahead if !is_logged && directory.lock().is_ok() => {
+        Standing::Ahead if !is_logged && is_free(&directory) => {
             tracing::warn!(
                 "appendonly is no, but the append-only log in {directory} is loaded, as {snapshot} lacks its latest \
                  changes or is missing. To start without the log, move that directory away"

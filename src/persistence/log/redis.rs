@@ -41,19 +41,32 @@ pub(super) fn plain_path(config: &Config) -> PathBuf {
     Path::new(&*config.text(id::DIR)).join(&*config.text(id::APPENDFILENAME))
 }
 
-/// Loads the log of Redis, if there is one.
-pub(in crate::persistence) fn load(state: &State) -> Result<bool, String> {
-    let directory = Directory::of(&state.config);
+/// The files of the log of Redis, in the order in which they are loaded.
+fn paths(config: &Config) -> Result<Vec<PathBuf>, String> {
+    let directory = Directory::of(config);
     let manifest = directory.path.join(format!("{}.manifest", directory.name));
     let failed = |why| format!("cannot load {}: {why}", manifest.display());
-    let paths: Vec<PathBuf> = match std::fs::read(&manifest) {
-        Ok(text) => listed(&text).map_err(failed)?.iter().map(|name| directory.path.join(name)).collect(),
+    match std::fs::read(&manifest) {
+        Ok(text) => Ok(listed(&text).map_err(failed)?.iter().map(|name| directory.path.join(name)).collect()),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            Some(plain_path(&state.config)).filter(|path| path.exists()).into_iter().collect()
+            Ok(Some(plain_path(config)).filter(|path| path.exists()).into_iter().collect())
         }
-        Err(error) => return Err(failed(error.to_string())),
-    };
-    let mut runner = Runner::new(state);
+        Err(error) => Err(failed(error.to_string())),
+    }
+}
+
+/// Reads the log of Redis, if there is one, but runs none of its commands.
+pub(in crate::persistence) fn probe(state: &State) -> Result<bool, String> {
+    let (paths, mut runner) = (paths(&state.config)?, Runner { is_dry: true, ..Runner::new(state) });
+    for (at, path) in paths.iter().enumerate() {
+        runner.load(path, at + 1 == paths.len())?;
+    }
+    Ok(!paths.is_empty())
+}
+
+/// Loads the log of Redis, if there is one.
+pub(in crate::persistence) fn load(state: &State) -> Result<bool, String> {
+    let (paths, mut runner) = (paths(&state.config)?, Runner::new(state));
     for (at, path) in paths.iter().enumerate() {
         runner.load(path, at + 1 == paths.len())?;
         must_fit(state).map_err(|why| format!("cannot load {}: {why}", path.display()))?;
@@ -160,6 +173,8 @@ struct Runner<'s> {
     failures: u64,
     /// What was last said about search, so that a run of like commands takes one line.
     last_warning: String,
+    /// Whether the files are only read.
+    is_dry: bool,
 }
 
 impl<'s> Runner<'s> {
@@ -172,6 +187,7 @@ impl<'s> Runner<'s> {
             out: Output::new(Proto::Resp2),
             failures: 0,
             last_warning: String::new(),
+            is_dry: false,
         }
     }
 
@@ -182,7 +198,10 @@ impl<'s> Runner<'s> {
         let (bytes, file) = opened.map_err(|error| failed(&error))?;
         let mut input = BufReader::with_capacity(BUFFER_BYTES, file);
         let start = input.fill_buf().map_err(|error| failed(&error))?;
-        if start.starts_with(b"REDIS") || start.starts_with(b"VALKEY") {
+        let has_snapshot = start.starts_with(b"REDIS") || start.starts_with(b"VALKEY");
+        if has_snapshot && self.is_dry {
+            load::probe(self.state, &mut input).map_err(|why| failed(&why))?;
+        } else if has_snapshot {
             let source = Source { name, bytes, keeps_expired: true, replaces: false, ..Source::default() };
             load::read(self.state, &mut input, source, &mut |_, _| Ok(()))?;
         }
@@ -213,6 +232,7 @@ impl<'s> Runner<'s> {
             match &command.as_args()[0] {
                 name if parse::is(name, "multi") => multi = Some(offset),
                 name if parse::is(name, "exec") => multi = None,
+                _ if self.is_dry => {}
                 _ => queued.push((offset, command)),
             }
             if multi.is_none() {

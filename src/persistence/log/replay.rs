@@ -23,6 +23,15 @@ use std::collections::BTreeMap;
 const SENSELESS: &str =
     "a record cannot be applied: it is of a later version of Shoal, or `databases` was higher";
 
+/// Checks that this version knows the `items` of a record.
+pub(super) fn probe(items: &[u8]) -> Result<(), &'static str> {
+    let mut reader = Reader(items);
+    while !reader.0.is_empty() {
+        Item::read(&mut reader).ok_or(SENSELESS)?;
+    }
+    Ok(())
+}
+
 /// The loading of a node's copies.
 pub(crate) struct Replay<'s> {
     state: &'s State,

@@ -12,6 +12,10 @@ use crate::tls::{ServerStream, TlsConnector};
 pub(crate) struct Tls;
 
 impl Tls {
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     pub(crate) fn install(self, _: &State, _: &Listeners, _: &mut [u8; 32]) {}
 }
 

@@ -173,6 +173,17 @@ fn a_certificate_is_logged_when_it_expires() {
     authority.sign_with("node", |params| params.not_after = SystemTime::now().into());
     assert_eq!(ask(&node, &format!("CONFIG SET tls-cert-file {}", authority.path("node.crt"))), "+OK");
     eventually("it is logged", || log(&node).contains("the certificate of tls-cert-file has expired"));
+    let mut check = crate::harness::command();
+    check.args(["--check-config", "--memcached-port", "0", "--tls-cluster", "yes"]);
+    check.args([
+        "--port",
+        &node.resp_addr().port().to_string(),
+        "--cluster-port",
+        &free_port().unwrap().to_string(),
+    ]);
+    check.args("--tls-cert-file node.crt --tls-key-file node.key --tls-ca-cert-file node.crt".split(' '));
+    let checked = check.current_dir(&*authority.dir).output().unwrap();
+    assert!(String::from_utf8_lossy(&checked.stdout).contains("tls-cert-file has expired"), "{checked:?}");
 }
 
 #[test]
