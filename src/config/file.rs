@@ -58,7 +58,7 @@ fn load_lines(
     place: impl Fn(usize) -> Place,
 ) -> Result<(), Error> {
     let text = encoding::plain(text);
-    config.damage = config.damage.with(&text);
+    config.damage.note(&text);
     for (number, line) in text.split(|&b| b == b'\n').enumerate() {
         let line = line.trim_ascii();
         if line.is_empty() || line[0] == b'#' {

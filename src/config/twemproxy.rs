@@ -63,7 +63,9 @@ pub(super) fn is_its_file(path: &Path) -> bool {
 pub(super) fn load(config: &mut Config, paths: &[PathBuf]) -> Result<(), Error> {
     let mut pools = Vec::new();
     for path in paths {
-        let parsed = parse(&read(path)?, &mut config.ignored);
+        let text = read(path)?;
+        config.damage.note_pools(text.as_bytes());
+        let parsed = parse(&text, &mut config.ignored);
         pools.extend(parsed.map_err(|(line, why)| {
             Error::Conflict(format!("{}: {why}", Place::File { path: path.clone(), line }))
         })?);

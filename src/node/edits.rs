@@ -173,7 +173,7 @@ async fn attempt(worker: &Rc<Worker>, host: &Host, pending: &mut Pending, retrie
     });
     let edits = Vec::from_iter(open.map(|(item, _)| item.clone()));
     let applier = Applier { worker, host, wanted: &wanted, present: &present };
-    let held = applier.with_dependents(&edits, files.held(&edits, &wanted.values, &present));
+    let held = applier.with_dependents(&edits, files.held(&edits, pending, &wanted.values, &present));
     let free = Vec::from_iter(edits.iter().filter(|item| !held.contains(item)).cloned());
     if !retries && free.iter().all(|item| pending[item].why.is_failure()) {
         return;
@@ -189,6 +189,11 @@ async fn attempt(worker: &Rc<Worker>, host: &Host, pending: &mut Pending, retrie
         };
         if earlier.why != why || why == Reason::Unanswered {
             tracing::warn!("{item} {how} this node's files, but that is not in effect yet: {}", why.text());
+            if why == Reason::Held && files.may_be_cut(&item) {
+                tracing::warn!(
+                    "a file may end within {item}: if its last line is complete, end it with a newline"
+                );
+            }
         }
         pending.insert(item, Refusal { why, ..earlier });
     }

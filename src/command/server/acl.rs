@@ -134,7 +134,7 @@ pub fn catalogue() -> Catalogue {
 /// Creates the users defined in the configuration or in the ACL file. Called when a node starts.
 pub fn load_users(state: &State) -> Result<(), Error> {
     let lines = state.config.users();
-    state.declared.update(|declared| declared.damage = state.config.damage);
+    state.declared.update(|declared| declared.damage = state.config.damage.clone());
     if let Some(path) = acl_file::path(&state.config) {
         if !lines.is_empty() {
             let text =
@@ -143,7 +143,7 @@ pub fn load_users(state: &State) -> Result<(), Error> {
         }
         let text = acl_file::read(&path).map_err(|source| Error::Read { path, source })?;
         let users = parse_file(state, &text).map_err(Error::Conflict)?;
-        state.declared.update(|declared| declared.damage = declared.damage.with(&text));
+        state.declared.update(|declared| declared.damage.note(&text));
         state.acl.replace(users, all_channels(state));
         return Ok(());
     }

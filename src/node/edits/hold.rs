@@ -3,10 +3,15 @@
 //! A line that is gone may have been lost: a template has failed, a disk was full, a volume is missing. One node cannot tell, so a
 //! removal waits until no member has the line. Meanwhile that node changes no value that another member has either, as its file
 //! may end in the middle of that value, or have lost a line that overrode it. Damage adds no lines, so new ones need not wait.
+//!
+//! A last line without a newline may be cut, or just saved that way. Half a password looks like a new one, so a change in such a
+//! line waits for the others too.
 
+use super::Pending;
 use crate::cluster::declared::{Item, Reason, Record, Values};
 use crate::cluster::metadata::Metadata;
-use crate::config::damage::Damage;
+use crate::config::damage::{Damage, OpenLine};
+use crate::config::id;
 use crate::state::State;
 use crate::state::acl::DEFAULT;
 use std::collections::BTreeMap;
@@ -40,16 +45,48 @@ impl Comparison {
     }
 
     /// Those of the `edits` that have to wait.
-    pub(super) fn held<'a>(&self, edits: &'a [Item], wanted: &Values, present: &Values) -> Vec<&'a Item> {
-        // Rules are printed in another order than they are written, but the commands usually come last in both.
-        let looks_cut = |item: &Item| {
-            let values = wanted.get(item).zip(present.get(item)).filter(|_| self.damage.ends_within_line);
-            values.is_some_and(|(new, old)| old.starts_with(new) || new.ends_with(b" -@all"))
+    pub(super) fn held<'a>(
+        &self,
+        edits: &'a [Item],
+        pending: &Pending,
+        wanted: &Values,
+        present: &Values,
+    ) -> Vec<&'a Item> {
+        // Nobody can confirm a line that only this node has, so that waits only if its value has visibly lost its end.
+        let is_lone_cut = |item: &Item| {
+            let is_shortened = |(new, old): (&Vec<u8>, &Vec<u8>)| {
+                // A user's commands usually come last in its line.
+                old.starts_with(new) || new.ends_with(b" -@all") && !old.ends_with(b" -@all")
+            };
+            self.may_be_cut(item)
+                && self.is_lone(item)
+                && pending[item].former.is_some()
+                && wanted.get(item).zip(present.get(item)).is_some_and(is_shortened)
         };
+        let has_lone_cut = edits.iter().any(is_lone_cut);
         let of_files = edits.iter().filter(|item| !(self.has_program && matches!(item, Item::Cache { .. })));
-        let unconfirmed = Vec::from_iter(of_files.filter(|item| self.is_unconfirmed(item)));
-        let is_suspect = unconfirmed.iter().any(|item| self.is_gone(item) || looks_cut(item));
+        let unconfirmed = Vec::from_iter(
+            of_files.filter(|item| self.is_unconfirmed(item) || has_lone_cut && self.is_lone(item)),
+        );
+        let is_suspect = unconfirmed.iter().any(|item| self.is_gone(item) || self.may_be_cut(item));
         if is_suspect { unconfirmed } else { Vec::new() }
+    }
+
+    /// Whether a file may end within the value of `item`.
+    pub(super) fn may_be_cut(&self, item: &Item) -> bool {
+        self.damage.open_lines.iter().any(|line| match (line, item) {
+            (OpenLine::Anything, _) => true,
+            (OpenLine::User(open), Item::User(name)) => open == name,
+            (OpenLine::Cache(open), Item::Cache { name, .. }) => open == name,
+            (OpenLine::Directive(open), Item::Directive(name)) => open.name() == name,
+            (OpenLine::Directive(open), Item::Password) => *open == id::REQUIREPASS,
+            _ => false,
+        })
+    }
+
+    /// Whether there are other members, and none has `item` in its files.
+    fn is_lone(&self, item: &Item) -> bool {
+        !self.others.is_empty() && self.records().all(|theirs| !theirs.fingerprints.contains_key(item))
     }
 
     /// Whether this node's files lack `item`. A `user default` line takes the place of `requirepass`.

@@ -50,3 +50,55 @@ fn an_empty_file_removes_nothing_that_no_other_file_has() {
     assert_eq!([site.ask(1, "ACL DELUSER app"), site.ask(1, "CACHE DROP s")], [":1", "+OK"]);
     site.all_say("INFO cluster", "cluster_files_disagree:0");
 }
+
+/// These cuts passed for edits, as the printed values were no prefixes of the old ones.
+#[test]
+fn a_value_that_may_be_cut_waits_and_files_without_a_final_newline_work() {
+    let lines = [
+        ("requirepass long-word", "-word", "requirepass"),
+        ("user app on ~* +@all >long-word", "-word", "user app"),
+        ("cache s db=1 maxmemory=1024mb", "24mb", "maxmemory of cache s"),
+        ("proto-max-bulk-len 100mb", "b", "proto-max-bulk-len"),
+    ];
+    let ending_with = |last: &str| {
+        let others = Vec::from_iter(lines.iter().map(|(line, ..)| *line).filter(|line| *line != last));
+        format!("{ADMIN}lfu-log-factor 77\n{}\n{last}", others.join("\n"))
+    };
+    let mut site = Site::start(&["--cluster-secret", "s"], &[("shoal.conf", &ending_with(lines[0].0))]);
+    let before = ["CONFIG GET cache proto-max-bulk-len", "ACL LIST"].map(|line| (line, site.ask(0, line)));
+    for (line, lost, item) in lines {
+        site.write(2, "shoal.conf", ending_with(line).strip_suffix(lost).unwrap());
+        site.restart(2);
+        site.all_say("CLUSTER STATUS", &format!("in effect: {item}: it is held"));
+        before.iter().for_each(|(line, reply)| site.all_say(line, reply));
+    }
+    assert!(site.logs().contains("a file may end within requirepass"));
+
+    // Earlier lines count at once, and so does a last one that cannot go on.
+    let edited = |last| ending_with(last).replace("77", "7").replace("1024mb", "10mb");
+    site.write(2, "shoal.conf", &edited(lines[2].0));
+    site.restart(2);
+    site.all_say("CONFIG GET cache", "maxmemory=10mb");
+    site.all_say("CONFIG GET lfu-log-factor", "\"7\"");
+    site.write_all("shoal.conf", &(edited(lines[0].0) + "s"));
+    (0..3).for_each(|at| site.restart(at));
+    site.all_say("AUTH long-words", "OK");
+    site.all_say("INFO cluster", "cluster_files_disagree:0");
+}
+
+#[test]
+fn a_shortened_value_that_no_other_file_has_waits_for_its_newline() {
+    let mut site = Site { seats: Vec::new(), flags: &[] };
+    for file in ["lfu-log-factor 77\nuser app on >word\n", "", ""] {
+        site.add(&[("shoal.conf", file)]);
+    }
+    site.await_named("user app", &[1, 2]);
+    site.write(0, "shoal.conf", "lfu-log-factor 7");
+    site.restart(0);
+    site.all_say("CLUSTER STATUS", "user app, lfu-log-factor: it is held");
+    site.all_say("CONFIG GET lfu-log-factor", "77");
+    site.all_say("AUTH app word", "OK");
+    site.write(0, "shoal.conf", "lfu-log-factor 7\n");
+    site.restart(0);
+    site.all_say("CONFIG GET lfu-log-factor", "\"7\"");
+}

@@ -70,6 +70,8 @@ fn file(values: &Values, rng: &mut fastrand::Rng) -> String {
     // Order, comments and line ends are no edits.
     let mut lines = Vec::from_iter(lines.chain([format!("# {}", rng.u32(..))]));
     rng.shuffle(&mut lines);
+    // A change in a last line without an end would wait for the other nodes.
+    lines.push(String::new());
     format!("cache c db=1\n{}", lines.join(if rng.bool() { "\n" } else { "\r\n" }))
 }
 
