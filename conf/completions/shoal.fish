@@ -228,5 +228,6 @@ complete -c shoal -n $node -l repl-backlog-size -r
 complete -c shoal -n $node -l repl-backlog-ttl -r
 complete -c shoal -n $node -l repl-dialect -x -a 'common redis valkey'
 complete -c shoal -n $node -l repl-modules -x -a 'auto yes no'
+complete -c shoal -n $node -l replica-full-sync-buffer-limit -r
 complete -c shoal -n $node -l propagation-error-behavior -x -a 'ignore panic panic-on-replicas'
 # end of generated

@@ -229,6 +229,7 @@ _shoal_words() {
             --repl-backlog-ttl
             --repl-dialect
             --repl-modules
+            --replica-full-sync-buffer-limit
             --propagation-error-behavior
         ) ;;
     esac

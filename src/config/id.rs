@@ -194,6 +194,7 @@ pub(crate) const BF_INITIAL_SIZE: Id = Id::of("bf-initial-size");
 pub(crate) const BF_EXPANSION_FACTOR: Id = Id::of("bf-expansion-factor");
 pub(crate) const REPL_PING_REPLICA_PERIOD: Id = Id::of("repl-ping-replica-period");
 pub(crate) const REPLICA_ANNOUNCE_IP: Id = Id::of("replica-announce-ip");
+pub(crate) const REPLICA_FULL_SYNC_BUFFER_LIMIT: Id = Id::of("replica-full-sync-buffer-limit");
 pub(crate) const REPLICA_ANNOUNCE_PORT: Id = Id::of("replica-announce-port");
 pub(crate) const REPLICA_IGNORE_MAXMEMORY: Id = Id::of("replica-ignore-maxmemory");
 pub(crate) const REPLICA_SERVE_STALE_DATA: Id = Id::of("replica-serve-stale-data");

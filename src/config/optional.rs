@@ -22,9 +22,15 @@ const UNENFORCED: [(Id, &str); 2] = [
     ),
 ];
 
+/// The size of a link's queue, at which senders wait. That meets any higher `cluster-link-sendbuf-limit`.
+pub(crate) const LINK_QUEUE_BYTES: usize = 4 << 20;
+const BELOW_LINK_QUEUE: &str =
+    "a link between nodes queues 4mb before its senders wait: set at least that, or 0";
+
 /// Whether [`check`] has given this `reason`, to which a list of the valid values would add nothing.
 pub(super) fn is_reason(reason: &str) -> bool {
-    [NO_TLS, NO_ADMIN].contains(&reason) || UNENFORCED.iter().any(|(_, known)| *known == reason)
+    [NO_TLS, NO_ADMIN, BELOW_LINK_QUEUE].contains(&reason)
+        || UNENFORCED.iter().any(|(_, known)| *known == reason)
 }
 
 /// Refuses any `value` but the default for a directive whose feature is missing.
@@ -35,6 +41,9 @@ pub(super) fn check(directive: Id, value: &Value) -> Result<(), &'static str> {
     let reason = match directive.name() {
         name if !HAS_TLS && (name.starts_with("tls-") || directive == id::MEMCACHED_TLS_PORT) => NO_TLS,
         name if !HAS_ADMIN && name.starts_with("admin-") => NO_ADMIN,
+        "cluster-link-sendbuf-limit" if matches!(value, Value::Number(bytes) if *bytes < LINK_QUEUE_BYTES as i64) => {
+            BELOW_LINK_QUEUE
+        }
         _ if let Some((_, reason)) = UNENFORCED.into_iter().find(|(id, _)| *id == directive) => reason,
         _ => return Ok(()),
     };

@@ -1,7 +1,7 @@
 //! The replication link to a primary of the source: the handshake, PSYNC, and acknowledgements.
 //!
-//! The link only fills spools, and never waits for Shoal: a primary drops a replica that does not read. It acknowledges
-//! what the nodes have, so WAIT at the source covers them.
+//! The link only fills spools, and waits for Shoal only at `replica-full-sync-buffer-limit`: a primary drops a replica that
+//! does not read. It acknowledges what the nodes have, so WAIT at the source covers them.
 
 use super::lineage::{self, Primary};
 use super::session::{Break, End, Method, RETRY_DELAY, Session};
@@ -113,13 +113,19 @@ async fn receive(session: &Rc<Session>, shard: &Shard, address: &Address) -> Res
             sent.map_err(|_| Break::Link("the source reads nothing".into()))??;
         }
         acknowledged = offset;
+        let limit = session.state.config.size(id::REPLICA_FULL_SYNC_BUFFER_LIMIT) as u64;
+        let is_full = shard.feed().has_buffered(limit);
         tokio::select! {
-            filled = client.fill() => {
+            filled = client.fill(), if !is_full => {
                 filled?;
                 shard.change(|feed| feed.heard = Some(Instant::now()));
             }
-            () = shard.until(|feed| due(feed) != acknowledged) => {}
+            () = shard.until(|feed| due(feed) != acknowledged || feed.has_buffered(limit) != is_full) => {}
             _ = ticks.tick() => acknowledged = None,
+        }
+        if is_full {
+            // A source that is not read must not count as silent.
+            shard.change(|feed| feed.heard = Some(Instant::now()));
         }
         if shard.feed().silence(began) > session.timeout() {
             return Err(Break::Link(format!(

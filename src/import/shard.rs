@@ -96,6 +96,16 @@ impl Feed {
         self.link = Phase::Following;
     }
 
+    /// Whether `limit` bytes of the stream wait for the snapshot to be loaded. 0 is no limit.
+    pub(super) fn has_buffered(&self, limit: u64) -> bool {
+        // A cut-over waits only so long for the last writes, and must not leave them at the source.
+        limit > 0
+            && self.fate == Fate::Follow
+            && self.link == Phase::Following
+            && self.applied.is_none()
+            && self.stream.len() >= limit
+    }
+
     /// How long the source has been silent, at most since `began`.
     pub(super) fn silence(&self, began: Instant) -> Duration {
         if self.is_checking {

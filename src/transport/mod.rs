@@ -11,6 +11,7 @@ pub(crate) mod renewal;
 use crate::cluster::link::{Connection, Identity, Limits, Link, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
+use crate::config::optional::LINK_QUEUE_BYTES;
 use crate::state::State;
 use crate::state::cluster::protection::OpenLink;
 use attempts::{Attempts, time_for_attempts};
@@ -92,7 +93,7 @@ impl Purpose {
             // They are never told.
             (Purpose::Data, _) => Duration::MAX,
         };
-        Limits { silence: silence.max(2 * state.cluster.lease_time()), ..usual }
+        Limits { queue: LINK_QUEUE_BYTES, silence: silence.max(2 * state.cluster.lease_time()), ..usual }
     }
 }
 

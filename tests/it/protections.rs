@@ -227,3 +227,41 @@ fn no_script_reads_stale_data_in_a_cluster() {
     cluster.await_that("the link is down", || ask(node, "GET k").starts_with("-MASTERDOWN"));
     assert!(ask(node, script).starts_with("-MASTERDOWN"));
 }
+
+#[test]
+fn a_limit_below_the_queue_of_a_link_is_refused() {
+    let node = harness::node(&["--cluster-link-sendbuf-limit", "1gb"]);
+    for (limit, reply) in [("4mb", "+OK"), ("0", "+OK"), ("1mb", "queues 4mb")] {
+        assert!(
+            ask(&node, &format!("CONFIG SET cluster-link-sendbuf-limit {limit}")).contains(reply),
+            "{limit}"
+        );
+    }
+}
+
+#[test]
+fn writes_beyond_the_buffer_of_a_full_sync_wait_at_the_source() {
+    let Ok(source) = Server::redis(&["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes"])
+    else {
+        return missing("redis-server");
+    };
+    assert_eq!(ask(&source, "DEBUG POPULATE 200000"), "+OK");
+    let (node, patience) =
+        (harness::node(&["--replica-full-sync-buffer-limit", "100kb"]), Duration::from_secs(120));
+    ask(&node, &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port()));
+    eventually_within(patience, "the snapshot is cut", || {
+        ask(&source, "INFO stats").contains("total_forks:1")
+    });
+    for nth in 0..8 {
+        assert_eq!(ask(&source, &format!("SET later{nth} {}", "v".repeat(1 << 20))), "+OK");
+    }
+    eventually_within(patience, "it has loaded", || {
+        let info = ask(&node, "INFO replication");
+        if let Some((_, rest)) = info.split_once("state=loading,received=") {
+            assert!(rest.split(',').next().unwrap().parse::<u64>().unwrap() < 2 << 20, "{info}");
+        }
+        info.contains("state=following")
+    });
+    eventually_within(patience, "it has all", || ask(&node, "DBSIZE") == ":200008");
+    assert!(ask(&node, "INFO replication").contains("shoal_import_full_syncs:1"));
+}

@@ -378,9 +378,8 @@ pub(super) const REPLICATION: Group = Group {
             "replica-full-sync-buffer-limit",
             BYTES,
             "0",
-            "Bytes of writes a copy buffers during a full sync.",
-        )
-        .inert(),
+            "Bytes of a source's writes that an import buffers while it loads the snapshot; 0 sets no limit.",
+        ),
         row("repl-rdb-channel", BOOL, "yes", "Send a snapshot on a link of its own.").hidden().inert(),
         row("dual-channel-replication-enabled", BOOL, "no", "Send snapshot and writes side by side.").inert(),
         row(
