@@ -132,6 +132,9 @@ impl Dialer {
         match client.log_in(login).await {
             // Sentinels get their password one after the other.
             Err(ClientError::Refused(_)) if is_open => Ok(()),
+            Err(ClientError::Refused(text)) => {
+                Err(ClientError::Refused([&text[..], b" (check upstream-sentinel-auth)"].concat()))
+            }
             outcome => outcome,
         }
     }

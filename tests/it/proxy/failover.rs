@@ -243,6 +243,8 @@ fn sentinels_have_a_login_of_their_own_and_their_replicas_are_read() {
     let node = proxy(&listed, &["--upstream-timeout", "300", "--upstream-read-replicas", "yes"]);
     let mut client = node.connect();
     eventually("it says so", || ask(&mut client, "GET k").contains("set upstream-sentinel-auth"));
+    ask(&mut client, "CONFIG SET upstream-sentinel-auth wrong");
+    eventually("it names the login", || ask(&mut client, "GET k").contains("check upstream-sentinel-auth"));
     ask(&mut client, "CONFIG SET upstream-sentinel-auth 'watcher hush' upstream-timeout 60000");
     assert_eq!(ask(&mut client, "SET k v"), "+OK");
     await_replica_read(&mut client, "k", &all[1]);
@@ -260,4 +262,30 @@ fn sentinels_have_a_login_of_their_own_and_their_replicas_are_read() {
     assert_eq!(ask(&mut client, "SAVE"), "+OK");
     let saved = std::fs::read(node.dir().join("dump.rdb")).unwrap();
     assert!(!format!("{} {}", saved.escape_ascii(), ask(&mut client, "CACHE LIST")).contains("hush"));
+}
+
+/// A primary that was too busy to tell its role was taken for demoted, and all connections to it were replaced.
+#[test]
+fn a_primary_that_stalls_keeps_its_idle_connections() {
+    let Some(all) = servers("redis-server", 1, &[]) else { return };
+    let dir = TempDir::new().unwrap();
+    let sentinels = [sentinel(&dir, &all[0], "")];
+    let node = proxy(
+        &upstream("redis-sentinel main", &sentinels),
+        &["--upstream-timeout", "2000", "--workers", "1"],
+    );
+    // The role is asked for in RESP2, so on another connection than this client's.
+    let mut client = Client::connect_resp(node.resp_addr(), 3).unwrap();
+    let mut connection = || {
+        eventually("it is read", || ask(&mut client, "STRLEN k") == ":0");
+        let list = text(&all[0].connect().line("CLIENT LIST").unwrap());
+        list.lines().rfind(|line| line.contains("cmd=strlen")).unwrap().split(' ').next().map(String::from)
+    };
+    let before = connection();
+    let is_failing = || ask(&mut node.connect(), "INFO upstream").contains("failing");
+    signal(&all[0], "STOP");
+    eventually_within(Duration::from_secs(60), "the question fails", is_failing);
+    signal(&all[0], "CONT");
+    eventually("it is well", || !is_failing());
+    assert_eq!(connection(), before);
 }

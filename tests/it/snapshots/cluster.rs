@@ -133,3 +133,29 @@ fn a_node_that_joins_keeps_its_snapshot_aside() {
     assert_ne!(std::fs::read(dir.join("dump.rdb")).unwrap(), backup);
     assert_eq!(std::fs::read(dir.join("dump.rdb.before-joining")).unwrap(), backup);
 }
+
+/// While a slow client read one node's large value, the other nodes were asked nothing, and gave up after 90 seconds.
+#[test]
+fn the_other_nodes_wait_while_a_large_value_is_read_slowly() {
+    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--rdbcompression", "no"]);
+    let elements = format!(" {}", "e".repeat(10_000)).repeat(100);
+    for node in &cluster.nodes {
+        let (mut client, line) = (node.connect(), format!("RPUSH {}{elements}", key_at(node, "large")));
+        (0..32).for_each(|_| assert!(says(&mut client, &line).starts_with(':')));
+    }
+    let mut stream = BufReader::new(crate::harness::raw(cluster.nodes[0].resp_addr()));
+    let mut line = String::new();
+    for request in ["REPLCONF capa eof\r\n", "REPLCONF rdb-only 1\r\n", "SYNC\r\n"] {
+        stream.get_mut().write_all(request.as_bytes()).expect("it is sent");
+        line.clear();
+        stream.read_line(&mut line).expect("a reply");
+    }
+    let mark = line.trim_end().strip_prefix("$EOF:").expect("a mark");
+    let mut bytes = vec![0; 150_000];
+    for _ in 0..100 {
+        stream.read_exact(&mut bytes).expect("a part");
+        std::thread::sleep(std::time::Duration::from_secs(1));
+    }
+    stream.read_to_end(&mut bytes).expect("the rest");
+    assert!(bytes.ends_with(mark.as_bytes()), "{}", cluster.logs());
+}
