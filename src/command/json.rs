@@ -69,6 +69,7 @@ impl From<PathError> for CmdError {
             PathError::Syntax { .. } => CmdError::with(error.to_string()),
             PathError::NotUtf8 => NOT_UTF8,
             PathError::NoMemory(_) => TAKES_TOO_MUCH,
+            PathError::TooCostly => crate::engine::error::PATH_TOO_COSTLY,
             _ => CmdError::with(format!("ERR {error}")),
         }
     }

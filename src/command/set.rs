@@ -267,6 +267,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         3 => Some(parse::non_negative(&args[2])?),
         _ => return Err(error::SYNTAX),
     };
+    let delivery = reply::Delivery::of(cx);
     let grants = cx.keys.grants();
     let Some(set) = cx.keys.update_as::<Set>(key)? else {
         if count.is_some() {
@@ -292,6 +293,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         Some(count) if count >= set.len() => {
             reply_all(cx.out, set);
+            delivery.check(cx.out)?;
             true
         }
         Some(count) => {

@@ -57,9 +57,9 @@ impl CmdError {
         self.of_script
     }
 
-    /// Whether a command has done nothing for lack of memory. Another node may have enough, and get another result.
-    pub(crate) fn is_lack_of_memory(&self) -> bool {
-        *self == TAKES_TOO_MUCH || *self == NO_ROOM
+    /// Whether a command has done nothing because of its cost. A replay is never refused, and would get another result.
+    pub(crate) fn is_for_cost(&self) -> bool {
+        *self == TAKES_TOO_MUCH || *self == NO_ROOM || *self == PATH_TOO_COSTLY
     }
 
     /// The text, beginning with the code.
@@ -155,6 +155,9 @@ pub(crate) const REPLY_TOO_LARGE: CmdError =
 /// A command, or the transaction before it, takes more memory than a request may.
 pub(crate) const TAKES_TOO_MUCH: CmdError =
     CmdError::new("OOM the command was not run, as it needs more memory than a request may take");
+/// The JSON paths of a request exceed their budget.
+pub(crate) const PATH_TOO_COSTLY: CmdError =
+    CmdError::new("ERR the path visits the values of the document too many times");
 /// The process has begun to use its reserve of memory.
 pub(crate) const PROCESS_IS_FULL: CmdError =
     CmdError::new("OOM command not allowed, as the node is near the memory limit of its process");

@@ -16,6 +16,12 @@ pub fn element(out: &mut Output, element: Element<'_>) {
     }
 }
 
+/// About the bytes that [`element`] writes.
+pub(crate) fn bytes_of(element: Element<'_>) -> usize {
+    const FRAME_BYTES: usize = 12;
+    FRAME_BYTES + element.as_bytes(&mut itoa::Buffer::new()).len()
+}
+
 /// Runs the command of `cx`. A reply for which there is no memory becomes an error.
 #[inline(always)]
 pub(super) fn run_bounded(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
@@ -49,6 +55,13 @@ impl Delivery {
             is_copied: is_copied(cx),
             is_settled: cx.keys.grants().is_settled() || cx.keys.is_importing(),
         }
+    }
+
+    /// Fails if there will be no memory to add so many `bytes` to `out`.
+    pub(crate) fn check_ahead(self, out: &Output, bytes: usize) -> Result<(), CmdError> {
+        let all = out.len() + bytes;
+        let arrives = bytes <= memory::SMALL_BYTES || all <= memory::request_limit(0) / 3 * 2;
+        if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 
     /// Fails if there is no memory for the reply that has been written to `out`.

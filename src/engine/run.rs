@@ -140,8 +140,8 @@ pub(crate) fn execute<'s>(
         }
         Err(refusal) => Err(refusal.into()),
     };
-    // It may have removed an expired key. A replica that ran it for that might have the memory to run it in full.
-    if result.as_ref().is_err_and(CmdError::is_lack_of_memory) {
+    // It may have removed an expired key. A replica that ran it for that would run it in full.
+    if result.as_ref().is_err_and(CmdError::is_for_cost) {
         keys.note_states();
     }
     keys.after_command(context.client, command, args, result.is_ok());

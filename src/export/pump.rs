@@ -203,7 +203,7 @@ impl Pump {
             self.feed.change(|status| status.append_command(&["PING"]));
         }
         if now_ns - self.advanced_ns > nanos(state, id::REPL_TIMEOUT).max(2 * GAP_NS) {
-            return Err("some partitions have not handed out their changes within repl-timeout".into());
+            return Err("some partitions have not handed out their changes within repl-timeout, or there was no memory for them".into());
         }
         Ok(())
     }

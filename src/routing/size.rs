@@ -32,7 +32,10 @@ pub(super) fn keep(
     answer: Bytes,
     held: &mut usize,
 ) -> Bytes {
-    if answer.len() <= MAX_SHORT_BYTES || memory::may_copy(*held + answer.len()) {
+    // A read can be asked for again, but what a pop has taken is only here.
+    let writes = || request.parts.iter().any(|part| !part.is_repeatable);
+    let fits = |bytes| memory::may_copy(bytes) || (writes() && memory::has_room(bytes));
+    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) {
         *held += answer.len();
         return answer;
     }

@@ -259,3 +259,29 @@ fn rewritten_commands_outlive_their_primary() {
     cluster.await_that("the replicas serve", || client.line(read.0).is_ok_and(|reply| !reply.is_error()));
     check(&mut client, &[read]);
 }
+
+/// It had removed an expired key, and so was logged. A replay has no budget, and ran it in full.
+#[test]
+fn a_write_whose_path_is_refused_is_not_replayed() {
+    let dir = shoal_testkit::TempDir::new().expect("a directory");
+    let start = || {
+        let log = ["--appendonly", "yes", "--appendfsync", "always"];
+        let node =
+            harness::node(&[log, ["--dir", dir.to_str().unwrap(), "--enable-debug-command", "yes"]].concat());
+        harness::eventually("it has loaded", || crate::keyspace::info(&mut node.connect(), "loading") == 0);
+        node
+    };
+    let set = format!("JSON.MSET {{k}}old $ 1 k $[0{0}][0{0}] 1", ",0".repeat(200));
+    check(
+        &mut start().connect(),
+        &[
+            ("DEBUG SET-ACTIVE-EXPIRE 0", "+OK"),
+            ("JSON.SET k $ [[0]]", "+OK"),
+            ("SET {k}old 1 PX 1", "+OK"),
+            ("DEBUG SLEEP 0.005", "+OK"),
+            (&set, "-ERR the path visits"),
+            ("SET {k}last 1", "+OK"),
+        ],
+    );
+    check(&mut start().connect(), &[("JSON.GET k", r#""[[0]]""#), ("EXISTS {k}old", ":0")]);
+}

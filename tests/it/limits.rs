@@ -9,13 +9,17 @@ mod requests;
 mod sources;
 
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::{command, eventually, node, raw, text};
+use crate::harness::{command, eventually, eventually_within, node, patiently, raw, text};
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, Value};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
+use std::time::Duration;
+
+/// How long work on hundreds of megabytes may take.
+const LONG: Duration = Duration::from_secs(90);
 
 /// Starts a node to which the system refuses more than `megabytes` of memory.
 pub(crate) fn capped(megabytes: u64, args: &[&str]) -> Server {
@@ -34,7 +38,18 @@ pub(crate) fn capped(megabytes: u64, args: &[&str]) -> Server {
         });
     }
     let local = |port| Some(SocketAddr::from(([127, 0, 0, 1], port)));
-    Server::other(command, local(port), local(memcached)).unwrap()
+    let node = Server::other(command, local(port), local(memcached)).unwrap();
+    // Even an empty node is loading until its log is open.
+    if args.contains(&"--appendonly") {
+        await_loaded(&node);
+    }
+    node
+}
+
+fn await_loaded(node: &Server) {
+    eventually_within(LONG, "it has loaded", || {
+        text(&patiently(&mut node.connect(), "INFO persistence")).contains("\nloading:0")
+    });
 }
 
 /// Starts a node for each of these limits, in one cluster if they are several.

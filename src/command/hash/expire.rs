@@ -9,6 +9,7 @@ use crate::config::notify;
 use crate::engine::encoding::hash_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, Time, is};
+use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Fact, ForFollowers};
 use crate::engine::table::inspect::Inspect;
@@ -280,6 +281,10 @@ fn tell_time(cx: &mut Cx, args: Args, as_asked: fn(i64, i64) -> i64) -> Result<(
 fn hgetdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let fields = only_fields(args)?;
     let key = &args[1];
+    if let Ok(Some(hash)) = cx.keys.peek_as::<Hash>(key) {
+        let bytes = fields.iter().filter_map(|field| hash.get(field)).map(reply::bytes_of).sum();
+        reply::Delivery::of(cx).check_ahead(cx.out, bytes)?;
+    }
     let out = &mut *cx.out;
     out.array(fields.len());
     let changed = cx.keys.change_hash(key, |hash| {

@@ -9,6 +9,7 @@ use crate::config::notify;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
+use crate::engine::reply::{Delivery, bytes_of};
 use crate::engine::run::blocking::{self, Nothing};
 use crate::engine::table::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
 use crate::engine::table::facts::Fact;
@@ -16,7 +17,6 @@ use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
-use crate::memory::SMALL_BYTES;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
@@ -24,6 +24,8 @@ use smallvec::SmallVec;
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 /// The memory that delivering an entry takes, without its fields: for the lists of pending entries, and in the reply.
 const DELIVERY_BYTES: usize = 256;
+/// A read of up to so many entries is not measured before it runs.
+const FEW_ENTRIES: usize = 10;
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] =
@@ -322,7 +324,7 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let read = ReadArgs::parse(args, true)?;
     let (group, consumer) = read.group.ok_or(error::SYNTAX)?;
     let mut starts = SmallVec::<[_; 4]>::new();
-    let mut bytes = 0;
+    let (mut entries, mut reply_bytes) = (0, 0);
     for (key, arg) in read.keys.iter().zip(read.ids) {
         let stream = cx.keys.update_as::<Stream>(key)?;
         let Some(stream) = stream.filter(|stream| stream.groups().contains_key(group)) else {
@@ -334,12 +336,15 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
                 b"' in XREADGROUP with GROUP option",
             ]));
         };
-        // The entries are counted only if they may be many.
         if arg == b">"
-            && read.count > SMALL_BYTES / DELIVERY_BYTES
+            && read.count > FEW_ENTRIES
             && let Some(start) = stream.groups()[group].last_id.next()
         {
-            bytes += DELIVERY_BYTES * stream.range(start, StreamId::MAX).take(read.count).count();
+            for entry in stream.range(start, StreamId::MAX).take(read.count) {
+                entries += 1;
+                reply_bytes +=
+                    entry.pairs.map(|(field, value)| bytes_of(field) + bytes_of(value)).sum::<usize>();
+            }
         }
         starts.push(match arg {
             b"$" => return Err(meaningless('$')),
@@ -348,7 +353,8 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             arg => Some(stream_id(arg, 0)?),
         });
     }
-    let _grant = cx.keys.grants().for_work(bytes)?;
+    Delivery::of(cx).check_ahead(cx.out, reply_bytes)?;
+    let _memory = cx.keys.grants().for_replayed_work(entries * DELIVERY_BYTES)?;
     let reply = cx.out.mark();
     let map = read::open_streams(cx.out);
     let mut streams = 0;

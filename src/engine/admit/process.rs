@@ -33,7 +33,10 @@ pub(in crate::engine) fn is_concerned(args: Args) -> bool {
 /// Refuses a request for which the process has no memory, or holds it back until other large ones are done.
 #[inline(never)]
 pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
-    let since_ns = context.client.request.lacks_memory_since_ns.take();
+    // A small request does not come here once memory is no longer short, and leaves its wait to a later one.
+    let wait =
+        context.client.request.memory_wait_ns.take().filter(|wait| uptime_ns() - wait.end < PATIENCE_NS / 4);
+    let since_ns = wait.map(|wait| wait.start);
     let is_import = context.client.is_importer() && !context.client.is_peer();
     let is_overdue = since_ns.is_some_and(|since_ns| uptime_ns() - since_ns > PATIENCE_NS);
     let (error, may_pass) = match try_admit(context, command, args) {
@@ -47,7 +50,8 @@ pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args)
         context.client.request.has_waited_in_vain = is_import;
         return Err(error.into());
     }
-    context.client.request.lacks_memory_since_ns = Some(since_ns.unwrap_or_else(uptime_ns));
+    let now_ns = uptime_ns();
+    context.client.request.memory_wait_ns = Some(since_ns.unwrap_or(now_ns)..now_ns);
     Err(Stop::Hold(Flow::Reserved))
 }
 

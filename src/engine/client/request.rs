@@ -39,8 +39,8 @@ pub struct InFlight {
     pub(crate) located: Option<Located>,
     /// The memory for the large requests of the connection's turn, until they are answered.
     pub(crate) grant: crate::memory::Grant,
-    /// Since when it waits for memory.
-    pub(crate) lacks_memory_since_ns: Option<u64>,
+    /// When it has first and last found no memory.
+    pub(crate) memory_wait_ns: Option<std::ops::Range<u64>>,
     /// Whether an import has been refused memory. It learns that at the end of its batch, so the rest must not wait as well.
     pub(crate) has_waited_in_vain: bool,
     /// Whether it reads this node's copies.

@@ -52,11 +52,7 @@ impl<'s> Keys<'s> {
             Some(ValueRef::Shared(text)) if len <= text.capacity() => 0,
             _ => len,
         };
-        self.grants()
-            .for_change(bytes, 0)
-            .ok()
-            .filter(|_| self.grants().is_settled() || self.state.fits_at_other_nodes(bytes / 2))
-            .ok_or(NO_ROOM)
+        self.grants().for_replayed_work(bytes).map_err(|_| NO_ROOM)
     }
 }
 
@@ -70,6 +66,13 @@ impl Grants<'_> {
     #[inline]
     pub(crate) fn for_work(self, bytes: usize) -> Result<Grant, CmdError> {
         self.for_change(bytes, 0)
+    }
+
+    /// Memory for a command that replicas run too, and that takes so many `bytes` at each.
+    #[inline]
+    pub(crate) fn for_replayed_work(self, bytes: usize) -> Result<Grant, CmdError> {
+        let fits_elsewhere = self.state.fits_at_other_nodes(bytes / 2) || self.is_settled();
+        if fits_elsewhere { self.for_work(bytes) } else { Err(TAKES_TOO_MUCH) }
     }
 
     /// Memory for a new value of so many `bytes`.

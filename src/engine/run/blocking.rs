@@ -363,7 +363,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
     }
     let is_admitted = admitted.is_ok();
     let result = admitted.and_then(|()| crate::engine::reply::run_bounded(&mut cx, args));
-    if result.as_ref().is_err_and(CmdError::is_lack_of_memory) {
+    if result.as_ref().is_err_and(CmdError::is_for_cost) {
         keys.note_states();
     }
     keys.note_effects(row.command, args);

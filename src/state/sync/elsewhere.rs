@@ -38,7 +38,8 @@ impl<R: Send + 'static> Job<R> {
     fn try_to_begin(&mut self) {
         /// Any number of clients may have jobs. With a thread each, these would take all cores and all memory.
         static TURN: Semaphore = Semaphore::const_new(1);
-        if let Ok(turn) = TURN.try_acquire()
+        if self.work.is_some()
+            && let Ok(turn) = TURN.try_acquire()
             && let Some(work) = self.work.take()
         {
             spawn(self.name, move || {

@@ -33,7 +33,7 @@ fn long_names_are_not_copied_without_end() {
         assert_eq!(text(&client.call(&["CLIENT", "SETNAME", &name]).unwrap()), "OK");
         assert_eq!(text(&client.line("PING").unwrap()), "PONG");
     }
-    assert!(figure(&mut clients[0], "used_memory") < 190 << 20);
+    assert!(figure(&mut clients[0], "used_memory") < 110 << 20);
     assert!(!clients[0].line("SLOWLOG GET -1").unwrap().is_error());
     assert_out_of_memory(&clients[0].line("CLIENT LIST").unwrap(), "CLIENT LIST");
 }

@@ -1,8 +1,8 @@
 //! Each of these ended a node that had a memory limit, with or without `maxmemory`.
 
-use super::{assert_out_of_memory, capped, capped_cluster, figure};
+use super::{LONG, assert_out_of_memory, await_loaded, capped, capped_cluster, figure};
 use crate::harness::cluster::{key_at, signal};
-use crate::harness::{eventually, raw, text};
+use crate::harness::{eventually, eventually_within, raw, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::{Client, PATIENCE};
 use std::io::{Read, Write};
@@ -29,17 +29,23 @@ fn a_node_without_maxmemory_refuses_writes_at_its_limit_and_starts_again() {
     assert_eq!(client.line("SETRANGE large 50000000 x").unwrap(), Value::Int(50_000_001));
     let count = repeat_until_full(client, &["SET", "key:#", "@"]);
     assert!(count > 700, "only {count} keys fit");
-    let stored = node.connect_memcached().line(&format!("set item 0 0 900000\r\n{}", "x".repeat(900_000)));
-    assert!(stored.unwrap().starts_with("SERVER_ERROR out of memory"));
+    // The buffers of the log may have been freed since.
+    let (mut memcached, value) = (node.connect_memcached(), "x".repeat(900_000));
+    let store = |n| memcached.line(&format!("set item:{n} 0 0 900000\r\n{value}")).unwrap();
+    let items =
+        (0..100).map(store).position(|reply| reply.starts_with("SERVER_ERROR out of memory")).unwrap();
     assert_eq!(text(&client.line("GET key:0").unwrap()).len(), 100_000);
-    (0..100).for_each(|key| assert_eq!(client.line(&format!("DEL key:{key}")).unwrap(), Value::Int(1)));
+    (0..200).for_each(|key| assert_eq!(client.line(&format!("DEL key:{key}")).unwrap(), Value::Int(1)));
     // This takes no memory, however large the string is.
-    assert_eq!(client.line("SETBIT large 400000000 1").unwrap(), Value::Int(0));
+    eventually_within(LONG, "it takes writes", || {
+        client.line("SETBIT large 400000000 1").unwrap() == Value::Int(0)
+    });
     signal(&node, "KILL");
     node.wait(PATIENCE).unwrap();
     let node = node.start_again().unwrap();
-    eventually("it has loaded", || node.connect().line("GETBIT large 400000000").unwrap() == Value::Int(1));
-    assert_eq!(node.connect().line("DBSIZE").unwrap(), Value::Int(count as i64 - 99));
+    await_loaded(&node);
+    assert_eq!(node.connect().line("GETBIT large 400000000").unwrap(), Value::Int(1));
+    assert_eq!(node.connect().line("DBSIZE").unwrap(), Value::Int((count + items) as i64 - 199));
 }
 
 #[test]

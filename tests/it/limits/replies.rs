@@ -1,14 +1,14 @@
 //! Short requests that read or take much, at nodes with little free memory.
 
-use super::{assert_out_of_memory, capped, capped_cluster, figure};
+use super::{LONG, assert_out_of_memory, capped, capped_cluster, figure};
 use crate::harness::{eventually, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 /// Has a script run `statement` for each `i` up to `count`.
 fn repeat(client: &mut Client, count: usize, statement: &str) {
-    for first in (1..=count).step_by(1000) {
-        let script = format!("for i = {first}, {} do {statement} end", count.min(first + 999));
+    for first in (1..=count).step_by(500) {
+        let script = format!("for i = {first}, {} do {statement} end", count.min(first + 499));
         assert!(!client.call(&["EVAL", &script, "0"]).unwrap().is_error(), "{script}");
     }
 }
@@ -32,11 +32,16 @@ fn one_entry_reaches_more_blocked_readers_than_memory_holds_copies() {
         for client in &mut clients {
             eventually("they wait", || figure(client, "blocked_clients") >= 800 / limits.len());
         }
-        clients[0].call(&["XADD", "news", "*", "text", &value]).unwrap();
-        for mut reader in readers {
-            let reply = reader.recv().unwrap();
+        let read = |mut reader: Client| {
+            let reply = reader.recv_within(LONG).unwrap().unwrap();
             assert!(text(&reply.items()[0].items()[1].items()[0].items()[1].items()[1]) == value);
-        }
+        };
+        std::thread::scope(|scope| {
+            for reader in readers {
+                scope.spawn(move || read(reader));
+            }
+            clients[0].send(&["XADD", "news", "*", "text", &value]).unwrap();
+        });
     }
 }
 
@@ -84,13 +89,13 @@ fn consumers_go_on_for_longer_than_producers_but_not_for_ever() {
     repeat(client, 200_000, "redis.call('XADD', 'jobs', '*', 'n', i)");
     repeat(client, 50, "redis.call('XGROUP', 'CREATE', 'jobs', i, 0)");
     fill(client);
+    assert!(!client.line("XREADGROUP GROUP 2 c COUNT 5 STREAMS jobs >").unwrap().is_error());
     assert_out_of_memory(&client.line("XREADGROUP GROUP 1 c STREAMS jobs >").unwrap(), "the whole backlog");
     assert_eq!(client.line("XPENDING jobs 1").unwrap().items()[0], Value::Int(0));
     let read =
         |n| client.line(&format!("XREADGROUP GROUP {} c COUNT 500 STREAMS jobs >", 1 + n % 50)).unwrap();
-    let (reads, refusal) = (0..20_000).map(read).enumerate().find(|(_, reply)| reply.is_error()).unwrap();
+    let refusal = (0..20_000).map(read).find(Value::is_error).unwrap();
     assert_out_of_memory(&refusal, "a small read");
-    assert!(reads > 0);
     assert_eq!(client.line("XGROUP DESTROY jobs 1").unwrap(), Value::Int(1));
 }
 
@@ -103,4 +108,26 @@ fn a_snapshot_fails_if_it_has_no_memory_for_the_groups_of_a_stream() {
     assert!(client.line("SAVE").unwrap().is_error());
     client.line("XGROUP DESTROY jobs g").unwrap();
     assert_eq!(text(&client.line("SAVE").unwrap()), "OK");
+}
+
+#[test]
+fn other_commands_that_take_what_they_return_take_nothing_either() {
+    let all_fields =
+        format!("HGETDEL k FIELDS 3000{}", String::from_iter((1..=3000).map(|n| format!(" {n}"))));
+    for (add, take, count) in [
+        ("'SADD', 'k'", "SPOP k 3000", "SCARD k"),
+        ("'HSET', 'k', i", &all_fields, "HLEN k"),
+        (
+            "'XADD', 'k', i, 'f'",
+            "XREADGROUP GROUP g c NOACK STREAMS k >",
+            "EVAL return(redis.call('XINFO','GROUPS','k')[1][12]) 0",
+        ),
+    ] {
+        let node = capped(300, &[]);
+        let client = &mut node.connect();
+        repeat(client, 3000, &format!("redis.call({add}, i .. ('x'):rep(20000))"));
+        client.line("XGROUP CREATE k g 0").unwrap();
+        assert_out_of_memory(&client.line(take).unwrap(), add);
+        assert_eq!(client.call(&Vec::from_iter(count.split(' '))).unwrap(), Value::Int(3000), "{add}");
+    }
 }

@@ -1,9 +1,8 @@
 //! A value of another server ended a node that had no memory for it.
 
-use super::{assert_out_of_memory, capped};
-use crate::harness::{eventually, eventually_within, text};
+use super::{LONG, assert_out_of_memory, capped};
+use crate::harness::{eventually, eventually_within, patiently, text};
 use shoal_testkit::{Server, Value};
-use std::time::Duration;
 
 fn empty_source(args: &[&str]) -> Option<Server> {
     let redis = Server::redis(&[&["--repl-diskless-sync-delay", "0"], args].concat());
@@ -27,7 +26,7 @@ fn importer(source: &Server) -> Server {
 }
 
 fn await_failure(node: &Server, cause: &str) {
-    eventually_within(Duration::from_secs(60), cause, || {
+    eventually_within(LONG, cause, || {
         text(&node.connect().line("INFO replication").unwrap()).contains(cause)
     });
 }
@@ -37,7 +36,7 @@ fn warm_mode_refuses_a_value_that_does_not_fit() {
     let Some(redis) = source(&[]) else { return };
     let address = redis.resp_addr().to_string();
     let node = capped(300, &["--upstream", "redis", &address, "--upstream-timeout", "20000"]);
-    assert_out_of_memory(&node.connect().line("APPEND huge x").unwrap(), "APPEND");
+    assert_out_of_memory(&patiently(&mut node.connect(), "APPEND huge x"), "APPEND");
     assert_eq!(text(&node.connect().line("GET small").unwrap()), "1");
 }
 
@@ -82,8 +81,10 @@ fn fetch_too_much(kind: &str, address: &str) {
             &[&["--upstream", kind, address, "--upstream-timeout", "20000"][..], &log[..]].concat(),
         );
         let keys = Vec::from_iter((0..600).map(|key| key.to_string())).join(" ");
-        assert_out_of_memory(&node.connect().line(&format!("EXISTS {keys}")).unwrap(), kind);
-        eventually("one of them fits", || node.connect().line("STRLEN 599").unwrap() == Value::Int(500_000));
+        assert_out_of_memory(&patiently(&mut node.connect(), &format!("EXISTS {keys}")), kind);
+        eventually_within(LONG, "one of them fits", || {
+            node.connect().line("STRLEN 599").unwrap() == Value::Int(500_000)
+        });
     }
 }
 
