@@ -53,7 +53,7 @@ impl Trial {
     #[track_caller]
     fn passes(&self, args: &[&str]) -> bool {
         let before = files_in(&self.dir);
-        let (passes, said) = self.run(&[&["--check-config"], args].concat());
+        let (passes, said) = self.run(&[args, &["--check-config"]].concat());
         println!("{said}");
         assert!(files_in(&self.dir) == before, "a file has changed");
         passes
