@@ -30,7 +30,7 @@ pub(super) fn run_bounded(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if cx.out.unbound() && (memory::may_copy(cx.out.len()) || !is_copied(cx)) {
         result
     } else {
-        result.and(Err(error::REPLY_TOO_LARGE))
+        Err(result.err().filter(CmdError::is_for_cost).unwrap_or(error::REPLY_TOO_LARGE))
     }
 }
 

@@ -3,7 +3,7 @@
 //! The limit follows from what the system allows the process and what the process uses, so it needs no setting
 //! and grows with the data. `docs/limits.md` states it for users.
 
-use super::{SMALL_BYTES, aside, bytes_aside, counted, room_for_work, used};
+use super::{SMALL_BYTES, aside, bytes_aside, counted, is_short, room_for_replay, room_for_work, used};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -88,6 +88,10 @@ pub fn has_room(bytes: usize) -> bool {
 pub(crate) fn reserve_replies(buffer: &mut Vec<u8>, more: usize, may_refuse: bool) -> bool {
     let needed = buffer.len().saturating_add(more);
     if needed <= ALWAYS_ALLOWED {
+        // That may be most of the reserve of a small node. The buffer doubles.
+        if may_refuse && needed > 4 * SMALL_BYTES && is_short() && 2 * needed > room_for_replay() {
+            return false;
+        }
         aside(|| buffer.reserve(more));
         return true;
     }

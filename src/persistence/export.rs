@@ -20,14 +20,15 @@ use crate::worker::Worker;
 use std::io::Read;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
+use std::sync::{Arc, LazyLock};
+use tokio::runtime::{Builder, Runtime};
 
 /// How many bytes of the spool are read at once. A client that does not read keeps them.
 const CHUNK_BYTES: u64 = 128 << 10;
 
-/// Turns to read or write a spool, each of which takes a thread.
-static SPOOLING: Semaphore = Semaphore::const_new(2);
+/// Has one thread read and write all spools. The workers' own pools would start one for each follower.
+static SPOOLER: LazyLock<std::io::Result<Runtime>> =
+    LazyLock::new(|| Builder::new_current_thread().thread_name("spool").max_blocking_threads(1).build());
 
 /// The file, as a reply.
 pub(crate) struct Reply {
@@ -142,8 +143,11 @@ impl Reply {
     /// Fetches the next chunk into the spool. Without room there, the rest is fetched as the client reads.
     pub(crate) async fn work_ahead(&mut self) -> Result<(), String> {
         let (Some(chunk), dir) = (self.live.next().await?, self.dir.clone()) else { return Ok(()) };
+        if aside(|| self.spool.push_to_memory(&chunk)) {
+            return Ok(());
+        }
         let pushed =
-            self.with_spool(move |spool| aside(|| spool.push(&chunk, &dir)).map_err(|error| (error, chunk)));
+            self.with_spool(move |spool| spool.push_to_file(&chunk, &dir).map_err(|error| (error, chunk)));
         if let Err((error, chunk)) = pushed.await? {
             let why = format!("cannot spool the snapshot in {}: {error}", self.dir.display());
             tracing::warn!("{why}");
@@ -158,8 +162,8 @@ impl Reply {
             return Ok(Some(std::mem::take(&mut self.before)));
         }
         if self.spool.len() > 0 {
-            let read = self.with_spool(|spool| {
-                let mut chunk = aside(|| Vec::with_capacity(CHUNK_BYTES as usize));
+            let mut chunk = aside(|| Vec::with_capacity(CHUNK_BYTES as usize));
+            let read = self.with_spool(move |spool| {
                 aside(|| spool.take(CHUNK_BYTES).read_to_end(&mut chunk)).map(|_| Some(chunk))
             });
             return read.await?.map_err(|error| format!("cannot read the spooled snapshot: {error}"));
@@ -168,13 +172,15 @@ impl Reply {
         Ok(chunk.or_else(|| Some(std::mem::take(&mut self.after)).filter(|mark| !mark.is_empty())))
     }
 
+    /// Does `work` on another thread. It should allocate little, as that thread never returns freed memory to the system.
     async fn with_spool<R: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Spool) -> R + Send + 'static,
     ) -> Result<R, String> {
-        let _turn = SPOOLING.acquire().await.map_err(|error| error.to_string())?;
+        let spooler = SPOOLER.as_ref().map_err(ToString::to_string)?;
         let mut spool = std::mem::take(&mut self.spool);
-        let (result, spool) = super::unblocked(move || Ok((work(&mut spool), spool))).await?;
+        let done = spooler.spawn_blocking(move || (work(&mut spool), spool));
+        let (result, spool) = done.await.map_err(|panic| panic.to_string())?;
         self.spool = spool;
         Ok(result)
     }

@@ -57,19 +57,33 @@ impl Spool {
 
     /// Appends `bytes`, or nothing if it fails. Files are made in `dir`, or else where temporary files go.
     pub(crate) fn push(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
+        if self.push_to_memory(bytes) { Ok(()) } else { self.push_to_file(bytes, dir) }
+    }
+
+    /// Appends `bytes` if they belong in memory; returns whether they do.
+    pub(super) fn push_to_memory(&mut self, bytes: &[u8]) -> bool {
         let more = bytes.len() as u64;
         let is_roomy = memory::bytes_aside() < memory::room_for_data() / ROOM_DIVISOR;
         let fits = self.len + more <= if is_roomy { MEMORY_BYTES } else { MEMORY_PART_BYTES as u64 };
         match self.parts.back_mut() {
             _ if more == 0 => {}
-            Some(Part::Memory(last)) if fits && last.len() < MEMORY_PART_BYTES => {
-                last.extend_from_slice(bytes)
-            }
+            _ if !fits => return false,
+            Some(Part::File(_, len)) if *len < FILE_PART_BYTES => return false,
+            Some(Part::Memory(last)) if last.len() < MEMORY_PART_BYTES => last.extend_from_slice(bytes),
+            _ => self.parts.push_back(Part::Memory(bytes.to_vec())),
+        }
+        self.len += more;
+        true
+    }
+
+    /// Appends `bytes` that do not belong in memory, or nothing if it fails.
+    pub(super) fn push_to_file(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
+        let more = bytes.len() as u64;
+        match self.parts.back_mut() {
             Some(Part::File(file, len)) if *len < FILE_PART_BYTES => {
                 file.write_all_at(bytes, *len)?;
                 *len += more;
             }
-            _ if fits => self.parts.push_back(Part::Memory(bytes.to_vec())),
             _ => {
                 let file = unnamed(dir).or_else(|error| unnamed(&std::env::temp_dir()).map_err(|_| error))?;
                 file.write_all_at(bytes, 0)?;

@@ -266,7 +266,14 @@ impl State {
     /// Whether any other node could receive, store and log so many `bytes`, as far as they have told.
     pub(crate) fn fits_at_other_nodes(&self, bytes: usize) -> bool {
         bytes <= crate::memory::ALWAYS_ALLOWED / 4
-            || bytes <= self.cluster.loads.least_room(self.cluster.now_ns()) / 3
+            || bytes <= self.cluster.loads.least_room(self.cluster.now_ns(), false) / 3
+    }
+
+    /// Whether any other node could run a command that allocates so many `bytes`. It cannot tell that from the short entry, and
+    /// so cannot refuse it.
+    pub(crate) fn replays_at_other_nodes(&self, bytes: usize) -> bool {
+        bytes <= crate::memory::ALWAYS_ALLOWED / 2
+            || bytes <= self.cluster.loads.least_room(self.cluster.now_ns(), true) / 3 * 2
     }
 
     /// Whether replies may wait for something that can fail: for replicas, or for a sync of the log.

@@ -71,7 +71,7 @@ impl Grants<'_> {
     /// Memory for a command that replicas run too, and that takes so many `bytes` at each.
     #[inline]
     pub(crate) fn for_replayed_work(self, bytes: usize) -> Result<Grant, CmdError> {
-        let fits_elsewhere = self.state.fits_at_other_nodes(bytes / 2) || self.is_settled();
+        let fits_elsewhere = self.state.replays_at_other_nodes(bytes) || self.is_settled();
         if fits_elsewhere { self.for_work(bytes) } else { Err(TAKES_TOO_MUCH) }
     }
 
@@ -89,7 +89,11 @@ impl Grants<'_> {
         let is_sent = self.sends_values && self.state.writes_effects();
         // The value is encoded before it becomes an effect.
         let sent = if is_sent { stored * (1 + self.state.copies_of_a_change()) } else { 0 };
-        let elsewhere = if is_sent { stored } else { bytes.min(stored) };
-        Grant::of(bytes + sent).filter(|_| self.state.fits_at_other_nodes(elsewhere)).ok_or(TAKES_TOO_MUCH)
+        let fits_elsewhere = if is_sent {
+            self.state.fits_at_other_nodes(stored)
+        } else {
+            self.state.replays_at_other_nodes(bytes.min(stored))
+        };
+        Grant::of(bytes + sent).filter(|_| fits_elsewhere).ok_or(TAKES_TOO_MUCH)
     }
 }

@@ -99,8 +99,9 @@ struct Told {
     storage: Option<Storage>,
     activity: Option<Activity>,
     room: Option<usize>,
-    /// The bytes of this node's own data at that time.
+    /// The bytes of this node's own data at that time, and at the report before.
     counted: usize,
+    counted_before: usize,
     at_ns: u64,
 }
 
@@ -126,7 +127,9 @@ impl Loads {
     ) {
         let mut all = self.told.lock();
         all.retain(|_, told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
-        all.insert(node, Told { load, storage, activity, room, counted: memory::counted(), at_ns: now_ns });
+        let counted = memory::counted();
+        let counted_before = all.get(&node).map_or(counted, |told| told.counted);
+        all.insert(node, Told { load, storage, activity, room, counted, counted_before, at_ns: now_ns });
     }
 
     /// The figures of `node`, if it has told them lately.
@@ -144,12 +147,19 @@ impl Loads {
         self.read(node, now_ns, |told| Some((told.load, told.activity.clone())))
     }
 
-    /// The least free memory that the process of another node is likely to have, in bytes.
-    pub(crate) fn least_room(&self, now_ns: u64) -> usize {
+    /// The least free memory that the process of another node is likely to have, in bytes. If it `may_lag`, its report
+    /// is not taken to include what this node had stored just before.
+    pub(crate) fn least_room(&self, now_ns: u64, may_lag: bool) -> usize {
         let all = self.told.lock();
         let recent = all.values().filter(|told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
         // What this node has stored since a report may all have been copied to that node.
-        let grown = |told: &Told| memory::counted().saturating_sub(told.counted);
+        let grown = |told: &Told| {
+            memory::counted().saturating_sub(if may_lag {
+                told.counted.min(told.counted_before)
+            } else {
+                told.counted
+            })
+        };
         recent.filter_map(|told| Some(told.room?.saturating_sub(grown(told)))).min().unwrap_or(usize::MAX)
     }
 

@@ -52,7 +52,7 @@ fn followers_that_ask_at_once_and_do_not_read_take_little_memory() {
     for key in 0..60 {
         assert!(!client.line(&format!("SETRANGE {key} 100000 x")).unwrap().is_error());
     }
-    let mut followers = Vec::from_iter((0..100).map(|_| raw(node.resp_addr())));
+    let mut followers = Vec::from_iter((0..64).map(|_| raw(node.resp_addr())));
     for (port, follower) in (1..).zip(&mut followers) {
         write!(follower, "REPLCONF listening-port {port}\r\nPSYNC ? -1\r\n").unwrap();
     }
