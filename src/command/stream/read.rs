@@ -9,9 +9,11 @@ use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec::{Begin, Find, KeySpec, Usage};
+use crate::ordered::CollectTree;
 use crate::store::types::stream::{Stream, StreamId};
 use shoal_protocol::resp::{Args, Deferred, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
+use std::collections::BTreeMap;
 
 /// The keys after the word STREAMS: the first half of the remaining arguments.
 pub(crate) const fn behind_streams(from: i32) -> KeySpec {
@@ -153,6 +155,41 @@ fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
 /// The part of `stream`, stored at `key`, that an XREAD or XREADGROUP request reads; `None` if it may need
 /// everything, or there is no request.
 pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
+    let (after, count, group) = extent_read(stream, key, request)?;
+    Some(stream.excerpt(after, count, group))
+}
+
+/// The number of entries in that part.
+pub(crate) fn entries_read(stream: &Stream, key: &[u8], request: Args) -> Option<usize> {
+    let (after, count, _) = extent_read(stream, key, request)?;
+    Some(after.next().map_or(0, |start| stream.range(start, StreamId::MAX).take(count).count()))
+}
+
+/// Splits an XREAD or XREADGROUP `request` into one for each partition of its streams; `None` if it is invalid.
+pub(crate) fn by_partition<'a>(
+    request: Args<'a>,
+    partition_of: impl Fn(&[u8]) -> u8,
+) -> Option<BTreeMap<u8, Vec<&'a [u8]>>> {
+    let read = ReadArgs::parse(request, table::find(request).ok()?.command.may_change()).ok()?;
+    let mut streams: BTreeMap<u8, [Vec<&[u8]>; 2]> = BTreeMap::new();
+    for (key, id) in read.keys.iter().zip(read.ids) {
+        let [keys, ids] = streams.entry(partition_of(key)).or_default();
+        keys.push(key);
+        ids.push(id);
+    }
+    let options = request.first(read.ids_at - read.keys.len());
+    let requests = streams
+        .into_iter()
+        .map(|(partition, [keys, ids])| (partition, options.iter().chain(keys).chain(ids).collect()));
+    Some(requests.collect_tree())
+}
+
+/// The id after which a request reads `stream`, how many entries at most, and for which group.
+fn extent_read<'a>(
+    stream: &Stream,
+    key: &[u8],
+    request: Args<'a>,
+) -> Option<(StreamId, usize, Option<&'a [u8]>)> {
     let with_group = table::find(request).ok()?.command.may_change();
     let read = ReadArgs::parse(request, with_group).ok()?;
     let group = read.group.map(|(group, _)| group);
@@ -170,7 +207,7 @@ pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
         };
         (least, count) = (least.min(after), count.saturating_add(read.count));
     }
-    Some(stream.excerpt(least, count, group))
+    Some((least, count, group))
 }
 
 /// What the engine can ask about XREADGROUP.

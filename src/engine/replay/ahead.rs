@@ -48,11 +48,15 @@ impl Drop for Offer {
 pub(crate) async fn decode(state: &Arc<State>, effects: Bytes) -> Option<Offer> {
     let values: Vec<Bytes> =
         large_values(&effects, true).into_iter().map(|value| effects.slice_ref(value)).collect();
-    if values.is_empty() || !memory::has_room(ROOM_IN_COPIES * effects.len()) {
+    let needed = ROOM_IN_COPIES * effects.len();
+    if values.is_empty() || needed > memory::room_before(needed) {
         return None;
     }
     let limits = encoding::limits(state);
-    let work = move || Vec::from_iter(values.into_iter().filter_map(|value| decode_value(&value, &limits)));
+    // Those who had their turn before may have taken the room.
+    let decode =
+        move |value: Bytes| if memory::has_room(needed) { decode_value(&value, &limits) } else { None };
+    let work = move || Vec::from_iter(values.into_iter().filter_map(decode));
     let values = Arc::new(Mutex::new(elsewhere::compute("decode", work).await?));
     OFFERED.lock().push(Arc::downgrade(&values));
     Some(Offer { state: Arc::clone(state), values })

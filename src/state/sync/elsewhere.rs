@@ -4,13 +4,20 @@ use std::task::Poll;
 use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
+/// Any number of clients may have work. With a thread each, they would take all cores and all memory.
+static TURN: Semaphore = Semaphore::const_new(1);
+
 /// The result of `work`, which runs on a new thread of this `name`; `None` if that cannot be started.
 pub(crate) async fn compute<R: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Option<R> {
     let (sender, receiver) = oneshot::channel();
-    spawn(name, move || drop(sender.send(work())));
+    let turn = TURN.acquire().await.ok()?;
+    spawn(name, move || {
+        drop(sender.send(work()));
+        drop(turn);
+    });
     receiver.await.ok()
 }
 
@@ -36,8 +43,6 @@ impl<R: Send + 'static> Job<R> {
     }
 
     fn try_to_begin(&mut self) {
-        /// Any number of clients may have jobs. With a thread each, these would take all cores and all memory.
-        static TURN: Semaphore = Semaphore::const_new(1);
         if self.work.is_some()
             && let Ok(turn) = TURN.try_acquire()
             && let Some(work) = self.work.take()

@@ -5,6 +5,7 @@
 //! Invariant: an excerpt is never stored in place of its value.
 
 use super::{Abort, Attempt, Pending, Reply, Request};
+use crate::command::stream::read;
 use crate::engine::client::Client;
 use crate::engine::keys::{Fetched, Needed, Routed};
 use crate::engine::replay::{Replayer, ahead};
@@ -14,9 +15,10 @@ use crate::engine::table;
 use crate::engine::table::command::{Group, flag};
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::Usage;
+use crate::memory::{self, Grant};
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
-use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::state::replication::Replication;
 use crate::state::transaction::{Ask, CopiedKeys, Output, PartitionChange, Values, Wanted, Work};
 use crate::store::db::Shelf;
@@ -29,6 +31,8 @@ use std::sync::Arc;
 
 /// After a command that ran for this long, in ns, other nodes may have taken this worker for dead.
 const LONG_NS: u64 = 1_000_000_000;
+/// About the memory of a collection of short members, for each byte of its encoding.
+const DECODED_PER_BYTE: usize = 4;
 
 /// The result of a run on copies.
 struct Ran {
@@ -47,8 +51,8 @@ impl Request<'_> {
         if command.inspect.part_used.is_some() {
             Values::Excerpts
         } else if command.group == Group::Stream && command.flags.has(flag::BLOCKING) {
-            // Which entries are new depends on the stream, so its node has to see the request.
-            Values::Read(self.args.iter().map(<[u8]>::to_vec).collect())
+            // Which entries are new depends on the stream, so its node has to see the request. `fetch` fills that in.
+            Values::Read(Vec::new())
         } else {
             Values::Whole
         }
@@ -81,6 +85,9 @@ impl Attempt {
         let Ran { reply, changes, .. } = loop {
             let mut copies = self.fetch(&request, &needed, &values).await?;
             let state = Arc::clone(&self.net().worker().state);
+            // The participants have counted for this node too, but by an older figure and each for itself.
+            let bytes: usize = copies.iter().map(|copy| copy.effects.len()).sum();
+            let memory = Grant::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
             let (mut offers, mut shelf) = (Vec::new(), None);
             for copy in copies.iter_mut().filter(|copy| copy.effects.len() >= ahead::MIN_BYTES) {
                 offers.push(Box::pin(ahead::decode_lent(&state, &mut Rc::make_mut(copy).effects)).await);
@@ -94,6 +101,8 @@ impl Attempt {
             }
             // The command looks for its keys by the node's sharding.
             let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
+            // The command asks for its own.
+            drop(memory);
             let ran = self.run_on_scratch(&request, &needed, &copies, shelf.as_ref());
             let unused = shelf.and_then(|(_, shelf)| shelf.lock().copy.take());
             drop(unused.and_then(|unused| state.lazyfree.dispose(unused, true)));
@@ -138,6 +147,17 @@ impl Attempt {
         for (db, key) in keys {
             all.entry(self.sharding.partition_of(db, key)).or_default().keys.push(key.to_vec());
         }
+        let reads = match values {
+            Values::Read(_) => read::by_partition(args, |key| self.sharding.partition_of(db, key)),
+            _ => None,
+        };
+        // Each partition is sent the options and the patterns, which are encoded and decoded on their way.
+        let options: usize = reads.iter().flat_map(BTreeMap::values).flatten().map(|word| word.len()).sum();
+        let patterns: usize =
+            needed.patterns.iter().map(|pattern| pattern.len() + size_of::<Vec<u8>>()).sum();
+        if !memory::has_room(4 * (options + PARTITIONS * patterns)) {
+            return Err(Abort::NoMemory);
+        }
         for pattern in &needed.patterns {
             let partitions = self.reach(row, args, db);
             partitions
@@ -169,10 +189,11 @@ impl Attempt {
                 continue;
             }
             let keys = is_kept.then(|| wanted.keys.clone());
-            asked.push((
-                self.queue(*node, Work::Copy { wanted, values: values.clone(), dbs: dbs.clone() }),
-                keys,
-            ));
+            let values = match reads.as_ref().and_then(|reads| reads.get(&partition)) {
+                Some(words) => Values::Read(words.iter().map(|word| word.to_vec()).collect()),
+                None => values.clone(),
+            };
+            asked.push((self.queue(*node, Work::Copy { wanted, values, dbs: dbs.clone() }), keys));
         }
         self.flush(|node| asked.iter().any(|(slot, _)| slot.node == node)).await?;
         for (slot, keys) in asked {

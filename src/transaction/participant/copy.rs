@@ -1,6 +1,6 @@
 //! Copies the keys of a partition for a transaction that another node runs.
 
-use crate::command::stream::read::part_read;
+use crate::command::stream::read::{entries_read, part_read};
 use crate::engine::keys::matches;
 use crate::memory::Grant;
 use crate::state::State;
@@ -14,7 +14,7 @@ use crate::store::partial::excerpt;
 use crate::store::table::{Keyed, Place};
 use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
-use crate::store::value::Stored;
+use crate::store::value::{Object, Stored};
 use shoal_protocol::resp::OwnedArgs;
 
 /// Memory for the values that `step` copies or stores; `None` if this node or the coordinator may lack it.
@@ -24,7 +24,7 @@ pub(super) fn grant_for(state: &State, step: &Step) -> Option<Grant> {
     let (mut read, mut written) = (0, 0);
     for work in &step.work {
         match work {
-            Work::Copy { wanted, values: Values::Whole, dbs } => read += weight(state, wanted, dbs),
+            Work::Copy { wanted, values, dbs } => read += weight(state, wanted, values, dbs),
             Work::Apply(_, change) => written += change.effects.len(),
             // At the coordinator, the request has a grant of its own.
             Work::Call(call) if step.id.node != state.cluster.me() => written += call.args.as_args().extent(),
@@ -39,14 +39,30 @@ pub(super) fn grant_for(state: &State, step: &Step) -> Option<Grant> {
         .filter(|_| state.fits_at_other_nodes(2 * read))
 }
 
-/// The memory of the values that are `wanted` by name.
-fn weight(state: &State, wanted: &Wanted, dbs: &[usize]) -> usize {
+/// About the memory of what `values` asks for, of the keys that are `wanted` by name.
+fn weight(state: &State, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usize {
+    let request = request_of(values);
+    let of_part = |entry: &Entry| {
+        let ValueRef::Object(object) = entry.value() else { return None };
+        let elements = match values {
+            Values::Read(_) => entries_read(Stream::of(object)?, entry.key(), request.as_args())?,
+            Values::Excerpts if matches!(object, Object::List(_) | Object::Set(_) | Object::ZSet(_)) => {
+                wanted.parts.get(entry.key())?.ends
+            }
+            _ => return None,
+        };
+        Some(entry.weight() / object.len().max(1) * elements.min(object.len()))
+    };
     let Some(partition) = state.keyspace.enter_unless_scripted(wanted.partition) else { return 0 };
     let tables = dbs.iter().filter_map(|db| partition.dbs.get(*db));
     tables
         .flat_map(|table| wanted.keys.iter().filter_map(|key| table.find(hash(key), key)))
-        .map(Entry::weight)
+        .map(|entry| of_part(entry).unwrap_or_else(|| entry.weight()))
         .sum()
+}
+
+fn request_of(values: &Values) -> OwnedArgs {
+    if let Values::Read(args) = values { args.iter().collect() } else { OwnedArgs::new() }
 }
 
 /// The keys needed from a partition: those that are named, and those of the wanted databases that match the patterns.
@@ -77,8 +93,7 @@ pub(super) fn copy_keys(
     limits: &Limits,
 ) -> CopiedKeys {
     let mut copies = CopiedKeys { partition: wanted.partition, ..CopiedKeys::default() };
-    let request: OwnedArgs =
-        if let Values::Read(args) = values { args.iter().collect() } else { OwnedArgs::new() };
+    let request = request_of(values);
     let part_of = |entry: &Entry| {
         let ValueRef::Object(object) = entry.value() else { return None };
         match values {

@@ -2,7 +2,7 @@
 
 use super::{LONG, assert_out_of_memory, await_loaded, capped, capped_cluster, figure};
 use crate::harness::cluster::{key_at, signal};
-use crate::harness::{eventually, eventually_within, raw, text};
+use crate::harness::{eventually, eventually_within, patiently, raw, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::{Client, PATIENCE};
 use std::io::{Read, Write};
@@ -222,4 +222,15 @@ fn short_requests_do_not_overrun_a_small_replica() {
     assert!((1..=2).contains(&stored), "{stored} values are stored");
     let first = format!("{{{key}}}0");
     assert_eq!(cluster.nodes[1].connect().call(&["STRLEN", &first]).unwrap(), Value::Int(60_000_001));
+}
+
+/// Each partition was sent the whole request.
+#[test]
+fn a_read_of_many_streams_is_split_among_their_partitions() {
+    let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
+    let client = &mut cluster.nodes[0].connect();
+    client.line("XADD 7 1 job 1").unwrap();
+    let keys = String::from_iter((0..30_000).map(|key| format!(" {key}")));
+    let reply = patiently(client, &format!("XREAD STREAMS{keys}{}", " 0".repeat(30_000)));
+    assert_eq!(reply, client.line("XREAD STREAMS 7 0").unwrap());
 }
