@@ -107,8 +107,11 @@ impl Campaign<'_> {
                 }
             }
             self.nodes.iter().for_each(assert_sound);
-            longest =
-                longest.max((waited_ms.swap(0, Relaxed), self.story.last().cloned().unwrap_or_default()));
+            // A request whose reply is not read may still be running.
+            let mut latest = Vec::from_iter(self.story.iter().rev().take(100).cloned());
+            latest.dedup();
+            latest.truncate(3);
+            longest = longest.max((waited_ms.swap(0, Relaxed), latest.join("\n  after ")));
         }
         self.lingering.clear();
         longest
