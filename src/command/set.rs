@@ -297,6 +297,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             true
         }
         Some(count) => {
+            delivery.check_ahead(cx.out, count * (set.weight() / set.len()))?;
             // Each member is copied as it is drawn, for the replicas, and to undo the command.
             let _memory = grants.for_work(3 * count * (size_of::<Vec<u8>>() + set.weight() / set.len()))?;
             garbage = pop_some(cx.out, set, count, rng, set_limits(cx.state), tell);

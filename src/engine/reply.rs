@@ -60,7 +60,9 @@ impl Delivery {
     /// Fails if there will be no memory to add so many `bytes` to `out`.
     pub(crate) fn check_ahead(self, out: &Output, bytes: usize) -> Result<(), CmdError> {
         let all = out.len() + bytes;
-        let arrives = bytes <= memory::SMALL_BYTES || all <= memory::request_limit(0) / 3 * 2;
+        // This is stricter than the checks on the reply itself, as callers estimate.
+        let arrives = bytes <= memory::SMALL_BYTES
+            || (all <= memory::request_limit(0) / 2 && memory::has_room(2 * all));
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 

@@ -88,8 +88,8 @@ pub fn has_room(bytes: usize) -> bool {
 pub(crate) fn reserve_replies(buffer: &mut Vec<u8>, more: usize, may_refuse: bool) -> bool {
     let needed = buffer.len().saturating_add(more);
     if needed <= ALWAYS_ALLOWED {
-        // That may be most of the reserve of a small node. The buffer doubles.
-        if may_refuse && needed > 4 * SMALL_BYTES && is_short() && 2 * needed > room_for_replay() {
+        // That may be most of the reserve of a small node. A single element always fits, as a pop has removed it.
+        if may_refuse && buffer.len() > 4 * SMALL_BYTES && is_short() && 2 * needed > room_for_replay() {
             return false;
         }
         aside(|| buffer.reserve(more));

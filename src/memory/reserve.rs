@@ -43,7 +43,7 @@ static IS_SHORT: crossbeam::utils::CachePadded<AtomicBool> =
 static GRANTED: AtomicUsize = AtomicUsize::new(0);
 
 /// Sizes the reserve for the present limit of the process, and for this `maxmemory`. Call it several times a second.
-pub(crate) fn size_reserve(maxmemory: usize, may_defragment: bool) {
+pub(crate) fn size_reserve(maxmemory: usize) {
     // The memory of a program that embeds the node is not the node's to judge.
     if !super::is_dedicated() {
         return;
@@ -59,7 +59,7 @@ pub(crate) fn size_reserve(maxmemory: usize, may_defragment: bool) {
     // The waste may be below the threshold of defragmentation, and would then keep a cache from reaching its `maxmemory`.
     let is_in_the_way = waste() > reserve / 2 && room_for_data() < reserve / 2;
     let now_ns = crate::process::uptime_ns();
-    if may_defragment && is_in_the_way && now_ns >= NEXT_PURGE_NS.load(Relaxed) {
+    if is_in_the_way && now_ns >= NEXT_PURGE_NS.load(Relaxed) {
         NEXT_PURGE_NS.store(now_ns + PURGE_INTERVAL_NS, Relaxed);
         super::purge();
     }

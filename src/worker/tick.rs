@@ -45,10 +45,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         memcache::flush_due(state, worker.stats());
         memory.look(state.stats.commands_processed());
         if worker.index == 0 {
-            crate::memory::size_reserve(
-                state.config.size(id::MAXMEMORY),
-                state.config.flag(id::ACTIVEDEFRAG),
-            );
+            crate::memory::size_reserve(state.config.size(id::MAXMEMORY));
             state.keyspace.catch_up();
             state.exports.taps.tidy(state);
             take_figures(state);

@@ -24,6 +24,8 @@ use smallvec::SmallVec;
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 /// The memory that delivering an entry takes, without its fields: for the lists of pending entries, and in the reply.
 const DELIVERY_BYTES: usize = 256;
+/// About the bytes of an id in a reply, with the headers of its entry.
+const ID_BYTES: usize = 32;
 /// A read of up to so many entries is not measured before it runs.
 const FEW_ENTRIES: usize = 10;
 
@@ -353,7 +355,7 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             arg => Some(stream_id(arg, 0)?),
         });
     }
-    Delivery::of(cx).check_ahead(cx.out, reply_bytes)?;
+    Delivery::of(cx).check_ahead(cx.out, reply_bytes + entries * ID_BYTES)?;
     let _memory = cx.keys.grants().for_replayed_work(entries * DELIVERY_BYTES)?;
     let reply = cx.out.mark();
     let map = read::open_streams(cx.out);

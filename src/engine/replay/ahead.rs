@@ -53,10 +53,7 @@ pub(crate) async fn decode(state: &Arc<State>, effects: Bytes) -> Option<Offer> 
         return None;
     }
     let limits = encoding::limits(state);
-    // Those who had their turn before may have taken the room.
-    let decode =
-        move |value: Bytes| if memory::has_room(needed) { decode_value(&value, &limits) } else { None };
-    let work = move || Vec::from_iter(values.into_iter().filter_map(decode));
+    let work = move || Vec::from_iter(values.into_iter().filter_map(|value| decode_value(&value, &limits)));
     let values = Arc::new(Mutex::new(elsewhere::compute("decode", work).await?));
     OFFERED.lock().push(Arc::downgrade(&values));
     Some(Offer { state: Arc::clone(state), values })
@@ -64,6 +61,7 @@ pub(crate) async fn decode(state: &Arc<State>, effects: Bytes) -> Option<Offer> 
 
 /// [`decode`] for `effects` that are lent to the other thread. They are lost if this is cancelled.
 pub(crate) async fn decode_lent(state: &Arc<State>, effects: &mut Vec<u8>) -> Option<Offer> {
+    let _turn = elsewhere::turn().await;
     let lent = Bytes::from(std::mem::take(effects));
     let offer = decode(state, lent.clone()).await;
     *effects = lent.into();
@@ -78,6 +76,7 @@ pub(crate) async fn ready_lent(
     (db, key): (usize, &[u8]),
     with_copy: bool,
 ) -> Option<Ready> {
+    let _turn = elsewhere::turn().await;
     let (range, is_object) = value_of(effects, db, key).filter(|(range, _)| {
         range.len() >= MIN_BYTES && memory::has_room(2 * ROOM_IN_COPIES * range.len())
     })?;

@@ -1,11 +1,8 @@
 //! Has another thread do long computing, for which a task or a request waits. This needs no async runtime.
 
 use std::task::Poll;
-use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, error::TryRecvError};
-
-/// Any number of clients may have work. With a thread each, they would take all cores and all memory.
-static TURN: Semaphore = Semaphore::const_new(1);
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The result of `work`, which runs on a new thread of this `name`; `None` if that cannot be started.
 pub(crate) async fn compute<R: Send + 'static>(
@@ -13,12 +10,15 @@ pub(crate) async fn compute<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Option<R> {
     let (sender, receiver) = oneshot::channel();
-    let turn = TURN.acquire().await.ok()?;
-    spawn(name, move || {
-        drop(sender.send(work()));
-        drop(turn);
-    });
+    spawn(name, move || drop(sender.send(work())));
     receiver.await.ok()
+}
+
+/// A turn to [`compute`] for a transaction, of which there may be any number. Replication needs a thread per link at most, and
+/// must not wait for them.
+pub(crate) async fn turn() -> SemaphorePermit<'static> {
+    static TURN: Semaphore = Semaphore::const_new(1);
+    TURN.acquire().await.expect("it is never closed")
 }
 
 /// Drops something large, for a caller that cannot reach the lazy-free thread.
@@ -43,6 +43,8 @@ impl<R: Send + 'static> Job<R> {
     }
 
     fn try_to_begin(&mut self) {
+        /// Any number of clients may have jobs. With a thread each, these would take all cores and all memory.
+        static TURN: Semaphore = Semaphore::const_new(1);
         if self.work.is_some()
             && let Ok(turn) = TURN.try_acquire()
             && let Some(work) = self.work.take()

@@ -276,7 +276,8 @@ impl Stream {
         groups + self.producers.as_ref().map_or(0, |own| own.weight())
     }
 
-    fn node_bytes(&self) -> usize {
+    /// About the memory of its entries.
+    pub(crate) fn node_bytes(&self) -> usize {
         let step = self.nodes.len() / SAMPLES + 1;
         let measured = self.nodes.iter().step_by(step);
         let count = measured.len().max(1);

@@ -51,7 +51,8 @@ fn weight(state: &State, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usi
             }
             _ => return None,
         };
-        Some(entry.weight() / object.len().max(1) * elements.min(object.len()))
+        let bytes = Stream::of(object).map_or_else(|| entry.weight(), Stream::node_bytes);
+        Some(bytes / object.len().max(1) * elements.min(object.len()))
     };
     let Some(partition) = state.keyspace.enter_unless_scripted(wanted.partition) else { return 0 };
     let tables = dbs.iter().filter_map(|db| partition.dbs.get(*db));

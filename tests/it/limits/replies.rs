@@ -7,8 +7,8 @@ use shoal_testkit::resp::Client;
 
 /// Has a script run `statement` for each `i` up to `count`.
 fn repeat(client: &mut Client, count: usize, statement: &str) {
-    for first in (1..=count).step_by(500) {
-        let script = format!("for i = {first}, {} do {statement} end", count.min(first + 499));
+    for first in (1..=count).step_by(200) {
+        let script = format!("for i = {first}, {} do {statement} end", count.min(first + 199));
         assert!(!client.call(&["EVAL", &script, "0"]).unwrap().is_error(), "{script}");
     }
 }
@@ -116,6 +116,7 @@ fn other_commands_that_take_what_they_return_take_nothing_either() {
         format!("HGETDEL k FIELDS 3000{}", String::from_iter((1..=3000).map(|n| format!(" {n}"))));
     for (add, take, count) in [
         ("'SADD', 'k'", "SPOP k 3000", "SCARD k"),
+        ("'SADD', 'k'", "SPOP k 2000", "SCARD k"),
         ("'HSET', 'k', i", &all_fields, "HLEN k"),
         (
             "'XADD', 'k', i, 'f'",
@@ -125,7 +126,7 @@ fn other_commands_that_take_what_they_return_take_nothing_either() {
     ] {
         let node = capped(300, &[]);
         let client = &mut node.connect();
-        repeat(client, 3000, &format!("redis.call({add}, i .. ('x'):rep(20000))"));
+        repeat(client, 3000, &format!("redis.call({add}, i .. ('x'):rep(30000))"));
         client.line("XGROUP CREATE k g 0").unwrap();
         assert_out_of_memory(&client.line(take).unwrap(), add);
         assert_eq!(client.call(&Vec::from_iter(count.split(' '))).unwrap(), Value::Int(3000), "{add}");
