@@ -3,6 +3,7 @@
 
 use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request};
 use super::foresight::Foresight;
+use super::replies::HeldReplies;
 use super::{Net, RETRY_DELAY, script};
 use crate::cluster::metadata::NodeId;
 use crate::engine::admit::permission;
@@ -195,9 +196,17 @@ impl<'a> Coordinator<'a> {
             return Ok(self.conclude(request, out.take_bytes(), 0));
         }
         let mut all = Vec::with_capacity(request.requests.len());
+        let mut held = HeldReplies::default();
         for (place, (row, args)) in request.requests.iter().enumerate() {
             let blocks = request.may_wait().then_some(Waiting::Noted { waited: has_waited });
-            all.push(self.run_one(attempt, place, row, args, blocks.unwrap_or(Waiting::Denied)).await?);
+            let mut done = self.run_one(attempt, place, row, args, blocks.unwrap_or(Waiting::Denied)).await?;
+            if request.kind == RequestKind::Transaction
+                && let Done::Counted(bytes) | Done::Ran { pending: Pending::Ready(Reply { bytes, .. }), .. } =
+                    &mut done
+            {
+                held.add(bytes);
+            }
+            all.push(done);
         }
         if let Some(request) = attempt.would_wait.take() {
             return Ok(Outcome::Waits {
@@ -338,6 +347,7 @@ impl<'a> Coordinator<'a> {
         if request.kind == RequestKind::Transaction {
             out.array(all.len());
         }
+        let mut held = HeldReplies::default();
         for (done, (row, args)) in all.into_iter().zip(&request.requests) {
             match done {
                 Done::Counted(reply) => out.raw(&reply),
@@ -346,7 +356,10 @@ impl<'a> Coordinator<'a> {
                     self.with_site(|context| record::refused(context, row, &why));
                 }
                 Done::Ran { pending, is_error_counted } => {
-                    let Reply { bytes, nanos: own } = attempt.reply(pending);
+                    let Reply { mut bytes, nanos: own } = attempt.reply(pending);
+                    if request.kind == RequestKind::Transaction {
+                        held.add(&mut bytes);
+                    }
                     self.with_site(|context| {
                         record::answered(context, row, args.as_args(), &bytes, own, is_error_counted)
                     });

@@ -12,6 +12,7 @@ mod attempt;
 pub mod coordinator;
 mod foresight;
 pub mod participant;
+mod replies;
 mod script;
 
 pub(crate) use attempt::{Failure, Refiled, refile};

@@ -20,6 +20,7 @@ use crate::state::transaction::{
 use crate::state::warm::Access;
 use crate::store::hasher::hash;
 use crate::transaction::foresight::number_in;
+use crate::transaction::replies::HeldReplies;
 use crate::transaction::{Net, within};
 use shoal_protocol::resp::{self, Proto};
 use std::time::Duration;
@@ -163,8 +164,15 @@ impl<'w> Participant<'w> {
         let mut stepped = Stepped { waited_ns, ..Stepped::default() };
         let done = worker.with_site(client, &mut resp::Output::default(), |context| {
             stepped.now_ms = step.now_ms.unwrap_or(context.clock.unix_ms);
-            let mut running =
-                Running { participant: self, context, id: step.id, regions, held, stepped: &mut stepped };
+            let mut running = Running {
+                participant: self,
+                context,
+                id: step.id,
+                regions,
+                held,
+                stepped: &mut stepped,
+                replies: HeldReplies::default(),
+            };
             step.work.into_iter().try_for_each(|work| running.work(work))
         });
         // They count at the client's node.
@@ -281,6 +289,7 @@ struct Running<'r, 'w, 'c> {
     /// All partitions of this node that the transaction has reserved.
     held: PartitionSet,
     stepped: &'r mut Stepped,
+    replies: HeldReplies,
 }
 
 impl<'w> Running<'_, 'w, '_> {
@@ -393,8 +402,14 @@ impl<'w> Running<'_, 'w, '_> {
         self.leave(held);
         self.context.clock.lap();
         let nanos = self.context.clock.now_ns() - began_ns;
-        let reply = (call.expect == Expect::Reply)
-            .then(|| Output::Reply { bytes: self.context.out.take_bytes(), nanos });
+        let reply = (call.expect == Expect::Reply).then(|| {
+            let mut bytes = self.context.out.take_bytes();
+            // The coordinator gets the replies of other nodes too.
+            self.replies.add_if(&mut bytes, |all| {
+                self.id.node == state.cluster.me() || state.fits_at_other_nodes(2 * all)
+            });
+            Output::Reply { bytes, nanos }
+        });
         self.stepped.has_failed = match call.expect {
             Expect::Success => result.is_err(),
             Expect::Number(number) => self.context.out.contiguous().and_then(number_in) != Some(number),

@@ -1,7 +1,8 @@
 //! Short requests that read or take much, at nodes with little free memory.
 
 use super::{LONG, assert_out_of_memory, capped, capped_cluster, figure};
-use crate::harness::{eventually, text};
+use crate::harness::cluster::key_at;
+use crate::harness::{eventually, patiently, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
@@ -130,5 +131,26 @@ fn other_commands_that_take_what_they_return_take_nothing_either() {
         client.line("XGROUP CREATE k g 0").unwrap();
         assert_out_of_memory(&client.line(take).unwrap(), add);
         assert_eq!(client.call(&Vec::from_iter(count.split(' '))).unwrap(), Value::Int(3000), "{add}");
+    }
+}
+
+#[test]
+fn the_replies_of_a_transaction_on_several_nodes_add_up() {
+    let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
+    let client = &mut cluster.nodes[0].connect();
+    let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "set"));
+    for key in [&near, &far] {
+        assert_eq!(client.call(&["SADD", key, &"x".repeat(900_000)]).unwrap(), Value::Int(1));
+    }
+    for line in [format!("SMEMBERS {near}"), format!("SMEMBERS {far}"), format!("SUNION {near} {far}")] {
+        client.line("MULTI").unwrap();
+        for _ in 0..400 {
+            client.line(&line).unwrap();
+        }
+        client.line(&format!("EXISTS {near} {far}")).unwrap();
+        let replies = patiently(client, "EXEC");
+        assert_eq!(replies.items()[0].items().len(), 1, "{line}");
+        assert_out_of_memory(&replies.items()[399], &line);
+        assert_eq!(replies.items()[400], Value::Int(2));
     }
 }
