@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// The memory limit, and the `ulimit -d` that gives it.
@@ -41,36 +41,45 @@ fn run(seed: u64) {
     let args = [&["--appendonly", "yes", "--cluster-lease-time", "5000"], settings].concat();
     let mut cluster = capped_cluster(&vec![ULIMIT_MB; if seed.is_multiple_of(2) { 1 } else { 3 }], &args);
     let commands = requests::commands(&mut cluster.nodes[0].connect());
-    let (is_over, waited_ms) = (AtomicBool::new(false), AtomicU64::new(0));
+    let (is_over, sent) = (AtomicBool::new(false), AtomicUsize::new(0));
     let mut campaign = Campaign {
         nodes: &cluster.nodes,
         requests: Requests::new(seed),
         lingering: VecDeque::new(),
         story: Vec::new(),
+        sent: &sent,
         succeeded: 0,
     };
     let outcome = std::thread::scope(|scope| {
-        scope.spawn(|| stand_by(&cluster.nodes, &is_over, &waited_ms));
-        let outcome =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| campaign.play(&commands, &waited_ms)));
+        let bystander = scope.spawn(|| stand_by(&cluster.nodes, &is_over, &sent));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| campaign.play(&commands)));
         is_over.store(true, Relaxed);
-        outcome
+        outcome.and(bystander.join())
     });
     let Campaign { story, succeeded, .. } = campaign;
-    let Ok((longest_ms, cause)) = outcome else {
+    let Ok((longest_ms, before)) = outcome else {
         panic!(
             "seed {seed}, after:\n{}\n{}",
             story[story.len().saturating_sub(8)..].join("\n"),
             last_lines(&cluster)
         );
     };
+    // A request whose reply is not read may still be running.
+    let mut latest = Vec::from_iter(story[..before].iter().rev().cloned());
+    latest.dedup();
+    latest.truncate(3);
+    let cause = latest.join("\n  after ");
     let peak_mb = cluster.nodes.iter().filter_map(peak_mb).max().unwrap_or(0);
     println!(
         "seed {seed}: {succeeded} of {} succeeded, {peak_mb} MB resident, a wait of {longest_ms} ms for {cause}",
         story.len()
     );
     assert!(succeeded > story.len() / 8, "the requests hardly reach their commands");
-    assert!(longest_ms < variable("WAIT_MS").unwrap_or(u64::MAX), "a bystander has waited too long");
+    assert!(
+        longest_ms < variable("WAIT_MS").unwrap_or(u64::MAX),
+        "a bystander has waited too long, at line {before} of:\n{}",
+        story.join("\n")
+    );
     start_again(&mut cluster, seed);
 }
 
@@ -81,12 +90,12 @@ struct Campaign<'n> {
     /// What has been sent, and how much of it got no error.
     story: Vec<String>,
     succeeded: usize,
+    /// The length of the story, for the bystander.
+    sent: &'n AtomicUsize,
 }
 
 impl Campaign<'_> {
-    /// Returns the longest wait of the bystander in ms, and what was sent at that time.
-    fn play(&mut self, commands: &[Known], waited_ms: &AtomicU64) -> (u64, String) {
-        let mut longest = (0, String::new());
+    fn play(&mut self, commands: &[Known]) {
         self.send(
             &[words("FT.CREATE 1 PREFIX 1 hash: SCHEMA 1 AS body TEXT 2 AS tags TAG 3 AS n NUMERIC")],
             true,
@@ -107,14 +116,8 @@ impl Campaign<'_> {
                 }
             }
             self.nodes.iter().for_each(assert_sound);
-            // A request whose reply is not read may still be running.
-            let mut latest = Vec::from_iter(self.story.iter().rev().take(100).cloned());
-            latest.dedup();
-            latest.truncate(3);
-            longest = longest.max((waited_ms.swap(0, Relaxed), latest.join("\n  after ")));
         }
         self.lingering.clear();
-        longest
     }
 
     fn make_value(&mut self, number: usize) {
@@ -211,6 +214,7 @@ impl Campaign<'_> {
 
     /// Sends `bytes` on a connection of their own. The node may close that at any time.
     fn exchange(&mut self, addr: SocketAddr, bytes: &[u8], reads: bool) {
+        self.sent.store(self.story.len(), Relaxed);
         let mut stream = TcpStream::connect(addr).expect("the node runs");
         stream.set_read_timeout(Some(if reads { PATIENCE } else { Duration::from_millis(20) })).unwrap();
         stream.set_write_timeout(Some(PATIENCE)).unwrap();
@@ -235,24 +239,27 @@ impl Campaign<'_> {
     }
 }
 
-/// Reads unrelated keys, and notes the longest wait. That is counted in the processor time of the busiest worker, so other work
-/// on the machine does not lengthen it.
-fn stand_by(nodes: &[Server], is_over: &AtomicBool, waited_ms: &AtomicU64) {
+/// Reads unrelated keys; returns the longest wait in ms, and how much had been `sent` when it began. A wait is counted in the
+/// processor time of the busiest worker, so other work on the machine does not lengthen it.
+fn stand_by(nodes: &[Server], is_over: &AtomicBool, sent: &AtomicUsize) -> (u64, usize) {
+    let mut longest = (0, 0);
     let mut clients: Vec<Client> = nodes.iter().map(Server::connect).collect();
     let workers = Vec::from_iter(nodes.iter().flat_map(workers));
     for turn in (0..).take_while(|_| !is_over.load(Relaxed)) {
         let (client, began) = (&mut clients[turn % nodes.len()], Instant::now());
+        let sent = sent.load(Relaxed);
         let before: Vec<u64> = workers.iter().map(|worker| cpu_ms(worker)).collect();
         let reply =
             client.send(&["GET", &format!("bystander:{turn}")]).and_then(|()| client.recv_within(PATIENCE));
         let used_ms =
             workers.iter().zip(before).map(|(worker, before)| cpu_ms(worker).saturating_sub(before)).max();
         if !matches!(reply, Ok(Some(_))) {
-            return waited_ms.store(u64::MAX, Relaxed);
+            return (u64::MAX, sent);
         }
-        waited_ms.fetch_max(used_ms.unwrap_or(0).min(began.elapsed().as_millis() as u64), Relaxed);
+        longest = longest.max((used_ms.unwrap_or(0).min(began.elapsed().as_millis() as u64), sent));
         std::thread::sleep(Duration::from_millis(20));
     }
+    longest
 }
 
 /// The directories in which the system describes the workers of `node`.
