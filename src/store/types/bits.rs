@@ -159,7 +159,14 @@ pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
 
     let Some((first, others)) = sources.split_first() else { return Vec::new() };
     let mut result = vec![0; sources.iter().map(|source| source.len()).max().unwrap_or(0)];
+    let mut unfinished = others.to_vec();
     for (number, piece) in result.chunks_mut(PIECE).enumerate() {
+        // Many short sources must not be visited for each piece of a long one.
+        unfinished.retain(|other| other.len() > number * PIECE);
+        if matches!(operation, Operation::And) && unfinished.len() < others.len() {
+            break;
+        }
+        let others = &unfinished;
         let len = piece.len();
         // The piece of a source, without the zeros after its end.
         let part = |source: &'_ &[u8]| {

@@ -81,3 +81,16 @@ fn lcs_says_which_limit_it_has_met() {
         assert!(text(&client.line("LCS a a").unwrap()).contains(error), "{len}");
     }
 }
+
+/// Each of them was visited for every 4 KB of the longest source.
+#[test]
+fn missing_sources_do_not_multiply_the_work_of_bitop() {
+    let node = node(&[]);
+    let client = &mut node.connect();
+    client.line("SETBIT long 399999999 1").unwrap();
+    for (operation, bit) in [("AND", 0), ("OR", 1), ("DIFF", 1)] {
+        let request = repeated(&["BITOP", operation, "to", "long"], &["none"], 200_000);
+        assert_eq!(client.call(&request).unwrap(), Value::Int(50_000_000));
+        assert_eq!(client.line("GETBIT to 399999999").unwrap(), Value::Int(bit));
+    }
+}
