@@ -204,7 +204,7 @@ impl<'a> Coordinator<'a> {
                 && let Done::Counted(bytes) | Done::Ran { pending: Pending::Ready(Reply { bytes, .. }), .. } =
                     &mut done
             {
-                held.add(bytes);
+                held.add(row.command, bytes);
             }
             all.push(done);
         }
@@ -358,7 +358,7 @@ impl<'a> Coordinator<'a> {
                 Done::Ran { pending, is_error_counted } => {
                     let Reply { mut bytes, nanos: own } = attempt.reply(pending);
                     if request.kind == RequestKind::Transaction {
-                        held.add(&mut bytes);
+                        held.add(row.command, &mut bytes);
                     }
                     self.with_site(|context| {
                         record::answered(context, row, args.as_args(), &bytes, own, is_error_counted)

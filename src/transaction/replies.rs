@@ -1,26 +1,36 @@
 //! Keeps the replies of a transaction within the memory that one request may take. Each has its own limit, but they add up.
 
 use crate::engine::error::REPLY_TOO_LARGE;
+use crate::engine::table::command::Command;
 use crate::memory;
 
 /// Replies up to this length are always kept: they tell the outcome of a change, and an error would save little.
 const MAX_SHORT_BYTES: usize = 256;
+/// A node's replies take one part in this many of the coordinator's free memory: it copies them, and gets those of others too.
+const ROOM_DIVISOR: usize = 6;
 
 /// The bytes of the replies that are held together.
 #[derive(Default)]
 pub(super) struct HeldReplies(usize);
 
 impl HeldReplies {
-    /// Counts `reply`, or replaces it by an error if there is no memory to pass it on with the others.
-    pub(super) fn add(&mut self, reply: &mut Vec<u8>) {
-        self.add_if(reply, |_| true);
+    /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others.
+    pub(super) fn add(&mut self, command: &Command, reply: &mut Vec<u8>) {
+        self.add_for(command, reply, || None);
     }
 
-    /// [`HeldReplies::add`] for replies whose sum must also be such that it `fits` at their receiver.
-    pub(super) fn add_if(&mut self, reply: &mut Vec<u8>, fits: impl FnOnce(usize) -> bool) {
+    /// [`HeldReplies::add`] for replies to another node, which has so much `room` if it has told.
+    pub(super) fn add_for(
+        &mut self,
+        command: &Command,
+        reply: &mut Vec<u8>,
+        room: impl FnOnce() -> Option<usize>,
+    ) {
         let all = self.0 + reply.len();
         let is_small = reply.len() <= MAX_SHORT_BYTES || all <= memory::ALWAYS_ALLOWED;
-        if is_small || (memory::may_copy(all) && fits(all)) {
+        // A read can be asked for again, but what a pop has taken is only here.
+        let is_kept = is_small || (command.may_change() && memory::has_room(2 * all));
+        if is_kept || (memory::may_copy(all) && room().is_none_or(|room| all <= room / ROOM_DIVISOR)) {
             self.0 = all;
         } else {
             *reply = [b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat();

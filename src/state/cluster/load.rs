@@ -147,6 +147,11 @@ impl Loads {
         self.read(node, now_ns, |told| Some((told.load, told.activity.clone())))
     }
 
+    /// The free memory of the process of `node`, if it has told that lately.
+    pub(crate) fn room_of(&self, node: NodeId, now_ns: u64) -> Option<usize> {
+        self.read(node, now_ns, |told| told.room)
+    }
+
     /// The least free memory that the process of another node is likely to have, in bytes. If it `may_lag`, its report
     /// is not taken to include what this node had stored just before.
     pub(crate) fn least_room(&self, now_ns: u64, may_lag: bool) -> usize {

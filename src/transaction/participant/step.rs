@@ -404,10 +404,8 @@ impl<'w> Running<'_, 'w, '_> {
         let nanos = self.context.clock.now_ns() - began_ns;
         let reply = (call.expect == Expect::Reply).then(|| {
             let mut bytes = self.context.out.take_bytes();
-            // The coordinator gets the replies of other nodes too.
-            self.replies.add_if(&mut bytes, |all| {
-                self.id.node == state.cluster.me() || state.fits_at_other_nodes(2 * all)
-            });
+            let room = || state.cluster.loads.room_of(self.id.node, state.cluster.now_ns());
+            self.replies.add_for(row.command, &mut bytes, room);
             Output::Reply { bytes, nanos }
         });
         self.stepped.has_failed = match call.expect {

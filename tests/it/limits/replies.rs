@@ -154,3 +154,19 @@ fn the_replies_of_a_transaction_on_several_nodes_add_up() {
         assert!(replies.is_error() || replies.items()[400] == Value::Int(2));
     }
 }
+
+#[test]
+fn a_small_third_node_does_not_limit_the_replies_of_a_transaction() {
+    let cluster = capped_cluster(&[2000, 2000, 300], &["--cluster-lease-time", "5000"]);
+    let client = &mut cluster.nodes[0].connect();
+    let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "jobs"));
+    let job = "x".repeat(900_000);
+    client.call(&["RPUSH", &far, &job]).unwrap();
+    client.line("MULTI").unwrap();
+    client.line(&format!("INCR {near}")).unwrap();
+    for _ in 0..40 {
+        client.line(&format!("LINDEX {far} 0")).unwrap();
+    }
+    client.line(&format!("LPOP {far}")).unwrap();
+    assert_eq!(patiently(client, "EXEC").items().iter().filter(|reply| text(reply) == job).count(), 41);
+}
