@@ -85,7 +85,9 @@ impl Clock {
         passed
     }
 
-    #[inline]
+    // `make instructions` leaves this out by its name, in the tests' build.
+    #[cfg_attr(debug_assertions, inline(never))]
+    #[cfg_attr(not(debug_assertions), inline)]
     fn read_ns(&self) -> u64 {
         match self.base_ticks {
             Some(base) if self.tick > 0 => {
