@@ -132,10 +132,12 @@ test-history:
 		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test --test it histories::serializable -- --nocapture || exit; \
 	done
 
-# Large and awkward requests for nodes with a memory limit, for so many seconds.
+# Large and awkward requests for nodes with a memory limit, for so many seconds. Waits are measured, so the nodes are optimised.
 test-limits: SECONDS = 600
 test-limits:
-	SHOAL_LIMITS_SECONDS=$(SECONDS) SHOAL_LIMITS_FIRST=$(FIRST) SHOAL_LIMITS_WAIT_MS=1000 cargo test --test it limits::campaign -- --nocapture
+	cargo build --release --bin shoal
+	SHOAL_BINARY=$(CURDIR)/target/release/shoal SHOAL_LIMITS_SECONDS=$(SECONDS) SHOAL_LIMITS_FIRST=$(FIRST) SHOAL_LIMITS_WAIT_MS=1000 \
+		cargo test --test it limits::campaign -- --nocapture
 
 # The pods of the Helm chart also turn TLS on, get another authority, and return with old volumes; needs helm, and root for network namespaces.
 test-pods:

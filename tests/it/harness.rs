@@ -57,6 +57,11 @@ pub fn patiently(client: &mut shoal_testkit::resp::Client, line: &str) -> Value 
     }
 }
 
+/// The binary for a campaign: the one that `SHOAL_BINARY` names, or else [`BINARY`].
+pub fn campaign_binary() -> PathBuf {
+    std::env::var_os("SHOAL_BINARY").map_or_else(|| BINARY.into(), PathBuf::from)
+}
+
 /// A command that runs the binary, for other uses.
 pub fn command() -> Command {
     Command::new(BINARY)

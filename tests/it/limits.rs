@@ -9,7 +9,7 @@ mod requests;
 mod sources;
 
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::{command, eventually, eventually_within, node, patiently, raw, text};
+use crate::harness::{campaign_binary, eventually, eventually_within, node, patiently, raw, text};
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, Value};
@@ -24,7 +24,7 @@ const LONG: Duration = Duration::from_secs(90);
 /// Starts a node to which the system refuses more than `megabytes` of memory.
 pub(crate) fn capped(megabytes: u64, args: &[&str]) -> Server {
     let [port, memcached, bus] = [(); 3].map(|()| free_port().unwrap());
-    let mut command = command();
+    let mut command = std::process::Command::new(campaign_binary());
     command.args(["--bind", "127.0.0.1", "--workers", "2", "--port", &port.to_string()]).args(args);
     command.args(["--memcached-port", &memcached.to_string(), "--cluster-port", &bus.to_string()]);
     let limit = libc::rlimit { rlim_cur: megabytes << 20, rlim_max: megabytes << 20 };

@@ -39,7 +39,7 @@ struct Processes {
 impl Processes {
     fn new(persistence: Persistence) -> Processes {
         Processes {
-            binary: std::env::var_os("SHOAL_BINARY").map_or_else(|| harness::BINARY.into(), PathBuf::from),
+            binary: harness::campaign_binary(),
             persistence,
             machines: Vec::new(),
             backups: TempDir::new().expect("a directory"),
