@@ -299,3 +299,23 @@ fn the_invalidation_for_a_flush_precedes_its_reply() {
         }
     }
 }
+
+/// A snapshot made two copies of a stream's node.
+#[test]
+fn a_snapshot_takes_no_memory_for_a_large_entry_of_a_stream() {
+    let node = capped(1000, &[]);
+    let client = &mut node.connect();
+    for len in [1, 70_000, 3, 40 << 20, 2] {
+        assert!(!client.call(&["XADD", "s", "*", "f", &"x".repeat(len)]).unwrap().is_error());
+    }
+    let file = |name: &str| format!("/proc/{}/{name}", node.pid());
+    let peak_kb = || -> usize {
+        let status = std::fs::read_to_string(file("status")).unwrap();
+        status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).unwrap().parse().unwrap()
+    };
+    // This resets the peak.
+    std::fs::write(file("clear_refs"), "5").unwrap();
+    let before_kb = peak_kb();
+    assert_eq!(patiently(client, "SAVE").to_string(), "+OK");
+    assert!(peak_kb() < before_kb + (30 << 10), "{before_kb} KB have become {}", peak_kb());
+}

@@ -50,12 +50,27 @@ impl LongString {
     /// Takes a step with `text`, or writes all of a short one; returns whether it is complete.
     #[inline]
     pub(super) fn write(&mut self, text: &[u8], writer: &mut Writer<'_>) -> bool {
-        if text.len() <= MAX_AT_ONCE_BYTES {
-            writer.string(text);
+        self.write_parts(text.len(), |at| &text[at..], writer)
+    }
+
+    /// [`LongString::write`] for `len` bytes that may not lie together. `part_at` returns those that do, from a position on.
+    #[inline]
+    pub(super) fn write_parts<'p>(
+        &mut self,
+        len: usize,
+        part_at: impl Fn(usize) -> &'p [u8],
+        writer: &mut Writer<'_>,
+    ) -> bool {
+        if len <= MAX_AT_ONCE_BYTES && part_at(0).len() == len {
+            writer.string(part_at(0));
             return true;
         }
-        let max_packed = if writer.compress { text.len() / 16 * 15 } else { 0 };
-        self.write_pieces(text.len(), |at| &text[at..text.len().min(at + PIECE_BYTES)], max_packed, writer)
+        let max_packed = if writer.compress { len / 16 * 15 } else { 0 };
+        let piece_at = |at| {
+            let part = part_at(at);
+            &part[..part.len().min(PIECE_BYTES)]
+        };
+        self.write_pieces(len, piece_at, max_packed, writer)
     }
 
     /// Takes a step with a string of `len` bytes, which is compressed if that takes at most `max_packed`. Returns whether

@@ -21,12 +21,14 @@
 
 mod draft;
 mod entry;
+mod spliced;
 #[cfg(test)]
 mod tests;
 mod walk;
 
 pub use draft::Draft;
 pub use entry::{Element, Needle};
+pub(crate) use spliced::Spliced;
 
 use super::block::Block;
 use crate::store::defrag::Mover;

@@ -5,8 +5,7 @@ use crate::store::entry::{EMBSTR_MAX, Entry, Marks, ValueRef};
 use crate::store::rdb::write::LongString;
 use crate::store::rdb::{self, NODE_PACK, Writer, kind, modules, streams};
 use crate::store::table::Keyed;
-use crate::store::types::listpack::Listpack;
-use crate::store::types::stream::StreamId;
+use crate::store::types::listpack::{Listpack, Spliced};
 use crate::store::value::Object;
 
 /// How the keys of a file are encoded.
@@ -30,7 +29,7 @@ pub(crate) struct Record {
     atom: usize,
     string: LongString,
     /// The node of a stream that has been begun, which is not stored as it is written.
-    node: Option<(StreamId, Listpack)>,
+    node: Option<Spliced>,
     of_module: modules::Progress,
 }
 
@@ -39,6 +38,8 @@ pub(crate) struct Record {
 enum Atom<'a> {
     Length(u64),
     String(&'a [u8]),
+    /// With its source.
+    Spliced(&'a Spliced, &'a Listpack),
     Double(f64),
     Time(i64),
 }
@@ -170,12 +171,13 @@ impl Record {
                 return None;
             }
             Object::Stream(stream) if self.item < stream.node_count() => {
-                let (first, listpack) = self.node.take().unwrap_or_else(|| stream.dump_node(self.item));
+                let (first, stored) = stream.stored_node(self.item);
+                let node = self.node.take().unwrap_or_else(|| stream.spliced_node(self.item));
                 if !self.write_item(
-                    &[Atom::String(&streams::raw_id(first)), Atom::String(listpack.as_bytes())],
+                    &[Atom::String(&streams::raw_id(first)), Atom::Spliced(&node, stored)],
                     writer,
                 ) {
-                    self.node = Some((first, listpack));
+                    self.node = Some(node);
                 }
             }
             Object::Stream(stream) => {
@@ -198,6 +200,11 @@ impl Record {
                 Atom::Length(length) => writer.length(length as usize),
                 Atom::Double(number) => writer.double(number),
                 Atom::Time(at_ms) => writer.time_ms(at_ms),
+                Atom::Spliced(node, source) => {
+                    if !self.string.write_parts(node.byte_len(), |at| node.piece(source, at), writer) {
+                        return false;
+                    }
+                }
                 Atom::String(text) => {
                     if !self.string.write(text, writer) {
                         return false;

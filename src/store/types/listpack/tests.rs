@@ -314,3 +314,24 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_spliced_listpack_has_the_bytes_of_a_plain_one() {
+    let texts = [70_000, 5, 200_000, 90_000, 1, 80_000].map(|len| vec![b'a' + (len % 26) as u8; len]);
+    let source = Listpack::of(texts.iter().map(|text| Element::from(&text[..])));
+    let (mut spliced, mut expected, mut at) = (Spliced::new(0), Draft::new(0), HEADER);
+    for (nth, text) in texts.iter().enumerate() {
+        spliced.take(&source, at..source.end_of(at), 1);
+        expected.push(&text[..]);
+        at = source.end_of(at);
+        if nth % 3 == 0 {
+            spliced.push(Element::Int(7));
+            expected.push(Element::Int(7));
+        }
+    }
+    let (spliced, expected) = (spliced.finish(), expected.finish());
+    assert!(spliced.to_listpack(&source).as_bytes() == expected.as_bytes());
+    for (at, byte) in expected.as_bytes().iter().enumerate() {
+        assert_eq!(spliced.piece(&source, at)[0], *byte, "at {at}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::node::Node;
 use super::{Stream, StreamId};
-use crate::store::types::listpack::Listpack;
+use crate::store::types::listpack::{Listpack, Spliced};
 use std::collections::VecDeque;
 
 /// A node that belongs to no stream yet.
@@ -38,6 +38,16 @@ impl Stream {
     /// The `nth` node as it is dumped, with its first id.
     pub(crate) fn dump_node(&self, nth: usize) -> (StreamId, Listpack) {
         (self.nodes[nth].first, self.nodes[nth].to_dump())
+    }
+
+    /// The `nth` node as it is stored, with its first id.
+    pub(crate) fn stored_node(&self, nth: usize) -> (StreamId, &Listpack) {
+        (self.nodes[nth].first, &self.nodes[nth].listpack)
+    }
+
+    /// The `nth` node as it is dumped. Its source is the stored one.
+    pub(crate) fn spliced_node(&self, nth: usize) -> Spliced {
+        self.nodes[nth].with_trailers()
     }
 
     /// A copy without entries, in whose groups nothing is pending.

@@ -14,7 +14,7 @@
 
 use super::{Entry, StreamId, StreamLimits};
 use crate::store::journal::Stamp;
-use crate::store::types::listpack::{Draft, Element, Iter, Listpack};
+use crate::store::types::listpack::{Draft, Element, Iter, Listpack, Spliced};
 use smallvec::SmallVec;
 
 const DELETED: i64 = 1;
@@ -189,15 +189,20 @@ impl Node {
 
     /// The node in Redis's format.
     pub fn to_dump(&self) -> Listpack {
-        let (mut draft, master) = (Draft::new(self.listpack.byte_len() + self.trailers), self.master());
+        self.with_trailers().to_listpack(&self.listpack)
+    }
+
+    /// [`Node::to_dump`] without copies of large entries.
+    pub fn with_trailers(&self) -> Spliced {
+        let (mut dump, master) = (Spliced::new(self.listpack.byte_len() + self.trailers), self.master());
         let start = self.listpack.first().expect("a node has a master entry");
-        draft.copy(&self.listpack, start..master.entries, MASTER_NUMBERS + master.fields);
+        dump.take(&self.listpack, start..master.entries, MASTER_NUMBERS + master.fields);
         for slot in self.all_slots() {
             let elements = elements(slot.flags, slot.fields);
-            draft.copy(&self.listpack, slot.at..slot.next, elements);
-            draft.push(elements as i64);
+            dump.take(&self.listpack, slot.at..slot.next, elements);
+            dump.push(Element::Int(elements as i64));
         }
-        draft.finish()
+        dump.finish()
     }
 
     /// Reads an untrusted node in Redis's format; `None` if it is malformed. Also returns the id of the last entry that
