@@ -51,7 +51,7 @@ pub(crate) use encoding::{plain, to_bytes, to_path};
 pub use value::{ClientClass, OutputLimit};
 
 use crate::error::{Error, Place};
-use crate::text::glob::glob_match;
+use crate::text::glob::Glob;
 use table::{COUNT, Id, Kind, Mutability, TABLE};
 use value::{OutputLimits, Reason, Value};
 
@@ -364,6 +364,9 @@ impl Config {
                 found.push((name.to_string(), self.print(id)));
             }
         };
+        let shown = Id::all().filter(|id| !id.row().hidden);
+        let names = shown.flat_map(|id| [(id.row().name, id), (id.row().alias, id)]);
+        let mut unmatched = Vec::from_iter(names.filter(|(name, _)| !name.is_empty()));
         for pattern in patterns {
             if !pattern.iter().any(|b| b"[*?".contains(b)) {
                 let name = std::str::from_utf8(pattern).unwrap_or_default();
@@ -372,13 +375,9 @@ impl Config {
                 }
                 continue;
             }
-            for id in Id::all().filter(|id| !id.row().hidden) {
-                let row = id.row();
-                for name in [row.name, row.alias] {
-                    if !name.is_empty() && glob_match(pattern, name.as_bytes(), true) {
-                        add(name, id);
-                    }
-                }
+            let glob = Glob::new(*pattern, true);
+            for (name, id) in unmatched.extract_if(.., |(name, _)| glob.matches(name.as_bytes())) {
+                add(name, id);
             }
         }
         found

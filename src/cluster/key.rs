@@ -75,6 +75,8 @@ pub(crate) enum Key<'a> {
     SearchIndex { db: usize, escaped_name: &'a str },
     /// The definition of an alias of a search index.
     SearchAlias { db: usize, escaped_name: &'a str },
+    /// How to undo what a transaction has done to the indexes of a database: `state/search/undo.rs`.
+    SearchUndo(usize),
 }
 
 /// The keys whose names begin alike, and which can therefore be listed.
@@ -94,6 +96,7 @@ pub(crate) enum Family {
     Envelope,
     /// Indexes and aliases.
     Search,
+    SearchUndo,
 }
 
 impl<'a> Key<'a> {
@@ -191,6 +194,7 @@ impl fmt::Display for Key<'_> {
             Key::Envelope { password, secret } => {
                 write!(f, "{}{password} {secret}", Family::Envelope.prefix())
             }
+            Key::SearchUndo(db) => write!(f, "{}{db}", Family::SearchUndo.prefix()),
             Key::SearchIndex { db, escaped_name } => {
                 write!(f, "{}{db} index {escaped_name}", Family::Search.prefix())
             }
@@ -202,7 +206,7 @@ impl fmt::Display for Key<'_> {
 }
 
 impl Family {
-    const ALL: [Family; 13] = [
+    const ALL: [Family; 14] = [
         Family::Capacity,
         Family::Shortage,
         Family::WrittenOff,
@@ -216,6 +220,7 @@ impl Family {
         Family::TlsMark,
         Family::Envelope,
         Family::Search,
+        Family::SearchUndo,
     ];
 
     /// Whether the name of `setting` begins like those of this family. The rest may be unknown to this version.
@@ -238,6 +243,7 @@ impl Family {
             Family::TlsMark => "tls-cluster@",
             Family::Envelope => "envelope ",
             Family::Search => "search ",
+            Family::SearchUndo => "undo of search ",
         }
     }
 
@@ -259,6 +265,7 @@ impl Family {
                 let (password, secret) = rest.split_once(' ')?;
                 Key::Envelope { password, secret }
             }
+            Family::SearchUndo => Key::SearchUndo(rest.parse().ok()?),
             Family::Search => {
                 let (db, rest) = rest.split_once(' ')?;
                 let db = db.parse().ok()?;
@@ -312,7 +319,7 @@ mod tests {
     use crate::state::cluster::announced::TOLD;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 29] = [
+    const STORED: [(Key, &str); 30] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -343,6 +350,7 @@ mod tests {
         (Key::Envelope { password: "word", secret: "abc" }, "envelope word abc"),
         (Key::SearchIndex { db: 3, escaped_name: "a b@\\xff" }, "search 3 index a b@\\xff"),
         (Key::SearchAlias { db: 3, escaped_name: "" }, "search 3 alias "),
+        (Key::SearchUndo(3), "undo of search 3"),
     ];
 
     fn directive(name: &str) -> Setting {

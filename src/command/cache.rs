@@ -1,6 +1,6 @@
 //! CACHE: defines named caches, and reports on them.
 //!
-//! In a cluster, a change runs while all partitions are reserved (`routing/distribute.rs`). So changes that are asked of
+//! In a cluster, a change runs while all partitions are locked (`routing/distribute.rs`). So changes that are asked of
 //! several nodes at once build on each other, and no request runs while nodes differ.
 
 use super::server::{config, container, shared_settings};

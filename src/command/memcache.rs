@@ -27,6 +27,7 @@ use crate::config::features::Features;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
+use crate::engine::place::locked;
 use crate::engine::place::{is_late, is_misrouted};
 use crate::engine::record::memcached_errors;
 use crate::engine::settle;
@@ -34,6 +35,7 @@ use crate::engine::table::needs::located;
 use crate::state::keyspace::{Held, Keyspace};
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
+use crate::state::transaction::Mode;
 use crate::state::warm::Access;
 pub use admin::flush_due;
 pub use item::limits;
@@ -288,14 +290,17 @@ fn on_key<'s>(
         context.client.refuse();
         return Flow::Contended;
     }
-    // The partition is reserved by a distributed transaction.
-    if guard.is_reserved() {
-        return Flow::Contended;
-    }
-    if guard.counts_requests() {
-        guard.count_request(context.client.db, key, false);
-    }
     let held = Held::from_buf([(located.partition, guard)]);
+    let mode = if access == Access::Read { Mode::Read } else { Mode::Write };
+    let partition = &held[0].1;
+    let is_locked =
+        partition.ledger().is_some() && !locked::admits_item(context.state, context.client, key, mode, &held);
+    if is_locked || partition.is_misfiled() {
+        return Flow::Reserved;
+    }
+    if partition.counts_requests() {
+        partition.count_request(context.client.db, key, false);
+    }
     let mut keys = context.keys(held, Routed::from_buf([located]));
     if context.state.warm.is_on()
         && let Some(flow) = warm::load(context.client, &mut keys, key, access)

@@ -7,11 +7,13 @@
 //! Parkes, 2002). A connection's own task only waits, and takes over whatever cannot be done at once or be
 //! parked (`parking.rs`). Batches that follow each other form a [`WorkerTurn`], so other nodes get one message for all.
 //!
-//! Invariant: connections run in the order in which their input was noticed, and none waits for input of another.
+//! Invariant: connections run in the order in which their input was noticed, unless they have to line up behind slow requests
+//! (`worker/line.rs`), and none waits for input of another.
 
-use super::Shared;
 use super::parking::Parking;
+use super::{Behind, Shared};
 use crate::cluster::link::WorkerTurn;
+use crate::engine::run::strain;
 use crate::process::uptime_ns;
 use crate::worker::Worker;
 use crate::worker::codec::Turn;
@@ -93,6 +95,7 @@ impl Batches {
     }
 
     async fn serve(self: Rc<Self>, mut batch: Batch) {
+        strain::watch();
         let this = Rc::clone(&self);
         spawn_local(async move { this.parking.sweep(&this.worker.state.cluster).await });
         loop {
@@ -105,7 +108,7 @@ impl Batches {
             }
             let bytes = batch.read(&mut self.waiting.borrow_mut());
             self.noticed_ns.set(None);
-            batch.run(&self.parking).await;
+            batch.run(&self).await;
             batch.send();
             let (took_long, is_more) = (bytes > READ_SIZE / 2, !self.waiting.borrow().is_empty());
             batch.turn.take_if(|turn| took_long || !is_more || turn.is_long());
@@ -129,6 +132,22 @@ impl Batches {
             return Poll::Pending;
         }
         Poll::Ready(())
+    }
+
+    /// Has the input of these `members` of a batch, and of all that wait for one, searched for slow commands before it runs.
+    #[cold]
+    fn hold_back(&self, members: &[(Shared, usize)]) {
+        let waiting = self.waiting.borrow();
+        for connection in members.iter().map(|(member, _)| member).chain(waiting.iter()).rev() {
+            let mut connection = connection.borrow_mut();
+            // An earlier call has dealt with those before it.
+            if connection.behind == Behind::SlowRequests {
+                break;
+            }
+            if !connection.waits() {
+                connection.behind = Behind::SlowRequests;
+            }
+        }
     }
 
     /// Parks a connection whose own task has run its turn; false if that task has to wait instead.
@@ -166,9 +185,10 @@ impl Batch {
     }
 
     /// Runs what the members have read, and lets those go whose replies are not held.
-    async fn run(&mut self, parking: &Parking) {
+    async fn run(&mut self, batches: &Batches) {
         let mut ahead = Ahead::new(&self.bytes, &self.inputs);
-        for (connection, read) in self.members.drain(..) {
+        let mut members = self.members.drain(..);
+        while let Some((connection, read)) = members.next() {
             let start = self.replies.len();
             // A panic in a command ends only the connection that sent it.
             let run = || connection.borrow_mut().take_in(read, &mut ahead, &mut self.replies);
@@ -178,7 +198,7 @@ impl Batch {
                 self.senders.push((connection, start..self.replies.len()));
                 continue;
             }
-            if turn == Turn::AwaitNodes && parking.park(&connection) {
+            if turn == Turn::AwaitNodes && batches.parking.park(&connection) {
                 continue;
             }
             // Before the next one runs, its task has to run a script, to queue it, or to take it off all queues.
@@ -189,6 +209,10 @@ impl Batch {
             if is_urgent {
                 queue_up().await;
                 self.turn.take_if(|turn| turn.is_long());
+            }
+            // The command that makes a break due cuts its turn short, so turns that are held or parked need no test.
+            if turn != Turn::Done && strain::is_break_due() {
+                batches.hold_back(members.as_slice());
             }
         }
         self.inputs.clear();
@@ -310,6 +334,50 @@ mod tests {
             for (before, client) in clients.iter_mut().enumerate() {
                 expect(client, &format!(":{}\r\n", before + 1)).await;
             }
+        });
+    }
+
+    const SLOW_INCR: &str = "EVAL \"for i = 1, 1e6 do end return redis.call('INCR', 'n')\" 0";
+
+    /// How many [`SLOW_INCR`]s have run.
+    async fn progress(client: &mut UnixStream) -> usize {
+        send(client, "DECRBY n 0");
+        let mut reply = [0; 32];
+        let len = client.read(&mut reply).await.unwrap();
+        std::str::from_utf8(&reply[1..len - 2]).unwrap().parse().unwrap()
+    }
+
+    /// A request waited for the slow requests of all connections that had come before it.
+    #[test]
+    fn a_quick_request_overtakes_a_backlog_of_slow_ones() {
+        with_clients(3 * MAX_MEMBERS, async |mut clients| {
+            let mut bystander = clients.pop().unwrap();
+            clients.iter().for_each(|client| send(client, SLOW_INCR));
+            assert!(progress(&mut bystander).await < clients.len());
+            for client in &mut clients {
+                expect(client, ":").await;
+            }
+            assert_eq!(progress(&mut bystander).await, clients.len());
+        });
+    }
+
+    /// Clients that were woken together all ran before the worker looked at its sockets.
+    #[test]
+    fn new_input_is_served_between_the_slow_requests_of_woken_clients() {
+        with_clients(3 * MAX_MEMBERS, async |mut clients| {
+            let mut bystander = clients.pop().unwrap();
+            for client in &mut clients {
+                send(client, &format!("PING\r\nXREAD BLOCK 0 STREAMS news $\r\n{SLOW_INCR}"));
+                expect(client, "+PONG\r\n").await;
+            }
+            send(&bystander, "XADD news 1-1 a b");
+            expect(&mut bystander, "$3\r\n1-1\r\n").await;
+            let mut seen = Vec::new();
+            while seen.last() != Some(&clients.len()) {
+                seen.push(progress(&mut bystander).await);
+                seen.dedup();
+            }
+            assert!(seen.len() > 5, "{seen:?}");
         });
     }
 

@@ -84,8 +84,7 @@ pub struct Connection {
     is_paused: bool,
     /// Whether the next request was held by a pause and is about to run.
     released: bool,
-    /// Whether the output must be sent before anything else runs.
-    full: bool,
+    behind: Behind,
     /// Whether the client has closed its sending direction, but may still read.
     has_ended: bool,
     /// Whether it waits for a batch, is part of one, or is parked.
@@ -99,6 +98,16 @@ pub struct Connection {
     /// Whether its task has to go on with a wait for which it was parked, and the requests that were sent for that.
     was_parked: bool,
     flight: Option<Box<Flight>>,
+}
+
+/// What comes before a connection's next request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Behind {
+    Nothing,
+    /// Its output must be sent.
+    Output,
+    /// Slow requests have run while it waited for its batch, so its own may have to line up (`worker/line.rs`).
+    SlowRequests,
 }
 
 /// Why the connection's task stops acting on an event.
@@ -145,7 +154,7 @@ impl Connection {
             timer: None,
             is_paused: false,
             released: false,
-            full: false,
+            behind: Behind::Nothing,
             has_ended: false,
             is_joined: false,
             waker: Waker::noop().clone(),
@@ -275,12 +284,19 @@ impl Connection {
             match turn {
                 // A forwarded request has blocked here, as its key has come to this node. Its end resumes the input.
                 Turn::Again if self.client.request.blocked.is_some() => break,
+                // It lines up below. Tasks that give way would come back in another order.
+                Turn::Again if self.must_line_up() => {}
                 Turn::Again => self.worker.give_way().await,
                 Turn::Reserved if self.client.request.fetches.are_awaited() => {
                     Box::pin(self.await_fetches()).await
                 }
-                Turn::Reserved => Box::pin(network::released(&self.worker.state)).await,
+                Turn::Reserved => {
+                    self.client.request.horizon.get_or_insert_with(|| self.worker.state.cluster.horizon());
+                    Box::pin(network::released(&self.worker.state)).await;
+                }
                 Turn::AwaitNodes => {
+                    // More input may arrive meanwhile.
+                    self.client.request.horizon = None;
                     let after = self.after;
                     turn = erased(self.await_nodes()).await;
                     // The clients of other nodes come last: a distributed transaction has run only now.
@@ -292,11 +308,15 @@ impl Connection {
                 }
                 _ => break,
             }
+            if self.must_line_up() {
+                Box::pin(self.worker.wait_in_line()).await;
+            }
             turn = self.turn();
             if self.released && !matches!(turn, Turn::Again | Turn::Reserved) {
                 self.has_gone_on();
             }
         }
+        self.client.request.horizon = None;
         if let Some(errand) = self.client.request.errand.take()
             && let Some(blocked) = &self.client.request.blocked
         {
@@ -350,7 +370,7 @@ impl Connection {
             }
             Turn::OnStack => return End::OnStack,
             Turn::Paused => self.pause(),
-            Turn::Full => self.full = true,
+            Turn::Full => self.behind = Behind::Output,
             Turn::Done | Turn::Again | Turn::Reserved | Turn::AwaitNodes => {}
         }
         End::Wait
@@ -393,7 +413,12 @@ impl Connection {
 
     /// Whether incoming requests are set aside instead of run.
     fn waits(&self) -> bool {
-        self.is_paused || self.full || self.client.request.blocked.is_some()
+        self.is_paused || self.behind != Behind::Nothing || self.client.request.blocked.is_some()
+    }
+
+    /// Whether its own input has to wait in the worker's line of slow requests.
+    fn must_line_up(&self) -> bool {
+        self.codec.protocol() == Protocol::Resp && self.worker.must_line_up(&self.input)
     }
 
     /// Holds the next request until the pause is over.
@@ -530,8 +555,8 @@ impl Connection {
                 self.account();
             }
         }
-        if turn == Turn::Done && self.full && self.output.is_empty() {
-            self.full = false;
+        if turn == Turn::Done && self.behind == Behind::Output && self.output.is_empty() {
+            self.behind = Behind::Nothing;
             // The next requests have waited for their own client to read.
             self.client.stopwatch.restart();
             return Turn::Again;

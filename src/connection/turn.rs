@@ -1,7 +1,7 @@
 //! The steps of a connection's turn: read, run, send. None of them waits.
 
 use super::socket::Stream;
-use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_no_memory, note_too_much};
+use super::{Behind, Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_no_memory, note_too_much};
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
@@ -61,7 +61,8 @@ impl Connection {
             let most = start.clamp(1 << 20, 64 << 20);
             let step = missing.clamp(READ_ON_BYTES, most).max(start / 8);
             // The input may become the value of a huge string: it gets room for that and some options, and no more.
-            let is_one_string = missing > READ_ON_BYTES && !self.waits() && self.codec.parsed() < start / 8;
+            let is_one_string =
+                missing > READ_ON_BYTES && !self.piles_up() && self.codec.parsed() < start / 8;
             let is_last_step =
                 is_one_string && start + missing >= MIN_LENT_BYTES && missing <= step + step / 8;
             if !self.extend_input(if is_last_step { missing + READ_ON_BYTES } else { step }) {
@@ -73,10 +74,15 @@ impl Connection {
         self.count_read(polled, self.input.len() - start)
     }
 
+    /// Whether input collects behind a request that is unanswered.
+    fn piles_up(&self) -> bool {
+        self.waits() && self.behind != Behind::SlowRequests
+    }
+
     /// Makes room for `more` bytes of input, unless the process could not hold and parse them.
     fn extend_input(&mut self, more: usize) -> bool {
         // The list of arguments doubles, and may take more than they do. Input that waits is parsed at once later.
-        let for_arguments = if self.waits() { 4 * self.input.len() } else { 3 * self.codec.memory() };
+        let for_arguments = if self.piles_up() { 4 * self.input.len() } else { 3 * self.codec.memory() };
         let needed = more.max(self.codec.missing()) + for_arguments;
         let is_small = self.input.len() + needed <= memory::SMALL_BYTES;
         (is_small || needed <= memory::room_before(more)) && self.input.try_reserve_exact(more).is_ok()
@@ -86,7 +92,7 @@ impl Connection {
     #[cold]
     fn refuse_input(&mut self) {
         note_no_memory(&self.worker, &self.client.shared);
-        if self.waits() {
+        if self.piles_up() {
             self.kill();
         } else {
             self.output.raw(&self.codec.error(NO_MEMORY));
@@ -138,6 +144,12 @@ impl Connection {
             return self.kill();
         }
         if !runs_in_place {
+            if self.behind == Behind::SlowRequests {
+                self.behind = Behind::Nothing;
+                if read > 0 && !self.client.is_closing() {
+                    return if self.must_line_up() { Turn::Again } else { self.turn() };
+                }
+            }
             // Its input was refused in the middle of a request, so nothing further can be parsed.
             if self.client.is_closing() && !self.waits() {
                 return Turn::Close;

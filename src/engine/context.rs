@@ -22,8 +22,8 @@ pub enum Flow {
     Contended,
     /// Nothing was done, as a script may run for long: call again on a separate stack, where it can pause.
     OnStack,
-    /// Nothing was done, as a distributed transaction has reserved its keys, or these are being fetched from
-    /// upstream: call again once the client's fetches have ended or, without any, once a partition is released.
+    /// Nothing was done, as a distributed transaction has locked its keys, or these are being fetched from
+    /// upstream: call again once the client's fetches have ended or, without any, once locks are released.
     Reserved,
     /// Nothing was done, as CLIENT PAUSE holds such requests: call again after the pause.
     Paused,

@@ -6,6 +6,7 @@ use crate::config::value::print_memory;
 use crate::state::State;
 use crate::state::keyspace::evict::Scope;
 use crate::state::stats::errors::EXEC_REFUSED;
+use crate::store::types::json::PathError;
 use std::borrow::Cow;
 use std::fmt;
 
@@ -156,8 +157,7 @@ pub(crate) const REPLY_TOO_LARGE: CmdError =
 pub(crate) const TAKES_TOO_MUCH: CmdError =
     CmdError::new("OOM the command was not run, as it needs more memory than a request may take");
 /// The JSON paths of a request exceed their budget.
-pub(crate) const PATH_TOO_COSTLY: CmdError =
-    CmdError::new("ERR the path visits the values of the document too many times");
+pub(crate) const PATH_TOO_COSTLY: CmdError = CmdError::new(PathError::TOO_COSTLY);
 /// The process has begun to use its reserve of memory.
 pub(crate) const PROCESS_IS_FULL: CmdError =
     CmdError::new("OOM command not allowed, as the node is near the memory limit of its process");

@@ -138,6 +138,8 @@ pub struct Keys<'a> {
     at: usize,
     grows: bool,
     /// Whether all keys lie in the only partition that is held.
+    is_pinned: bool,
+    /// Whether the command is replayed.
     is_confined: bool,
     /// The version of the map under which the request was sent.
     known: u64,
@@ -233,6 +235,7 @@ impl<'a> Keys<'a> {
             routed,
             at: 0,
             grows: false,
+            is_pinned: false,
             is_confined: false,
             known: u64::MAX,
             rare: None,
@@ -252,13 +255,19 @@ impl<'a> Keys<'a> {
     /// Takes all keys for those of the only partition that is held. A replica needs no more than that to run a
     /// command, not even to know yet which databases are sharded, or are caches.
     pub(crate) fn confine(&mut self) {
-        debug_assert_eq!(self.held.len(), 1);
+        self.pin();
         (self.is_confined, self.caches) = (true, 0);
+    }
+
+    /// Takes all keys for those of the only partition that is held, wherever the table of regions has them by now.
+    pub(crate) fn pin(&mut self) {
+        debug_assert_eq!(self.held.len(), 1);
+        self.is_pinned = true;
     }
 
     /// The partition of `key` in the present database.
     pub(crate) fn partition_of(&self, key: &[u8]) -> u8 {
-        if self.is_confined { self.held[0].0 } else { self.state.keyspace.partition_of(self.db, key) }
+        if self.is_pinned { self.held[0].0 } else { self.state.keyspace.partition_of(self.db, key) }
     }
 
     /// The partitions that are held.

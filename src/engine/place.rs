@@ -11,6 +11,7 @@
 mod copies;
 pub mod distributed;
 pub mod forwarded;
+pub(crate) mod locked;
 pub(crate) mod merge;
 pub mod redirect;
 pub(crate) mod rounds;
@@ -40,6 +41,7 @@ use crate::state::replication::Replication;
 use crate::state::replication::staging::is_worth_staging;
 use distributed::{Distributed, runs_script};
 use forwarded::Requester;
+use locked::Passage;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
 use waves::Turn;
@@ -138,7 +140,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             end_whole(context);
             return Some(Flow::Next);
         }
-        if !waits_for_transactions(context, command, held) {
+        if !waits_for_transactions(context, command, args, held) {
             return None;
         }
         // Its sender has a deadline.
@@ -184,10 +186,21 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             context.client.pipeline.waves.note_forwarded(row, args, route);
         }
         Route::Here => {
-            count_for_regions(context, command, args, held, false);
-            return None;
+            let passage = if locked::may_be_locked(held) {
+                locked::of_command(context.state, context.client, command, args, held)
+            } else {
+                Passage::Run
+            };
+            match passage {
+                Passage::Run => {
+                    count_for_regions(context, command, args, held, false);
+                    return None;
+                }
+                Passage::Wait => return Some(Flow::Reserved),
+                Passage::Refuse => context.answer_error(&script_run::busy_elsewhere()),
+                Passage::Distribute => distribute(context, Distributed::single(row, args)),
+            }
         }
-        Route::Reserved if is_held_for_long(held) => context.answer_error(&script_run::busy_elsewhere()),
         Route::Reserved => return Some(Flow::Reserved),
         _ if context.client.is_peer() => context.client.refuse(),
         Route::At(_) if let Some(error) = moved(context, command, args) => {
@@ -254,18 +267,18 @@ fn concerns_all_nodes(command: &Command, args: Args) -> bool {
 
 /// Has a script, or a transaction with one, run as a distributed transaction: it has strayed from its partitions.
 pub(super) fn strayed(context: &mut RequestContext, request: Distributed) {
-    if let Some(peer) = context.client.peer_mut() {
-        (peer.refused, peer.strayed) = (true, Some(Box::new(request)));
-    } else {
-        let script = request.requests.iter().position(|(row, _)| runs_script(row.command));
-        push_distributed(context, Distributed { shown: script.map_or(0, |at| at + 1), ..request });
-    }
+    let script = request.requests.iter().position(|(row, _)| runs_script(row.command));
+    distribute(context, Distributed { shown: script.map_or(0, |at| at + 1), ..request });
 }
 
-/// Whether a script that has exceeded its time limit has reserved any of the `held` partitions.
-fn is_held_for_long(held: &Held<'_>) -> bool {
-    held.iter()
-        .any(|(_, partition)| partition.ledger().and_then(|own| own.holder()).is_some_and(|own| own.is_slow))
+/// Has a request run as a distributed transaction at the node of its client.
+fn distribute(context: &mut RequestContext, request: Distributed) {
+    if let Some(peer) = context.client.peer_mut() {
+        peer.refused = true;
+        peer.strayed = Some(Box::new(request));
+    } else {
+        push_distributed(context, request);
+    }
 }
 
 /// Whether a client's request for the `held` partitions of this node has arguments that are first staged at their replicas.
@@ -346,7 +359,7 @@ fn note_written(context: &mut RequestContext, command: &Command, held: &Held<'_>
 }
 
 /// Whether a command removes elements from its keys and returns them.
-fn pops(command: &Command) -> bool {
+pub(crate) fn pops(command: &Command) -> bool {
     let takes =
         |spec: &KeySpec| [Usage::Access, Usage::Delete].iter().all(|usage| spec.usage.contains(usage));
     !command.keys.is_empty() && command.keys.iter().all(takes)

@@ -7,6 +7,7 @@ use crate::state::State;
 use crate::state::pubsub::Kind;
 
 /// A message to publish once its transaction or script is committed.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub struct Message {
     pub(crate) kind: Kind,
     pub(crate) channel: Box<[u8]>,

@@ -18,7 +18,7 @@ use crate::state::replication::effect::{self, Attach, Effect, Effects, Put};
 use crate::state::replication::exported::Exported;
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
-use crate::state::transaction::PartitionChange;
+use crate::state::transaction::{Decision, PartitionChange};
 use crate::state::warm::record::Record;
 use crate::store::entry::{Entry, Extras, Payload};
 use crate::store::hasher::hash;
@@ -55,6 +55,8 @@ pub struct Replayer {
     /// Whether it writes effects of its own for what it applies. A replica in full sync may lack the keys that the given
     /// ones build on, and followers must be told which commands they may run.
     pub(crate) records: bool,
+    /// At a primary: the keys for which commands have woken blocked clients, perhaps without changing them.
+    woken: Option<Vec<DbKey>>,
 }
 
 /// An effect that cannot be decoded: the copy is useless from here on.
@@ -65,7 +67,14 @@ impl Replayer {
     /// Creates a replayer for `state`.
     pub fn new(state: &State) -> Replayer {
         let client = Client::detached(state);
-        Replayer { client, out: Output::new(Proto::Resp2), clock: None, author: NOBODY, records: false }
+        Replayer {
+            client,
+            out: Output::new(Proto::Resp2),
+            clock: None,
+            author: NOBODY,
+            records: false,
+            woken: None,
+        }
     }
 
     /// Applies the effects of one entry to a locked partition. Publishes nothing, as the primary does that.
@@ -116,7 +125,9 @@ impl Replayer {
         ready: &mut Vec<DbKey>,
     ) -> Option<Guard<'s>> {
         let held = Held::from_iter([(number, guard)]);
+        self.woken = Some(Vec::new());
         let held = silently(|| self.apply_all(state, stats, held, &change.effects))?;
+        ready.extend(self.woken.take().unwrap_or_default());
         let (_, mut guard) = held.into_iter().next()?;
         if self.records {
             guard.note_states();
@@ -214,12 +225,16 @@ impl Replayer {
                 Effect::Prepare { id, decider, change } => {
                     let change = change.decode()?;
                     let now_ns = state.cluster.now_ns();
-                    held[0].1.with_ledger(|ledger| ledger.keep(id, decider, change, now_ns));
+                    held[0].1.ledger_mut().follow_prepare(id, decider, change, now_ns);
                 }
                 Effect::Partners(partners) => {
-                    let partners = partners.iter().collect();
-                    held[0].1.ledger()?.prepared()?;
-                    held[0].1.with_ledger(|ledger| ledger.note_partners(partners));
+                    held[0].1.ledger_mut().follow_partners(partners.iter().collect())?
+                }
+                Effect::Vote { id, terms } => held[0].1.ledger_mut().follow_vote(id, terms)?,
+                Effect::Commit { id, partitions, rest } => {
+                    let record = Some(postcard::from_bytes(rest).ok()?);
+                    let decision = Decision { partitions, record, since_ns: state.cluster.now_ns() };
+                    held[0].1.ledger_mut().decisions.insert(id, decision);
                 }
                 Effect::Filed { stamp } => {
                     let partition = &mut *held[0].1;
@@ -229,7 +244,8 @@ impl Replayer {
                     }
                 }
                 Effect::Finish { id, commit } => {
-                    let prepared = held[0].1.with_ledger(|ledger| ledger.finish(id))?;
+                    let claim = held[0].1.ledger_mut().remove(id)?;
+                    let prepared = claim.prepared()?;
                     if commit {
                         let own_ms = clock.unix_ms;
                         held = self.apply_at(state, stats, held, clock, &prepared.change.effects)?;
@@ -237,9 +253,9 @@ impl Replayer {
                     }
                 }
                 Effect::Decide { id, prepared } => {
-                    let prepared = prepared.to_vec();
-                    let now_ns = state.cluster.now_ns();
-                    held[0].1.with_ledger(|ledger| ledger.note_decision(id, prepared, now_ns));
+                    let partitions = prepared.iter().copied().collect();
+                    let decision = Decision { partitions, record: None, since_ns: state.cluster.now_ns() };
+                    held[0].1.ledger_mut().decisions.insert(id, decision);
                 }
                 Effect::Complete { request, answer } => {
                     if let Some(own) = &mut held[0].1.replication {
@@ -247,7 +263,7 @@ impl Replayer {
                     }
                 }
                 Effect::Forget { id } => {
-                    held[0].1.with_ledger(|ledger| ledger.forget(id));
+                    held[0].1.ledger_mut().decisions.remove(&id);
                 }
                 Effect::Staged(effect) => held = self.apply_staged(state, stats, held, clock, effect)?,
             }
@@ -292,6 +308,9 @@ impl Replayer {
         let _ = super::reply::run_bounded(&mut cx, args);
         if self.records {
             keys.note_effects(row.command, args);
+        }
+        if let Some(woken) = &mut self.woken {
+            woken.extend(keys.take_woken());
         }
         let held = keys.into_held();
         self.out.clear();

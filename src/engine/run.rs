@@ -1,7 +1,7 @@
 //! The stage that locks the partitions of a request and runs its command: alone, in a transaction (`multi.rs`, `exec.rs`), in a
 //! script (`scripted.rs`, `script_run.rs`), in slices (`sliced.rs`, `dump.rs`, `ahead.rs`), or once a key is ready (`blocking.rs`).
 //!
-//! Locks are only tried. If one is taken, nothing is done, and the request is called again.
+//! A request waits only briefly for its locks. If it does not get all, nothing is done, and the request is called again.
 
 pub(crate) mod ahead;
 pub mod blocking;
@@ -11,6 +11,7 @@ pub mod multi;
 pub mod script_run;
 pub(super) mod scripted;
 pub(crate) mod sliced;
+pub(crate) mod strain;
 pub(crate) mod walk;
 
 use super::context::{Flow, RequestContext};
@@ -18,7 +19,7 @@ use super::error::CmdError;
 use super::keys::{Keys, Located, Longs, Routed};
 use super::record::{self, Cost};
 use super::reply::run_bounded;
-use super::table::command::{Command, Cx, Group, flag};
+use super::table::command::{Command, Cx, flag};
 use super::table::facts::Fact;
 use super::table::needs::{Needs, located, needs};
 use super::table::{self, Row};
@@ -26,9 +27,6 @@ use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::{Held, Keyspace};
 use shoal_protocol::resp::Args;
-
-/// After a JSON command that has taken longer, other clients run before the rest of its pipeline: each has a budget of its own.
-const LONG_PATH_NS: u64 = 1_000_000;
 
 /// Locks the partitions of a request for `keys`, which must have none yet; `None` if it has them now.
 #[inline(always)]
@@ -115,9 +113,7 @@ pub fn command<'s>(context: &mut RequestContext<'s, '_>, row: &'static Row, args
     // Commands run by a script have read the clock in the meantime.
     context.clock.lap();
     let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: context.out.len_since(mark) };
-    if cost.nanos > LONG_PATH_NS && row.command.group == Group::Json {
-        context.client.pipeline.is_barred = true;
-    }
+    strain::note(context.state, context.client, row, keys.held().len(), cost.nanos);
     record::count(context, row, cost);
     record::ran(context, row, args, cost);
 }

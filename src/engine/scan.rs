@@ -4,7 +4,7 @@ use super::error::{self, CmdError};
 use super::parse::{self, is, operand};
 use super::reply;
 use crate::store::types::listpack::Element;
-use crate::text::glob::glob_match;
+use crate::text::glob::Glob;
 use crate::text::number::parse_u64_as_c;
 use shoal_protocol::resp::{Args, Output};
 
@@ -31,7 +31,7 @@ pub(crate) fn partition_at(cursor: u64) -> Option<u8> {
 pub struct Options<'a> {
     /// Approximate number of elements to visit.
     pub count: usize,
-    pattern: Option<&'a [u8]>,
+    pattern: Option<Glob<&'a [u8]>>,
 }
 
 impl<'a> Options<'a> {
@@ -52,7 +52,7 @@ impl<'a> Options<'a> {
                 };
             } else if is(&args[at], "match") {
                 let pattern = operand(&args, &mut at)?;
-                options.pattern = Some(pattern).filter(|pattern| *pattern != b"*");
+                options.pattern = (pattern != b"*").then(|| Glob::new(pattern, false));
             } else if !more(&args, &mut at)? {
                 return Err(if is(&args[at], "novalues") {
                     CmdError::new("ERR NOVALUES option can only be used in HSCAN")
@@ -70,12 +70,12 @@ impl<'a> Options<'a> {
     /// Whether the name of an element matches the pattern.
     #[inline]
     pub fn accepts(&self, name: &[u8]) -> bool {
-        self.pattern.is_none_or(|pattern| glob_match(pattern, name, false))
+        self.pattern.as_ref().is_none_or(|glob| glob.matches(name))
     }
 
     /// The pattern, unless it matches everything.
     pub fn pattern(&self) -> Option<&'a [u8]> {
-        self.pattern
+        self.pattern.as_ref().map(|glob| *glob.pattern())
     }
 }
 

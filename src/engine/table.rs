@@ -9,6 +9,7 @@ pub mod needs;
 pub mod rename;
 pub(crate) mod shape;
 pub mod spec;
+pub(crate) mod uses;
 
 use super::error::{CmdError, wrong_arity};
 use crate::command::FAMILIES;

@@ -32,25 +32,26 @@ pub(super) enum Change<'a> {
     Filed,
 }
 
-/// An entry's part in a transaction over several partitions. `C` stands for changes.
-#[derive(Default)]
-pub(super) enum Step<C> {
-    #[default]
-    None,
-    /// It prepares changes. If the transaction has no decider, it names all its partitions.
-    Prepare(C, Option<PartitionSet>),
-    /// The transaction with this number applies the prepared changes.
-    Commit(u64),
-    Abort,
-    /// The entry's own changes belong to the transaction with this number, along with those of these partitions.
-    Decide(u64, PartitionSet),
+/// What an entry does for transactions, which go by their numbers.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Steps {
+    /// All partitions of the transaction that it prepares, if it names them.
+    pub(super) partners: Option<PartitionSet>,
+    /// The prepared transactions that end, each with whether it is committed.
+    pub(super) finished: Vec<(u64, bool)>,
+    /// The committed transaction that its own changes belong to, and the partitions that have the other parts.
+    pub(super) part_of: Option<(u64, PartitionSet)>,
 }
 
 /// What an entry means.
 #[derive(Default)]
 pub(super) struct Meaning<'a> {
     pub(super) changes: Vec<Change<'a>>,
-    pub(super) step: Step<Vec<Change<'a>>>,
+    /// The changes that it prepares, by the numbers of their transactions.
+    pub(super) prepared: Vec<(u64, Vec<Change<'a>>)>,
+    pub(super) steps: Steps,
+    /// The transaction and the partitions that a DECIDE or an [`Exported::Together`] names.
+    decided: Option<(u64, PartitionSet)>,
     /// The staged strings, by their numbers.
     texts: Vec<(u64, &'a [u8])>,
     /// The requests that it answers.
@@ -65,7 +66,9 @@ impl<'a> Meaning<'a> {
     /// `None` if the `effects` are damaged, or were written while the primary knew of no follower.
     pub(super) fn of(effects: &'a [u8]) -> Option<Meaning<'a>> {
         let mut meaning = Meaning::default();
-        meaning.read(effects).map(|()| meaning)
+        meaning.read(effects)?;
+        meaning.conclude();
+        Some(meaning)
     }
 
     fn read(&mut self, effects: &'a [u8]) -> Option<()> {
@@ -80,25 +83,24 @@ impl<'a> Meaning<'a> {
                 Effect::Lifetime { db, key, until_ms } => {
                     self.changes.push(Change::Lifetime { db, key, until_ms: until_ms as u64 })
                 }
+                Effect::Commit { id, partitions, .. } => self.steps.part_of = Some((id.number, partitions)),
+                Effect::Vote { .. } => {}
                 Effect::Filed { .. } => self.changes.push(Change::Filed),
                 Effect::Exported(exported) => self.exported(exported)?,
                 Effect::Staged(effect) => self.staged(effect)?,
                 Effect::Complete { request, .. } => self.completed.push(request),
-                Effect::Prepare { change, .. } => {
+                Effect::Prepare { id, change, .. } => {
                     let own = self.changes.len();
                     self.read(change.effects()?)?;
-                    self.step = Step::Prepare(self.changes.split_off(own), None);
+                    self.prepared.push((id.number, self.changes.split_off(own)));
                 }
                 Effect::Partners(all) => {
-                    let Step::Prepare(_, partners) = &mut self.step else { return None };
-                    *partners = Some(all.iter().collect());
+                    self.prepared.last()?;
+                    self.steps.partners = Some(all.iter().collect());
                 }
-                Effect::Finish { id, commit } => self.finish(id.number, commit),
+                Effect::Finish { id, commit } => self.steps.finished.push((id.number, commit)),
                 Effect::Decide { id, prepared } => {
-                    // After a FINISH it only reminds partners of the outcome.
-                    if let Step::None = self.step {
-                        self.step = Step::Decide(id.number, prepared.iter().copied().collect());
-                    }
+                    self.decided.get_or_insert_with(|| (id.number, prepared.iter().copied().collect()));
                 }
                 Effect::Clear { .. } | Effect::Swap { .. } if self.has_whole => {}
                 Effect::Clear { .. } | Effect::Swap { .. } => return None,
@@ -147,7 +149,7 @@ impl<'a> Meaning<'a> {
                 }
                 self.changes.push(Change::Command { db, audience, args });
             }
-            Exported::Together(number, partitions) => self.step = Step::Decide(number, partitions),
+            Exported::Together(number, partitions) => self.decided = Some((number, partitions)),
             Exported::Whole(change, among) => {
                 self.has_whole = true;
                 self.changes.push(Change::Whole(change, among));
@@ -157,14 +159,21 @@ impl<'a> Meaning<'a> {
         Some(())
     }
 
-    /// Notes the end of the prepared transaction with this `number`.
-    fn finish(&mut self, number: u64, applies: bool) {
-        // For a replica in a full sync, a commit drops the prepared changes and brings their results.
-        let has_results = !applies && self.completed.contains(&number);
-        if has_results {
-            self.changes.clear();
+    /// Works out what the effects mean together, as they may come in any order.
+    fn conclude(&mut self) {
+        let steps = &mut self.steps;
+        for (number, is_committed) in &mut steps.finished {
+            // For a replica in a full sync, a commit drops the prepared changes and brings their results.
+            let is_part = steps.part_of.is_some_and(|(committed, _)| committed == *number);
+            if !*is_committed && (is_part || self.completed.contains(number)) {
+                self.changes.clear();
+                *is_committed = true;
+            }
         }
-        self.step = if applies || has_results { Step::Commit(number) } else { Step::Abort };
+        // Beside another step, a DECIDE only reminds partners of the outcome.
+        if steps.part_of.is_none() && steps.finished.is_empty() && self.prepared.is_empty() {
+            steps.part_of = self.decided;
+        }
     }
 
     /// Adds a command; `None` if the primary has not said who may run it.
@@ -191,5 +200,44 @@ impl<'a> Meaning<'a> {
 
     fn text(&self, number: u64) -> Option<&'a [u8]> {
         self.texts.iter().find(|(own, _)| *own == number).map(|(_, text)| *text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::replication::effect;
+    use crate::state::transaction::TransactionId;
+
+    const ID: TransactionId = TransactionId { node: 1, number: 7 };
+
+    #[test]
+    fn dropped_changes_are_committed_if_the_entry_brings_their_results() {
+        for (applies, is_answered, is_part, is_committed, own_changes) in [
+            (true, true, false, true, 1),
+            (true, false, true, true, 1),
+            (false, true, false, true, 0),
+            (false, false, true, true, 0),
+            (false, false, false, false, 1),
+        ] {
+            let mut effects = Vec::new();
+            effect::write_decide(&mut effects, ID, &[2]);
+            effect::write_finish(&mut effects, ID, applies);
+            effect::write_remove(&mut effects, 0, b"key");
+            effect::write_complete(&mut effects, if is_answered { 7 } else { 8 }, None);
+            let part_of = is_part.then_some((7, PartitionSet::ALL));
+            let mut meaning = Meaning { steps: Steps { part_of, ..Steps::default() }, ..Meaning::default() };
+            meaning.read(&effects).unwrap();
+            meaning.conclude();
+            assert_eq!(meaning.steps, Steps { partners: None, finished: vec![(7, is_committed)], part_of });
+            assert_eq!(meaning.changes.len(), own_changes);
+        }
+    }
+
+    #[test]
+    fn a_decision_alone_makes_the_entry_a_part() {
+        let mut effects = Vec::new();
+        effect::write_decide(&mut effects, ID, &[2]);
+        assert_eq!(Meaning::of(&effects).unwrap().steps.part_of, Some((7, PartitionSet::from_iter([2]))));
     }
 }

@@ -1,96 +1,105 @@
-//! Merges the entries of all partitions into one stream, with each partition's in order and each transaction whole.
+//! Merges the entries of all partitions into one stream, with each key's changes in order and each transaction whole.
 //!
-//! A partition that comes to its part of a transaction is held until all the others have come to theirs. Transactions
-//! reserve their partitions, so any two have the same order in all that they share, and none is held for ever.
+//! A transaction waits until all its parts have come, and holds up only what uses its keys (`order.rs`). It cannot hold up its
+//! partitions, as two transactions without a common key may commit in opposite orders in two of them.
+//!
+//! A *mark* is a time up to which a partition's entries have been added. Changes that are prepared or wait *pin* the mark that
+//! their partition had when they came, as their client may have had its reply by the next. The stream is complete up to the
+//! oldest mark, so it advances even if a partition is never without prepared changes.
 
-use super::changes::Step;
-use super::script::Script;
+use super::changes::Steps;
+use super::order::{Order, Ticket};
+use super::script::{Script, Translated};
 use super::stream::Stream;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 
 /// How long a change of whole databases may take to reach all partitions, in ns. A request has failed by then.
 const OWED_NS: u64 = 12_000_000_000;
+/// How many waiting requests the search for cycles visits per [`Merge::take`], on average.
+const VISITS_PER_TAKE: usize = 64;
 
-enum Item {
-    Alone(Script),
-    /// A part of the transaction with this number, and all its partitions if this one knows them.
-    Part(u64, Option<PartitionSet>, Script),
-    /// The items before this have all that clients were told of up to this time.
-    Mark(u64),
+/// One partition's part of a transaction.
+struct Part {
+    script: Script,
+    /// The transaction's partitions, if this one knows them.
+    partitions: Option<PartitionSet>,
+    /// The mark that it pins.
+    mark_ns: u64,
 }
 
-#[derive(Default)]
-struct Lane {
-    waiting: VecDeque<Item>,
-    is_held: bool,
-    prepared: Option<(Script, Option<PartitionSet>)>,
-    /// A mark that has come since then. The client of a prepared change may have its reply.
-    put_off_ns: Option<u64>,
-    as_of_ns: u64,
-}
-
-#[derive(Default)]
+/// A committed transaction that lacks parts.
 struct Transaction {
+    ticket: Ticket,
     partitions: Option<PartitionSet>,
     arrived: PartitionSet,
-    scripts: Vec<(u8, Script)>,
 }
 
 pub(super) struct Merge {
-    lanes: Vec<Lane>,
+    /// The latest mark of each partition.
+    marks_ns: Vec<u64>,
+    /// How often each mark is pinned.
+    pins: BTreeMap<u64, usize>,
+    /// By partition and transaction.
+    prepared: HashMap<(u8, u64), Part>,
+    prepared_bytes: usize,
     open: HashMap<u64, Transaction>,
+    order: Order,
+    takes_until_search: usize,
     pub(super) stream: Stream,
-    /// The size of the scripts that wait.
-    pub(super) waiting_bytes: usize,
     as_of_ns: u64,
 }
 
 impl Merge {
     /// A merge that goes on from a snapshot with all writes up to `as_of_ns`.
     pub(super) fn new(as_of_ns: u64) -> Merge {
-        let lanes = (0..PARTITIONS).map(|_| Lane { as_of_ns, ..Lane::default() }).collect();
-        Merge { lanes, open: HashMap::new(), stream: Stream::default(), waiting_bytes: 0, as_of_ns }
+        Merge {
+            marks_ns: vec![as_of_ns; PARTITIONS],
+            pins: BTreeMap::new(),
+            prepared: HashMap::new(),
+            prepared_bytes: 0,
+            open: HashMap::new(),
+            order: Order::new(),
+            takes_until_search: 0,
+            stream: Stream::default(),
+            as_of_ns,
+        }
     }
 
-    /// Adds the next entry of a `partition`.
-    pub(super) fn add(&mut self, partition: u8, script: Script, step: Step<Script>) -> Result<(), String> {
-        if let Step::Decide(number, mut partitions) = step {
-            partitions.insert(partition);
-            return self.push(partition, Item::Part(number, Some(partitions), script));
+    /// Adds the next `entry` of a `partition`.
+    pub(super) fn add(&mut self, partition: u8, entry: Translated) -> Result<(), String> {
+        let Translated { script, prepared, steps: Steps { partners, finished, part_of } } = entry;
+        for (number, script) in prepared {
+            self.prepare(partition, number, script, partners);
         }
-        self.push(partition, Item::Alone(script))?;
-        let lane = &mut self.lanes[usize::from(partition)];
-        match step {
-            Step::Prepare(script, partitions) => lane.prepared = Some((script, partitions)),
-            Step::Commit(_) | Step::Abort => {
-                let (prepared, put_off_ns) = (lane.prepared.take(), lane.put_off_ns.take());
-                if let Step::Commit(number) = step {
-                    let (script, partitions) =
-                        prepared.ok_or("a transaction has begun before the snapshot")?;
-                    self.push(partition, Item::Part(number, partitions, script))?;
-                }
-                put_off_ns.into_iter().for_each(|at_ns| self.mark(partition, at_ns));
-            }
-            Step::None | Step::Decide(..) => {}
+        let Some((number, partitions)) = part_of else {
+            self.add_alone(partition, script)?;
+            return finished.into_iter().try_for_each(|outcome| self.finish(partition, outcome));
+        };
+        for outcome in finished.iter().filter(|outcome| **outcome != (number, true)) {
+            self.finish(partition, *outcome)?;
         }
-        Ok(())
+        let part = if finished.contains(&(number, true)) {
+            let mut part = self.take_committed(partition, number)?;
+            part.script.append(script);
+            part.partitions = Some(partitions);
+            part
+        } else {
+            Part { script, partitions: Some(partitions), mark_ns: self.pin(partition) }
+        };
+        self.add_part(partition, number, part)
     }
 
     /// Notes that all entries have been added that `partition` had at `at_ns`.
     pub(super) fn mark(&mut self, partition: u8, at_ns: u64) {
-        let lane = &mut self.lanes[usize::from(partition)];
-        match lane.waiting.back_mut() {
-            _ if lane.prepared.is_some() => lane.put_off_ns = Some(at_ns),
-            _ if !lane.is_held => lane.as_of_ns = lane.as_of_ns.max(at_ns),
-            Some(Item::Mark(earlier_ns)) => *earlier_ns = at_ns,
-            _ => lane.waiting.push_back(Item::Mark(at_ns)),
-        }
+        let mark_ns = &mut self.marks_ns[usize::from(partition)];
+        *mark_ns = at_ns.max(*mark_ns);
     }
 
     /// Takes the commands so far, with the time up to which they hold all writes that clients were told of.
     pub(super) fn take(&mut self) -> Result<(Vec<u8>, u64), String> {
-        self.as_of_ns = self.lanes.iter().map(|lane| lane.as_of_ns).min().unwrap_or(0);
+        self.check_cycles()?;
+        self.as_of_ns = self.marks_ns.iter().chain(self.pins.keys().next()).copied().min().unwrap_or(0);
         let as_of_ns = self.stream.owed.since_ns().unwrap_or(self.as_of_ns);
         if self.as_of_ns - as_of_ns > OWED_NS {
             return Err("a database was flushed or swapped in only some partitions".into());
@@ -98,115 +107,108 @@ impl Merge {
         Ok((std::mem::take(&mut self.stream.bytes), as_of_ns))
     }
 
-    fn push(&mut self, partition: u8, item: Item) -> Result<(), String> {
-        self.waiting_bytes += item.bytes();
-        self.lanes[usize::from(partition)].waiting.push_back(item);
-        let mut freed = Vec::new();
-        self.advance(partition, &mut freed)?;
-        while let Some(partition) = freed.pop() {
-            self.advance(partition, &mut freed)?;
+    /// About how much memory the changes take that are prepared or wait.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.prepared_bytes + self.order.bytes
+    }
+
+    fn prepare(&mut self, partition: u8, number: u64, script: Script, partitions: Option<PartitionSet>) {
+        let mark_ns = match self.take_prepared(partition, number) {
+            Some(replaced) => replaced.mark_ns,
+            None => self.pin(partition),
+        };
+        self.prepared_bytes += script.memory();
+        self.prepared.insert((partition, number), Part { script, partitions, mark_ns });
+    }
+
+    fn finish(&mut self, partition: u8, (number, is_committed): (u64, bool)) -> Result<(), String> {
+        if is_committed {
+            let part = self.take_committed(partition, number)?;
+            return self.add_part(partition, number, part);
+        }
+        if let Some(part) = self.take_prepared(partition, number) {
+            self.unpin(part.mark_ns);
         }
         Ok(())
     }
 
-    /// Writes what `partition` has until it is held. Adds the partitions that this lets go to `freed`.
-    fn advance(&mut self, partition: u8, freed: &mut Vec<u8>) -> Result<(), String> {
-        loop {
-            let lane = &mut self.lanes[usize::from(partition)];
-            let Some(item) = lane.waiting.pop_front_if(|_| !lane.is_held) else { return Ok(()) };
-            self.waiting_bytes -= item.bytes();
-            match item {
-                Item::Mark(at_ns) => lane.as_of_ns = lane.as_of_ns.max(at_ns),
-                Item::Alone(script) => self.stream.write(&[(partition, script)], self.as_of_ns)?,
-                Item::Part(number, partitions, script) => {
-                    lane.is_held = true;
-                    let open = self.open.entry(number).or_default();
-                    open.partitions = open.partitions.or(partitions);
-                    open.arrived.insert(partition);
-                    open.scripts.push((partition, script));
-                    if open.partitions.is_some_and(|all| open.arrived.includes(&all)) {
-                        self.stream.write(&open.scripts, self.as_of_ns)?;
-                        open.arrived.iter().for_each(|each| self.lanes[usize::from(each)].is_held = false);
-                        freed.extend(open.arrived.iter());
-                        self.open.remove(&number);
-                    }
-                }
+    fn take_committed(&mut self, partition: u8, number: u64) -> Result<Part, &'static str> {
+        self.take_prepared(partition, number).ok_or("a transaction has begun before the snapshot")
+    }
+
+    fn take_prepared(&mut self, partition: u8, number: u64) -> Option<Part> {
+        let part = self.prepared.remove(&(partition, number))?;
+        self.prepared_bytes -= part.script.memory();
+        Some(part)
+    }
+
+    fn add_alone(&mut self, partition: u8, script: Script) -> Result<(), String> {
+        if self.order.is_idle(partition) || script.is_empty() {
+            return self.stream.write(&[(partition, script)], self.as_of_ns);
+        }
+        let ticket = self.order.begin();
+        let mark_ns = self.pin(partition);
+        self.order.add(ticket, partition, script, mark_ns);
+        self.complete(ticket)
+    }
+
+    fn add_part(&mut self, partition: u8, number: u64, part: Part) -> Result<(), String> {
+        let open = self.open.entry(number).or_insert_with(|| Transaction {
+            ticket: self.order.begin(),
+            partitions: None,
+            arrived: PartitionSet::default(),
+        });
+        open.partitions = open.partitions.or(part.partitions);
+        open.arrived.insert(partition);
+        let ticket = open.ticket;
+        self.order.add(ticket, partition, part.script, part.mark_ns);
+        if open.partitions.is_some_and(|all| open.arrived.includes(&all)) {
+            self.open.remove(&number);
+            self.complete(ticket)?;
+        }
+        Ok(())
+    }
+
+    /// Notes that a request has all its scripts, and writes all requests that need wait no longer.
+    fn complete(&mut self, ticket: Ticket) -> Result<(), String> {
+        self.order.complete(ticket);
+        while let Some(request) = self.order.pop() {
+            self.stream.write(&request.scripts, self.as_of_ns)?;
+            for mark_ns in request.marks_ns {
+                self.unpin(mark_ns);
             }
         }
+        Ok(())
     }
-}
 
-impl Item {
-    fn bytes(&self) -> usize {
-        match self {
-            Item::Alone(script) | Item::Part(.., script) => size_of::<Item>() + script.bytes.len(),
-            Item::Mark(_) => 0,
+    /// Pins the latest mark of `partition`, and returns it.
+    fn pin(&mut self, partition: u8) -> u64 {
+        let mark_ns = self.marks_ns[usize::from(partition)];
+        *self.pins.entry(mark_ns).or_default() += 1;
+        mark_ns
+    }
+
+    fn unpin(&mut self, mark_ns: u64) {
+        let count = self.pins.get_mut(&mark_ns).expect("the mark was pinned");
+        *count -= 1;
+        if *count == 0 {
+            self.pins.remove(&mark_ns);
         }
+    }
+
+    /// The locks of transactions allow no cycle. If there is one all the same, a full sync mends the follower.
+    fn check_cycles(&mut self) -> Result<(), &'static str> {
+        if self.takes_until_search > 0 {
+            self.takes_until_search -= 1;
+            return Ok(());
+        }
+        self.takes_until_search = self.order.waiting() / VISITS_PER_TAKE;
+        if self.order.has_cycle() {
+            return Err("partitions have committed transactions on the same keys in different orders");
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::script::Line;
-    use super::*;
-    use crate::state::replication::exported::Whole;
-
-    fn script(db: usize, word: &str) -> Script {
-        let mut script = Script::default();
-        script.add(db, &[word.as_bytes()]);
-        script
-    }
-
-    fn whole(change: Whole) -> Script {
-        Script { lines: [Line::Whole(change, PartitionSet::ALL)].into_iter().collect(), ..Script::default() }
-    }
-
-    /// The words and the time of what the merge has after a mark at `at_ns`.
-    fn taken(merge: &mut Merge, at_ns: u64) -> (String, u64) {
-        (0..=u8::MAX).for_each(|partition| merge.mark(partition, at_ns));
-        let (bytes, as_of_ns) = merge.take().unwrap();
-        let text = String::from_utf8(bytes).unwrap();
-        (text.lines().filter(|line| !line.starts_with(['*', '$'])).collect::<Vec<_>>().join(" "), as_of_ns)
-    }
-
-    #[test]
-    fn a_transaction_holds_only_its_partitions_until_it_is_whole() {
-        let mut merge = Merge::new(1);
-        merge.add(2, Script::default(), Step::Prepare(script(0, "aborted"), None)).unwrap();
-        merge.add(2, Script::default(), Step::Abort).unwrap();
-        merge.add(2, Script::default(), Step::Prepare(script(0, "b"), None)).unwrap();
-        merge.add(1, script(0, "a"), Step::Decide(7, PartitionSet::from_iter([2]))).unwrap();
-        merge.add(1, script(0, "later"), Step::None).unwrap();
-        merge.add(3, script(0, "other"), Step::None).unwrap();
-        assert_eq!(taken(&mut merge, 5), ("SELECT 0 other".into(), 1));
-        merge.add(2, Script::default(), Step::Commit(7)).unwrap();
-        assert_eq!(taken(&mut merge, 2), ("MULTI a b EXEC later".into(), 5));
-        assert_eq!(merge.waiting_bytes, 0);
-    }
-
-    #[test]
-    fn writes_pass_through_the_swaps_and_flushes_that_their_partition_owes() {
-        let mut merge = Merge::new(1);
-        let change_both = |merge: &mut Merge, partition| {
-            for change in [Whole::Swap(0, 1), Whole::Clear(0)] {
-                merge.add(partition, whole(change), Step::None).unwrap();
-            }
-        };
-        change_both(&mut merge, 0);
-        merge.add(1, script(0, "swapped"), Step::None).unwrap();
-        merge.add(1, script(1, "flushed"), Step::None).unwrap();
-        assert_eq!(taken(&mut merge, 5), ("SWAPDB 0 1 SELECT 0 FLUSHDB ASYNC SELECT 1 swapped".into(), 1));
-        (1..=u8::MAX).for_each(|partition| change_both(&mut merge, partition));
-        merge.add(1, script(1, "kept"), Step::None).unwrap();
-        assert_eq!(taken(&mut merge, 6), ("kept".into(), 6));
-    }
-
-    #[test]
-    fn a_flush_that_other_partitions_never_make_ends_the_feed() {
-        let mut merge = Merge::new(1);
-        merge.add(0, whole(Whole::Clear(0)), Step::None).unwrap();
-        assert!(merge.add(1, whole(Whole::Swap(0, 1)), Step::None).is_err());
-        (0..=u8::MAX).for_each(|partition| merge.mark(partition, 2 + OWED_NS));
-        assert!(merge.take().is_err());
-    }
-}
+mod tests;

@@ -9,9 +9,11 @@
 
 mod changes;
 mod indexes;
+mod keys;
 pub(crate) mod leaving;
 mod limits;
 mod merge;
+mod order;
 pub(crate) mod pull;
 mod pump;
 mod script;

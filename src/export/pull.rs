@@ -134,6 +134,8 @@ async fn hand_out(state: &State, feed: u64, question: &Question) -> (Summary, Ve
         let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
         if partition.is_at_rest() {
             partition.begin_tail(state);
+        } else if !partition.is_followed() {
+            partition.ask_for_rest(state.cluster.now_ns());
         }
         answer.add(number, &mut partition, pulled[usize::from(number)], question);
     }

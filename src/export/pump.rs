@@ -167,7 +167,7 @@ impl Pump {
                 status.advance_to(as_of_ns);
                 self.advanced_ns = asked_ns;
             }
-            self.limits.check(state, status, self.merge.waiting_bytes as u64)
+            self.limits.check(state, status, self.merge.waiting_bytes() as u64)
         })
     }
 
@@ -184,8 +184,8 @@ impl Pump {
             let (partition, id, effects) = entry.ok_or("a node's answer cannot be understood")?;
             if wanted.contains(partition) {
                 let unfit = || format!("a change of partition {partition} cannot be put into commands");
-                let (script, step) = translator.entry(effects).ok_or_else(unfit)?;
-                self.merge.add(partition, script, step)?;
+                let entry = translator.entry(effects).ok_or_else(unfit)?;
+                self.merge.add(partition, entry)?;
                 self.positions[usize::from(partition)] = id;
                 self.gaps.remove(&partition);
             }

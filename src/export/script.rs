@@ -1,6 +1,6 @@
 //! Turns changes into the commands that a follower understands, and counts what it cannot hold.
 
-use super::changes::{Change, Meaning, Step};
+use super::changes::{Change, Meaning, Steps};
 use crate::engine::table;
 use crate::state::caches::bit;
 use crate::state::export::{Dialect, write_command};
@@ -38,6 +38,37 @@ impl Script {
         write_command(&mut self.bytes, args);
         self.lines.push(Line::Command(db, start..self.bytes.len()));
     }
+
+    /// Adds the commands of `later`.
+    pub(super) fn append(&mut self, later: Script) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&later.bytes);
+        self.refiles |= later.refiles;
+        self.lines.extend(later.lines.into_iter().map(|line| match line {
+            Line::Command(db, place) => Line::Command(db, start + place.start..start + place.end),
+            whole @ Line::Whole(..) => whole,
+        }));
+    }
+
+    /// Whether it neither changes nor moves a key.
+    pub(super) fn is_empty(&self) -> bool {
+        self.lines.is_empty() && !self.refiles
+    }
+
+    /// About how many bytes it takes.
+    pub(super) fn memory(&self) -> usize {
+        size_of::<Script>() + self.bytes.len()
+    }
+}
+
+/// An entry of a partition, as commands.
+#[derive(Default)]
+pub(super) struct Translated {
+    /// Its own changes.
+    pub(super) script: Script,
+    /// The changes that it prepares, by the numbers of their transactions.
+    pub(super) prepared: Vec<(u64, Script)>,
+    pub(super) steps: Steps,
 }
 
 /// Writes the scripts for one follower.
@@ -52,17 +83,14 @@ pub(super) struct Translator {
 }
 
 impl Translator {
-    /// The script for the `effects` of an entry, and its step; `None` if there is none.
-    pub(super) fn entry(&mut self, effects: &[u8]) -> Option<(Script, Step<Script>)> {
-        let Meaning { changes, step, .. } = Meaning::of(effects)?;
-        let step = match step {
-            Step::None => Step::None,
-            Step::Prepare(changes, partners) => Step::Prepare(self.script(&changes)?, partners),
-            Step::Commit(number) => Step::Commit(number),
-            Step::Abort => Step::Abort,
-            Step::Decide(number, partitions) => Step::Decide(number, partitions),
-        };
-        Some((self.script(&changes)?, step))
+    /// Translates the `effects` of an entry; `None` if they cannot be put into commands.
+    pub(super) fn entry(&mut self, effects: &[u8]) -> Option<Translated> {
+        let Meaning { changes, prepared, steps, .. } = Meaning::of(effects)?;
+        let mut entry = Translated { script: self.script(&changes)?, prepared: Vec::new(), steps };
+        for (number, changes) in prepared {
+            entry.prepared.push((number, self.script(&changes)?));
+        }
+        Some(entry)
     }
 
     fn script(&mut self, changes: &[Change]) -> Option<Script> {
@@ -154,5 +182,17 @@ fn add_field_lifetimes(script: &mut Script, db: usize, key: &[u8], hash: &Hash) 
         if let Some(at_ms) = hash.stored_expiry(&field).flatten() {
             script.add(db, &[b"HPEXPIREAT", key, at_ms.to_string().as_bytes(), b"FIELDS", b"1", &field]);
         }
+    }
+}
+
+#[cfg(test)]
+impl Script {
+    /// The script of `commands`, which semicolons separate.
+    pub(super) fn of(db: usize, commands: &str) -> Script {
+        let mut script = Script::default();
+        for command in commands.split_terminator(';') {
+            script.add(db, &command.split_whitespace().map(str::as_bytes).collect::<Vec<_>>());
+        }
+        script
     }
 }

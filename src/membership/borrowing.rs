@@ -81,7 +81,7 @@ fn run(state: &Arc<State>, setup: &Setup) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Also asks the members that only borrowed maps name, for ever. One that is not asked drops this node's reservations.
+/// Also asks the members that only borrowed maps name, for ever. One that is not asked drops this node's locks.
 async fn borrow_from_new_members(state: Arc<State>, mut asked: Vec<NodeId>) {
     loop {
         sleep(INTERVAL).await;

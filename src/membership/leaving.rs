@@ -58,7 +58,7 @@ impl Membership {
         }
         let is_last = !has_heirs(&self.state.cluster.map(), self.id());
         crate::export::leaving::await_followers(&self.state, is_last).await;
-        // Only this node can release what it has reserved on others.
+        // Otherwise its transactions keep their locks on other nodes until these miss it.
         let cluster = &self.state.cluster;
         cluster.close_transactions();
         let concluded = async {

@@ -1,7 +1,7 @@
 //! Has all nodes cut their snapshots at the same instant.
 //!
-//! The coordinator opens a session on each node, reserves all partitions as a distributed transaction does, has each node
-//! cut, and releases them. No transaction is half done while all partitions are reserved, and no client changes
+//! The coordinator opens a session on each node, locks all partitions as a distributed transaction does, has each node
+//! cut, and releases them. No transaction is half done while all partitions are locked, and no client changes
 //! anything, so the snapshots together are one state of the cluster. Clients wait for a few round trips.
 
 use super::session::{self, Start};
@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// How long all partitions stay reserved for a node that does not cut.
+/// How long all partitions stay locked for a node that does not cut.
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before another attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -186,7 +186,7 @@ impl Calm {
         let (map, mut since) = (state.cluster.map(), self.since.take());
         let is_saving = state.snapshots.status().is_in_progress();
         let is_calm = state.cluster.is_on() && state.readiness().is_ok() && !is_saving && map.moving() == 0;
-        // A snapshot would keep all partitions reserved while it waits for one.
+        // A snapshot would keep all partitions locked while it waits for one.
         if !is_calm || !state.is_save_due(&map) || Health::of(&state.cluster).unserved() > 0 {
             return false;
         }

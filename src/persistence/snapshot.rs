@@ -71,7 +71,7 @@ pub(crate) struct Snapshot<'a> {
     pub(super) outbox: Arc<Outbox>,
     pub(super) head: Head,
     pub(super) version: Version,
-    /// The partitions that the node served at the cut: in a cluster, only those that a transaction had reserved.
+    /// The partitions that the node served at the cut: in a cluster, only those that a transaction had locked.
     pub(super) served: PartitionSet,
     /// The node's count of changes at the cut.
     pub(super) changes: u64,
@@ -167,7 +167,7 @@ impl<'a> Snapshot<'a> {
         let (mut version, mut pending, mut served) =
             (Version::COMMON, VecDeque::new(), PartitionSet::default());
         for (number, partition) in held.iter_mut().filter(|(_, partition)| is_saved(partition)) {
-            if partition.is_led() && (partition.uncommitted.is_some() || !state.cluster.is_on()) {
+            if partition.is_led() && (partition.is_locked_whole() || !state.cluster.is_on()) {
                 served.insert(*number);
             }
             let home = (matches!(scope, Scope::Copies) && partition.filing.has != 0).then_some(*number);
@@ -342,10 +342,9 @@ fn enter_at_rest<'a>(state: &'a State, gives_up: &dyn Fn() -> bool) -> Option<(H
     loop {
         let held = state.keyspace.try_enter_every();
         let is_long = |partition: &Partition| {
-            let holder =
-                partition.ledger().and_then(|ledger| ledger.holder()).filter(|_| partition.is_dirty());
-            let is_old = holder
-                .is_some_and(|holder| state.cluster.now_ns().saturating_sub(holder.since_ns) > YOUNG_NS);
+            let mut changing = partition.claims().iter().filter(|claim| claim.is_dirty());
+            let is_old =
+                changing.any(|claim| state.cluster.now_ns().saturating_sub(claim.since_ns) > YOUNG_NS);
             partition.is_paused
                 || partition.delays_snapshot(state, began.elapsed())
                 || is_old && began.elapsed() < PATIENCE && !state.is_stopping()

@@ -59,6 +59,7 @@ pub(super) async fn run_here(
     let caching = client.tracking.as_ref().map(|tracked| tracked.caching);
     // Whether an earlier write is still to be checked.
     let was_due = client.conditions.lease.is_due;
+    let horizon = client.request.horizon;
     let mut is_forgotten = false;
     let mut earlier = std::mem::take(&mut client.report);
     loop {
@@ -103,10 +104,14 @@ pub(super) async fn run_here(
         match flow {
             Flow::Next => break,
             Flow::Reserved if client.request.fetches.are_awaited() => client.request.fetches.ended().await,
-            Flow::Reserved => network::released(&worker.state).await,
+            Flow::Reserved => {
+                client.request.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
+                network::released(&worker.state).await;
+            }
             _ => worker.give_way().await,
         }
     }
+    client.request.horizon = horizon;
     let mut refused = client.is_refused();
     let why = client.peer().filter(|peer| peer.strayed.is_some() || peer.is_misrouted).map(why_refused);
     (client.db, client.caller, client.multi) = (db, caller, multi);

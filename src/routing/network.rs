@@ -2,7 +2,7 @@
 
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::transaction::{Answer, Ask};
+use crate::state::transaction::{Answer, Ask, encode};
 use crate::transaction::{Net, Network, Task, participant};
 use crate::transport::data::{is_down, kind, link};
 use crate::worker::Worker;
@@ -51,7 +51,7 @@ impl Network for Links {
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer> {
         Box::pin(async move {
             let Some(sender) = link(&self.0, node).await else { return Answer::Elsewhere };
-            let Ok(payload) = postcard::to_stdvec(&ask) else { return Answer::Elsewhere };
+            let payload = encode(&ask);
             drop(ask);
             let Ok(reply) = sender.try_request_in_parts(kind::TWO_PHASE, payload.into()) else {
                 return Answer::Elsewhere;

@@ -35,7 +35,7 @@ use crate::state::cluster::LeaseCheck;
 use crate::state::pubsub::remote_subscribers::RemoteSubscriber;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
-use crate::state::transaction::Ask;
+use crate::state::transaction::{Ask, Place, encode};
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
 use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, kind, read_worker};
@@ -189,11 +189,10 @@ async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
     match postcard::from_bytes(&frame.payload) {
         Ok(ask) => {
             let answer = match ask {
-                Ask::Await { .. } => distribute::wait_here(&worker, ask).await,
+                Ask::Await { .. } => distribute::wait_here(&network::of(&worker), ask).await,
                 _ => participant::answer(&network::of(&worker), ask).await,
             };
-            let answer = postcard::to_stdvec(&answer).unwrap_or_default();
-            sender.reply(frame.id, &answer);
+            sender.reply(frame.id, &encode(&answer));
         }
         Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
     }
@@ -210,8 +209,8 @@ struct Peer {
     out: Output,
     parser: RequestParser,
     held: Held,
-    /// Requests that could not run yet, with the peer's connection; and their number per connection.
-    backlog: VecDeque<(u64, Sender, Frame)>,
+    /// Requests that could not run yet, with the peer's connection and this node's horizon when they came; and their number per connection.
+    backlog: VecDeque<(u64, Sender, Frame, Place)>,
     waiting: HashMap<u64, usize>,
     /// How far those of them have come that run in slices, by the number of their frame.
     progress: HashMap<u64, Box<Progress>>,
@@ -221,7 +220,9 @@ struct Peer {
     running: HashSet<u64>,
     /// The connection whose last request took so long that its next one lets others run first.
     barred: Option<u64>,
-    /// Whether the last request could not run because a distributed transaction has reserved its keys, or because
+    /// Whether requests have been slow lately, so that further ones may have to line up (`worker/line.rs`).
+    is_strained: bool,
+    /// Whether the last request could not run because a distributed transaction holds its keys, or because
     /// clients are paused.
     is_held_up: bool,
     /// The bytes of the answers since somebody last set this to 0.
@@ -257,6 +258,7 @@ impl Peer {
             fetches: HashMap::new(),
             running: HashSet::new(),
             barred: None,
+            is_strained: false,
             is_held_up: false,
             answered_bytes: 0,
             is_begun: false,
@@ -277,8 +279,8 @@ impl Peer {
             return peer.abandon(u64::from_le_bytes(*client));
         }
         if frame.kind == kind::CANCEL
-            && let Some(at) = peer.backlog.iter().position(|(_, _, other)| is_about(&frame, other))
-            && let Some((client, sender, other)) = peer.backlog.remove(at)
+            && let Some(at) = peer.backlog.iter().position(|(_, _, other, _)| is_about(&frame, other))
+            && let Some((client, sender, other, _)) = peer.backlog.remove(at)
         {
             peer.waits_less(client);
             return sender.refuse(other.id, "cancelled");
@@ -293,7 +295,7 @@ impl Peer {
 
     /// Has the searches of the peer's connection `client` end.
     fn abandon(&mut self, client: u64) {
-        for (_, _, frame) in self.backlog.iter().filter(|(own, ..)| *own == client) {
+        for (_, _, frame, _) in self.backlog.iter().filter(|(own, ..)| *own == client) {
             self.progress.entry(frame.id).and_modify(|progress| progress.is_abandoned = true);
         }
     }
@@ -309,7 +311,7 @@ impl Peer {
         if self.is_waiting(client) {
             self.fetch_ahead(client, &frame);
         }
-        self.backlog.push_back((client, sender.clone(), frame));
+        self.backlog.push_back((client, sender.clone(), frame, self.worker.state.cluster.horizon()));
         *self.waiting.entry(client).or_default() += 1;
         if self.backlog.len() == 1 {
             spawn_local(Peer::work_off(Rc::clone(this)));
@@ -329,12 +331,18 @@ impl Peer {
             let mut stuck = peer.running.clone();
             let (mut tries, mut tried) = (0, VecDeque::new());
             for _ in 0..peer.backlog.len() {
-                let Some((client, sender, frame)) = peer.backlog.pop_front() else { return };
+                let Some((client, sender, frame, mut horizon)) = peer.backlog.pop_front() else { return };
+                // One of an older map is not used (`engine/place/locked.rs`).
+                if horizon.version < worker.state.cluster.version() {
+                    horizon = worker.state.cluster.horizon();
+                }
                 if stuck.contains(&client) {
-                    tried.push_back((client, sender, frame));
+                    tried.push_back((client, sender, frame, horizon));
                 } else if tries == TRIES {
-                    peer.backlog.push_back((client, sender, frame));
-                } else if peer.with_fetches(client, |peer| Peer::handle(&this, peer, &sender, &frame)) {
+                    peer.backlog.push_back((client, sender, frame, horizon));
+                } else if peer
+                    .with_fetches(client, |peer| Peer::handle_queued(&this, peer, &sender, &frame, horizon))
+                {
                     peer.waits_less(client);
                     peer.end_batch(&sender);
                     // Requests behind a paused script wait, too.
@@ -342,7 +350,7 @@ impl Peer {
                 } else {
                     tries += 1;
                     stuck.insert(client);
-                    tried.push_back((client, sender, frame));
+                    tried.push_back((client, sender, frame, horizon));
                 }
             }
             peer.backlog.append(&mut tried);
@@ -370,11 +378,25 @@ impl Peer {
             kind::BLOCKING => RequestHeader::client_of(frame.payload.get(TOKEN..).unwrap_or_default()),
             // The request it unblocks may still be in the backlog.
             kind::UNBLOCK => {
-                let meant = self.backlog.iter().find(|(_, _, other)| is_about(frame, other));
+                let meant = self.backlog.iter().find(|(_, _, other, _)| is_about(frame, other));
                 meant.map_or(0, |(client, ..)| *client)
             }
             _ => 0,
         }
+    }
+
+    /// [`Peer::handle`] for a frame that has waited since this node had that `horizon`.
+    fn handle_queued(
+        this: &Rc<RefCell<Peer>>,
+        peer: &mut Peer,
+        sender: &Sender,
+        frame: &Frame,
+        horizon: Place,
+    ) -> bool {
+        peer.client.request.horizon = Some(horizon);
+        let is_done = Peer::handle(this, peer, sender, frame);
+        peer.client.request.horizon = None;
+        is_done
     }
 
     /// Handles a frame; false if it must be tried again.
@@ -455,7 +477,7 @@ impl Peer {
         bytes: &[u8],
         found: Option<Next>,
     ) -> bool {
-        if self.barred.take_if(|client| *client == header.client).is_some() {
+        if self.is_strained && self.puts_off(header, bytes) {
             return false;
         }
         if !self.progress.is_empty() {
@@ -467,8 +489,18 @@ impl Peer {
         }
         if std::mem::take(&mut self.client.pipeline.is_barred) && is_done {
             self.barred = Some(header.client);
+            self.is_strained = true;
         }
         is_done
+    }
+
+    /// Whether a request with these `bytes` has to let others run first.
+    #[cold]
+    fn puts_off(&mut self, header: &RequestHeader, bytes: &[u8]) -> bool {
+        let is_put_off = self.barred.take() == Some(header.client)
+            || (header.kind != Kind::Memcached && self.worker.puts_off(bytes));
+        self.is_strained = is_put_off || engine::run::strain::is_break_due();
+        is_put_off
     }
 
     fn run_slice(

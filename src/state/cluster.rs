@@ -31,8 +31,11 @@ use super::keyspace::partition::Partition;
 use super::replication::ReplicationStream;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
+use super::transaction::contention::Contention;
 use super::transaction::coordinated::Coordinated;
+use super::transaction::protocol7::Peers;
 use super::transaction::queue::Queue;
+use super::transaction::{Place, Sequencer};
 use crate::cluster::link::{Identity, Steering, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome};
 use crate::cluster::plan::Outlook;
@@ -58,10 +61,16 @@ pub struct Cluster {
     /// The version of the map, readable without locking the map.
     version: EventCount,
     lease: Lease,
-    /// How often distributed transactions released a partition.
+    /// How often distributed transactions released locks.
     releases: EventCount,
-    /// Distributed transactions that want to reserve partitions here.
+    /// Distributed transactions that wait for locks here.
     pub reserving: Queue,
+    /// The clock that orders distributed transactions.
+    pub(crate) sequencer: Sequencer,
+    /// The keys at which the transactions of this node's clients have met others.
+    pub(crate) contention: Contention,
+    /// Which nodes speak only link protocol 7.
+    pub peers: Peers,
     /// Whether a stream has broken and this has not been handled yet.
     broken: AtomicBool,
     breaking: AtomicWaker,
@@ -409,7 +418,12 @@ impl Cluster {
         self.releases.get()
     }
 
-    /// Reports that a distributed transaction released a partition.
+    /// No ordered transaction above this place has run anywhere: see `state/transaction/order.rs`.
+    pub fn horizon(&self) -> Place {
+        self.sequencer.horizon(self.version())
+    }
+
+    /// Reports that a distributed transaction released locks.
     pub fn note_release(&self) {
         self.releases.increase();
     }
@@ -442,11 +456,11 @@ impl Cluster {
         let (map, me) = (self.local_map(), self.me());
         // The map is in the processor's cache, and the roles of other nodes' partitions are not.
         if held.iter().all(|(number, partition)| !map.is_elsewhere(*number, me) && partition.is_led()) {
-            if !held.iter().any(|(_, partition)| partition.is_reserved()) {
+            if !held.iter().any(|(_, partition)| partition.is_misfiled()) {
                 return if self.has_lease() { Route::Here } else { Route::Nowhere };
             }
             let is_stuck = held.iter().any(|(_, partition)| self.is_stuck(partition));
-            // Without a lease, the transaction may never learn its outcome, so the request needs a deadline.
+            // Without a lease, the refiling may never learn its outcome, so the request needs a deadline.
             return if is_stuck || !self.has_lease() { Route::Nowhere } else { Route::Reserved };
         }
         let mut at = None;

@@ -1,9 +1,9 @@
 //! The partitions and their locks.
 //!
 //! A command enters the partitions it needs, does its work, and leaves. One rule avoids deadlock: a thread
-//! that needs several partitions tries them all and, if one is taken, releases all (or does without, if it
-//! merely looks ahead); a thread that holds one never waits for another. The exception is the one script
-//! that has the claim (`state/scripts.rs`): it may wait for any partition. A snapshot waits, too, but soon gives up.
+//! that needs several partitions tries them all and, if one is taken, releases all and waits its turn
+//! (`state/sync/queue.rs`), or does without, if it merely looks ahead; a thread that holds one never waits for another.
+//! The exception is the one script that has the claim (`state/scripts.rs`): it may wait for any partition.
 
 pub mod access;
 pub(crate) mod events;
@@ -16,7 +16,8 @@ pub(crate) mod usage;
 pub mod version;
 
 use super::replication::Replication;
-use super::sync::lock::{Guard as LockGuard, Lock};
+use super::sync::lock::{Guard as LockGuard, Lock, YIELDS, retry};
+use super::sync::queue::Queue;
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use partition::{PARTITIONS, Partition};
@@ -24,14 +25,8 @@ use smallvec::SmallVec;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many times to sleep while a command holds a partition, and for how long each time.
-const SLEEPS: usize = 50;
+const SLEEPS: u32 = 50;
 const SLEEP_INTERVAL: std::time::Duration = std::time::Duration::from_micros(50);
-/// How many times to retry a taken lock before telling the caller: about a microsecond.
-const SPINS: usize = 64;
-/// How many times a script yields the processor before it sleeps for a partition.
-const YIELDS: usize = 100;
-/// How long an attempt to enter every partition waits for those in use.
-const LOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_micros(500);
 
 /// A partition that has been entered.
 pub type Guard<'a> = LockGuard<'a, Partition>;
@@ -66,6 +61,8 @@ impl ScratchPartitions {
 /// All entries of a node.
 pub struct Keyspace {
     partitions: Box<[CachePadded<Lock<Partition>>]>,
+    /// Where requests wait for partitions that are in use.
+    pub(crate) queue: Box<CachePadded<Queue>>,
     /// Invariant: at most `max_databases`.
     databases: AtomicUsize,
     max_databases: usize,
@@ -88,6 +85,7 @@ impl Keyspace {
         let partitions = (0..PARTITIONS).map(counted).collect();
         Keyspace {
             partitions,
+            queue: Box::default(),
             databases: databases.into(),
             max_databases: databases,
             present: Default::default(),
@@ -112,11 +110,11 @@ impl Keyspace {
         self.databases.store(count, Ordering::Relaxed);
     }
 
-    /// Enters a partition if it is free or becomes free within about a microsecond.
+    /// Enters a partition if it is free or becomes free within about a microsecond. If it is kept for other requests
+    /// again and again, this waits its turn among them.
     #[inline(always)]
     pub fn try_enter(&self, partition: u8) -> Option<Guard<'_>> {
-        let lock = &self.partitions[partition as usize];
-        lock.try_lock().or_else(|| Self::spin(lock))
+        self.glance(partition).or_else(|| self.enter_contended(partition))
     }
 
     /// Enters a partition, waiting as long as a command may hold it (some milliseconds), but not for a
@@ -127,7 +125,7 @@ impl Keyspace {
 
     fn enter_soon(&self, partition: u8) -> Option<Guard<'_>> {
         (0..SLEEPS).find_map(|_| {
-            let entered = self.try_enter(partition);
+            let entered = self.overtake(partition, true);
             if entered.is_none() {
                 std::thread::sleep(SLEEP_INTERVAL);
             }
@@ -137,26 +135,26 @@ impl Keyspace {
 
     /// Enters a partition for the script that has the claim, unless another script uses it for some milliseconds more.
     pub(crate) fn enter_for_script(&self, partition: u8) -> Option<Guard<'_>> {
-        (0..YIELDS + SLEEPS).find_map(|attempt| {
-            let entered = self.try_enter(partition).filter(|partition| !partition.is_paused);
-            match entered {
-                Some(_) => {}
-                None if attempt < YIELDS => std::thread::yield_now(),
-                None => std::thread::sleep(SLEEP_INTERVAL),
-            }
-            entered
+        retry(|failures| {
+            let entered =
+                self.overtake(partition, failures >= YIELDS).filter(|partition| !partition.is_paused);
+            (entered.is_some() || failures >= YIELDS + SLEEPS).then_some(entered)
         })
     }
 
-    #[cold]
-    fn spin(lock: &Lock<Partition>) -> Option<Guard<'_>> {
-        for _ in 0..SPINS {
-            std::hint::spin_loop();
-            if let Some(guard) = lock.try_lock() {
-                return Some(guard);
-            }
+    /// One attempt of a caller that blocks its thread. It goes before a request that waits its turn, which may be waiting
+    /// for a partition that the caller holds. If it `may_queue`, it also gets a partition that passes from turn to turn.
+    fn overtake(&self, partition: u8, may_queue: bool) -> Option<Guard<'_>> {
+        match self.partitions[partition as usize].overtake() {
+            None if may_queue => self.enter_contended(partition),
+            entered => entered,
         }
-        None
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn enter_contended(&self, partition: u8) -> Option<Guard<'_>> {
+        self.queue.take_one(&self.partitions, partition)
     }
 
     /// Prefetches the lock of a partition.
@@ -184,26 +182,15 @@ impl Keyspace {
         }
     }
 
-    /// Enters all of `partitions` (ascending, without duplicates) or none.
+    /// Enters all of `partitions` (ascending, without duplicates) or none. If it needs several, it waits its turn, but
+    /// not for a long script or command.
     pub fn try_enter_all(&self, partitions: impl Iterator<Item = u8>) -> Option<Held<'_>> {
-        let mut held = Held::with_capacity(partitions.size_hint().0);
-        for partition in partitions {
-            held.push((partition, self.try_enter(partition)?));
-        }
-        Some(held)
+        self.queue.take_all(&self.partitions, partitions)
     }
 
-    /// Enters every partition, or none if one stays locked. With many workers, some partition is always in use, so it
-    /// waits a little for each; not for long, as the script that holds one may be waiting for another.
+    /// [`Keyspace::try_enter_all`] for every partition.
     pub(crate) fn try_enter_every(&self) -> Option<Held<'_>> {
-        let began = std::time::Instant::now();
-        let enter = |number| loop {
-            match self.try_enter(number) {
-                None if began.elapsed() < LOCKING_TIMEOUT => std::thread::yield_now(),
-                entered => return Some((number, entered?)),
-            }
-        };
-        (0..=u8::MAX).map(enter).collect()
+        self.try_enter_all(0..=u8::MAX)
     }
 
     /// Runs `work` in a partition at once or, if a script or another thread holds it, in
@@ -226,7 +213,8 @@ impl Keyspace {
     /// Enters a partition, waiting for it. Only for callers that hold no partition, and for the script
     /// that has the claim.
     pub fn enter(&self, partition: u8) -> Guard<'_> {
-        self.partitions[partition as usize].lock()
+        self.glance(partition)
+            .unwrap_or_else(|| retry(|failures| self.overtake(partition, failures >= YIELDS)))
     }
 
     /// Visits every partition, one after the other. Only for callers that hold no partition.

@@ -180,6 +180,11 @@ impl Prefixes {
         }
     }
 
+    /// The bytes of all prefixes, with `extra` ones for each.
+    pub(crate) fn bytes(&self, extra: usize) -> usize {
+        self.counts.lock().keys().map(|prefix| prefix.len() + extra).sum()
+    }
+
     /// All counters, by prefix.
     pub fn all(&self) -> Vec<(Box<[u8]>, PrefixCounts)> {
         let counts = self.counts.lock();

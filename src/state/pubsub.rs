@@ -12,7 +12,7 @@ use super::clients::{ClientShared, Mail, client_flag};
 use super::keyspace::partition::PartitionSet;
 use crate::state::cluster::announced::Approach;
 use crate::store::hasher::hash;
-use crate::text::glob::glob_match;
+use crate::text::glob::{Glob, Reading};
 use crate::text::number::parse_i64;
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The kind of a subscription.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Kind {
     /// A channel.
     Channel,
@@ -33,13 +33,14 @@ pub enum Kind {
 }
 
 type Receivers = Vec<Arc<ClientShared>>;
+type OfPattern = (Reading, Receivers);
 
 /// The subscriptions of a node.
 #[derive(Default)]
 pub struct PubSub {
     channels: RwLock<HashMap<Box<[u8]>, Receivers>>,
     shards: RwLock<HashMap<Box<[u8]>, Receivers>>,
-    patterns: RwLock<BTreeMap<Box<[u8]>, Receivers>>,
+    patterns: RwLock<BTreeMap<Box<[u8]>, OfPattern>>,
     /// The number of subscriptions of all kinds: publishing without subscribers costs one load.
     count: AtomicUsize,
     /// The number of subscriptions that may receive keyspace events.
@@ -116,7 +117,10 @@ impl PubSub {
         match kind {
             Kind::Channel => self.channels.write().entry(name.into()).or_default().push(client),
             Kind::Shard => self.shards.write().entry(name.into()).or_default().push(client),
-            Kind::Pattern => self.patterns.write().entry(name.into()).or_default().push(client),
+            Kind::Pattern => {
+                let reading = Reading::of(name, false);
+                self.patterns.write().entry(name.into()).or_insert((reading, Vec::new())).1.push(client);
+            }
         }
         self.count.fetch_add(1, Ordering::Relaxed);
         self.by_partition.add(kind, name);
@@ -149,7 +153,7 @@ impl PubSub {
             }
             Kind::Pattern => {
                 let mut patterns = self.patterns.write();
-                if patterns.get_mut(name).is_some_and(leave) {
+                if patterns.get_mut(name).is_some_and(|(_, receivers)| leave(receivers)) {
                     patterns.remove(name);
                 }
             }
@@ -201,7 +205,7 @@ impl PubSub {
         as_zero
             + self.send(Kind::Channel, channel, text, |client, pattern| {
                 let has_it = client.first_db() == db
-                    && pattern.is_some_and(|pattern| glob_match(pattern, alias, false));
+                    && pattern.is_some_and(|(pattern, reading)| reading.matches(pattern, alias));
                 !has_it && !client.has_flag(client_flag::SENTINEL)
             })
     }
@@ -219,7 +223,7 @@ impl PubSub {
         kind: Kind,
         channel: &[u8],
         text: &[u8],
-        is_meant: impl Fn(&ClientShared, Option<&[u8]>) -> bool,
+        is_meant: impl Fn(&ClientShared, Option<(&[u8], &Reading)>) -> bool,
     ) -> usize {
         let by_name = |client: &ClientShared| is_meant(client, None);
         let _sending = self.sending[hash(channel) as usize % self.sending.len()].lock();
@@ -233,10 +237,10 @@ impl PubSub {
         if let Some(clients) = self.channels.read().get(channel) {
             receivers += message(&[b"message", channel, text]).send(clients, by_name);
         }
-        for (pattern, clients) in self.patterns.read().iter() {
-            if glob_match(pattern, channel, false) {
+        for (pattern, (reading, clients)) in self.patterns.read().iter() {
+            if reading.matches(pattern, channel) {
                 receivers += message(&[b"pmessage", pattern, channel, text])
-                    .send(clients, |client| is_meant(client, Some(pattern)));
+                    .send(clients, |client| is_meant(client, Some((&pattern[..], reading))));
             }
         }
         receivers
@@ -245,9 +249,9 @@ impl PubSub {
     /// How many subscribers [`PubSub::publish`] would reach.
     pub fn receivers(&self, kind: Kind, channel: &[u8]) -> usize {
         let patterns = self.patterns.read();
-        let matching = patterns.iter().filter(|(pattern, _)| glob_match(pattern, channel, false));
+        let matching = patterns.iter().filter(|(pattern, (reading, _))| reading.matches(pattern, channel));
         let by_pattern =
-            if kind == Kind::Shard { 0 } else { matching.map(|(_, clients)| clients.len()).sum() };
+            if kind == Kind::Shard { 0 } else { matching.map(|(_, (_, clients))| clients.len()).sum() };
         self.listeners(kind, channel) + by_pattern
     }
 
@@ -260,9 +264,9 @@ impl PubSub {
 
     /// Visits the [`PubSub::names`] without copying them.
     pub(crate) fn each_name(&self, kind: Kind, pattern: Option<&[u8]>, mut visit: impl FnMut(&[u8])) {
+        let glob = pattern.map(|pattern| Glob::new(pattern, false));
         let channels = if kind == Kind::Shard { self.shards.read() } else { self.channels.read() };
-        let names =
-            channels.keys().filter(|name| pattern.is_none_or(|pattern| glob_match(pattern, name, false)));
+        let names = channels.keys().filter(|name| glob.as_ref().is_none_or(|glob| glob.matches(name)));
         names.for_each(|name| visit(name));
     }
 
@@ -270,7 +274,7 @@ impl PubSub {
     pub fn each(&self, mut visit: impl FnMut(Kind, &[u8], &[Arc<ClientShared>])) {
         self.channels.read().iter().for_each(|(name, clients)| visit(Kind::Channel, name, clients));
         self.shards.read().iter().for_each(|(name, clients)| visit(Kind::Shard, name, clients));
-        self.patterns.read().iter().for_each(|(name, clients)| visit(Kind::Pattern, name, clients));
+        self.patterns.read().iter().for_each(|(name, (_, clients))| visit(Kind::Pattern, name, clients));
     }
 
     /// The number of subscribers of the channel or shard channel `name`.

@@ -76,8 +76,8 @@ pub enum Role {
 pub struct Replication {
     /// This node's role for the partition.
     pub role: Role,
-    /// At the primary: whether the partition is about to be handed over, and accepts no further reservations
-    /// by distributed transactions.
+    /// At the primary: whether the partition is about to be handed over, and accepts no further
+    /// distributed transactions.
     pub is_closing: bool,
     /// At a replica: whether the copy is complete up to that entry.
     pub is_whole: bool,
@@ -159,7 +159,7 @@ impl Replication {
     /// The state of a scratch copy: nothing is sent, but changes are recorded.
     pub fn scratch() -> Replication {
         let mut own = Replication::new(Role::Primary, 0);
-        own.replicas.push(ReplicaLink::new(ReplicationStream::new(0, 0), 0));
+        own.is_recording = true;
         own.touched = Some(Vec::new());
         own
     }
@@ -284,10 +284,17 @@ impl Replication {
         }
     }
 
-    /// [`Replication::commit`] for effects that a new primary would work out by itself. They go along with later ones, and no
-    /// reply waits for them. The caller must soon wait for [all entries](Replication::add_all_waits).
-    pub(crate) fn commit_along(&mut self, partition: u8) {
-        self.send(partition, None, Haste::Along);
+    /// [`Replication::commit`] for a step of a distributed transaction. Unless its `haste` is [`Haste::Now`], whoever relies on it
+    /// must wait for [all entries](Replication::add_all_waits).
+    pub(crate) fn commit_with(&mut self, partition: u8, haste: Haste) {
+        if !self.effects.is_empty() {
+            self.send(partition, None, haste);
+        }
+    }
+
+    /// Makes all replies wait for all entries so far, whatever their haste.
+    pub(crate) fn await_all(&mut self) {
+        self.replicas.iter_mut().for_each(|replica| replica.awaited = replica.last);
     }
 
     /// Makes the effects an entry. In the log it becomes part of `record`, if there is one.
@@ -352,7 +359,7 @@ impl Replication {
         }
     }
 
-    /// [`Replication::add_waits`], also for the entries that [go along](Replication::commit_along).
+    /// [`Replication::add_waits`], also for the entries of [transactions](Replication::commit_with).
     pub(crate) fn add_all_waits(&self, waits: &mut Waits) {
         self.add_log_wait(waits, true);
         for replica in self.replicas.iter().filter(|it| it.in_sync && !it.lane().is_safe(it.last)) {

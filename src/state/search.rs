@@ -3,6 +3,10 @@
 //! Each definition is a shared setting of its own. Its value is the request that makes it, which is also what snapshots and the
 //! log hold. A member of a cluster has only those that the members have agreed on.
 
+mod undo;
+
+pub(crate) use undo::Owner;
+
 use crate::cluster::key::Key;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::cluster::search;
@@ -97,6 +101,8 @@ pub(crate) struct Definitions {
     /// By database.
     schemas: BTreeMap<usize, Arc<Schemas>>,
     aliases: BTreeMap<(usize, Vec<u8>), Vec<u8>>,
+    /// By database. Only a cluster has any, and they change with its revision.
+    undo: BTreeMap<usize, undo::Record>,
 }
 
 impl Definitions {
@@ -108,14 +114,6 @@ impl Definitions {
     pub(crate) fn besides(&self, definition: &Definition) -> impl Iterator<Item = &Definition> {
         let replaced = definition.setting();
         self.all.iter().filter(move |(setting, _)| **setting != replaced).map(|(_, other)| &**other)
-    }
-
-    /// What the settings have here that these `changes` name.
-    pub(crate) fn values_of(&self, changes: &Settings) -> Settings {
-        changes
-            .iter()
-            .map(|(setting, _)| (setting.clone(), self.all.get(setting).map(|own| own.encode())))
-            .collect()
     }
 
     /// The changes that remove all indexes and aliases of `dbs`.
@@ -154,7 +152,12 @@ impl Definitions {
     }
 
     /// The next version. Partitions keep the indexes whose schemas it shares with this one.
-    fn followed_by(&self, all: BTreeMap<Setting, Arc<Definition>>, revision: u64) -> Definitions {
+    fn followed_by(
+        &self,
+        all: BTreeMap<Setting, Arc<Definition>>,
+        revision: u64,
+        undo: BTreeMap<usize, undo::Record>,
+    ) -> Definitions {
         let (mut by_db, mut aliases) = (BTreeMap::<usize, Vec<Arc<Schema>>>::new(), BTreeMap::new());
         for definition in all.values() {
             match &**definition {
@@ -174,7 +177,7 @@ impl Definitions {
             }
         }
         let schemas = by_db.into_iter().map(|(db, own)| (db, Schemas::new(own))).collect_tree();
-        Definitions { version: self.version + 1, revision, all, schemas, aliases }
+        Definitions { version: self.version + 1, revision, all, schemas, aliases, undo }
     }
 }
 
@@ -222,7 +225,7 @@ impl Catalog {
     /// With a `revision`, the `changes` are all definitions that it has.
     fn change<'a>(
         &self,
-        changes: impl Iterator<Item = (&'a Setting, &'a Option<Vec<u8>>)>,
+        changes: impl Iterator<Item = (&'a Setting, &'a Option<Vec<u8>>)> + Clone,
         revision: Option<u64>,
     ) {
         let mut present = self.present.lock();
@@ -231,7 +234,7 @@ impl Catalog {
         }
         let (mut all, revision) = revision
             .map_or_else(|| (present.all.clone(), present.revision), |revision| (BTreeMap::new(), revision));
-        for (setting, value) in changes.filter(|(setting, _)| setting.is_of_search()) {
+        for (setting, value) in changes.clone().filter(|(setting, _)| setting.is_of_search()) {
             match value.as_deref().map(Definition::decode) {
                 Some(Ok(definition)) => _ = all.insert(setting.clone(), Arc::new(definition)),
                 Some(Err(why)) => tracing::warn!("{why}: {setting:?}"),
@@ -239,7 +242,7 @@ impl Catalog {
             }
         }
         if all != present.all || revision != present.revision {
-            *present = Arc::new(present.followed_by(all, revision));
+            *present = Arc::new(present.followed_by(all, revision, undo::records(changes)));
             self.version.set(present.version);
         }
     }

@@ -4,6 +4,7 @@ pub(crate) mod elsewhere;
 pub mod event_count;
 pub mod lock;
 pub mod mailbox;
+pub(crate) mod queue;
 pub(crate) mod turns;
 pub mod worker;
 
@@ -11,7 +12,7 @@ pub mod worker;
 mod platform {
     pub(super) use crate::store::prefetch::prefetch_to_write;
     pub(super) use std::hint::spin_loop;
-    pub(super) use std::sync::atomic::AtomicBool;
+    pub(super) use std::sync::atomic::AtomicU8;
     pub(super) use std::thread::{sleep, yield_now};
 }
 

@@ -158,17 +158,23 @@ impl Db {
         self.removals.as_ref().map(|removals| removals.counters[h as usize % REMOVAL_COUNTERS])
     }
 
-    /// Counts no removal until [`Db::count_deferred_removals`].
+    /// Counts no removal until [`Db::take_deferred_removals`].
     pub(crate) fn defer_removals(&mut self) {
         if let Some(removals) = &mut self.removals {
             removals.deferred.get_or_insert_default();
         }
     }
 
-    /// Counts the removals since [`Db::defer_removals`] for whose hash `stands` is true, and all further ones.
-    pub(crate) fn count_deferred_removals(&mut self, stands: impl Fn(u32) -> bool) {
-        let Some(removals) = &mut self.removals else { return };
-        removals.deferred.take().into_iter().flatten().filter(|h| stands(*h)).for_each(|h| removals.count(h));
+    /// The hashes of the keys that were removed since [`Db::defer_removals`]. Further removals are counted.
+    pub(crate) fn take_deferred_removals(&mut self) -> Vec<u32> {
+        self.removals.as_mut().and_then(|removals| removals.deferred.take()).unwrap_or_default()
+    }
+
+    /// Counts the deferred removal of a key with hash `h`.
+    pub(crate) fn count_removal(&mut self, h: u32) {
+        if let Some(removals) = &mut self.removals {
+            removals.count(h);
+        }
     }
 
     /// Number of entries with an expiry.
@@ -416,7 +422,18 @@ impl Db {
     /// Removes due entries and fields, checking about `limit` records, and passes each to `gone`.
     ///
     /// Returns whether there is more to do.
-    pub fn expire_due(&mut self, now_ms: i64, limit: usize, mut gone: impl FnMut(Gone)) -> bool {
+    pub fn expire_due(&mut self, now_ms: i64, limit: usize, gone: impl FnMut(Gone)) -> bool {
+        self.expire_due_except(now_ms, limit, None, gone)
+    }
+
+    /// [`Db::expire_due`], which leaves the keys that are `pinned` for a later call.
+    pub(crate) fn expire_due_except(
+        &mut self,
+        now_ms: i64,
+        limit: usize,
+        pinned: Option<&dyn Fn(&Entry) -> bool>,
+        mut gone: impl FnMut(Gone),
+    ) -> bool {
         let mut looks = 0;
         while looks < limit {
             let records = match self.unfinished.pop() {
@@ -428,7 +445,11 @@ impl Db {
             };
             looks += records.len();
             for h in records {
-                looks += self.expire_hash(h, now_ms, limit, &mut gone);
+                if pinned.is_some_and(|is_pinned| self.table.with_hash(h).any(is_pinned)) {
+                    self.wheel.add(h, now_ms, now_ms);
+                } else {
+                    looks += self.expire_hash(h, now_ms, limit, &mut gone);
+                }
             }
         }
         true

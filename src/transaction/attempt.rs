@@ -1,35 +1,40 @@
-//! One attempt at a distributed transaction, as its coordinator keeps it: which partitions it holds on which node, and
+//! One attempt at a distributed transaction, as its coordinator keeps it: which keys it has locked on which node, and
 //! the work that has not been sent yet.
 //!
 //! Work is queued for each node and sent once somebody needs a result, or at the commit. So a transaction costs a few
 //! messages for each node, however many commands it has.
 //!
-//! Invariant: an attempt that is dropped without having committed releases everything, and has changed nothing.
+//! Invariant: an attempt that is dropped before its commit releases everything, and has changed nothing.
 
 mod commit;
 mod copies;
 mod fetched;
+mod mirror;
+mod ordered;
 mod refile;
+mod steps;
 mod submit;
 mod used;
 
-pub(super) use commit::Committed;
+pub(super) use commit::{Committed, Doubt};
 pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
 
-use super::{Net, ask};
+use super::Net;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
 use crate::engine::place::rounds::Changes;
+use crate::ordered::VecMap;
 use crate::script::stateful::Loans;
 use crate::state::acl::User;
+use crate::state::cluster::awaited::Ticket;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
 use crate::state::replication::completions;
-use crate::state::transaction::coordinated::Running;
-use crate::state::transaction::{Answer, Ask, Caller, End, Output, Step, TransactionId, Work};
+use crate::state::transaction::{Caller, Locks, Mode, Output, TransactionId, Use, Work};
 use crate::state::{State, unix_ms};
 use fetched::FetchedCopies;
+use mirror::{MIRROR, Mirror};
 use smallvec::SmallVec;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -37,37 +42,37 @@ use std::rc::Rc;
 use std::sync::Arc;
 use used::UsedKeys;
 
-/// How long a step waits for older transactions if it takes its partitions in the order in which all do, in ns. A
-/// deadlock is unlikely then.
-const ORDERED_PATIENCE_NS: u64 = 20_000_000;
-/// How long any other step waits for them while the transaction holds partitions, in ns.
-const PATIENCE_NS: u64 = 1_000_000;
-/// The work queued for a node is sent once it has this many pieces, or bytes.
-const MAX_QUEUED: (usize, usize) = (1024, 1 << 20);
-
 /// Why an attempt ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Abort {
-    /// An older transaction holds a partition.
+    /// Another request holds a key, or waits for it.
     Conflict,
     /// A node has failed, or a partition has moved.
     Unserved,
     /// A command has not done what its script took for granted.
     Unforeseen,
+    /// It is ordered, and needs more than it has asked for.
+    Unplanned,
+    /// A watched key has changed.
+    Changed,
+    /// The clients of a node are paused.
+    Paused,
     /// A node is out of memory.
     NoMemory,
+    /// There is no memory for the reply of a write.
+    RepliesTooLarge,
     /// A node refuses writes, as it cannot store them.
     Unsaved,
     /// A key cannot be had in warm mode.
     Unfetched(crate::state::warm::Refusal),
-    /// A script that has exceeded its time limit holds a partition.
+    /// A script that has exceeded its time limit holds a key.
     Slow,
 }
 
 /// What all attempts at a request have in common.
 pub(super) struct Origin {
     pub net: Net,
-    /// See [`Step::age`].
+    /// See [`Step::age`](crate::state::transaction::Step::age).
     pub age: u64,
     pub caller: Caller,
     pub user: Arc<User>,
@@ -77,20 +82,55 @@ pub(super) struct Origin {
     pub changes: Cell<Changes>,
 }
 
+/// When the commands of an attempt run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    /// Before the vote, under locks that it takes as it goes.
+    Locking,
+    /// In its turn. It has all its locks from the start.
+    Ordered,
+    /// Now, as it has been delegated to this node and has its turn.
+    Delegated,
+    /// As [`Way::Locking`], but see `protocol7.rs`.
+    Protocol7,
+}
+
+/// What an attempt leaves to be done if it ends now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// No partition has voted, so its locks are released.
+    Open,
+    /// Some may have, but it can no longer be committed. They are told so.
+    Failed,
+    /// Nothing: it may be committed, which only its partitions can tell.
+    Closed,
+}
+
 /// An attempt.
 pub(super) struct Attempt {
     pub origin: Rc<Origin>,
     pub id: TransactionId,
     pub sharding: Sharding,
+    pub way: Way,
+    pub phase: Phase,
+    /// Whether it asks all nodes at once, and gives up at any conflict. Otherwise it takes its planned locks node after node, and waits.
+    pub is_hasty: bool,
+    /// Whether it shares no lock with other readers, who may make a key expire.
+    pub is_exclusive: bool,
     /// The time for commands that run on copies.
     now_ms: i64,
-    nodes: BTreeMap<NodeId, Member>,
-    /// The partitions that were known to be needed from the start.
-    planned: PartitionSet,
-    /// All partitions that were asked for.
+    pub nodes: VecMap<NodeId, Member>,
+    mirror: Option<Box<Mirror>>,
+    /// All locks that were asked for.
+    pub locks: Locks,
+    /// Whether the locks that were known to be needed from the start have yet to be taken.
+    is_plan_due: bool,
+    /// The partitions of all its commands.
     pub reached: PartitionSet,
     /// How long it has waited for other transactions, in ns.
     pub waited_ns: u64,
+    /// The hits and the misses of its commands, until they are counted.
+    pub found: [u64; 2],
     /// Set if a blocking command has found nothing.
     pub would_wait: Option<WouldWait>,
     /// The libraries whose state its functions may change.
@@ -98,22 +138,26 @@ pub(super) struct Attempt {
     fetched: FetchedCopies,
     /// The keys that its commands have named.
     pub used: UsedKeys,
+    /// The partition that is asked for the outcome of its changes of indexes, if it has any.
+    pub index_decider: Option<u8>,
     /// Whether it moves the keys of regions.
     refiles: bool,
-    /// Whether some node may have prepared a change.
-    may_be_prepared: bool,
-    running: Rc<Running>,
+    /// `None` if another attempt coordinates the transaction.
+    pub running: Option<Rc<Running>>,
 }
 
 /// A node that takes part.
 #[derive(Default)]
-struct Member {
-    held: PartitionSet,
-    /// The partitions that its next step reserves.
-    wanted: PartitionSet,
-    changed: PartitionSet,
+pub(super) struct Member {
+    /// Its partitions in which locks were asked for.
+    pub partitions: PartitionSet,
+    /// Those in which they were granted.
+    pub held: PartitionSet,
+    /// The locks that its next step takes.
+    wanted: Locks,
+    pub changed: PartitionSet,
     /// The partitions that the queued work may change.
-    changing: PartitionSet,
+    pub changing: PartitionSet,
     now_ms: Option<i64>,
     work: Vec<Work>,
     work_bytes: usize,
@@ -122,6 +166,15 @@ struct Member {
     /// The results so far, unless they were taken, and how many there will be once the queued work is done.
     outputs: BTreeMap<usize, Output>,
     expected: usize,
+    /// The partition of each deferred command, and the index of its result.
+    deferred: Vec<(u8, usize)>,
+}
+
+/// Keeps the participants from ending a transaction by themselves, and from forgetting it, until this is dropped.
+pub(super) struct Running {
+    net: Net,
+    number: u64,
+    ticket: Ticket,
 }
 
 /// Where the result of a piece of work will be.
@@ -131,98 +184,149 @@ pub(super) struct Slot {
     index: usize,
 }
 
-/// Partitions by the node that serves them.
+/// Partitions by the node that serves them. In an ordered attempt, each is a share by itself.
 type Shares = SmallVec<[(NodeId, PartitionSet); 1]>;
 
 impl Attempt {
     /// Begins an attempt.
     pub(super) fn new(origin: Rc<Origin>) -> Attempt {
-        let state = &origin.net.worker().state;
-        let id = TransactionId { node: state.cluster.me(), number: completions::foreign_number() };
+        let net = Rc::clone(&origin.net);
+        let cluster = &net.worker().state.cluster;
+        let ticket = cluster.awaited.begin(net.worker().index, 1);
+        let (way, number) = if cluster.peers.may_be_old(&cluster.local_map(), cluster.me()) {
+            (Way::Protocol7, completions::foreign_number())
+        } else {
+            (Way::Locking, ticket.number(0, false))
+        };
+        cluster.coordinated.begin(number);
+        let mut attempt = Attempt::empty(origin, TransactionId { node: cluster.me(), number }, way);
+        attempt.running = Some(Rc::new(Running { net, number, ticket }));
+        attempt
+    }
+
+    /// An attempt that holds nothing.
+    pub(super) fn empty(origin: Rc<Origin>, id: TransactionId, way: Way) -> Attempt {
         Attempt {
             id,
-            sharding: state.keyspace.sharding(),
+            sharding: origin.net.worker().state.keyspace.sharding(),
+            way,
+            phase: Phase::Open,
+            is_hasty: false,
+            is_exclusive: false,
             now_ms: unix_ms(),
-            nodes: BTreeMap::new(),
-            planned: PartitionSet::default(),
+            nodes: VecMap::new(),
+            mirror: None,
+            locks: Locks::default(),
+            is_plan_due: false,
             reached: PartitionSet::default(),
             waited_ns: 0,
+            found: [0; 2],
             would_wait: None,
             loans: Loans::default(),
             fetched: FetchedCopies::default(),
             used: UsedKeys::default(),
+            index_decider: None,
             refiles: false,
-            may_be_prepared: false,
-            running: Rc::new(state.cluster.coordinated.begin(id.number)),
+            running: None,
             origin,
         }
     }
 
     /// Moves the attempt out, and leaves one that holds nothing.
     pub(super) fn take(&mut self) -> Attempt {
-        Attempt {
-            origin: Rc::clone(&self.origin),
-            nodes: std::mem::take(&mut self.nodes),
-            would_wait: self.would_wait.take(),
-            loans: std::mem::take(&mut self.loans),
-            fetched: std::mem::take(&mut self.fetched),
-            used: std::mem::take(&mut self.used),
-            sharding: self.sharding.clone(),
-            running: Rc::clone(&self.running),
-            ..*self
-        }
+        std::mem::replace(self, Attempt::empty(Rc::clone(&self.origin), self.id, self.way))
     }
 
     pub(super) fn net(&self) -> &Net {
         &self.origin.net
     }
 
-    fn state(&self) -> &State {
+    pub(super) fn state(&self) -> &State {
         &self.net().worker().state
     }
 
-    /// Says which partitions are certain to be needed. They are reserved node by node, in ascending order, along with
-    /// the first work.
-    pub(super) async fn plan(&mut self, partitions: PartitionSet) -> Result<(), Abort> {
-        self.planned = partitions;
-        self.enlist(partitions).await.map(drop)
+    /// Says which locks are certain to be needed. All are taken along with the first work.
+    pub(super) async fn plan(&mut self, locks: impl Iterator<Item = Use>) -> Result<(), Abort> {
+        self.is_plan_due = true;
+        for lock in locks {
+            self.want(lock).await?;
+        }
+        Ok(())
     }
 
-    /// Has `partitions` reserved before any further work on them; returns them by node.
-    pub(super) async fn enlist(&mut self, partitions: PartitionSet) -> Result<Shares, Abort> {
-        let (mut shares, mut map) = (Shares::new(), None);
-        self.reached.extend(&partitions);
-        for partition in partitions.iter() {
-            let has = |member: &Member| member.held.contains(partition) || member.wanted.contains(partition);
-            let node = match self.nodes.iter().find(|(_, member)| has(member)) {
-                Some((node, _)) => *node,
-                None => {
-                    let map = map.get_or_insert_with(|| self.state().cluster.local_map());
-                    let node = map.primary(partition).filter(|node| map.serves(*node));
-                    let node = node.ok_or(Abort::Unserved)?;
-                    self.member(node).await?.wanted.insert(partition);
-                    node
-                }
-            };
-            match shares.iter_mut().find(|(other, _)| *other == node) {
-                Some((_, share)) => share.insert(partition),
-                None => shares.push((node, PartitionSet::from_iter([partition]))),
+    /// [`Attempt::plan`] for whole `partitions`; returns them by node.
+    pub(super) async fn plan_whole(&mut self, partitions: PartitionSet) -> Result<Shares, Abort> {
+        self.is_plan_due = true;
+        self.is_hasty = false;
+        self.enlist(&Vec::from_iter(partitions.iter().map(Use::whole))).await
+    }
+
+    /// Has these `locks` taken before any further work in their partitions; returns where that work goes.
+    pub(super) async fn enlist(&mut self, locks: &[Use]) -> Result<Shares, Abort> {
+        self.leave_mirror_for(locks)?;
+        let mut shares = Shares::new();
+        for lock in locks {
+            self.reached.insert(lock.partition);
+            match self.way {
+                Way::Locking | Way::Protocol7 => self.want(*lock).await?,
+                Way::Ordered | Way::Delegated if self.locks.allow(*lock) => {}
+                Way::Ordered | Way::Delegated => return Err(Abort::Unplanned),
+            }
+            let node = self.runner_of(lock.partition);
+            let fits = |share: &PartitionSet| self.way != Way::Ordered || share.contains(lock.partition);
+            match shares.iter_mut().find(|(other, share)| *other == node && fits(share)) {
+                Some((_, share)) => share.insert(lock.partition),
+                None => shares.push((node, PartitionSet::from_iter([lock.partition]))),
             }
         }
         Ok(shares)
     }
 
-    /// The member for `node`, which is added if it is new.
-    async fn member(&mut self, node: NodeId) -> Result<&mut Member, Abort> {
-        let is_new = node != self.id.node && !self.nodes.contains_key(&node);
+    /// Has a `lock` taken by the next step on its node, unless it has been asked for.
+    async fn want(&mut self, lock: Use) -> Result<(), Abort> {
+        let lock = match self.way {
+            Way::Protocol7 => Use::whole(lock.partition),
+            Way::Locking if self.is_exclusive => Use { mode: Mode::Write, ..lock },
+            _ => lock,
+        };
+        if !self.locks.add(lock) {
+            return Ok(());
+        }
+        let node = self.node_of(lock.partition).or_else(|| {
+            let map = self.state().cluster.local_map();
+            map.primary(lock.partition).filter(|node| map.serves(*node))
+        });
+        let node = node.ok_or(Abort::Unserved)?;
+        let is_new = node != self.state().cluster.me() && !self.nodes.contains_key(&node);
         if is_new && !self.net().connect(node).await {
             return Err(Abort::Unserved);
         }
-        Ok(self.nodes.entry(node).or_default())
+        let member = self.nodes.entry(node).or_default();
+        member.partitions.insert(lock.partition);
+        member.wanted.add(lock);
+        Ok(())
+    }
+
+    /// The node on which `partition` is enlisted.
+    pub(super) fn node_of(&self, partition: u8) -> Option<NodeId> {
+        self.nodes.iter().find(|(_, member)| member.partitions.contains(partition)).map(|(node, _)| *node)
+    }
+
+    /// Where the work for an enlisted `partition` goes: to the mirror, or to its node.
+    pub(super) fn runner_of(&self, partition: u8) -> NodeId {
+        if self.is_mirrored(partition) { MIRROR } else { self.node_of(partition).expect("it was enlisted") }
     }
 
     fn enlisted(&mut self, node: NodeId) -> &mut Member {
-        self.nodes.get_mut(&node).expect("work is only for nodes that were enlisted")
+        match &mut self.mirror {
+            Some(mirror) if node == MIRROR => &mut mirror.member,
+            _ => self.nodes.get_mut(&node).expect("work is only for nodes that were enlisted"),
+        }
+    }
+
+    /// The nodes of which `holds` is true, in ascending order.
+    pub(super) fn nodes_where(&self, holds: impl Fn(NodeId, &Member) -> bool) -> SmallVec<[NodeId; 4]> {
+        self.nodes.iter().filter(|(node, member)| holds(**node, member)).map(|(node, _)| *node).collect()
     }
 
     /// Whether others may be waiting for it.
@@ -232,8 +336,7 @@ impl Attempt {
 
     /// Whether `partition` is enlisted on this very node.
     pub(super) fn is_here(&self, partition: u8) -> bool {
-        let own = self.nodes.get(&self.id.node);
-        own.is_some_and(|own| own.held.contains(partition) || own.wanted.contains(partition))
+        self.node_of(partition) == Some(self.state().cluster.me())
     }
 
     /// Queues work for `node`. The slot means nothing if the work has no result.
@@ -241,113 +344,25 @@ impl Attempt {
         let member = self.enlisted(node);
         let slot = Slot { node, index: member.expected };
         member.expected += usize::from(work.has_output());
-        member.work_bytes += match &work {
-            Work::Call(call) => call.args.as_args().extent(),
-            Work::Apply(_, change) => change.effects.len(),
-            _ => 0,
-        };
+        match &work {
+            Work::Call(call) => member.work_bytes += call.args.as_args().extent(),
+            Work::Apply(partition, change) => {
+                member.work_bytes += change.effects.len();
+                member.changing.insert(*partition);
+            }
+            Work::Defer(partition, _) => member.deferred.push((*partition, slot.index)),
+            _ => {}
+        }
         member.work.push(work);
         slot
     }
 
     /// The result in `slot`, once it has arrived.
     pub(super) fn output(&mut self, slot: Slot) -> Option<Output> {
-        self.nodes.get_mut(&slot.node)?.outputs.remove(&slot.index)
+        self.enlisted(slot.node).outputs.remove(&slot.index)
     }
 
-    /// Sends the work queued for the nodes that are `due`, and reserves all that was enlisted.
-    pub(super) async fn flush(&mut self, is_due: impl Fn(NodeId) -> bool) -> Result<(), Abort> {
-        let must_step = |(node, member): &(&NodeId, &Member)| {
-            !member.wanted.is_empty() || !member.work.is_empty() && is_due(**node)
-        };
-        let nodes: SmallVec<[NodeId; 4]> =
-            self.nodes.iter().filter(must_step).map(|(node, _)| *node).collect();
-        for node in nodes {
-            self.step(node, End::Continue).await?;
-        }
-        Ok(())
-    }
-
-    /// Sends queued work of which there is much.
-    async fn flush_long(&mut self) -> Result<(), Abort> {
-        let is_long =
-            |member: &Member| member.work.len() >= MAX_QUEUED.0 || member.work_bytes >= MAX_QUEUED.1;
-        match self.nodes.iter().find(|(_, member)| is_long(member)).map(|(node, _)| *node) {
-            Some(long) => self.flush(|node| node == long).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Carries out the next step on `node`.
-    async fn step(&mut self, node: NodeId, end: End) -> Result<(), Abort> {
-        let step = self.next_step(node, end);
-        let answer = ask(self.net(), node, Ask::Step(step)).await;
-        self.note_answer(node, answer)
-    }
-
-    /// Takes the work that is queued for `node`.
-    fn next_step(&mut self, node: NodeId, end: End) -> Step {
-        let last = self.nodes.iter().rfind(|(_, member)| !member.held.is_empty()).map(|(last, _)| *last);
-        let (id, Origin { age, caller, user, .. }, planned) = (self.id, &*self.origin, self.planned);
-        let user = (!user.is_free()).then(|| user.name.to_vec());
-        let (regions, refiles) = (self.sharding.version, self.refiles);
-        let (age, caller, member) = (*age, *caller, self.enlisted(node));
-        if regions != 0 || refiles {
-            member.work.insert(0, Work::Under { regions, refiles });
-        }
-        let patience_ns = match last {
-            None => u64::MAX,
-            Some(last) if last < node && planned.includes(&member.wanted) => ORDERED_PATIENCE_NS,
-            Some(_) => PATIENCE_NS,
-        };
-        (member.work_bytes, member.changing) = (0, PartitionSet::default());
-        Step {
-            id,
-            age,
-            held: member.held,
-            wanted: member.wanted,
-            patience_ns,
-            now_ms: member.now_ms,
-            caller,
-            user,
-            needs_memory: std::mem::take(&mut member.needs_memory),
-            writes: std::mem::take(&mut member.writes),
-            work: std::mem::take(&mut member.work),
-            end,
-        }
-    }
-
-    fn note_answer(&mut self, node: NodeId, answer: Answer) -> Result<(), Abort> {
-        if matches!(
-            answer,
-            Answer::Busy | Answer::NoMemory | Answer::Unsaved | Answer::Unfetched(_) | Answer::Slow
-        ) {
-            // Nothing was reserved.
-            self.enlisted(node).wanted = PartitionSet::default();
-        }
-        let stepped = match answer {
-            Answer::Stepped(stepped) | Answer::Concluded(stepped) => stepped,
-            Answer::Busy => return Err(Abort::Conflict),
-            Answer::NoMemory => return Err(Abort::NoMemory),
-            Answer::Unsaved => return Err(Abort::Unsaved),
-            Answer::Unfetched(why) => return Err(Abort::Unfetched(why)),
-            Answer::Slow => return Err(Abort::Slow),
-            _ => return Err(Abort::Unserved),
-        };
-        let stats = self.net().worker().stats();
-        stats.hits.add(stepped.hits);
-        stats.misses.add(stepped.misses);
-        self.waited_ns += stepped.waited_ns;
-        let member = self.enlisted(node);
-        member.held.extend(&std::mem::take(&mut member.wanted));
-        member.changed.extend(&stepped.changed);
-        member.now_ms = Some(stepped.now_ms);
-        let first = member.expected.saturating_sub(stepped.outputs.len());
-        member.outputs.extend((first..).zip(stepped.outputs));
-        if stepped.has_failed { Err(Abort::Unforeseen) } else { Ok(()) }
-    }
-
-    /// Passes the reservations, by node, to a caller that has them released.
+    /// Passes its partitions, by node, to a caller that has them released.
     pub(super) fn into_reservations(mut self) -> Vec<(NodeId, Vec<u8>)> {
         let nodes = std::mem::take(&mut self.nodes).into_iter();
         nodes.map(|(node, member)| (node, member.held.iter().collect())).collect()
@@ -359,5 +374,13 @@ impl Drop for Attempt {
         if let Some(release) = self.abort() {
             self.net().spawn(release);
         }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let cluster = &self.net.worker().state.cluster;
+        cluster.coordinated.end(self.number);
+        cluster.awaited.end(&self.ticket, 0);
     }
 }

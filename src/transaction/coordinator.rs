@@ -1,33 +1,37 @@
 //! Runs a client's request as a distributed transaction, and tries again until it is committed or no node serves its
 //! keys for too long. Time spent running, or waiting for other transactions, has no limit.
 
-use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request};
+mod freeze;
+mod watches;
+mod way;
+
+use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request, Way};
 use super::foresight::Foresight;
+use super::plan::Plan;
 use super::replies::HeldReplies;
 use super::{Net, RETRY_DELAY, script};
 use crate::cluster::metadata::NodeId;
 use crate::engine::admit::permission;
 use crate::engine::client::{self, Peer};
-use crate::engine::client::{Client, Waiting, Watching, WouldWait};
+use crate::engine::client::{Client, Waiting, WouldWait};
 use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Routed;
 use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
 use crate::engine::place::rounds;
 use crate::engine::pubsub::Message;
+use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, Cost};
 use crate::engine::run::{self, script_run};
 use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
-use crate::engine::table::needs::{self, is_keyless};
+use crate::engine::table::needs::is_keyless;
+use crate::engine::table::uses::named_uses;
 use crate::engine::table::{self, Row};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::keyspace::resharding::{SCRIPT_IS_RUNNING, UNSERVED};
 use crate::state::pubsub::tracking::Tracker;
-use crate::state::transaction::{Caller, Expect, Output as Checked, TransactionId, WatchedKey, Work};
-use crate::state::unix_ms;
-use crate::store::hasher::hash;
+use crate::state::transaction::{Caller, Expect, Locks, Mode, TransactionId};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -40,6 +44,9 @@ const UNSERVED_TIMEOUT_NS: u64 = 10_000_000_000;
 /// How many attempts may fail for want of a node before the time they have run counts as time without one.
 const FREE_FAILURES: u32 = 3;
 
+/// Delay before another attempt while the clients of a participant are paused.
+const PAUSED_DELAY: Duration = Duration::from_millis(50);
+
 const UNSAVED: CmdError = CmdError::new(
     "MISCONF A node that serves these keys is unable to persist to disk, and refuses writes. Please check the logs.",
 );
@@ -48,11 +55,11 @@ const UNSAVED: CmdError = CmdError::new(
 pub enum Outcome {
     /// It is committed, or refused, with this reply.
     Answered(Vec<u8>),
-    /// It would block. Its partitions are still reserved, and the caller has to release them.
+    /// It would block. Its keys are still locked, and the caller has to release them.
     Waits {
-        /// The transaction that has reserved them.
+        /// The transaction that holds them.
         id: TransactionId,
-        /// The partitions, by node.
+        /// Their partitions, by node.
         reserved: Vec<(NodeId, Vec<u8>)>,
         /// How it blocks.
         request: WouldWait,
@@ -78,8 +85,14 @@ pub struct Coordinator<'a> {
     origin: Rc<Origin>,
     client: &'a mut Client,
     proto: Proto,
-    /// The partitions that earlier attempts have needed. The next one reserves them from the start, and in order.
-    learned: PartitionSet,
+    /// The locks that earlier attempts have needed. The next one takes them from the start.
+    learned: Locks,
+    /// Whether an attempt has met another request.
+    has_conflicted: bool,
+    /// Whether an attempt has lost its locks, as when a key has expired.
+    has_lost_locks: bool,
+    /// False once an ordered attempt has needed more than it had planned.
+    may_order: bool,
     foresight: Foresight,
     /// The replies of the commands that have no keys and cannot be undone, by their place: they run only once.
     kept: BTreeMap<usize, Vec<u8>>,
@@ -87,6 +100,8 @@ pub struct Coordinator<'a> {
     shown: usize,
     /// The messages to publish if the present attempt is committed.
     messages: Vec<Message>,
+    /// The commands of scripts to count then.
+    report: Report,
     /// True if the last attempt may or may not have changed a search index.
     pub(crate) is_unconfirmed: bool,
 }
@@ -106,11 +121,15 @@ impl<'a> Coordinator<'a> {
             origin: Rc::new(Origin { net, age, caller, user, tracker, changes: Default::default() }),
             client,
             proto,
-            learned: PartitionSet::default(),
+            learned: Locks::default(),
+            has_conflicted: false,
+            has_lost_locks: false,
+            may_order: true,
             foresight: Foresight::default(),
             kept: BTreeMap::new(),
             shown: 0,
             messages: Vec::new(),
+            report: Report::default(),
             is_unconfirmed: false,
         }
     }
@@ -129,22 +148,18 @@ impl<'a> Coordinator<'a> {
             } else {
                 self.attempt(&mut attempt, request, has_waited).await
             };
-            let mut changes = self.origin.changes.take();
-            if ended.is_err()
-                && (!Box::pin(changes.revert(&net.worker().state, || net.sleep(rounds::DELAY))).await
-                    // That change may yet be made, so the request can neither be repeated nor be said not to have run.
-                    || changes.is_unconfirmed)
-            {
+            if !self.end_index_changes(&ended).await {
                 return Outcome::Unknown;
             }
-            self.client.conditions.append(changes.conditions);
-            self.is_unconfirmed = changes.is_unconfirmed;
             let abort = match ended {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,
             };
             self.client.select(db);
-            self.learned.extend(&attempt.reached);
+            let needed = attempt.locks.partitions();
+            if attempt.way != Way::Ordered {
+                self.learned.extend(attempt.locks.iter());
+            }
             // A client that is refused must not find what is left of its script, which may count as slow.
             if matches!(abort, Abort::NoMemory | Abort::Unsaved | Abort::Unfetched(_))
                 && let Some(release) = attempt.abort()
@@ -153,7 +168,19 @@ impl<'a> Coordinator<'a> {
             }
             drop(attempt);
             match abort {
-                Abort::Conflict => net.sleep(Duration::ZERO).await,
+                Abort::Conflict => {
+                    cluster.coordinated.conflicts.fetch_add(1, Ordering::Relaxed);
+                    self.has_conflicted = true;
+                    net.sleep(Duration::ZERO).await;
+                }
+                Abort::Unplanned => self.may_order = false,
+                Abort::Changed => {
+                    let mut out = Output::new(self.proto);
+                    out.null_array();
+                    return self.conclude(request, out.take_bytes(), 0);
+                }
+                Abort::Paused => net.sleep(PAUSED_DELAY).await,
+                Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::Unforeseen => self.foresight.retreat(),
                 Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
                     self.foresight.retreat()
@@ -166,17 +193,38 @@ impl<'a> Coordinator<'a> {
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
                 Abort::Unserved => {
                     failures += 1;
+                    self.has_lost_locks = true;
                     let counted_from_ns = if failures > FREE_FAILURES { began_ns } else { cluster.now_ns() };
                     net.sleep(delay).await;
                     delay = RETRY_DELAY.min(delay * 2);
                     unserved_ns += cluster.now_ns() - counted_from_ns;
                     let timeout = Duration::from_nanos(UNSERVED_TIMEOUT_NS);
                     if unserved_ns > UNSERVED_TIMEOUT_NS && !cluster.has_stood_still_within(timeout) {
-                        return Outcome::Unserved(self.learned);
+                        return Outcome::Unserved(needed);
                     }
                 }
             }
         }
+    }
+
+    /// Keeps or undoes what an attempt that has `ended` so has changed in indexes; false if the request's outcome is unknown then.
+    async fn end_index_changes(&mut self, ended: &Result<Outcome, Abort>) -> bool {
+        let (net, mut changes) = (&self.origin.net, self.origin.changes.take());
+        if changes.owner().is_some() {
+            // An unknown outcome is left to the participants.
+            if matches!(ended, Ok(Outcome::Unknown)) {
+                return false;
+            }
+            let has_ended =
+                Box::pin(changes.end(&net.worker().state, ended.is_ok(), || net.sleep(rounds::DELAY))).await;
+            // A change that may yet be made can neither be repeated nor be said not to have run.
+            if !has_ended || (ended.is_err() && changes.is_unconfirmed) {
+                return false;
+            }
+        }
+        self.client.conditions.append(changes.conditions);
+        self.is_unconfirmed = changes.is_unconfirmed;
+        true
     }
 
     async fn attempt(
@@ -185,15 +233,11 @@ impl<'a> Coordinator<'a> {
         request: &Distributed,
         has_waited: bool,
     ) -> Result<Outcome, Abort> {
-        let declared = self.declared(attempt, request);
-        let mut planned = self.learned;
-        planned.extend(&declared);
-        attempt.plan(planned).await?;
+        let plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, request);
         self.messages.clear();
-        if !watches_hold(attempt, &request.watching).await? {
-            let mut out = Output::new(self.proto);
-            out.null_array();
-            return Ok(self.conclude(request, out.take_bytes(), 0));
+        self.report = Report::default();
+        if let Some(decider) = self.begin(attempt, request, &plan).await? {
+            return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
         }
         let mut all = Vec::with_capacity(request.requests.len());
         let mut held = HeldReplies::default();
@@ -203,8 +247,9 @@ impl<'a> Coordinator<'a> {
             if request.kind == RequestKind::Transaction
                 && let Done::Counted(bytes) | Done::Ran { pending: Pending::Ready(Reply { bytes, .. }), .. } =
                     &mut done
+                && !held.add(row.command, bytes)
             {
-                held.add(row.command, bytes);
+                return Err(Abort::RepliesTooLarge);
             }
             all.push(done);
         }
@@ -216,34 +261,38 @@ impl<'a> Coordinator<'a> {
             });
         }
         // Only a request that may block ends with its client's connection.
-        match if request.may_wait() { attempt.commit_detached().await } else { attempt.commit().await } {
+        let committed = if request.may_wait() {
+            attempt.detached(Attempt::commit).await.unwrap_or(Committed::Unknown)
+        } else {
+            attempt.commit().await
+        };
+        match committed {
             Committed::Yes => {}
             Committed::No(abort) => return Err(abort),
             Committed::Unknown if request.changes_nothing() => return Err(Abort::Unserved),
             Committed::Unknown => return Ok(Outcome::Unknown),
         }
-        let state = Arc::clone(&self.origin.net.worker().state);
-        self.messages.drain(..).for_each(|message| message.publish(&state));
-        attempt.used.report(&state);
-        self.client.written.extend(&attempt.reached.iter().filter(|_| !request.changes_nothing()).collect());
-        if state.upstreams.warm() != 0 && !request.changes_nothing() {
+        self.note_committed(attempt, request);
+        if attempt.state().upstreams.warm() != 0 && !request.changes_nothing() {
             Box::pin(attempt.await_upstream()).await;
         }
         Ok(self.answer(attempt, request, all))
     }
 
-    /// The partitions that the commands and watches of a request name.
-    fn declared(&self, attempt: &Attempt, request: &Distributed) -> PartitionSet {
-        let (state, watching) = (&self.origin.net.worker().state, &request.watching);
-        let own = watching.keys.iter().map(|(db, key)| (*db, &**key));
-        let watched = own.chain(watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key)));
-        let mut all: PartitionSet = watched.map(|(db, key)| attempt.sharding.partition_of(db, key)).collect();
-        let mut db = self.client.db;
-        for (row, args) in &request.requests {
-            all.extend(&attempt.certain_reach(row, args.as_args(), db));
-            db = needs::selected(state, row.command, args.as_args()).unwrap_or(db);
+    /// Publishes and counts what `attempt` has done.
+    fn note_committed(&mut self, attempt: &Attempt, request: &Distributed) {
+        let (state, stats) = (attempt.state(), attempt.net().worker().stats());
+        self.messages.drain(..).for_each(|message| message.publish(state));
+        attempt.used.report(state);
+        report::count_scripted(state, stats, self.client, &self.report);
+        stats.hits.add(attempt.found[0]);
+        stats.misses.add(attempt.found[1]);
+        let coordinated = &state.cluster.coordinated;
+        let count = if attempt.way == Way::Ordered { &coordinated.ordered } else { &coordinated.locked };
+        count.fetch_add(1, Ordering::Relaxed);
+        if !request.changes_nothing() {
+            self.client.written.extend(&attempt.locks.partitions());
         }
-        all
     }
 
     /// Runs the command at `place` of the request.
@@ -289,11 +338,22 @@ impl<'a> Coordinator<'a> {
             (self.client.db, self.client.request.script_oom, true);
         // The monitors have been shown the script.
         client.caller = client::Caller::Peer(Peer::default());
+        // They see its commands as these run. Otherwise only those of the last attempt count.
+        if !state.monitors.any() {
+            client.report.begin(Detail::wanted(&state));
+        }
         let (declared, before) =
             (attempt.reach(row, args.as_args(), client.db), std::mem::take(&mut attempt.reached));
         let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
         let has_wandered = !declared.includes(&attempt.reached);
         attempt.reached.extend(&before);
+        if let Some(called) = Distributed::called(row, args.as_args())
+            .filter(|_| ran.is_ok() && attempt.way == Way::Locking && !attempt.is_exclusive)
+        {
+            let locks = named_uses(&state, &attempt.sharding, self.client.db, row.command, args.as_args());
+            let is_written = |at: &usize| attempt.locks.mode_of(locks[*at]) == Some(Mode::Write);
+            state.cluster.contention.note_written(called, (0..locks.len()).filter(is_written));
+        }
         // A failed script may have stopped before it reached an undeclared key.
         let is_known = has_wandered || ran.as_ref().is_ok_and(|ran| !ran.reply.bytes.starts_with(b"-"));
         if let Some(called) = Distributed::called(row, args.as_args()).filter(|_| is_known) {
@@ -304,6 +364,7 @@ impl<'a> Coordinator<'a> {
         }
         let ran = ran?;
         self.messages.extend(ran.messages);
+        self.report.append(&ran.report);
         Ok(Done::Ran { pending: Pending::Ready(ran.reply), is_error_counted: ran.is_error_counted })
     }
 
@@ -400,60 +461,6 @@ impl<'a> Coordinator<'a> {
     fn with_site<R>(&mut self, work: impl FnOnce(&mut RequestContext) -> R) -> R {
         self.origin.net.worker().with_site_in_batch(self.client, &mut Output::new(self.proto), work)
     }
-
-    /// Reserves all partitions of all nodes, with their replicas up to date, if the databases `dbs` are empty then. They stay
-    /// reserved until the result is dropped. The inner error is a database that has keys.
-    pub(crate) async fn freeze_empty(
-        &mut self,
-        dbs: &[usize],
-    ) -> Result<Result<impl Sized + use<>, usize>, String> {
-        let args = OwnedArgs::from_iter([b"DBSIZE".as_slice()]);
-        let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
-        let began_ns = self.origin.net.worker().state.cluster.now_ns();
-        loop {
-            let mut attempt = Attempt::new(Rc::clone(&self.origin));
-            let frozen = async {
-                attempt.plan(PartitionSet::ALL).await?;
-                for (node, share) in attempt.enlist(PartitionSet::ALL).await? {
-                    share
-                        .iter()
-                        .for_each(|partition| _ = attempt.queue(node, Work::Check(partition, Vec::new())));
-                }
-                attempt.flush(|_| true).await?;
-                for db in dbs.iter().copied() {
-                    let (proto, expect, waiting) = (Proto::Resp2, Expect::Reply, Waiting::Denied);
-                    let request = Request {
-                        row,
-                        args,
-                        db,
-                        proto,
-                        expect,
-                        in_script: false,
-                        needs_memory: false,
-                        waiting,
-                    };
-                    let pending = attempt.submit(request).await?;
-                    if attempt.wait_for(pending).await?.bytes != b":0\r\n" {
-                        return Ok(Err(db));
-                    }
-                }
-                Ok(Ok(()))
-            };
-            match frozen.await {
-                Ok(result) => return Ok(result.map(|()| attempt)),
-                Err(Abort::Conflict) => self.origin.net.sleep(Duration::ZERO).await,
-                // As any request does, it waits for a failover, a move or a lease.
-                Err(Abort::Unserved)
-                    if self.origin.net.worker().state.cluster.now_ns() - began_ns < UNSERVED_TIMEOUT_NS =>
-                {
-                    drop(attempt);
-                    self.origin.net.sleep(RETRY_DELAY).await;
-                }
-                Err(Abort::Slow) => return Err(SCRIPT_IS_RUNNING.to_string()),
-                Err(_) => return Err(UNSERVED.to_string()),
-            }
-        }
-    }
 }
 
 fn has_scripts(request: &Distributed) -> bool {
@@ -464,39 +471,4 @@ fn has_scripts(request: &Distributed) -> bool {
 fn exec() -> (&'static Row, OwnedArgs) {
     let args = OwnedArgs::from_iter([b"EXEC".as_slice()]);
     (table::find(args.as_args()).expect("a command"), args)
-}
-
-/// Reserves all that is planned if any key is watched; returns whether none has changed.
-async fn watches_hold(attempt: &mut Attempt, watching: &Watching) -> Result<bool, Abort> {
-    if watching.keys.is_empty() && watching.elsewhere.is_empty() {
-        return Ok(true);
-    }
-    let mut by_partition: BTreeMap<u8, Vec<WatchedKey>> = BTreeMap::new();
-    for watched in &watching.elsewhere {
-        by_partition
-            .entry(attempt.sharding.partition_of(watched.db, &watched.key))
-            .or_default()
-            .push(watched.clone());
-    }
-    let mut slots = Vec::new();
-    for (partition, watched) in by_partition {
-        let (node, _) = attempt.enlist(PartitionSet::from_iter([partition])).await?[0];
-        slots.push(attempt.queue(node, Work::Check(partition, watched)));
-    }
-    attempt.flush(|_| true).await?;
-    let keyspace = &attempt.origin.net.worker().state.keyspace;
-    let holds_here = |(db, key): &(usize, Box<[u8]>)| {
-        // If the partition of a key watched here has moved, the key may have changed there.
-        let partition = attempt.sharding.partition_of(*db, key);
-        attempt.is_here(partition) && {
-            let table = &mut keyspace.enter(partition).dbs[*db];
-            table.waive_tombstone(key, attempt.id.run());
-            !table
-                .find(hash(key), key)
-                .is_some_and(|entry| entry.is_expired(unix_ms()) && !entry.is_placeholder())
-        }
-    };
-    Ok(watching.keys.iter().all(holds_here)
-        && !watching.changed.load(Ordering::Relaxed)
-        && slots.into_iter().all(|slot| attempt.output(slot) == Some(Checked::Unchanged(true))))
 }

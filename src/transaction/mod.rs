@@ -1,35 +1,48 @@
-//! Distributed transactions: commands, `MULTI` and scripts on keys of several partitions, with strict two-phase
-//! locking and two-phase commit. If one node serves all of them, the commit takes one phase.
+//! Distributed transactions: commands, `MULTI` and scripts on keys of several partitions.
 //!
-//! The client's node is the [`coordinator`]. It sends each command to the node of its keys, the [`participant`], which
-//! reserves their partitions and runs it in place, undoably. A script waits on its own stack meanwhile. Of two
-//! transactions that want each other's partitions, the younger one gives up and starts again with its old age, so in
-//! the end it wins ("wait-die"). `state/transaction.rs` defines the messages, and why the commit is safe.
+//! The client's node is the [`coordinator`], and the primaries of the keys are the [`participant`]s. Every transaction locks keys, and
+//! has each of its partitions *vote*: replicate what a successor needs in order to finish it. It is committed once all have voted, so
+//! anybody can find out the outcome (`outcome.rs`). What differs is when its commands run (`plan.rs`):
+//!
+//! - **Before the vote**, in place and undoably. That takes the fewest round trips, but the keys stay locked during them. Of two
+//!   transactions that want each other's keys, the younger one gives up and starts again with its old age ("wait-die").
+//! - **In its turn**, if a key is contended. Such *ordered* transactions share their locks, and agree on an order instead
+//!   (`state/transaction/order.rs`). Each partition runs its own commands. A script cannot be split, so it is *delegated* to its contended
+//!   partition, which alone decides (`delegate.rs`).
 //!
 //! Sockets and timers are behind [`Network`], so the simulation runs this very code.
 
 mod attempt;
 pub mod coordinator;
+mod delegate;
 mod foresight;
+mod outcome;
 pub mod participant;
+mod plan;
+mod protocol7;
 mod replies;
 mod script;
 
 pub(crate) use attempt::{Failure, Refiled, refile};
 
 use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::state::acl::User;
 use crate::state::transaction::{Answer, Ask};
 use crate::worker::Worker;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::task::Poll;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 /// How long a message may take that a participant answers at once, and that can be sent again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the reply to a committed transaction waits for the upstream servers of warm mode at most.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(10);
+/// For how long the outcome of a transaction is asked for, or told, while no node serves a partition.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before another attempt to reach a partition's primary.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -72,6 +85,18 @@ pub(crate) async fn ask(net: &Net, node: NodeId, what: Ask) -> Answer {
 pub(crate) async fn ask_primary(net: &Net, partition: u8, what: Ask) -> Answer {
     let Some(node) = net.worker().state.cluster.map().primary(partition) else { return Answer::Elsewhere };
     within(net, ANSWER_TIMEOUT, ask(net, node, what)).await.unwrap_or(Answer::Unknown)
+}
+
+/// Runs `task` in the background, but begins it now: its messages then precede those of the client's next request.
+fn begin_now(net: &Net, mut task: Task<'static, ()>) {
+    if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        net.spawn(task);
+    }
+}
+
+/// The user that another node has named. One that is unknown here may do nothing.
+fn user_named(state: &State, name: &[u8]) -> Arc<User> {
+    state.acl.user(name).unwrap_or_else(|| Arc::clone(state.acl.unauthenticated()))
 }
 
 /// The result of `work`, unless that takes longer than `limit`.

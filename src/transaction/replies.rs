@@ -14,9 +14,20 @@ const ROOM_DIVISOR: usize = 6;
 pub(super) struct HeldReplies(usize);
 
 impl HeldReplies {
-    /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others.
-    pub(super) fn add(&mut self, command: &Command, reply: &mut Vec<u8>) {
-        self.add_for(command, reply, || None);
+    /// Counts a `reply` that must not be lost.
+    pub(super) fn keep(&mut self, reply: &[u8]) {
+        self.0 += reply.len();
+    }
+
+    /// Whether there is no memory to pass on more.
+    pub(super) fn is_full(&self) -> bool {
+        self.0 > memory::ALWAYS_ALLOWED && !memory::has_room(4 * self.0)
+    }
+
+    /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others. False if that
+    /// loses the reply of a write, which should then be undone.
+    pub(super) fn add(&mut self, command: &Command, reply: &mut Vec<u8>) -> bool {
+        self.add_for(command, reply, || None)
     }
 
     /// [`HeldReplies::add`] for replies to another node, which has so much `room` if it has told.
@@ -25,15 +36,16 @@ impl HeldReplies {
         command: &Command,
         reply: &mut Vec<u8>,
         room: impl FnOnce() -> Option<usize>,
-    ) {
+    ) -> bool {
         let all = self.0 + reply.len();
         let is_small = reply.len() <= MAX_SHORT_BYTES || all <= memory::ALWAYS_ALLOWED;
         // A read can be asked for again, but what a pop has taken is only here.
         let is_kept = is_small || (command.may_change() && memory::has_room(2 * all));
         if is_kept || (memory::may_copy(all) && room().is_none_or(|room| all <= room / ROOM_DIVISOR)) {
             self.0 = all;
-        } else {
-            *reply = [b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat();
+            return true;
         }
+        *reply = [b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat();
+        !command.may_change()
     }
 }

@@ -1,8 +1,8 @@
 //! A script in a distributed transaction. It runs once, on its own stack and in a spare machine; each of its commands
-//! on keys suspends it until their node has answered, unless the command is only queued (`foresight.rs`).
+//! on keys suspends it until their node has answered, unless it runs on the mirror (`attempt/mirror.rs`) or is only queued (`foresight.rs`).
 
 use super::Net;
-use super::attempt::{Abort, Attempt, Pending, Reply, Request};
+use super::attempt::{Abort, Attempt, Pending, Reply, Request, Way};
 use super::foresight::Foresight;
 use crate::command::script::function::Undo;
 use crate::command::script::{self, Busy};
@@ -10,6 +10,7 @@ use crate::engine::client::{Client, Waiting};
 use crate::engine::context::RequestContext;
 use crate::engine::keys::Routed;
 use crate::engine::pubsub::Message;
+use crate::engine::record::report::Report;
 use crate::engine::run::script_run::{Ended, Remote, RemoteCall};
 use crate::engine::table::Row;
 use crate::engine::{error, run};
@@ -28,6 +29,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+/// A delegated script that pauses more often runs at its coordinator instead. There it can be found to be slow, while transactions wait
+/// for their turn without a limit.
+const MAX_DELEGATED_PAUSES: u32 = 20;
+
 /// The result of a script.
 pub(super) struct Ran {
     pub reply: Reply,
@@ -35,6 +40,8 @@ pub(super) struct Ran {
     pub is_error_counted: bool,
     /// The messages to publish after the commit.
     pub messages: Vec<Message>,
+    /// What its client has written down to be counted.
+    pub report: Report,
 }
 
 /// The attempt, as a running script has it.
@@ -46,6 +53,7 @@ struct Scripted {
     foresight: RefCell<Foresight>,
     /// Why the attempt has ended, if it has.
     abort: Cell<Option<Abort>>,
+    pauses: Cell<u32>,
 }
 
 /// Runs the script of a request for `client`, which stands in for the real one. Unboxed, it would make up
@@ -67,7 +75,8 @@ pub(super) async fn run(
     let waker = RefCell::new(Waker::noop().clone());
     let (taken, abort) = (RefCell::new(attempt.take()), Cell::new(None));
     let own = RefCell::new(std::mem::take(foresight));
-    let scripted = Rc::new(Scripted { attempt: taken, machines, waker, foresight: own, abort });
+    let scripted =
+        Rc::new(Scripted { attempt: taken, machines, waker, foresight: own, abort, pauses: Cell::new(0) });
     let (remote, own) = (Rc::clone(&scripted), Rc::clone(&worker));
     let work = move |buffers: &mut Buffers, suspend: &dyn Fn()| {
         buffers.clock.sync();
@@ -85,6 +94,7 @@ pub(super) async fn run(
             reply,
             is_error_counted: result.is_err_and(|why| why.is_counted()),
             messages: keys.take_messages(),
+            report: std::mem::take(&mut context.client.report),
         }
     };
     let ran = {
@@ -100,6 +110,33 @@ pub(super) async fn run(
     worker.state.scripts.return_spare(scripted.machines);
     (*attempt, *foresight) = (scripted.attempt.into_inner(), scripted.foresight.into_inner());
     scripted.abort.get().map_or(Ok(ran), Err)
+}
+
+/// The source of the script that a request calls by its digest, for another node; `None` for other requests.
+pub(super) async fn source(net: &Net, args: Args<'_>) -> Result<Option<Vec<u8>>, Abort> {
+    let (state, Some(digest)) = (&net.worker().state, script::digest(args)) else { return Ok(None) };
+    loop {
+        match script::source(state, digest) {
+            Ok(Some(source)) => return Ok(Some(source)),
+            // The script itself words its error.
+            Ok(None) => return Err(Abort::Unplanned),
+            Err(Busy) if state.scripts.is_busy() => return Err(Abort::Slow),
+            Err(Busy) => net.give_way().await,
+        }
+    }
+}
+
+/// Borrows the library of the function that a request calls, if that keeps state.
+pub(super) async fn borrow_library(
+    attempt: &mut Attempt,
+    row: &Row,
+    args: Args<'_>,
+    foresight: &mut Foresight,
+) -> Result<(), Abort> {
+    let machines = attempt.state().scripts.borrow_spare();
+    let prepared = prepare(attempt, &machines, row, args, foresight).await;
+    attempt.state().scripts.return_spare(machines);
+    prepared
 }
 
 /// Gets what the script of a request needs in order to run.
@@ -121,9 +158,13 @@ async fn prepare(
             Err(Busy) => net.give_way().await,
         }
     };
+    // Each node has its own state of a library, and a call on several partitions gets that of its client's node.
+    if attempt.way == Way::Delegated && !attempt.loans.is_empty() {
+        return Err(Abort::Unplanned);
+    }
     if undo == Undo::Partial {
         // It then meets no other transaction, and expects nothing that could be wrong.
-        attempt.plan(PartitionSet::ALL).await?;
+        attempt.plan_whole(PartitionSet::ALL).await?;
         Box::pin(attempt.flush(|_| true)).await?;
         foresight.stop();
     }
@@ -193,7 +234,11 @@ impl Remote for Scripted {
 
     fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended> {
         let attempt = &mut *self.attempt.borrow_mut();
+        self.pauses.set(self.pauses.get().saturating_add(1));
         let paused = async {
+            if attempt.way == Way::Delegated && self.pauses.get() > MAX_DELEGATED_PAUSES {
+                return Err(Abort::Unplanned);
+            }
             // A script that should have failed long ago must not run on for ever.
             if is_slow {
                 attempt.flush(|_| true).await?;

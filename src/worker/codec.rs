@@ -31,7 +31,7 @@ pub(crate) enum Turn {
     Done,
     /// There is more to run, after others had their turn.
     Again,
-    /// There is more to run, once a distributed transaction releases a partition, or fetches have ended.
+    /// There is more to run, once a distributed transaction releases locks, or fetches have ended.
     Reserved,
     /// There is more to run, after the output has been sent.
     Full,

@@ -3,6 +3,7 @@
 pub(crate) mod codec;
 pub(crate) mod defrag;
 pub(crate) mod indexing;
+mod line;
 pub(crate) mod mail;
 pub(crate) mod on_stack;
 pub(crate) mod prefetch;
@@ -63,6 +64,7 @@ pub struct Worker {
     /// How often partitions were found locked since the worker last ran anything, and its number of processed
     /// requests by then.
     in_vain: Cell<(u32, u64)>,
+    line: line::Line,
 }
 
 /// Size of a script's stack in bytes; only the used part takes memory. A script may return tables nested some
@@ -102,6 +104,7 @@ impl Worker {
             proxies: RefCell::default(),
             own_stacks: RefCell::default(),
             in_vain: Cell::default(),
+            line: line::Line::default(),
         })
     }
 

@@ -66,7 +66,7 @@ pub(crate) fn run(
             break;
         }
         if std::mem::take(&mut context.client.pipeline.is_barred) {
-            return (consumed, Turn::Again);
+            return (consumed, if context.out.len() > MAX_OUTPUT_BYTES { Turn::Full } else { Turn::Again });
         }
         if context.out.len() > MAX_OUTPUT_BYTES {
             return (consumed, Turn::Full);

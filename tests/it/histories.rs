@@ -329,7 +329,7 @@ fn replies_match_the_final_data_under_all_faults() {
     let seed = setting("SHOAL_HISTORY_SEED", 1);
     let mut rng = fastrand::Rng::with_seed(seed);
     let base = TempDir::new().expect("a directory");
-    let mut nodes = nodes::start(&base, setting("SHOAL_HISTORY_LEASE_MS", LEASE_MS), &[]);
+    let mut nodes = nodes::start(&base, setting("SHOAL_HISTORY_LEASE_MS", LEASE_MS), None, &[]);
 
     let (stop, history) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(History::default())));
     let addrs: Vec<SocketAddr> = nodes.iter().map(|node| node.place.addr).collect();

@@ -123,6 +123,10 @@ fn the_paths_of_a_request_have_one_budget() {
             (&format!("JSON.MSET {}", each(&format!("$ {}", array(200)))), "+OK"),
             (&format!("JSON.MGET k0 k1 {costly}"), r#"["[]" "[]"]"#),
             (&format!("JSON.MGET {} {costly}", each("")), refused),
+            // A key that comes again is not searched again.
+            (&format!("JSON.MGET {}{costly}", "k0 none k1 ".repeat(9)), r#"["[]" nil "[]" "[]" nil"#),
+            ("JSON.MSET a $ [1] b $ [2,3]", "+OK"),
+            ("JSON.MGET a b none b a a $[*]", r#"["[1]" "[2,3]" nil "[2,3]" "[1]" "[1]"]"#),
             (&format!("JSON.MSET {}", each(&costly.replace(".x", " 1"))), refused),
             (&format!("JSON.SET large $ {}", array(400_000)), "+OK"),
             ("JSON.GET large $[?(@>$[0])]", r#""[]""#),

@@ -435,22 +435,21 @@ fn a_script_without_end_can_be_ended_wherever_it_runs() {
             let reply = heard(&mut client, &cluster).to_string();
             assert!(reply.contains("Script killed by user"), "{reply}{}", cluster.logs());
         }
-        // It holds keys of all nodes, and each tells its own clients so.
+        // It reads keys of all nodes, and each tells its own clients so if they would change one.
         let script = "for i = 0, 11 do redis.call('get', 's:' .. i) end while true do end";
         client.send(&["EVAL", script, "0"]).expect("sent");
         for (node, name) in
             cluster.nodes.iter().flat_map(|node| names("s").into_iter().map(move |name| (node, name)))
         {
             cluster.await_that("nobody is told", || {
-                attempt(node, &format!("GET {name}")).to_string().starts_with("-BUSY ")
+                attempt(node, &format!("DEL {name}")).to_string().starts_with("-BUSY ")
             });
         }
         assert_eq!(attempt(&cluster.nodes[2], "SCRIPT KILL").to_string(), "+OK");
         let reply = heard(&mut client, &cluster).to_string();
         assert!(reply.contains("Script killed by user"), "{reply}{}", cluster.logs());
-        cluster.await_that("the keys stay reserved", || {
-            line(&mut client, "EXISTS s:0 s:1 s:2").int() == Some(0)
-        });
+        cluster
+            .await_that("the keys stay reserved", || line(&mut client, "DEL s:0 s:1 s:2").int() == Some(0));
     });
 }
 

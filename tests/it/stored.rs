@@ -1,6 +1,7 @@
 //! Files that released versions have written open whole. `samples/` has one of each format.
 
 mod regions;
+mod transactions;
 
 use crate::harness::{eventually, node, text};
 use crate::scripts::pipeline;

@@ -1,7 +1,7 @@
 //! Tests of TLS for clients and between nodes: encrypted connections, rejected ones, and the replacement of
 //! certificates.
 //!
-//! The clients of the other tests do not support TLS; they connect through a [`Tunnel`].
+//! The clients of the other tests do not support TLS; they connect through a [`tunnel`].
 
 mod settings;
 

@@ -13,6 +13,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, TempDir, Value, memcache};
 
+use crate::contention::load::Load;
 use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
 use crate::harness::{BINARY, eventually, text};
 
@@ -472,6 +473,26 @@ fn a_rolling_upgrade_under_load_gives_no_error() {
     for (counter, (certain, perhaps)) in reports.iter().flat_map(|report| &report.counters) {
         let found = number(&user.resp.line(&format!("GET {counter}")).expect("a reply"));
         assert!((*certain..=certain + perhaps).contains(&found), "{counter}: {found}, not {certain}");
+    }
+}
+
+#[test]
+fn hot_keys_count_exactly_through_a_rolling_upgrade() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let mut cluster = Cluster { nodes: seats.iter().map(|seat| seat.start(&previous, &seats[0])).collect() };
+    cluster.settle(3);
+    for (at, seat) in seats.iter().enumerate() {
+        let load = Load::start(&cluster, &format!("hot{at}"));
+        load.expect_end_of(&cluster.nodes[at]);
+        signal(&cluster.nodes[at], "TERM");
+        assert!(cluster.nodes[at].wait(SETTLES).expect("the node stops").success());
+        cluster.nodes[at] = seat.start(Path::new(BINARY), &seats[0]);
+        cluster.settle(3);
+        if at == seats.len() - 1 {
+            load.await_ordered(&cluster);
+        }
+        load.stop(&cluster).assert_exact(&cluster);
     }
 }
 

@@ -6,6 +6,7 @@
 //! - A batch also ends before a request that would run here after one that was forwarded.
 //! - There are no waves, so a pipeline may have pushes only if all its changes are pushes.
 //! - A read that cannot be confirmed is not sent again, but has an unknown outcome.
+//! - A script always runs as a distributed transaction, even if one partition has all its keys.
 //! - The engine does not split a flush, as it would look for partitions that the simulated map lacks.
 
 use crate::data::{self, RESERVED, Said, Then};
@@ -15,6 +16,8 @@ use crate::{distribute, planted};
 use shoal::engine::client::{Client, Multi, Watching};
 use shoal::engine::context::Flow;
 use shoal::engine::place::distributed::{Distributed, RequestKind};
+use shoal::engine::table;
+use shoal::state::transaction::Place;
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::VecDeque;
 
@@ -22,6 +25,8 @@ use std::collections::VecDeque;
 struct Connection {
     at: usize,
     id: u64,
+    /// The node's horizon when the pipeline first had to wait for a distributed transaction.
+    horizon: Option<Place>,
     multi: Option<Multi>,
     watching: Watching,
     input: VecDeque<OwnedArgs>,
@@ -43,13 +48,14 @@ pub fn run(
     then: impl FnOnce(&mut World, (Watching, Vec<Said>)) + 'static,
 ) {
     let (id, replies, then) = (w.nodes[at].state.clients.detached().id, Vec::new(), Box::new(then));
-    run_batch(w, Connection { at, id, multi: None, watching, input, replies, then });
+    run_batch(w, Connection { at, id, horizon: None, multi: None, watching, input, replies, then });
 }
 
 fn run_batch(w: &mut World, mut this: Connection) {
     let (at, first) = (this.at, this.replies.len());
     let mut client = Client::detached(&w.nodes[at].state);
     (client.multi, client.watching) = (this.multi.take(), std::mem::take(&mut this.watching));
+    client.request.horizon = this.horizon;
     while let Some(command) = this.input.front().filter(|_| !client.pipeline.is_barred) {
         if command.as_args()[0].starts_with(b"FLUSH") {
             assert!(this.replies.is_empty(), "a flush comes first in its pipeline");
@@ -59,8 +65,19 @@ fn run_batch(w: &mut World, mut this: Connection) {
                 go_on(w, Connection { replies, ..this })
             });
         }
+        if command.as_args()[0].starts_with(b"EVAL") {
+            assert!(this.replies.is_empty(), "a script comes first in its pipeline");
+            let row = table::find(command.as_args()).expect("a command");
+            let script = Distributed::single(row, command.as_args());
+            this.input.pop_front();
+            this.replies.push(Said::Nobody);
+            return run_distributed(w, this, script);
+        }
         let asked = client.pipeline.forwarded.len();
         let (flow, reply) = data::call(w, at, &mut client, command);
+        if flow == Flow::Reserved {
+            this.horizon.get_or_insert_with(|| w.nodes[at].state.cluster.horizon());
+        }
         if flow != Flow::Next {
             break;
         }

@@ -3,6 +3,7 @@
 
 use crate::network::ConnId;
 use crate::planted::{self, Fault};
+use crate::ways::Way;
 use crate::world::{MS, World};
 use crate::{checks, executor, peer, routing, streams};
 use shoal::engine;
@@ -16,7 +17,7 @@ use shoal_protocol::resp::{Output, OwnedArgs};
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 
-/// Delay before another try at a reserved partition.
+/// Delay before another try at locked keys.
 pub const RESERVED: u64 = 5 * MS;
 
 /// The outcome of a request for a client.
@@ -74,6 +75,11 @@ pub fn call(w: &mut World, at: usize, client: &mut Client, command: &OwnedArgs) 
     let mut context =
         RequestContext { state, stats: state.stats.worker(0), client, out: &mut out, clock, pause: None };
     let flow = engine::call(&mut context, command.as_args(), &Prefetched::default());
+    match (flow == Flow::Reserved, &command.as_args()[0]) {
+        (true, b"LRANGE") => _ = w.ways.insert(Way::ReadWaited),
+        (true, b"RPUSH") => _ = w.ways.insert(Way::WriteWaited),
+        _ => {}
+    }
     let has_run = flow == Flow::Next
         && !client.is_refused()
         && client.multi.is_none()

@@ -5,7 +5,7 @@
 
 use crate::data::Said;
 use crate::routing::DEADLINE;
-use crate::world::World;
+use crate::world::{MS, World};
 use shoal::cluster::metadata::NodeId;
 use shoal::engine::client::Client;
 use shoal::engine::place::distributed::Distributed;
@@ -22,6 +22,8 @@ use std::time::Duration;
 const RECHECK: Duration = Duration::from_millis(100);
 /// Delay before another attempt to reach a partition's primary.
 const AGAIN: Duration = Duration::from_millis(20);
+/// For how long a coordinator asks for an outcome at least, in ns, even if its clock is fast.
+const ASKS_FOR: u64 = 9000 * MS;
 
 /// Has node `at` run a `request` as a distributed transaction.
 pub fn coordinate(w: &World, at: usize, request: Distributed, then: impl FnOnce(&mut World, Said) + 'static) {
@@ -47,7 +49,18 @@ pub fn coordinate(w: &World, at: usize, request: Distributed, then: impl FnOnce(
         multi::end_watches(&net.worker().state, request.watching);
         said
     };
-    w.nodes[at].executor.spawn(run, then);
+    let began = w.now;
+    w.nodes[at].executor.spawn(run, move |w, said| {
+        // Results outlast any failover, except in protocol 7.
+        let may_be_unknown = w.now - began > ASKS_FOR
+            || w.nodes[at].executor.in_protocol7_at >= began
+            || w.checks.excused.contains(&true);
+        assert!(
+            said != Said::Unknown || may_be_unknown,
+            "n{at} has not recovered the results of a transaction"
+        );
+        then(w, said);
+    });
 }
 
 /// Has node `at` find out the present state of `keys`; `None` if no node serves one of them for too long.

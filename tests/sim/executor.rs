@@ -6,11 +6,13 @@
 
 use crate::consensus::place;
 use crate::network::{self, Body, CONNECT, ConnId, Heard, Kind, Waiting};
+use crate::ways::Way;
 use crate::world::{self, MS, World};
-use crate::{faults, node, planted};
+use crate::{ambushes, node, planted};
 use shoal::cluster::metadata::NodeId;
 use shoal::state::State;
-use shoal::state::transaction::{Answer, Ask};
+use shoal::state::keyspace::partition::PartitionSet;
+use shoal::state::transaction::{Answer, Ask, Ballot, End, Status, Step};
 use shoal::transaction::{Net, Network, Task, participant};
 use shoal::worker::Worker;
 use std::cell::{Cell, RefCell};
@@ -32,6 +34,8 @@ const CUT_OFF: u64 = 10_000 * MS;
 pub struct Executor {
     links: Rc<Links>,
     tasks: Vec<(Arc<Woken>, Task<'static, ()>)>,
+    /// The last time at which a task may have begun a transaction in protocol 7.
+    pub in_protocol7_at: u64,
 }
 
 /// Whether a task is to be polled.
@@ -61,7 +65,7 @@ impl Executor {
             spawned: RefCell::default(),
             queued: RefCell::default(),
         };
-        Executor { links: Rc::new(links), tasks: Vec::new() }
+        Executor { links: Rc::new(links), tasks: Vec::new(), in_protocol7_at: 0 }
     }
 
     pub fn net(&self) -> Net {
@@ -108,9 +112,12 @@ impl Drop for Executor {
 
 /// Runs the tasks of a node until all wait.
 pub fn run(w: &mut World, at: usize) {
-    // The nodes' wall clocks differ by some milliseconds.
-    w.nodes[at].executor.links.unix_ns.set(w.now + at as u64 * 3 * MS);
+    w.nodes[at].executor.links.unix_ns.set(w.now + at as u64 * w.setting.skew_ms * MS);
     while w.nodes[at].executor.poll() {
+        let cluster = &w.nodes[at].state.cluster;
+        if cluster.peers.may_be_old(&cluster.map(), cluster.me()) {
+            w.nodes[at].executor.in_protocol7_at = w.now;
+        }
         w.nodes[at].executor.links.queued.take().into_iter().for_each(|task| task(w));
     }
 }
@@ -191,7 +198,8 @@ fn send(w: &mut World, at: usize, node: NodeId, ask: Ask, result: oneshot::Sende
                 _ => Answer::Unknown,
             };
             w.note(|| format!("n{at} asked n{}: {}", place(node), brief(&asked, &answer)));
-            let _ = result.send(planted::mishear(w, &asked, answer));
+            w.ways.extend(Way::of(at, &asked, &answer));
+            let _ = result.send(planted::mishear(w, at, &asked, answer));
         });
         let Some(conn) = conn else { return waiting.tell(w, Heard::NotSent) };
         network::request(w, conn, Body::TwoPhase(ask), waiting.clone());
@@ -216,37 +224,60 @@ fn watch(w: &mut World, at: usize, node: NodeId, waiting: Waiting, in_touch: u64
 
 /// Answers the message of another node.
 pub fn serve(w: &mut World, at: usize, conn: ConnId, id: u64, ask: Ask) {
-    faults::ambush(w, conn, at, &ask);
-    // A busy worker lets later messages overtake this one.
-    let percent = if matches!(ask, Ask::Recall { .. }) { 50 } else { 2 };
-    let delay = if w.trouble && w.chance(percent) { w.between_ms(1, 600) } else { 0 };
-    if let Ask::Recall { decider, .. } = ask
-        && delay > 0
-    {
-        faults::crowd_records(w, at, decider);
-    }
+    let delay = ambushes::delay(w, at, &ask);
     w.on_node(at, delay, move |w| {
-        let executor = &w.nodes[at].executor;
-        let net = executor.net();
-        executor.spawn(async move { participant::answer(&net, ask).await }, move |w, answer| {
-            network::reply(w, conn, id, Some(network::Answer::TwoPhase(answer)));
-        });
+        ambushes::spring(w, conn, at, &ask, false);
+        w.on_node(at, 0, move |w| handle(w, at, conn, id, ask));
     });
 }
 
-/// A message and its answer for the trace, without the real time that steps contain.
+fn handle(w: &World, at: usize, conn: ConnId, id: u64, ask: Ask) {
+    let executor = &w.nodes[at].executor;
+    let (net, read) = (executor.net(), planted::misread(w, ask.clone()));
+    executor.spawn(async move { participant::answer(&net, read).await }, move |w, answer| {
+        planted::forget_results(w, at, &ask);
+        ambushes::spring(w, conn, at, &ask, true);
+        w.on_node(at, 0, move |w| network::reply(w, conn, id, Some(network::Answer::TwoPhase(answer))));
+    });
+}
+
+/// A message and its answer for the trace, without the real time that steps, results and changes contain.
 fn brief(ask: &Ask, answer: &Answer) -> String {
+    let list = |partitions: &PartitionSet| Vec::from_iter(partitions.iter());
+    let step = |step: &Step| {
+        let end = match step.end {
+            End::Vote(Ballot { partitions, decider, is_ordered }) => {
+                let verb = if is_ordered { "Propose" } else { "Vote" };
+                format!("{verb}({:?}, {decider:?})", list(&partitions))
+            }
+            other => format!("{other:?}"),
+        };
+        format!("Step({:?}, {:?}, {end})", step.id, list(&step.wanted.partitions()))
+    };
     let ask = match ask {
-        Ask::Step(step) => {
-            format!("Step({:?}, {:?}, {:?})", step.id, Vec::from_iter(step.wanted.iter()), step.end)
+        Ask::Step(own) => step(own),
+        Ask::WideStep(wide) => format!("Wide{}", step(&Step::from(wide.clone()))),
+        Ask::Poll { id, partitions, place, gives_up } => {
+            format!("Poll({id:?}, {:?}, {place:?}, gives up: {gives_up})", list(partitions))
         }
+        Ask::Commit { id, partitions, place, .. } => {
+            format!("Commit({id:?}, {:?}, {place:?})", list(partitions))
+        }
+        Ask::Delegate(it) => format!("Delegate({:?}, {}, {:?})", it.id, it.decider, it.place),
         Ask::Decide { id, decider, prepared, .. } => format!("Decide({id:?}, {decider}, {prepared:?})"),
         other => format!("{other:?}"),
     };
+    let status = |(number, status): &(u8, Status)| match status {
+        Status::Voted(_) => format!("{number} Voted"),
+        Status::Committed(_) => format!("{number} Committed"),
+        other => format!("{number} {other:?}"),
+    };
     match answer {
-        Answer::Stepped(stepped) | Answer::Concluded(stepped) => {
-            format!("{ask} -> changed {:?}", Vec::from_iter(stepped.changed.iter()))
+        Answer::Stepped(stepped) | Answer::Concluded(stepped) | Answer::Voted(stepped) => {
+            format!("{ask} -> changed {:?}", list(&stepped.changed))
         }
+        Answer::Proposed { place, .. } => format!("{ask} -> {place:?}"),
+        Answer::Statuses(all) => format!("{ask} -> [{}]", Vec::from_iter(all.iter().map(status)).join(", ")),
         // Versions are derived from the real time.
         Answer::Seen(_) => format!("{ask} -> Seen"),
         other => format!("{ask} -> {other:?}"),

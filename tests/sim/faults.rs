@@ -4,10 +4,9 @@ use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
 use crate::network::ConnId;
 use crate::world::{MS, World};
-use crate::{clocks, flapping, leaving, network, node, stories, transfers};
+use crate::{clocks, flapping, leaving, network, node, stories};
 use shoal::cluster::metadata::Change;
 use shoal::state::replication::completions::FOREIGN_BYTES;
-use shoal::state::transaction::{Ask, End, FORGET_DELAY_NS, Step};
 use std::sync::Arc;
 
 /// Maximum number of nodes, including failed ones.
@@ -91,51 +90,6 @@ fn strike(w: &mut World) {
     }
 }
 
-/// Now and then, strikes around the moment at which node `at` gets the decision or the only commit of a transaction over
-/// `conn`. Random faults seldom hit that.
-pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
-    let (decider, is_alone, percent) = match ask {
-        Ask::Decide { decider, prepared, .. } => {
-            (decider, prepared.is_empty(), if prepared.is_empty() { 30 } else { 6 })
-        }
-        Ask::Step(Step { end: End::Commit { decider, .. }, .. }) => (decider, w.chance(40), 20),
-        _ => return,
-    };
-    if !w.trouble || !w.chance(percent) {
-        return;
-    }
-    let (coordinator, soon) = (w.net.maker(conn), w.rng.u64(..MS));
-    if is_alone && w.chance(70) {
-        // The coordinator misses the answer, and other writes drive out its record.
-        w.after(0, move |w| network::break_off(w, conn));
-        return transfers::flood(w, coordinator, *decider);
-    }
-    if matches!(ask, Ask::Step(_)) && w.chance(60) {
-        // Only the replicas at one node get the entries of the partners.
-        let reached = w.rng.usize(..w.nodes.len());
-        (0..w.nodes.len())
-            .filter(|other| ![at, reached].contains(other))
-            .for_each(|other| network::cut(w, at, other, 200 * MS));
-        return w.after(5 * MS, move |w| crash(w, at));
-    }
-    if w.setting.is_long && w.nodes.iter().all(|node| node.paused_until <= w.now) {
-        // The coordinator misses the answer, and asks again when the decider has forgotten its decision.
-        w.after(0, move |w| network::break_off(w, conn));
-        return pause(w, coordinator, FORGET_DELAY_NS + 4000 * MS);
-    }
-    let victim = [coordinator, at, w.rng.usize(..w.nodes.len())][w.rng.usize(..3)];
-    w.after(soon, move |w| match w.rng.u32(..100) {
-        _ if !w.trouble => {}
-        0..20 if w.setting.has_disks => crate::disks::cut_power(w),
-        0..45 => crash(w, victim),
-        45..65 => {
-            let duration = w.between_ms(400, 3000);
-            isolate(w, victim, duration);
-        }
-        _ => network::break_off(w, conn),
-    });
-}
-
 /// Now and then, breaks the link `conn` just as node `at` would send an answer over it, or ends that node. Returns whether
 /// it did. That is likelier for a request that `was_blocked`, as there are fewer.
 pub fn lose_answer(w: &mut World, conn: ConnId, at: usize, was_blocked: bool) -> bool {
@@ -170,7 +124,8 @@ pub fn pause(w: &mut World, at: usize, duration: u64) {
     }
 }
 
-fn isolate(w: &mut World, at: usize, duration: u64) {
+/// Cuts a node off from all others for a while.
+pub fn isolate(w: &mut World, at: usize, duration: u64) {
     w.note(|| format!("n{at} is alone for {} ms", duration / MS));
     for other in (0..w.nodes.len()).filter(|other| *other != at) {
         network::cut(w, at, other, duration);

@@ -22,15 +22,19 @@ const QUEUES: usize = 3;
 /// The longest pause between two rounds of a client, in ms.
 const PAUSE_MS: u64 = 100;
 
+/// Appends each argument to its key, or reads that key if the argument is 0.
+const SCRIPT: &str = "local r={} for i,key in ipairs(KEYS) do \
+    r[i]=ARGV[i]=='0' and redis.call('LRANGE',key,0,-1) or redis.call('RPUSH',key,ARGV[i]) end return r";
+
 #[derive(Default)]
 pub struct Lists {
-    history: Vec<Operation>,
+    pub history: Vec<Operation>,
     /// How many elements have been given out.
-    elements: Element,
+    pub elements: Element,
 }
 
 /// The commands for some steps, of which the last one's reply tells their results.
-struct Request {
+pub struct Request {
     steps: Vec<Step>,
     lines: Vec<String>,
     /// Whether it follows a WATCH. Its first step is then the earlier read of the watched list, which must still hold.
@@ -38,21 +42,50 @@ struct Request {
 }
 
 /// The key with this `number` of a `kind`. It lies beside a key of `clients.rs`, at which stories aim their faults.
-fn name(w: &World, kind: &str, number: Key) -> String {
+pub fn name(w: &World, kind: &str, number: Key) -> String {
     format!("{{{}}}:{kind}{number}", w.clients.keys[number % w.clients.keys.len()].name)
 }
 
 impl Request {
-    fn plain(w: &World, step: Step) -> Request {
+    pub fn plain(w: &World, step: Step) -> Request {
         Request { lines: vec![command(w, &step)], steps: vec![step], is_watched: false }
     }
 
     /// A transaction of random steps, which prefer `list`.
     fn multi(w: &mut World, list: Key) -> Request {
         let steps: Vec<Step> = (0..w.rng.usize(1..4)).map(|_| any_step(w, list)).collect();
+        Request::transaction(w, steps)
+    }
+
+    pub fn transaction(w: &World, steps: Vec<Step>) -> Request {
         let commands = steps.iter().map(|step| command(w, step));
         let lines = ["MULTI".into()].into_iter().chain(commands).chain(["EXEC".into()]).collect();
         Request { steps, lines, is_watched: false }
+    }
+
+    /// A script on declared lists.
+    pub fn script(w: &World, steps: Vec<Step>) -> Request {
+        let keys = steps.iter().filter_map(Step::list).map(|list| name(w, "list", list));
+        let argument = |step: &Step| match step {
+            Step::Append { element, .. } => element.to_string(),
+            _ => "0".to_string(),
+        };
+        let words: Vec<String> = keys.chain(steps.iter().map(argument)).collect();
+        // Lines are split at spaces.
+        let line = format!("EVAL {} {} {}", SCRIPT.replace(' ', "\t"), steps.len(), words.join(" "));
+        Request { steps, lines: vec![line], is_watched: false }
+    }
+
+    /// Any other command, and the `step` that it is for the checker.
+    pub fn other(line: String, step: Option<Step>) -> Request {
+        Request { steps: Vec::from_iter(step), lines: vec![line], is_watched: false }
+    }
+
+    /// Makes a transaction depend on the `read` that has followed a WATCH.
+    pub fn after_watch(mut self, read: Step) -> Request {
+        self.steps.insert(0, read);
+        self.is_watched = true;
+        self
     }
 
     /// Enters the results in `reply` into the steps.
@@ -61,10 +94,14 @@ impl Request {
             Value::NullArray if self.is_watched => return Outcome::Refused,
             _ => &mut self.steps[usize::from(self.is_watched)..],
         };
-        let replies = if self.lines.len() > 1 { reply.items() } else { std::slice::from_ref(reply) };
+        let is_array = self.lines.len() > 1 || self.lines[0].starts_with("EVAL");
+        let replies = if is_array { reply.items() } else { std::slice::from_ref(reply) };
         assert_eq!(steps.len(), replies.len(), "{:?}: {reply}", self.lines);
         for (step, reply) in steps.iter_mut().zip(replies) {
             match step {
+                Step::Append { element: moved, .. } if self.lines[0].starts_with("LMOVE") => {
+                    assert_eq!(element(reply), *moved, "{:?}", self.lines);
+                }
                 Step::Append { len, .. } => *len = Some(reply.int().expect("a length") as usize),
                 Step::Read { seen, .. } => *seen = Some(reply.items().iter().map(element).collect()),
                 Step::Push { .. } => {}
@@ -93,7 +130,7 @@ fn decode(reply: &[u8]) -> Value {
     value::decode(reply).ok().flatten().expect("a reply").0
 }
 
-fn new_element(w: &mut World) -> Element {
+pub fn new_element(w: &mut World) -> Element {
     w.lists.elements += 1;
     w.lists.elements
 }
@@ -139,23 +176,28 @@ fn pipeline(w: &mut World, session: Session) {
 /// Watches and reads a list, and runs a transaction if that has not changed.
 fn watched(w: &mut World, session: Session) {
     let list = any_list(w);
-    let watch = Request {
-        steps: Vec::new(),
-        lines: vec![format!("WATCH {}", name(w, "list", list))],
-        is_watched: false,
-    };
+    watch(w, session, list, move |w, session, read| {
+        let Some(read) = read else { return sessions::go_on(w, PAUSE_MS, watched) };
+        sessions::think(w, move |w| {
+            let request = Request::multi(w, list).after_watch(read);
+            perform(w, session, vec![request], |w, _| sessions::go_on(w, PAUSE_MS, watched));
+        });
+    });
+}
+
+/// Watches and reads `list`. Passes the read on if both have succeeded.
+pub fn watch(
+    w: &mut World,
+    session: Session,
+    list: Key,
+    then: impl FnOnce(&mut World, Session, Option<Step>) + 'static,
+) {
+    let watch = Request::other(format!("WATCH {}", name(w, "list", list)), None);
     let requests = vec![watch, Request::plain(w, Step::Read { list, seen: None })];
     perform(w, session, requests, move |w, session| {
         let [.., watch, read] = &w.lists.history[..] else { unreachable!("both were just added") };
-        if [watch.outcome, read.outcome] != [Outcome::Done; 2] {
-            return sessions::go_on(w, PAUSE_MS, watched);
-        }
-        let read = read.steps[0].clone();
-        sessions::think(w, move |w| {
-            let mut request = Request { is_watched: true, ..Request::multi(w, list) };
-            request.steps.insert(0, read);
-            perform(w, session, vec![request], |w, _| sessions::go_on(w, PAUSE_MS, watched));
-        });
+        let read = ([watch.outcome, read.outcome] == [Outcome::Done; 2]).then(|| read.steps[0].clone());
+        then(w, session, read);
     });
 }
 
@@ -174,7 +216,7 @@ fn pop(w: &mut World, session: Session) {
 }
 
 /// Sends `requests` in one pipeline, and adds them to the history.
-fn perform(
+pub fn perform(
     w: &mut World,
     session: Session,
     requests: Vec<Request>,
@@ -219,9 +261,10 @@ pub fn end(w: &mut World) {
         Some(format!("{open} is still blocked"))
     });
     sessions::await_all(w);
+    let used = w.lists.history.iter().flat_map(|operation| &operation.steps).filter_map(Step::list);
+    let lists = used.max().map_or(0, |last| last + 1);
     let names = |kind, count| (0..count).map(|number| name(w, kind, number)).collect::<Vec<_>>();
-    let keys =
-        [names("queue", QUEUES), names("kept", QUEUES), names("list", oldest_list(w) + LISTS)].concat();
+    let keys = [names("queue", QUEUES), names("kept", QUEUES), names("list", lists)].concat();
     let session = sessions::connect(w).expect("the cluster has settled");
     let lines = keys.iter().map(|key| format!("LRANGE {key} 0 -1")).collect();
     sessions::send(w, session, lines, |w, (_, replies)| check(w, &replies.all));

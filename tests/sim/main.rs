@@ -6,6 +6,7 @@
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
 //! events before a failure. The properties that must hold are in `checks.rs`, `transfers.rs` and `lists.rs`.
 
+mod ambushes;
 mod checks;
 mod clients;
 mod clocks;
@@ -20,6 +21,7 @@ mod flapping;
 mod flushes;
 mod full;
 mod history;
+mod hot;
 mod leaving;
 mod lists;
 mod network;
@@ -34,6 +36,7 @@ mod snapshots;
 mod stories;
 mod streams;
 mod transfers;
+mod ways;
 mod world;
 
 /// The checker of strict serializability, which also judges real processes.
@@ -43,11 +46,14 @@ mod histories {
     pub mod checker;
 }
 
+use ambushes::{Ambush, Plan};
 use sessions::Workload;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use ways::Way;
 use world::{Setting, Trace, World};
 
 /// Maximum time in ms for a cluster to settle after the last fault. Data that is lost for good is given up
@@ -55,7 +61,7 @@ use world::{Setting, Trace, World};
 const SETTLES_MS: u64 = 120_000;
 
 /// The results of a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Report {
     digest: u64,
     lines: u64,
@@ -63,6 +69,7 @@ struct Report {
     unanswered: u64,
     transactions: u64,
     sessions: sessions::Counts,
+    ways: BTreeSet<Way>,
     excused: u64,
     settled_ms: u64,
 }
@@ -104,19 +111,26 @@ fn start(setting: Setting, trace: Rc<RefCell<Trace>>) -> World {
 }
 
 fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
-    let trouble_ms = setting.trouble_ms;
+    let (trouble_ms, has_random_faults) = (setting.trouble_ms, setting.ambushes == Plan::Random);
     let mut w = start(setting, Rc::clone(&trace));
     clients::begin(&mut w);
     // Some runs start with a settled cluster, others while it is still forming.
-    if w.setting.tells_only_stories || w.chance(70) {
+    if w.setting.tells_only_stories || !has_random_faults || w.chance(70) {
         let waited = settle(&mut w, SETTLES_MS);
         w.note(|| format!("settled after {waited} ms"));
     }
-    faults::begin(&mut w);
+    if has_random_faults {
+        faults::begin(&mut w);
+    }
     transfers::begin(&mut w);
     sessions::begin(&mut w);
+    if let Plan::Once(ambush) = w.setting.ambushes {
+        // The first burst makes the keys hot.
+        w.ambushes.rest_until = w.now + hot::PERIOD;
+        w.run_while(|w| (!w.ambushes.has_struck).then(|| format!("{ambush:?} still waits")));
+    }
     w.run_ms(trouble_ms);
-    if !w.setting.tells_only_stories && w.chance(5) {
+    if has_random_faults && !w.setting.tells_only_stories && w.chance(5) {
         faults::split(&mut w);
         w.run_ms(faults::SPLIT_MS);
     }
@@ -165,6 +179,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         unanswered: w.clients.unanswered,
         transactions: w.transfers.answered(),
         sessions: w.sessions.counts,
+        ways: w.ways.clone(),
         excused: w.checks.excused.iter().filter(|excused| **excused).count() as u64,
         settled_ms,
     }
@@ -211,6 +226,20 @@ fn pipelines_watches_and_pops_are_strictly_serializable_under_all_faults() {
     run_seeds(
         |seed| Setting { has_disks: seed.is_multiple_of(4), ..Setting::with_workload(seed, Workload::Lists) },
         10,
+    );
+}
+
+#[test]
+fn hot_keys_are_strictly_serializable_under_all_faults() {
+    run_seeds(Setting::with_hot_keys, 10);
+}
+
+/// Further seeds go through the other moments and harms.
+#[test]
+fn each_party_may_die_at_each_step() {
+    run_seeds(
+        |seed| Setting::with_ambushes(seed, Plan::Once(Ambush::nth(seed.wrapping_sub(1)))),
+        ambushes::DEATHS,
     );
 }
 
@@ -265,6 +294,7 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
                     total.unanswered += report.unanswered;
                     total.transactions += report.transactions;
                     total.sessions.add(report.sessions);
+                    total.ways.extend(report.ways);
                     total.excused += report.excused;
                     total.settled_ms = total.settled_ms.max(report.settled_ms);
                 }
@@ -275,6 +305,12 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
     println!("{count} seeds from {first}: {total:?}");
     if let Some(workload) = setting(first).workload.filter(|_| has_default_seeds) {
         assert!(total.sessions.covers(workload), "too little was tested: {:?}", total.sessions);
+        if workload == Workload::Hot {
+            let is_due = |way: &Way| *way != Way::Protocol7 || setting(first).ambushes == Plan::Random;
+            let missing =
+                Vec::from_iter(Way::ALL.into_iter().filter(|way| is_due(way) && !total.ways.contains(way)));
+            assert!(missing.is_empty(), "too little was tested: no request was {missing:?}");
+        }
     }
 }
 
@@ -282,7 +318,11 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
 fn one_seed_gives_one_run() {
     let with_workloads =
         [Workload::Lists, Workload::Flushes].map(|workload| Setting::with_workload(1, workload));
-    for setting in (1..=3).map(Setting::of).chain([Setting::with_accounts(1)]).chain(with_workloads) {
+    for setting in (1..=3)
+        .map(Setting::of)
+        .chain([Setting::with_accounts(1), Setting::with_hot_keys(1)])
+        .chain(with_workloads)
+    {
         let seed = setting.seed;
         assert_eq!(run(setting.clone()), run(setting), "seed {seed}");
     }

@@ -36,6 +36,8 @@ pub struct Known {
     pub follows: bool,
     /// For how long it was held up on its way, in ns.
     pub held_ns: u64,
+    /// The horizon of its receiver when it arrived.
+    pub horizon: Option<transaction::Place>,
 }
 
 /// The content of a request.
@@ -71,6 +73,8 @@ pub enum Answer {
     Forgotten,
     /// The request was blocked, and must wait at the node that serves its keys now.
     SentOn,
+    /// The request has not run, and must become a distributed transaction.
+    Strayed,
     TwoPhase(transaction::Answer),
 }
 

@@ -30,7 +30,7 @@ use std::sync::Arc;
 const BEAT: u64 = 50 * MS;
 const LOOK: u64 = 50 * MS;
 const PATIENCE: u64 = 5000 * MS;
-const CLUSTER: u64 = 1;
+pub const CLUSTER: u64 = 1;
 /// The workers that a node has for its replication streams. Its tasks run as any of them.
 pub const WORKERS: usize = 2;
 

@@ -35,6 +35,8 @@ pub enum Ran {
     /// With the proxy client, which is blocked or knows what the reply waits for.
     Answered(Vec<u8>, Box<Client>),
     Refused,
+    /// It is refused, and must become a distributed transaction.
+    Strayed,
     /// The request is sent again, and may have run.
     Forgotten,
 }
@@ -42,6 +44,7 @@ pub enum Ran {
 /// Replies to a request of another node.
 pub fn serve(w: &mut World, at: usize, conn: ConnId, id: u64, request: Request, known: Known) {
     let connection = request.connection;
+    let known = Known { horizon: Some(w.nodes[at].state.cluster.horizon()), ..known };
     let queue = &mut backlog(w, at, conn, connection).queue;
     queue.push_back((id, request, known));
     if queue.len() == 1 {
@@ -67,7 +70,7 @@ fn work_off(w: &mut World, at: usize, conn: ConnId, connection: u64) {
         };
         let backlog = backlog(w, at, conn, connection);
         backlog.queue.pop_front();
-        backlog.is_refused = matches!(ran, Ran::Refused);
+        backlog.is_refused = matches!(ran, Ran::Refused | Ran::Strayed);
         if matches!(ran, Ran::Answered(..)) {
             checks::after_serving_late(w, at, known);
         }
@@ -86,6 +89,7 @@ fn work_off(w: &mut World, at: usize, conn: ConnId, connection: u64) {
 pub fn run(w: &mut World, at: usize, request: &Request, known: Known, over_link: bool) -> Option<Ran> {
     planted::turn_records_over(w, at, known);
     let mut client = Box::new(Client::for_peer(&w.nodes[at].state));
+    client.request.horizon = known.horizon;
     let peer = client.peer_mut().expect("it acts for peers");
     (peer.known, peer.attempt) = (known.version, known.attempt);
     if let Target::Partitions(cover) = request.target {
@@ -106,6 +110,7 @@ pub fn run(w: &mut World, at: usize, request: &Request, known: Known, over_link:
     };
     match flow {
         Flow::Reserved => None,
+        Flow::Next if client.peer_mut().is_some_and(|peer| peer.strayed.is_some()) => Some(Ran::Strayed),
         Flow::Next if client.is_refused() => Some(Ran::Refused),
         Flow::Next => Some(Ran::Answered(reply, client)),
         other => panic!("{other:?}, though nobody else is in a partition"),
@@ -135,6 +140,7 @@ pub fn finish(w: &mut World, at: usize, ran: Ran, then: impl FnOnce(&mut World, 
     let has_lease = move |w: &World| w.nodes[at].state.cluster.has_lease();
     match ran {
         Ran::Refused => then(w, Heard::Refused),
+        Ran::Strayed => then(w, Heard::Answer(Answer::Strayed)),
         Ran::Forgotten => then(w, Heard::Answer(Answer::Forgotten)),
         Ran::Answered(_, client) if client.request.blocked.is_some() => {
             data::wait(w, at, *client, move |w, said| match said {

@@ -1,15 +1,17 @@
 //! Bugs planted on purpose, to verify that the checks find them. They are implemented here, around the
 //! simulated parts, which do not know of them.
 
+use crate::ambushes::{Ambush, Harm, Message, Moment, Party, Plan};
 use crate::network::Known;
 use crate::sessions::Workload;
-use crate::world::{MS, Setting, Trace, World};
+use crate::world::{MS, Protocol, Setting, Trace, World};
 use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
 use shoal::engine::client::Watching;
 use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
-use shoal::state::transaction::{Answer, Ask, End, Seen, Step};
+use shoal::state::transaction::{Answer, Ask, End, Seen, Status, Step};
+use shoal::transaction::participant;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -49,15 +51,27 @@ pub enum Fault {
     RelabelsEntries,
     /// Hint holders change before all members know the number of copies.
     HurriesHintHolders,
-    /// A prepared partition whose coordinator is silent aborts, whatever the decider says.
+    /// A coordinator takes a vote whose answer was lost for one that was not sent.
+    RetriesVotes,
+    /// A coordinator takes the lost answer to a delegation for a refusal.
+    RetriesDelegations,
+    /// A node that misses the coordinator aborts the transaction, whatever other nodes say.
+    SettlesByAborting,
+    /// An ordered transaction runs when its commit arrives, without waiting for its turn.
+    CommitsOutOfTurn,
+    /// No node raises its horizon for another.
+    RaisesNoHorizons,
+    /// Only the participants of a transaction raise their horizons.
+    RaisesOnlyParticipants,
+    /// A partition forgets the results of its share once it has sent them.
+    ForgetsResults,
+    /// In protocol 7: a prepared partition whose coordinator is silent aborts, whatever the decider says.
     PresumesAbort,
-    /// A coordinator takes a commit in one phase whose answer was lost for one that was not sent.
-    RetriesCommits,
-    /// A coordinator takes a decision whose answer was lost for one that was not sent.
+    /// In protocol 7: a coordinator takes a decision whose answer was lost for one that was not sent.
     RetriesDecisions,
-    /// A coordinator commits although the decider has lost its reservation.
+    /// In protocol 7: a coordinator commits although the decider has lost its reservation.
     IgnoresLostReservation,
-    /// A coordinator believes that a transaction is aborted, however long its question was on the way.
+    /// In protocol 7: a coordinator believes that a transaction is aborted, however long its question was on the way.
     BelievesLateAnswers,
     /// A watched key counts as unchanged once its partition has another primary.
     MissesWatchedChanges,
@@ -80,7 +94,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 25] = [
+const FAULTS: [(Fault, &[&str]); 31] = [
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::PromotesAnyone, &["no order explains"]),
@@ -96,8 +110,14 @@ const FAULTS: [(Fault, &[&str]); 25] = [
     (Fault::StandsInDuringFullSync, &["no order explains"]),
     (Fault::RelabelsEntries, &["no order explains"]),
     (Fault::HurriesHintHolders, &["no order explains"]),
+    (Fault::RetriesVotes, &["in its journals", "audit"]),
+    (Fault::RetriesDelegations, &["kind: Doubled", "is no element"]),
+    (Fault::SettlesByAborting, &["kind: Lost", "kind: Torn"]),
+    (Fault::CommitsOutOfTurn, &["kind: Cycle"]),
+    (Fault::RaisesNoHorizons, &["kind: Cycle"]),
+    (Fault::RaisesOnlyParticipants, &["kind: Cycle"]),
+    (Fault::ForgetsResults, &["has not recovered the results"]),
     (Fault::PresumesAbort, &["in its journals", "audit"]),
-    (Fault::RetriesCommits, &["in its journals", "audit"]),
     (Fault::RetriesDecisions, &["in its journals", "audit"]),
     (Fault::IgnoresLostReservation, &["in its journals", "audit"]),
     (Fault::BelievesLateAnswers, &["in its journals"]),
@@ -129,11 +149,43 @@ pub fn miss_watched_changes(w: &World, at: usize, watching: &mut Watching) {
     }
 }
 
-/// What a node takes the `answer` to a message of a distributed transaction for.
-pub fn mishear(w: &mut World, ask: &Ask, answer: Answer) -> Answer {
+/// What a node takes a message of a distributed transaction for.
+pub fn misread(w: &World, mut ask: Ask) -> Ask {
+    match (w.setting.planted, &mut ask) {
+        (Some(Fault::CommitsOutOfTurn), Ask::Commit { place, .. })
+        | (Some(Fault::RaisesNoHorizons), Ask::Poll { place, .. }) => *place = None,
+        (Some(Fault::RaisesOnlyParticipants), Ask::Poll { place, partitions, .. })
+            if partitions.is_empty() =>
+        {
+            *place = None
+        }
+        _ => {}
+    }
+    ask
+}
+
+/// Has node `at` forget the ordered transaction that it has just been asked to commit.
+pub fn forget_results(w: &World, at: usize, ask: &Ask) {
+    if let (Some(Fault::ForgetsResults), Ask::Commit { id, partitions, place: Some(_), .. }) =
+        (w.setting.planted, ask)
+    {
+        let forget = Ask::ForgetAll(partitions.iter().map(|number| (*id, number)).collect());
+        let net = w.nodes[at].executor.net();
+        w.nodes[at].executor.spawn(async move { participant::answer(&net, forget).await }, |_, _| {});
+    }
+}
+
+/// What node `at` takes the `answer` to a message of a distributed transaction for.
+pub fn mishear(w: &mut World, at: usize, ask: &Ask, answer: Answer) -> Answer {
     match (w.setting.planted, ask, answer) {
         (Some(Fault::PresumesAbort), Ask::Outcome { .. }, _) => Answer::Aborted,
-        (Some(Fault::RetriesCommits), Ask::Step(Step { end: End::Commit { .. }, .. }), Answer::Unknown) => {
+        (Some(Fault::SettlesByAborting), Ask::Poll { id, partitions, .. }, _)
+            if id.node != w.nodes[at].id =>
+        {
+            Answer::Statuses(partitions.iter().map(|number| (number, Status::Aborted)).collect())
+        }
+        (Some(Fault::RetriesDelegations), Ask::Delegate(_), Answer::Unknown) => Answer::Refused,
+        (Some(Fault::RetriesVotes), Ask::Step(Step { end: End::Vote(_), .. }), Answer::Unknown) => {
             Answer::Elsewhere
         }
         (Some(Fault::RetriesDecisions), Ask::Decide { .. }, Answer::Unknown) => Answer::Elsewhere,
@@ -233,12 +285,27 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         tells_only_stories: true,
         ..usual
     };
+    let ambushed = |message, harm| {
+        let ambush = Ambush { message, party: Party::Coordinator, moment: Moment::After, harm };
+        Setting::with_ambushes(seed, Plan::Repeated(ambush))
+    };
     let setting = match fault {
+        // The abort comes too late only for a partition that is alone, as in a third of these transfers.
+        Fault::RetriesVotes => {
+            Setting { accounts: 3, workload: None, skew_ms: 3, ..ambushed(Message::Vote, Harm::BrokenLinks) }
+        }
+        Fault::RetriesDelegations => ambushed(Message::Delegate, Harm::BrokenLinks),
+        Fault::ForgetsResults => ambushed(Message::Commit, Harm::BrokenLinks),
+        // The decider has committed, and the other partitions have to ask it.
+        Fault::SettlesByAborting => ambushed(Message::Delegate, Harm::Death),
+        Fault::CommitsOutOfTurn | Fault::RaisesNoHorizons | Fault::RaisesOnlyParticipants => {
+            Setting { nodes: 3, skew_ms: 3_600_000, ..Setting::with_ambushes(seed, Plan::Never) }
+        }
         Fault::PresumesAbort
         | Fault::BelievesLateAnswers
-        | Fault::RetriesCommits
         | Fault::RetriesDecisions
         | Fault::IgnoresLostReservation => Setting {
+            protocol: Protocol::Seven,
             is_long: false,
             nodes: 3,
             pause_ms: 20_000,

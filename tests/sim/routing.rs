@@ -12,8 +12,10 @@ use crate::consensus::place;
 use crate::data::{self, Said, Then};
 use crate::network::{self, Answer, Body, CONNECT, Heard, Kind, Known, Waiting};
 use crate::planted::Fault;
-use crate::world::{MS, World};
+use crate::ways::Way;
+use crate::world::{MS, Protocol, World};
 use crate::{distribute, faults, node, peer};
+use shoal::cluster::link::{Peer, VERSIONS};
 use shoal::cluster::metadata::{Metadata, NodeId};
 use shoal::engine::client::Watching;
 use shoal::engine::place::distributed::Distributed;
@@ -23,6 +25,7 @@ use shoal::routing::dedup::Again;
 use shoal::state::cluster::awaited::Ticket;
 use shoal::state::keyspace::partition::{PartitionSet, partition_of};
 use shoal::state::replication::completions::Attempt;
+use shoal::state::transaction::Place;
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -88,6 +91,8 @@ struct Pending {
     unasked: Vec<u8>,
     /// Whether one of those that were asked could not tell.
     is_in_doubt: bool,
+    /// The horizon of its own node since when it has waited for a distributed transaction there.
+    horizon: Option<Place>,
     began: u64,
     first_known: u64,
     until: u64,
@@ -127,6 +132,7 @@ impl Pending {
             is_overtaken,
             unasked: Vec::new(),
             is_in_doubt: false,
+            horizon: None,
             began: w.now,
             first_known,
             until,
@@ -143,6 +149,7 @@ impl Pending {
             again: Again { partition, age_ms, first_known: Some(self.first_known) },
             follows: false,
             held_ns: 0,
+            horizon: None,
         }
     }
 }
@@ -192,7 +199,8 @@ fn answer_next(w: &mut World, at: usize, mut batch: Batch, mut answers: Vec<Said
 }
 
 /// Sends a request to the node that serves its keys by the present map.
-fn resolve(w: &mut World, at: usize, this: Pending, done: Then<Said>) {
+fn resolve(w: &mut World, at: usize, mut this: Pending, done: Then<Said>) {
+    let horizon = this.horizon.take();
     let map = w.nodes[at].state.cluster.map();
     if this.attempt.before == 0 && has_scattered(&this.request, &map) {
         w.nodes[at].state.cluster.awaited.end(&this.ticket, 0);
@@ -201,8 +209,9 @@ fn resolve(w: &mut World, at: usize, this: Pending, done: Then<Said>) {
     match map.primary(this.request.partition()) {
         None => resolve_again(w, at, this, done),
         Some(me) if me == w.nodes[at].id => {
-            let known = Known { version: u64::MAX, ..this.known(w, &map) };
+            let known = Known { version: u64::MAX, horizon, ..this.known(w, &map) };
             let Some(ran) = peer::run(w, at, &this.request, known, false) else {
+                this.horizon = horizon.or_else(|| Some(w.nodes[at].state.cluster.horizon()));
                 return resolve_again(w, at, this, done);
             };
             peer::finish(w, at, ran, move |w, heard| match heard {
@@ -239,6 +248,11 @@ fn after(w: &mut World, at: usize, mut this: Pending, heard: Heard, done: Then<S
             w.nodes[at].state.cluster.awaited.end(&this.ticket, 0);
             let anew = Pending::new(w, at, this.request, &[]);
             resolve_again(w, at, anew, done);
+        }
+        Heard::Answer(Answer::Strayed) => {
+            w.ways.insert(Way::Strayed);
+            w.nodes[at].state.cluster.awaited.end(&this.ticket, 0);
+            w.on_node(at, 0, move |w| scatter(w, at, &this.request, done));
         }
         Heard::Answer(other) => panic!("{other:?} is no reply"),
         Heard::Refused | Heard::NotSent => resolve_again(w, at, this, done),
@@ -343,7 +357,25 @@ pub fn tell_awaited(w: &mut World, at: usize) {
             (0..w.nodes.len()).filter(|other| w.nodes[*other].alive && network::reaches(w, at, *other))
         {
             w.nodes[other].state.cluster.awaited.learn(id, own.clone());
+            note_version(w, other, at);
         }
         tell_awaited(w, at);
     });
+}
+
+/// Has node `at` learn the link version of another, as a handshake does.
+fn note_version(w: &World, at: usize, other: usize) {
+    let version = match w.setting.protocol {
+        _ if at == other => return,
+        Protocol::Mixed if at.is_multiple_of(2) => return,
+        Protocol::Mixed | Protocol::Latest => VERSIONS.1,
+        Protocol::Seven => 7,
+    };
+    let peer = Peer {
+        cluster: node::CLUSTER,
+        node: w.nodes[other].id,
+        incarnation: w.nodes[other].incarnation,
+        version,
+    };
+    w.nodes[at].state.cluster.peers.note(peer);
 }

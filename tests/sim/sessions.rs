@@ -4,7 +4,7 @@
 
 use crate::data::{Said, Then};
 use crate::world::{MS, World};
-use crate::{connection, flushes, lists, transfers};
+use crate::{connection, flushes, hot, lists, transfers};
 use shoal::engine::client::Watching;
 use std::collections::BTreeMap;
 
@@ -14,6 +14,8 @@ pub enum Workload {
     Lists,
     /// See `flushes.rs`.
     Flushes,
+    /// See `hot.rs`.
+    Hot,
 }
 
 /// A client's connection.
@@ -65,6 +67,7 @@ impl Counts {
         let own = match workload {
             Workload::Lists => self.pops,
             Workload::Flushes => self.flushes,
+            Workload::Hot => self.answered,
         };
         own > 0 && self.broken_watches > 0 && self.committed_watches > 0
     }
@@ -101,6 +104,7 @@ pub fn begin(w: &mut World) {
     match w.setting.workload {
         Some(Workload::Lists) => lists::begin(w),
         Some(Workload::Flushes) => flushes::begin(w),
+        Some(Workload::Hot) => hot::begin(w),
         None => {}
     }
 }
@@ -110,6 +114,10 @@ pub fn end(w: &mut World) {
     match w.setting.workload {
         Some(Workload::Lists) => lists::end(w),
         Some(Workload::Flushes) => await_all(w),
+        Some(Workload::Hot) => {
+            lists::end(w);
+            transfers::await_forgetting(w);
+        }
         None => {}
     }
 }
@@ -127,7 +135,12 @@ pub fn connect(w: &mut World) -> Option<Session> {
     let living: Vec<usize> =
         (0..w.nodes.len()).filter(|at| w.nodes[*at].alive && !w.nodes[*at].is_leaving).collect();
     let at = w.rng.choice(living)?;
-    Some(Session { owner: (at, w.nodes[at].life), watching: Watching::default() })
+    Some(connect_to(w, at))
+}
+
+/// Connects to node `at`, which must run.
+pub fn connect_to(w: &World, at: usize) -> Session {
+    Session { owner: (at, w.nodes[at].life), watching: Watching::default() }
 }
 
 /// Has a client begin its next `round` on a new connection, after a pause of up to `max_ms`.

@@ -6,13 +6,13 @@
 //! - An acknowledged transfer is in both journals once, a refused one in neither, any other in both or neither.
 //! - An audit sees balances that add up to 0, that match the journals, and that include all transfers which were
 //!   acknowledged before it began.
-//! - In the end, nothing is reserved, prepared or uncommitted, and after a long run no decision is kept.
+//! - In the end, nothing is locked, prepared or uncommitted, and after a long run no decision is kept if all members are up.
 //!
 //! Only the last holds if all in-sync copies of an account were lost.
 
 use crate::consensus::place;
 use crate::data::Said;
-use crate::world::{MS, Setting, World};
+use crate::world::{MS, Protocol, Setting, World};
 use crate::{checks, connection, distribute};
 use shoal::engine::client::Watching;
 use shoal::engine::place::distributed::Distributed;
@@ -186,15 +186,25 @@ pub fn end(w: &mut World) {
         return;
     }
     w.run_while(|w| open(w).or_else(|| unfinished(w)));
-    if w.setting.is_long {
-        w.run_while(|w| kept(w, |partition| partition.ledger().is_some()));
-    }
+    await_forgetting(w);
     crate::settle(w, crate::SETTLES_MS);
     let living: Vec<usize> = (0..w.nodes.len()).filter(|at| w.nodes[*at].alive).collect();
     let answered = w.transfers.answered() + living.len() as u64;
     living.into_iter().for_each(|at| ask(w, at, Order::Audit));
     w.run_while(|w| open(w));
     assert_eq!(w.transfers.answered(), answered, "not all audits are served");
+}
+
+/// In a long run, waits until no decision is kept. Those of a member that is down stay, as it may return and ask for them.
+pub fn await_forgetting(w: &mut World) {
+    if w.setting.is_long {
+        w.run_while(|w| {
+            let map = w.group.last();
+            let may_stay =
+                w.setting.protocol != Protocol::Seven && map.members.keys().any(|node| !map.is_up(*node));
+            kept(w, |partition| partition.ledger().is_some()).filter(|_| !may_stay)
+        });
+    }
 }
 
 /// Describes a partition in which a distributed transaction has not ended.

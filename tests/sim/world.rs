@@ -4,6 +4,7 @@
 //! process is paused, and discarded once the process has ended. Tasks for the same time run in the order in
 //! which they were added, so a seed always gives the same run.
 
+use crate::ambushes::{Ambushes, Plan};
 use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::consensus::Group;
@@ -14,6 +15,7 @@ use crate::node::Node;
 use crate::planted::Fault;
 use crate::sessions::{Sessions, Workload};
 use crate::transfers::Transfers;
+use crate::ways::Way;
 use shoal::state::sync::worker::become_worker;
 use shoal::state::transaction::TransactionId;
 use shoal_testkit::operator::Persistence;
@@ -32,6 +34,17 @@ const ENDS_MS: u64 = 30_000;
 /// An action to be run later.
 pub type Task = Box<dyn FnOnce(&mut World)>;
 
+/// In which protocol the nodes coordinate distributed transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// The latest, once they have heard from all serving nodes.
+    Latest,
+    /// Each takes the others for nodes of link protocol 7.
+    Seven,
+    /// Every second node never learns the versions of the others, and so keeps to protocol 7.
+    Mixed,
+}
+
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Setting {
@@ -46,6 +59,10 @@ pub struct Setting {
     pub accounts: usize,
     /// What the clients of `sessions.rs` do, if there are any.
     pub workload: Option<Workload>,
+    pub protocol: Protocol,
+    pub ambushes: Plan,
+    /// How far the wall clock by which a node orders transactions is ahead of that of the previous node, in ms.
+    pub skew_ms: u64,
     /// For how many forwarded requests in a hundred the link breaks just as their answer is due.
     pub lost_answers: u32,
     /// Whether the run lasts until decisions of transactions are forgotten, which makes it costly.
@@ -80,6 +97,13 @@ impl Setting {
             keys: rng.usize(4..=12),
             accounts: 0,
             workload: None,
+            protocol: match seed % 7 {
+                3 => Protocol::Mixed,
+                5 => Protocol::Seven,
+                _ => Protocol::Latest,
+            },
+            ambushes: Plan::Random,
+            skew_ms: 3,
             lost_answers: 0,
             is_long: false,
             trouble_ms: rng.u64(3000..9000),
@@ -118,6 +142,37 @@ impl Setting {
             clients: if workload == Workload::Flushes { 3 } else { 1 },
             partitions: usual.partitions.min(8),
             ..usual
+        }
+    }
+
+    /// A run with hot keys, under all faults.
+    pub fn with_hot_keys(seed: u64) -> Setting {
+        let usual = Setting::with_workload(seed, Workload::Hot);
+        Setting {
+            nodes: usual.nodes.max(3),
+            partitions: 8,
+            keys: 12,
+            skew_ms: [3, 200, 3_600_000][seed as usize % 3],
+            lost_answers: 1,
+            is_long: seed.is_multiple_of(6),
+            has_disks: seed.is_multiple_of(4),
+            pause_ms: 2 * usual.pause_ms,
+            ..usual
+        }
+    }
+
+    /// A run with hot keys, a node for each party of a transaction, and no faults but delays and these `ambushes`.
+    pub fn with_ambushes(seed: u64, ambushes: Plan) -> Setting {
+        Setting {
+            ambushes,
+            nodes: 4,
+            copies: 2,
+            protocol: Protocol::Latest,
+            lost_answers: 0,
+            is_long: false,
+            has_disks: false,
+            trouble_ms: if matches!(ambushes, Plan::Once(_)) { 400 } else { 5000 },
+            ..Setting::with_hot_keys(seed)
         }
     }
 }
@@ -191,6 +246,9 @@ pub struct World {
     pub sessions: Sessions,
     pub lists: Lists,
     pub checks: Checks,
+    pub ambushes: Ambushes,
+    /// The ways that requests have taken.
+    pub ways: BTreeSet<Way>,
     /// The transactions that a decider has called aborted, for a planted bug.
     pub aborted: BTreeSet<TransactionId>,
     /// Faults occur until this is cleared.
@@ -215,6 +273,8 @@ impl World {
             sessions: Sessions::default(),
             lists: Lists::default(),
             checks: Checks::new(setting.partitions),
+            ambushes: Ambushes::default(),
+            ways: BTreeSet::new(),
             trouble: true,
             setting,
         }

@@ -36,13 +36,15 @@ const fn row(name: &'static str, bound: f64, workload: Workload) -> Workload {
 }
 
 /// Each with the number of nodes.
-const ROWS: [(usize, Clients, Workload); 10] = [
+const ROWS: [(usize, Clients, Workload); 12] = [
     (3, Clients::OnOne, row("three nodes, SET of 1 KB", 1.3, SET)),
     (3, Clients::OnOne, row("three nodes, GET", 1.3, GET)),
     (3, Clients::OnOne, row("three nodes, SET x16", 1.1, Workload { pipeline: 16, ..SET })),
     (3, Clients::OnOne, row("three nodes, GET x16", 1.1, Workload { pipeline: 16, ..GET })),
     (3, Clients::OnOne, row("three nodes, MGET of 20", 1.8, Workload { op: Op::GetMany(20), ..RESP })),
-    (3, Clients::OnOne, row("three nodes, script on two keys", 4.5, Workload { op: TWO_KEYS, ..RESP })),
+    (3, Clients::OnOne, row("three nodes, script on two keys", 3.5, Workload { op: TWO_KEYS, ..RESP })),
+    (3, Clients::OnOne, row("three nodes, MULTI of ten SETs", 4.0, Workload { op: Op::MultiTen, ..RESP })),
+    (3, Clients::OnOne, row("three nodes, WATCH of one key", 3.0, Workload { op: Op::Watched, ..RESP })),
     (3, Clients::OnAll, row("clients on three nodes, SET of 1 KB", 1.6, SET)),
     (3, Clients::OnAll, row("clients on three nodes, GET", 1.6, GET)),
     (12, Clients::OnAll, row("clients on twelve nodes, SET of 1 KB", 4.0, SET)),

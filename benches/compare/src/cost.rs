@@ -184,7 +184,7 @@ pub fn in_turns(
 ) -> io::Result<Vec<f64>> {
     let turns = if options.quick { 6 } else { 18 };
     let batches = match (workload.pipeline, workload.value) {
-        _ if matches!(workload.op, Op::Script { keys: 2.., .. }) => 20,
+        _ if matches!(workload.op, Op::Script { keys: 2.., .. } | Op::MultiTen | Op::Watched) => 20,
         (1, _) => 80,
         (_, 1024..) => 4,
         _ if matches!(workload.op, Op::Line(_)) => 13,

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
-use crate::workload::{Reply, Workload};
+use crate::workload::{Op, Reply, Workload};
 
 /// The results of a run.
 pub struct Outcome {
@@ -39,6 +39,9 @@ pub enum Keys {
 /// How many bytes of requests a connection prepares at a time. They are prepared before any is sent: a load that
 /// is slower than the server would let it fall asleep after each batch, and that would be measured instead.
 const PREPARED_BYTES: usize = 1 << 20;
+
+/// The reply of an EXEC whose watched key has changed.
+const ABORTED: &[u8] = b"*-1\r\n";
 
 /// Connects to `addr` for one [`Load::run`].
 pub fn run(
@@ -167,7 +170,23 @@ impl Connection {
         while share.left > 0 && self.out.len() < PREPARED_BYTES {
             let (start, count) = (self.out.len(), share.left.min(workload.pipeline as u64));
             (0..count).for_each(|_| share.request(workload, &mut self.out));
-            self.batches.push((start..self.out.len(), count));
+            match workload.exchanges() {
+                Some(exchanges) => self.divide(start, &exchanges.repeat(count as usize), workload),
+                None => self.batches.push((start..self.out.len(), count)),
+            }
+        }
+    }
+
+    /// Makes batches with so many `commands` each of what has been prepared from `start` on.
+    fn divide(&mut self, mut start: usize, commands: &[u64], workload: &Workload) {
+        for &count in commands {
+            // In RESP, a command is framed like a reply.
+            let end = (0..count).fold(start, |at, _| match workload.protocol.reply(&self.out[at..]) {
+                Reply::Whole(len) => at + len,
+                other => unreachable!("a prepared command is {other:?}"),
+            });
+            self.batches.push((start..end, count));
+            start = end;
         }
     }
 
@@ -207,6 +226,13 @@ impl Connection {
                         answered += 1;
                     }
                     Reply::Partial => break,
+                    // Now and then, two connections draw the same key.
+                    Reply::Wrong
+                        if workload.op == Op::Watched && input[used..filled].starts_with(ABORTED) =>
+                    {
+                        used += ABORTED.len();
+                        answered += 1;
+                    }
                     Reply::Wrong => {
                         let text = input[used..filled.min(used + 80)].escape_ascii();
                         return Err(io::Error::other(format!("{}: answered {text}", workload.name)));

@@ -11,6 +11,7 @@ mod clusters;
 mod collection;
 mod contender;
 mod cost;
+mod distance;
 mod documents;
 mod failover;
 mod floor;
@@ -37,7 +38,7 @@ mod writers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale|cluster|patterns|log|snapshots|tags|all] [options]
+const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale|cluster|distance|patterns|log|snapshots|tags|all] [options]
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
@@ -90,7 +91,7 @@ fn main() -> ExitCode {
 fn compare(args: &[String]) -> Result<bool, Failure> {
     let (what, options) = parse(args)?;
     if !options.shoal.exists() {
-        if what == "targets" {
+        if what == "targets" || what == "distance" {
             return Err(format!(
                 "{} is not there: build it, or name another with --shoal",
                 options.shoal.display()
@@ -124,6 +125,9 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
         held &= forwarded::report(&options)?;
         held &= failover::report(&options)?;
         held &= moving::report(&options)?;
+    }
+    if (all || what == "distance") && options.shoal.exists() {
+        held &= distance::report(&options)?;
     }
     if (all || what == "patterns") && options.shoal.exists() {
         held &= patterns::report(&options)?;
@@ -165,7 +169,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
             "targets" | "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
-            | "snapshots" | "tags" | "all"
+            | "snapshots" | "tags" | "distance" | "all"
                 if what.is_none() =>
             {
                 what = Some(arg.clone());

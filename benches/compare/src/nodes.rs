@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use shoal_testkit::network::Network;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::Place;
+use shoal_testkit::slow_way::{SlowWay, Speed};
 use shoal_testkit::{Server, TempDir, Value};
 
 use crate::contender;
@@ -98,6 +99,8 @@ pub struct Cluster {
     pub idle: usize,
     /// The namespaces, if each node has its own.
     pub network: Option<Network>,
+    /// The speed of the links, if they lead through relays.
+    speed: Option<Speed>,
 }
 
 impl Cluster {
@@ -114,12 +117,28 @@ impl Cluster {
         cores: &str,
         options: &Options,
     ) -> Result<Cluster, Failure> {
-        let mut cluster = Cluster { nodes: Vec::new(), copies, idle: 0, network };
+        Cluster { nodes: Vec::new(), copies, idle: 0, network, speed: None }.grown(size, cores, &[], options)
+    }
+
+    /// Starts three nodes with two copies, whose links have `speed`.
+    pub fn distant(speed: &Speed, directives: &[&str], options: &Options) -> Result<Cluster, Failure> {
+        let empty =
+            Cluster { nodes: Vec::new(), copies: 2, idle: 0, network: None, speed: Some(speed.clone()) };
+        empty.grown(3, &contender::all_cores(), directives, options)
+    }
+
+    fn grown(
+        mut self,
+        size: usize,
+        cores: &str,
+        directives: &[&str],
+        options: &Options,
+    ) -> Result<Cluster, Failure> {
         for _ in 0..size {
-            cluster.add(cores, &[], options)?;
+            self.add(cores, directives, options)?;
         }
-        cluster.settle()?;
-        Ok(cluster)
+        self.settle()?;
+        Ok(self)
     }
 
     /// Adds a node with additional `directives`, which has no partitions yet.
@@ -130,6 +149,10 @@ impl Cluster {
         directives.extend(["--copies".into(), self.copies.to_string()]);
         if let Some(seed) = self.nodes.first() {
             directives.extend(["--join".into(), seed.addr().to_string()]);
+        }
+        if let Some(speed) = &self.speed {
+            let way = SlowWay::to(place.cluster_port, speed);
+            directives.extend(["--cluster-announce-bus-port".into(), way.port.to_string()]);
         }
         let space = self.network.as_ref().map(|network| {
             place.addr.set_ip(network.node(self.nodes.len()).into());

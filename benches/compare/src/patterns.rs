@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use shoal_testkit::resp::{self, Client};
 use shoal_testkit::{Server, Value};
@@ -36,7 +37,7 @@ const PATTERNS: &[Pattern] = &[
 ];
 
 /// The arguments of a request.
-type Request = Vec<String>;
+pub type Request = Vec<String>;
 
 struct Requests {
     /// What fills the empty server beforehand.
@@ -110,13 +111,18 @@ fn prepare(addr: SocketAddr, requests: &[Request]) -> Result<Client, Failure> {
     Ok(client)
 }
 
-fn pipeline(client: &mut Client, requests: &[Request]) -> io::Result<Vec<Value>> {
+/// Sends `requests` at once, and reads their replies.
+pub fn pipeline(client: &mut Client, requests: &[Request]) -> io::Result<Vec<Value>> {
     let bytes: Vec<u8> = requests.iter().flat_map(|request| resp::encode(request)).collect();
     client.send_raw(&bytes)?;
-    requests.iter().map(|_| client.recv()).collect()
+    // A client in a crowd at distant nodes may wait for hundreds of round trips.
+    let mut next =
+        || client.recv_within(Duration::from_secs(60))?.ok_or(io::Error::from(io::ErrorKind::TimedOut));
+    requests.iter().map(|_| next()).collect()
 }
 
-fn words(line: &str) -> Request {
+/// The request whose arguments `line` separates by spaces.
+pub fn words(line: &str) -> Request {
     line.split(' ').map(String::from).collect()
 }
 

@@ -28,6 +28,10 @@ pub enum Op {
     Incr,
     /// Run a script on so many keys.
     Script { source: &'static str, keys: usize },
+    /// Write ten values in a transaction.
+    MultiTen,
+    /// Watch a key, read it, and write it in a transaction.
+    Watched,
     /// Write one of 1000 fields of a hash.
     Hset,
     /// Push 16 bytes to the head of a list.
@@ -153,8 +157,17 @@ impl Workload {
     pub fn filling(&self) -> Vec<(u32, Workload)> {
         let filling = |op| Workload { op, pipeline: 16, ..*self };
         match self.op {
-            Op::Get | Op::GetMany(_) | Op::MetaGet => vec![(1, filling(Op::Set))],
+            Op::Get | Op::GetMany(_) | Op::MetaGet | Op::Watched => vec![(1, filling(Op::Set))],
             _ => self.fill.iter().map(|&(times, line)| (times, filling(Op::Line(line)))).collect(),
+        }
+    }
+
+    /// For a request of several commands, how many are sent before each wait for replies.
+    pub fn exchanges(&self) -> Option<&'static [u64]> {
+        match self.op {
+            Op::MultiTen => Some(&[12]),
+            Op::Watched => Some(&[1, 1, 3]),
+            _ => None,
         }
     }
 
@@ -209,6 +222,19 @@ impl Workload {
                     bulk(word, out);
                 }
                 (1..keys).for_each(|_| bulk(&name(rng.u64(..self.keys)), out));
+            }
+            Op::MultiTen => {
+                array(&[b"MULTI"], out);
+                let set = Workload { op: Op::Set, ..*self };
+                (0..10).for_each(|_| set.request(rng, out));
+                array(&[b"EXEC"], out);
+            }
+            Op::Watched => {
+                array(&[b"WATCH", &key], out);
+                array(&[b"GET", &key], out);
+                array(&[b"MULTI"], out);
+                array(&[b"SET", &key, &b"x".repeat(self.value)], out);
+                array(&[b"EXEC"], out);
             }
             Op::Hset => array(&[b"HSET", &key, &drawn(rng), b"value:0123456789"], out),
             Op::Lpush => array(&[b"LPUSH", &key, &drawn(rng)], out),

@@ -8,7 +8,7 @@ use super::{Answer, Parameters, shown, shown_up_to};
 use crate::admin::members;
 use crate::admin::session::{Failure, Session, bytes, field, items, number, text};
 use crate::command::item::peek::MAX_ELEMENT_BYTES;
-use crate::text::glob::glob_match;
+use crate::text::glob::Glob;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -103,7 +103,8 @@ async fn scan(session: &Session, search: &Search) -> Result<(Vec<Vec<u8>>, Strin
         };
         let mut found: Vec<&[u8]> = items(found).iter().map(bytes).collect();
         if search.tag.is_some() {
-            found.retain(|name| glob_match(pattern.as_bytes(), name, false));
+            let glob = Glob::new(pattern.as_bytes(), false);
+            found.retain(|name| glob.matches(name));
         } else {
             // Unlike TAG.SCAN, SCAN ignores the user's key patterns.
             found.retain(|name| Key { session, db, name }.is_visible());

@@ -7,10 +7,12 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Merge, Spread};
 use crate::engine::table::spec;
+use crate::memory;
 use crate::store::types::json::{Budget, Forecast, Json, Kind, Node, Path, PathError, Style};
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 use shoal_protocol::resp::{Args, Output, Proto};
 use smallvec::SmallVec;
+use std::ops::Range;
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -153,26 +155,39 @@ fn reply_by_path(out: &mut Output, document: &Json, paths: &[&[u8]], style: &Sty
 
 /// JSON.MGET key [key ...] path
 fn json_mget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (budget, mut seen) = (&mut Budget::of_read(), HashSet::new());
+    /// Up to this length, the result of a static path is made as fast as it is looked up.
+    const SHORT_BYTES: usize = 256;
+    let budget = &mut Budget::of_read();
     let path = lenient_path(&args[args.len() - 1], budget)?;
-    let (keys, mut forecast) = (args.first(args.len() - 1).from(1), Forecast::default());
+    let (keys, start) = (args.first(args.len() - 1).from(1), cx.out.mark());
+    // Where the reply has the result for a key, which may come again.
+    let mut places: HashMap<&[u8], Range<usize>> = HashMap::new();
     reply::each(
         cx.out,
         keys.iter().zip(repeats(keys.len(), |nth| &keys[nth])).map(Some),
         |out, (key, left)| {
-            forecast.check(budget, left)?;
             // A value of another type is reported as missing.
             let (Ok(Some(document)), Some(path)) = (read(cx.keys, key), &path) else {
                 return reply::null(out);
             };
-            // The work of a static path is in proportion to the reply, which has its own limit.
-            if path.is_static() || seen.insert(key) {
-                budget.add(document);
+            if let Some(place) = places.get(key) {
+                reply::total([place.len().saturating_mul(left)])?;
+                let written = out.since(start).expect("texts are copied into the reply");
+                let result = memory::aside(|| written[place.clone()].to_vec());
+                out.raw(&result);
+                return Ok(());
             }
+            budget.add(document);
+            let from = out.len_since(start);
             match Found::new(document, path, path.is_legacy(), budget)? {
-                Some(found) => found.reply(out, &Style::default()),
-                None => reply::null(out),
+                Some(found) => found.reply(out, &Style::default())?,
+                None => out.null(),
             }
+            let place = from..out.len_since(start);
+            if !path.is_static() || place.len() > SHORT_BYTES {
+                places.insert(key, place);
+            }
+            Ok(())
         },
     )
 }

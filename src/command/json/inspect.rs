@@ -8,6 +8,7 @@ use super::reply::{self, Format};
 use super::{EXPECTED_STRING, NO_ARRAY, NO_KEY, NO_PATH, path_at, read, reading};
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::{Command, Cx};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
 use crate::store::types::json::{Budget, Json, Kind, Node, Path, Style};
 use shoal_protocol::resp::{Args, Output, Proto};
@@ -55,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const DEBUG: &[Command] = &[
     reading("json.debug|help", -2, debug_help).keys(&[]).doc("1.0.0", "", "Lists the subcommands."),
-    reading("json.debug|memory", -3, debug_memory).keys(spec::SUB_READ_META).doc(
+    reading("json.debug|memory", -3, debug_memory).fact(Fact::Introspects).keys(spec::SUB_READ_META).doc(
         "1.0.0",
         "key [path]",
         "Returns the bytes of memory that the values at a path take.",

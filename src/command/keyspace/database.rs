@@ -8,7 +8,6 @@
 use crate::config::id;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
-use crate::engine::keys::matches;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::place::redirect::is_redirected;
 use crate::engine::place::rounds::{Round, change_here};
@@ -28,6 +27,7 @@ use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use crate::store::types::listpack::Element;
 use crate::store::value::TYPE_NAMES;
+use crate::text::glob::Glob;
 use shoal_protocol::resp::Args;
 use std::ops::{Range, RangeInclusive};
 
@@ -274,7 +274,8 @@ fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let searched = partitions(&cx.state.keyspace.sharding(), db, pattern);
     let Cx { keys, out, .. } = cx;
     let array = out.deferred_array();
-    let is_listed = |entry: &Entry| pattern.is_none_or(|pattern| matches(pattern, entry.key()));
+    let glob = pattern.map(|pattern| Glob::new(pattern, false));
+    let is_listed = |entry: &Entry| glob.as_ref().is_none_or(|glob| glob.matches(entry.key()));
     let (ends_stale, mut expired, mut len) = (keys.may_end_stale(), Vec::<Box<[u8]>>::new(), 0);
     for number in searched {
         keys.visit(number, |partition| {

@@ -3,6 +3,7 @@
 use crate::command::server::container;
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags, reply_help};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
@@ -34,6 +35,7 @@ pub const COMMANDS: &[Command] = &[command("object", -2, Group::Generic, contain
 
 const fn sub(name: &'static str, run: crate::engine::table::command::Run) -> Command {
     command(name, 3, Group::Generic, run)
+        .fact(Fact::Introspects)
         .flags(flag::READONLY)
         .keys(spec::SUB_READ_META)
         .categories(category::KEYSPACE)

@@ -22,6 +22,9 @@ const PAGE: usize = 1 << 20;
 /// Number of slab classes in memcached, including class 0.
 const SLAB_CLASSES: usize = 64;
 
+/// About the length of a line of `stats detail dump`, without its prefix.
+const DETAIL_LINE_BYTES: usize = 64;
+
 /// The format of statistics: lines of text, or binary replies with the given opaque value.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
@@ -43,6 +46,16 @@ impl Form {
         match self {
             Form::Text => out.raw(line),
             Form::Binary(opaque) => binary::write::stats_end(out, opaque),
+        }
+    }
+
+    /// Replies that there is no memory for the statistics.
+    fn refuse_for_memory(self, out: &mut Output) {
+        match self {
+            Form::Text => out.raw(b"SERVER_ERROR out of memory writing stats\r\n"),
+            Form::Binary(opaque) => {
+                binary::write::error(out, Tag { opcode: STAT, opaque }, Status::OutOfMemory);
+            }
         }
     }
 
@@ -402,7 +415,11 @@ fn detail(context: &mut RequestContext, form: Form, word: Option<&[u8]>) {
         Some(b"on") => prefixes.switch(true),
         Some(b"off") => prefixes.switch(false),
         Some(b"dump") => {
-            let mut text = Vec::new();
+            let bytes = prefixes.bytes(DETAIL_LINE_BYTES);
+            // For the sorted copy, the text and the reply.
+            let grant = if memory::may_copy(bytes) { memory::Grant::of(3 * bytes) } else { None };
+            let Some(_grant) = grant else { return form.refuse_for_memory(context.out) };
+            let mut text = Vec::with_capacity(bytes);
             for (prefix, counts) in prefixes.all() {
                 let PrefixCounts { get, hit, set, del } = counts;
                 text.extend_from_slice(b"PREFIX ");

@@ -9,6 +9,7 @@ use crate::engine::admit::lua;
 use crate::engine::clock::Clock;
 use crate::engine::error::CmdError;
 use crate::engine::keys::Stray;
+use crate::engine::place::locked::admits_visit;
 use crate::engine::run::script_run::{self, Script, log};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::table::facts::Fact;
@@ -22,8 +23,9 @@ use crate::script::stateful::{Loans, Stateful};
 use crate::script::{Host, Style, Verdict};
 use crate::state::State;
 use crate::state::scripts::Machines;
+use crate::state::transaction::Mode;
 use crate::store::rdb;
-use crate::text::glob::glob_match;
+use crate::text::glob::Glob;
 use shoal_protocol::resp::{Args, Output, Proto};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -173,6 +175,12 @@ fn run_stateful(cx: &mut Cx, library: &Arc<Stateful>, args: Args, read_only: boo
         Some(_) if !state.cluster.is_on() => Some(Stray::Claim),
         Some(loans) => match borrow(state, loans, library, &args[1]) {
             Ok(Undo::Partial) if is_sharded => Some(Stray::Partition),
+            // It must not meet a transaction halfway.
+            Ok(Undo::Partial)
+                if !cx.keys.held().iter().all(|(_, held)| admits_visit(state, held, Mode::Write)) =>
+            {
+                Some(Stray::Claim)
+            }
             Ok(_) => None,
             Err(Busy) => Some(Stray::Claim),
         },
@@ -495,9 +503,9 @@ fn function_list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let libraries = cx.state.scripts.functions();
     let all = libraries.iter().flat_map(|libraries| libraries.all());
-    let wanted: Vec<_> = all
-        .filter(|(name, _)| pattern.is_none_or(|pattern| glob_match(pattern, name.as_bytes(), true)))
-        .collect();
+    let glob = pattern.map(|pattern| Glob::new(pattern, true));
+    let wanted: Vec<_> =
+        all.filter(|(name, _)| glob.as_ref().is_none_or(|glob| glob.matches(name.as_bytes()))).collect();
     must_have_lua(wanted.len())?;
     cx.out.array(wanted.len());
     for (name, library) in wanted {

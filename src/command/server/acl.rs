@@ -509,7 +509,7 @@ fn log(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         Some(count) => parse_i64(count).ok_or(error::NOT_AN_INTEGER)?,
     };
-    let entries = log.latest(usize::try_from(most).unwrap_or(0));
+    let entries = log.latest_shared(usize::try_from(most).unwrap_or(0));
     let now_ms = crate::state::unix_ms();
     let out = &mut *cx.out;
     out.array(entries.len());

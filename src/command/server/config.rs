@@ -204,6 +204,7 @@ fn is_password_of_another_node(state: &State, pairs: &[(&[u8], &[u8])]) -> bool 
 /// CONFIG RESETSTAT
 fn resetstat(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     cx.state.stats.reset();
+    cx.state.keyspace.queue.reset_counts();
     cx.state.warm.reset();
     cx.state.errors.reset();
     cx.state.rates.reset();

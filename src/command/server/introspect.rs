@@ -8,7 +8,7 @@ use crate::engine::table::command::{Command, Cx, Flags, Group, category, command
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec::{self, Begin, Find, KeySpec, Usage};
 use crate::engine::table::{self, Row};
-use crate::text::glob::glob_match;
+use crate::text::glob::Glob;
 use shoal_protocol::resp::{Args, Output};
 
 const FLAGS: Flags = flags([flag::LOADING, flag::STALE]);
@@ -170,7 +170,8 @@ fn list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             rows.map(|row| row.command.name).collect()
         }
         Some(b"pattern") => {
-            let rows = all.filter(|row| glob_match(&args[4], row.command.name.as_bytes(), true));
+            let glob = Glob::new(&args[4], true);
+            let rows = all.filter(|row| glob.matches(row.command.name.as_bytes()));
             rows.map(|row| row.command.name).collect()
         }
         Some(_) => return Err(error::SYNTAX),

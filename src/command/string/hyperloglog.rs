@@ -7,6 +7,7 @@ use crate::engine::error::CmdError;
 use crate::engine::keys::{Text, edit, text};
 use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::ForFollowers;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
@@ -42,6 +43,7 @@ pub const COMMANDS: &[Command] = &[
             "Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s).",
         ),
     row("pfdebug", 3, pfdebug)
+        .fact(Fact::Introspects)
         .flags(flags([flag::WRITE, flag::DENYOOM, flag::ADMIN]))
         .keys(spec::SUB_ACCESS)
         .doc("2.8.9", "subcommand key", "Internal commands for debugging HyperLogLog values."),

@@ -34,7 +34,7 @@ pub struct Peer {
     /// Set if the request has run, and would have to run again if its answer were lost, although it is followed.
     pub(crate) is_unrecorded: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
-    pub(crate) strayed: Option<Box<Distributed>>,
+    pub strayed: Option<Box<Distributed>>,
 }
 
 impl Default for Peer {

@@ -43,6 +43,8 @@ pub struct InFlight {
     pub(crate) memory_wait_ns: Option<std::ops::Range<u64>>,
     /// Whether an import has been refused memory. It learns that at the end of its batch, so the rest must not wait as well.
     pub(crate) has_waited_in_vain: bool,
+    /// The node's horizon at a time when the request had arrived, if it has had to wait: see `place/locked.rs`.
+    pub horizon: Option<crate::state::transaction::Place>,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
     /// Whether a script runs its current command.

@@ -149,6 +149,8 @@ impl<'a> Keys<'a> {
                 Some((at, command)) if at == *number => {
                     partition.note_command(db, now_ms, args.iter(), || keys_of(db, command, args));
                 }
+                // A transaction may hold all partitions, of which each command changes few.
+                _ if !partition.replication.as_ref().is_some_and(|own| own.has_changed()) => {}
                 _ => partition.note_states(),
             }
         }
@@ -234,8 +236,13 @@ impl<'a> Keys<'a> {
     pub fn into_held_and_ready(mut self) -> (Held<'a>, Vec<DbKey>) {
         self.stats.changes.add(self.dirty);
         self.count_memory();
-        let ready = self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.ready));
+        let ready = self.take_woken();
         (self.held, ready)
+    }
+
+    /// Takes the keys that are ready for blocked clients.
+    pub(crate) fn take_woken(&mut self) -> Vec<DbKey> {
+        self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.ready))
     }
 }
 

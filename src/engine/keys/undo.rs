@@ -68,7 +68,7 @@ impl Keys<'_> {
             self.rare().ready.extend(deferred);
         }
         if let Some(stray) = tentative.stray {
-            self.held.iter_mut().for_each(|(_, partition)| partition.roll_back());
+            self.held.iter_mut().for_each(|(_, partition)| partition.undo());
             self.dirty = 0;
             return Err(stray);
         }
@@ -165,6 +165,12 @@ impl Keys<'_> {
         run: impl FnOnce(&mut Self) -> R,
     ) -> Result<R, CmdError> {
         self.save_before(command, args)?;
+        Ok(self.holding_events(run))
+    }
+
+    /// Calls `run`, and keeps its events for the commit of its partitions.
+    #[inline]
+    pub(crate) fn holding_events<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
         let (result, events) = recording(|| run(self));
         let sharding = self.state.keyspace.sharding();
         for event in events {
@@ -178,7 +184,7 @@ impl Keys<'_> {
                 (None, _) => self.state.notify(event.class, &event.name, event.db, &event.key),
             }
         }
-        Ok(result)
+        result
     }
 
     /// Saves what a command may change in place, in those partitions that are undoable.

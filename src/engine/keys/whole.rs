@@ -107,6 +107,9 @@ impl Keys<'_> {
     /// partitions or none.
     pub fn with_partition<R>(&mut self, partition: u8, visit: impl FnOnce(&mut Partition) -> R) -> R {
         if let Some(at) = self.index_of(partition) {
+            if !self.held[at].1.claims().is_empty() {
+                self.held[at].1.add_unconfirmed(&mut self.rare.get_or_insert_default().waits);
+            }
             return visit(&mut self.held[at].1);
         }
         let mut entered = self.state.keyspace.enter(partition);
@@ -122,6 +125,7 @@ impl Keys<'_> {
             replication.commit(partition);
             let at_once = self.state.cluster.acknowledges_at_once(self.db);
             replication.add_waits_of(&mut self.rare().waits, at_once, is_change);
+            entered.add_unconfirmed(&mut self.rare().waits);
         }
         result
     }

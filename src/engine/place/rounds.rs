@@ -9,8 +9,9 @@ use crate::cluster::search;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::settle::Conditions;
+use crate::engine::table::{self, command::Databases};
 use crate::state::State;
-use crate::state::search::Definitions;
+use crate::state::search::{Definitions, Owner};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::future::poll_fn;
 use std::time::Duration;
@@ -102,6 +103,13 @@ impl Rounds<'_> {
                 return Ok(answer);
             }
             let definitions = state.search.now();
+            if rest.is_none() && self.awaits_transaction(&definitions, first) {
+                if state.cluster.now_ns() > until_ns {
+                    break Err(DISAGREED);
+                }
+                nodes.pause().await;
+                continue;
+            }
             let mut site = Site { state, definitions: &definitions, db: self.db, out: &mut out };
             let conclude = rest.take().unwrap_or_else(|| Box::new(self.conclude));
             later = match conclude(&mut site, later.as_ref().map_or(first, OwnedArgs::as_args), &answer) {
@@ -112,7 +120,10 @@ impl Rounds<'_> {
                     continue;
                 }
                 Ok(Round::Last) => break Ok(()),
-                Ok(Round::Change(changes)) => {
+                Ok(Round::Change(mut changes)) => {
+                    if let Some(owner) = self.changes.owner {
+                        changes = definitions.undoable(owner, changes);
+                    }
                     match self.changes.agree(state, &definitions, changes, || nodes.pause()).await {
                         Ok(false) => continue,
                         agreed => break agreed.map(|_| out.ok()),
@@ -130,6 +141,15 @@ impl Rounds<'_> {
         result.unwrap_or_else(|error| out.error(error.text()));
         Ok(out.take_bytes())
     }
+
+    /// Whether another transaction may yet undo `definitions` that `request` uses. A transaction that waits for this holds the
+    /// partitions of their database. So the other one has ended, and cannot be waiting in turn.
+    fn awaits_transaction(&self, definitions: &Definitions, request: Args) -> bool {
+        let uses_all = || table::find(request).is_ok_and(|row| row.command.databases == Databases::All);
+        definitions
+            .undecided()
+            .any(|(db, owner)| Some(owner) != self.changes.owner && (db == self.db || uses_all()))
+    }
 }
 
 /// What a request has changed in the definitions of a cluster.
@@ -139,11 +159,30 @@ pub(crate) struct Changes {
     pub(crate) conditions: Conditions,
     /// True if the cluster may or may not have made a change.
     pub(crate) is_unconfirmed: bool,
-    /// The settings before and after each change.
-    made: Vec<(Settings, Settings)>,
+    /// The transaction that makes them, if any.
+    owner: Option<Owner>,
+    /// Whether any has been made, or may have been.
+    has_any: bool,
 }
 
 impl Changes {
+    /// Those that `owner` has made, for a node that ends them in place of its coordinator.
+    pub(crate) fn left_by(owner: Owner) -> Changes {
+        Changes { owner: Some(owner), has_any: true, ..Changes::default() }
+    }
+
+    /// Makes further changes undoable. The first change fixes the `owner`.
+    pub(crate) fn belong_to(&mut self, owner: Owner) {
+        if !self.has_any {
+            self.owner = Some(owner);
+        }
+    }
+
+    /// The transaction, if it has changed anything. It must then be decided where this says, and call [`Changes::end`].
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        self.owner.filter(|_| self.has_any)
+    }
+
     /// Proposes `changes` of these `definitions`, and waits until this node has later ones; false if another change came first.
     async fn agree<F: Future>(
         &mut self,
@@ -157,12 +196,12 @@ impl Changes {
         }
         let proposal = state
             .cluster
-            .propose_settings(changes.iter().cloned().chain([search::after(definitions.revision)]).collect());
+            .propose_settings(changes.into_iter().chain([search::after(definitions.revision)]).collect());
         let Some(outcome) = poll_fn(|task| proposal.poll(task)).await else { return Err(self.unconfirmed()) };
         let is_made = matches!(outcome, Outcome::Set(_));
         if is_made {
             self.conditions.asked.push(proposal);
-            self.made.push((definitions.values_of(&changes), changes));
+            self.has_any = true;
         }
         let until_ns = state.cluster.now_ns() + TIMEOUT_NS;
         while state.search.now().revision == definitions.revision {
@@ -177,23 +216,30 @@ impl Changes {
     /// Notes that the outcome of a change is unknown, and returns the error for that.
     fn unconfirmed(&mut self) -> CmdError {
         self.is_unconfirmed = true;
+        self.has_any = true;
         UNCONFIRMED
     }
 
-    /// Takes them back, for a transaction that begins again or fails; false if that is not confirmed. What others have changed
-    /// since stays.
-    pub(crate) async fn revert<F: Future>(&mut self, state: &State, pause: impl Fn() -> F) -> bool {
-        for (before, after) in std::mem::take(&mut self.made).into_iter().rev() {
-            while let Some(definitions) =
-                Some(state.search.now()).filter(|now| now.values_of(&after) == after)
-            {
-                match self.agree(state, &definitions, before.clone(), &pause).await {
-                    Ok(true) => break,
-                    Ok(false) => {}
-                    Err(_) => return false,
-                }
+    /// Keeps those of a transaction that `is_committed`, and otherwise takes them back; false if that is not confirmed.
+    pub(crate) async fn end<F: Future>(
+        &mut self,
+        state: &State,
+        is_committed: bool,
+        pause: impl Fn() -> F,
+    ) -> bool {
+        let Some(owner) = self.owner() else { return true };
+        loop {
+            let definitions = state.search.now();
+            let changes = definitions.decided(owner, is_committed);
+            if changes.is_empty() {
+                // Another node may have ended them. It finds no decision if the transaction has changed no key.
+                return !is_committed;
+            }
+            match self.agree(state, &definitions, changes, &pause).await {
+                Ok(true) => return true,
+                Ok(false) => {}
+                Err(_) => return false,
             }
         }
-        true
     }
 }

@@ -2,9 +2,10 @@
 
 use super::distributed::{Distributed, runs_script};
 use super::forwarded::{Form, Part, Target};
+use super::locked::{self, Passage};
 use super::waves::{self, Turn};
 use super::{
-    count_for_regions, is_held_for_long, is_late, is_misrouted, is_recorded, is_staged, note_written, push,
+    count_for_regions, distribute, is_late, is_misrouted, is_recorded, is_staged, note_written, push,
     push_distributed, wanders,
 };
 use crate::engine::client::Multi;
@@ -68,14 +69,32 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     let stages =
         sent && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
     match route {
-        Route::Reserved if is_held_for_long(held) => {
-            context.answer_error(&crate::engine::error::exec_refused(&script_run::busy_elsewhere()));
-        }
-        // A distributed transaction takes its turn among the others.
         Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !stages => {
-            queued().for_each(|(row, args)| count_for_regions(context, row.command, args, held, true));
-            return context.client.would_overtake(state).then_some(Flow::Contended);
+            let passage = if locked::may_be_locked(held) {
+                locked::of_transaction(state, context.client, &multi.queue, held)
+            } else {
+                Passage::Run
+            };
+            match passage {
+                Passage::Run => {
+                    queued()
+                        .for_each(|(row, args)| count_for_regions(context, row.command, args, held, true));
+                    return context.client.would_overtake(state).then_some(Flow::Contended);
+                }
+                Passage::Wait => return Some(Flow::Reserved),
+                Passage::Refuse => {
+                    context.answer_error(&crate::engine::error::exec_refused(&script_run::busy_elsewhere()))
+                }
+                Passage::Distribute => {
+                    let watching = if is_peer {
+                        Default::default()
+                    } else {
+                        std::mem::take(&mut context.client.watching)
+                    };
+                    distribute(context, Distributed::transaction(&multi.queue, watching));
+                }
+            }
         }
         _ if context.client.is_peer() => context.client.refuse(),
         _ if !watches && queued().all(|(row, _)| is_keyless(row.command)) => {

@@ -2,6 +2,7 @@
 //! transactions.
 
 use super::forwarded::{Part, Parts, Target, by_primary};
+use super::locked;
 use super::redirect::is_redirected;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::table;
@@ -12,6 +13,7 @@ use crate::engine::table::inspect::Reach;
 use crate::engine::table::needs::{is_keyless, partition_of_slot, reach};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::state::transaction::Mode;
 use shoal_protocol::resp::Args;
 use smallvec::smallvec;
 
@@ -76,10 +78,8 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
     match command.spread {
         _ if redirects && row.is(Fact::AskedOfEachNode) => None,
         Spread::Cursor => {
-            // The partition is the cursor's, or the first later one that may contain matching keys. An
-            // invalid cursor is refused here.
-            let cursor = crate::engine::scan::cursor(args.get(1)?).ok()?;
-            let partition = crate::engine::scan::partition_at(cursor)?.max(reached().iter().next()?);
+            // An invalid cursor is refused here.
+            let partition = first_scanned(context, command, args)?;
             let merge = Merge::Scan(crate::engine::scan::count(args));
             Some((smallvec![part(Target::Partition(partition))], merge))
         }
@@ -96,6 +96,14 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
     }
 }
 
+/// The partition in which a SCAN begins: that of its cursor, or the first later one that may contain matching keys.
+fn first_scanned(context: &RequestContext, command: &Command, args: Args) -> Option<u8> {
+    let keyspace = &context.state.keyspace;
+    let cursor = crate::engine::scan::cursor(args.get(1)?).ok()?;
+    let reached = reach(&keyspace.sharding(), context.client.db, keyspace.databases(), command, args);
+    Some(crate::engine::scan::partition_at(cursor)?.max(reached.iter().next()?))
+}
+
 /// Forwards the `parts` of a flush, unless it has to wait for a step of a region.
 pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
     let Some(flush) = context.state.regions.flushes.begin() else { return Flow::Reserved };
@@ -107,14 +115,22 @@ pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
 
 /// Whether a request on the whole keyspace has to wait for distributed transactions: a write for all, as they may be
 /// about to change keys, and a read for those that have. New ones are held back for it.
-pub(super) fn waits_for_transactions(context: &RequestContext, command: &Command, held: &Held<'_>) -> bool {
+pub(super) fn waits_for_transactions(
+    context: &RequestContext,
+    command: &Command,
+    args: Args,
+    held: &Held<'_>,
+) -> bool {
     let writes = command.flags.has(flag::WRITE);
-    // SCAN ends before a partition that is being changed, and a request in slices waits for each by itself.
-    if !table::is_whole(command)
-        || command.is(Fact::Sliced)
-        || !writes && (is_keyless(command) || command.spread == Spread::Cursor)
-    {
+    // A request in slices waits for each partition by itself.
+    if !table::is_whole(command) || command.is(Fact::Sliced) || (!writes && is_keyless(command)) {
         return false;
+    }
+    // SCAN ends before any later partition that is being changed.
+    if command.spread == Spread::Cursor {
+        let first =
+            first_scanned(context, command, args).and_then(|number| context.state.keyspace.try_enter(number));
+        return first.is_some_and(|partition| !locked::admits_visit(context.state, &partition, Mode::Read));
     }
     let (state, cover) = (context.state, context.client.cover());
     let is_in_use = |partition: &Partition| {

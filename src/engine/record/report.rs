@@ -123,7 +123,7 @@ impl Report {
     }
 
     #[inline]
-    fn add_figures(&mut self, nanos: u64, found: [u64; 2]) {
+    pub(crate) fn add_figures(&mut self, nanos: u64, found: [u64; 2]) {
         self.took(nanos);
         self.found = [self.found[0] + found[0], self.found[1] + found[1]];
     }
@@ -212,6 +212,15 @@ pub(super) fn ran(client: &mut Client, row: &Row, args: Args, Cost { nanos, repl
     client.report.add(&event);
 }
 
+/// Writes down that a distributed transaction has run a command of a script in `nanos` ns.
+pub(crate) fn answered_in_script(client: &mut Client, row: &Row, args: Args, reply: &[u8], nanos: u64) {
+    if let Some(text) = reply.strip_prefix(b"-") {
+        error(client, text, false);
+        failed(client, true);
+    }
+    ran(client, row, args, Cost { nanos, reply: reply.len() });
+}
+
 /// Writes down that a command was refused.
 pub(super) fn rejected(client: &mut Client, row: &Row) {
     let event = if client.request.in_script {
@@ -288,17 +297,7 @@ pub(crate) fn answered(
 ) {
     let mut report = std::mem::take(&mut client.report);
     if request.is_counted {
-        let mut tally = Tally {
-            state,
-            stats,
-            client,
-            db: request.db,
-            queue: queue.iter(),
-            nanos: report.nanos,
-            has_failed: false,
-            is_refused: false,
-            is_error_counted: false,
-        };
+        let mut tally = Tally::new(state, stats, client, request.db, queue, report.nanos);
         stats.hits.add(report.found[0]);
         stats.misses.add(report.found[1]);
         if !report.events.is_empty() {
@@ -313,6 +312,20 @@ pub(crate) fn answered(
     }
     report.begin(Detail::Off);
     client.report = report;
+}
+
+/// Counts the commands that the scripts of a distributed transaction have written into `report`.
+pub(crate) fn count_scripted(state: &State, stats: &WorkerStats, client: &mut Client, report: &Report) {
+    let db = client.db;
+    Tally::new(state, stats, client, db, &[], 0).add_all(&report.events);
+}
+
+/// Has the commands of such a script counted as they run from now on, if its report would be long with the next one's `args`.
+pub(crate) fn end_if_long(state: &State, stats: &WorkerStats, client: &mut Client, args: Args) {
+    if client.report.is_on() && (client.report.events.len() + args.extent()) as u64 >= LARGE_BYTES {
+        let report = std::mem::take(&mut client.report);
+        count_scripted(state, stats, client, &report);
+    }
 }
 
 /// Counts the events of a request.
@@ -331,7 +344,30 @@ struct Tally<'t> {
     is_error_counted: bool,
 }
 
-impl Tally<'_> {
+impl<'t> Tally<'t> {
+    #[inline]
+    fn new(
+        state: &'t State,
+        stats: &'t WorkerStats,
+        client: &'t mut Client,
+        db: usize,
+        queue: &'t [OwnedArgs],
+        nanos: u64,
+    ) -> Tally<'t> {
+        let queue = queue.iter();
+        Tally {
+            state,
+            stats,
+            client,
+            db,
+            queue,
+            nanos,
+            has_failed: false,
+            is_refused: false,
+            is_error_counted: false,
+        }
+    }
+
     fn add_all(&mut self, mut events: &[u8]) {
         // The memcached counters of each part include the request itself.
         let once = [Count::Requests, Count::CmdFlush].map(|count| self.stats.memcache.of(count));

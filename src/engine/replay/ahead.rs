@@ -7,7 +7,7 @@ use crate::engine::encoding;
 use crate::memory;
 use crate::state::State;
 use crate::state::replication::effect::{self, Effect, Effects, Put};
-use crate::state::sync::elsewhere;
+use crate::state::sync::elsewhere::{self, Turn};
 use crate::store::db::Ready;
 use crate::store::rdb::{self, Reader, Value};
 use crate::store::types::Limits;
@@ -46,6 +46,10 @@ impl Drop for Offer {
 
 /// Decodes and offers the large values in `effects`, if there are any.
 pub(crate) async fn decode(state: &Arc<State>, effects: Bytes) -> Option<Offer> {
+    decode_in(None, state, effects).await
+}
+
+async fn decode_in(turn: Option<Turn>, state: &Arc<State>, effects: Bytes) -> Option<Offer> {
     let values: Vec<Bytes> =
         large_values(&effects, true).into_iter().map(|value| effects.slice_ref(value)).collect();
     let needed = ROOM_IN_COPIES * effects.len();
@@ -54,16 +58,19 @@ pub(crate) async fn decode(state: &Arc<State>, effects: Bytes) -> Option<Offer> 
     }
     let limits = encoding::limits(state);
     let work = move || Vec::from_iter(values.into_iter().filter_map(|value| decode_value(&value, &limits)));
-    let values = Arc::new(Mutex::new(elsewhere::compute("decode", work).await?));
+    let values = Arc::new(Mutex::new(elsewhere::compute("decode", turn, work).await?));
     OFFERED.lock().push(Arc::downgrade(&values));
     Some(Offer { state: Arc::clone(state), values })
 }
 
 /// [`decode`] for `effects` that are lent to the other thread. They are lost if this is cancelled.
 pub(crate) async fn decode_lent(state: &Arc<State>, effects: &mut Vec<u8>) -> Option<Offer> {
-    let _turn = elsewhere::turn().await;
+    if large_values(effects, true).is_empty() {
+        return None;
+    }
+    let turn = elsewhere::turn().await;
     let lent = Bytes::from(std::mem::take(effects));
-    let offer = decode(state, lent.clone()).await;
+    let offer = decode_in(Some(turn), state, lent.clone()).await;
     *effects = lent.into();
     offer
 }
@@ -76,10 +83,11 @@ pub(crate) async fn ready_lent(
     (db, key): (usize, &[u8]),
     with_copy: bool,
 ) -> Option<Ready> {
-    let _turn = elsewhere::turn().await;
-    let (range, is_object) = value_of(effects, db, key).filter(|(range, _)| {
-        range.len() >= MIN_BYTES && memory::has_room(2 * ROOM_IN_COPIES * range.len())
-    })?;
+    let (range, is_object) = value_of(effects, db, key).filter(|(range, _)| range.len() >= MIN_BYTES)?;
+    let turn = elsewhere::turn().await;
+    if !memory::has_room(2 * ROOM_IN_COPIES * range.len()) {
+        return None;
+    }
     let (lent, limits) = (Bytes::from(std::mem::take(effects)), encoding::limits(state));
     let value = lent.slice(range);
     let work = move || {
@@ -88,7 +96,7 @@ pub(crate) async fn ready_lent(
         let copy = if with_copy && is_object { decode_object(&value, &limits) } else { None };
         Ready { encoded: Some(encoded), copy }
     };
-    let ready = elsewhere::compute("decode", work).await;
+    let ready = elsewhere::compute("decode", Some(turn), work).await;
     *effects = lent.into();
     ready
 }

@@ -1,5 +1,6 @@
 mod attached;
 mod large;
+mod transactions;
 
 use super::*;
 use crate::cluster::metadata::tests::member;
@@ -17,7 +18,6 @@ use crate::state::replication::effect;
 use crate::state::replication::recent::EntryId;
 use crate::state::replication::{Head, Record, Replication, ReplicationStream, Role, Waits};
 use crate::state::stats::Stats;
-use crate::state::transaction::TransactionId;
 use crate::store::entry::Mark;
 use crate::store::entry::Payload;
 use crate::store::hasher::hash;
@@ -441,35 +441,6 @@ fn bytes_that_are_no_effects_are_said_to_be_none() {
         // Random bytes must neither cause a panic nor huge allocations.
         let _ = replayer.apply(&state, own.worker(0), 0, state.keyspace.enter(0), &bytes);
     }
-}
-
-#[test]
-fn full_sync_includes_prepared_and_decided_transactions() {
-    use crate::state::replication::effect;
-    use crate::state::transaction;
-    let id = TransactionId { node: 3, number: 4 };
-    let mut effects = Vec::new();
-    effect::write_command(&mut effects, 0, 1, [&b"SET"[..], b"a", b"1"].into_iter());
-    let change = transaction::PartitionChange { effects, ..transaction::PartitionChange::default() };
-    let (source, copy) = (node(Role::Primary, None), node(Role::Replica, None));
-    let number = crate::state::keyspace::partition::partition_of(b"a");
-    source.keyspace.enter(number).with_ledger(|ledger| {
-        ledger.keep(id, 7, change, 0);
-        ledger.note_decision(TransactionId { node: 3, number: 5 }, vec![1, 2], 0);
-    });
-    let (own, mut replayer) = (Stats::new(0, table::len()), Replayer::new(&copy));
-    let stream = ReplicationStream::new(2, 1);
-    source.keyspace.enter(number).begin_full_sync(number, Arc::clone(&stream), 0, 0);
-    follow(&copy, &mut Follower::new(&copy, 1), &stream);
-    assert!(copy.keyspace.enter(number).is_reserved());
-    let mut finish = Vec::new();
-    effect::write_finish(&mut finish, id, true);
-    effect::write_forget(&mut finish, TransactionId { node: 3, number: 5 });
-    let guard = copy.keyspace.enter(number);
-    assert_eq!(replayer.apply(&copy, own.worker(0), number, guard, &finish), Ok(()));
-    assert!(!copy.keyspace.enter(number).is_reserved());
-    assert!(copy.keyspace.enter(number).ledger().is_none());
-    assert_eq!(contents(&copy).len(), 1, "what was prepared is applied");
 }
 
 /// A replica that had been paused was sent a copy before it knew that its old one had been given up. It

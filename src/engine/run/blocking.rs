@@ -10,6 +10,7 @@ use crate::engine::client::{Blocked, Client, ReplyMode, Waiting, WouldWait};
 use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::{Keys, Routed};
+use crate::engine::place::locked;
 use crate::engine::record::{self, Cost};
 use crate::engine::table::command::{Cx, Group, flag};
 use crate::engine::table::{self, needs};
@@ -21,6 +22,7 @@ use crate::state::clients::{Mail, Unblock, client_flag};
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::replication::{Replication, Waits};
 use crate::state::stats::WorkerStats;
+use crate::state::transaction::{Clash, Mode, fingerprint};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::value::{Object, Stored};
@@ -250,7 +252,22 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
         // that has to wait on.
         let mut passed: Option<(usize, Arc<Waiter>)> = None;
         loop {
-            let partition = context.state.keyspace.enter(context.state.keyspace.partition_of(db, &key));
+            let mut partition = context.state.keyspace.enter(context.state.keyspace.partition_of(db, &key));
+            // A transaction may have emptied the key, and be undone.
+            if partition.ledger().is_some_and(|ledger| ledger.pins(db, &key))
+                && partition.is_awaited(db, &key)
+            {
+                let ledger = partition.ledger_mut();
+                ledger.want(Some(fingerprint(db, &key)), Mode::Write, context.state.cluster.now_ns());
+                ledger.deferred.insert((db, key));
+                break;
+            }
+            if partition
+                .ledger()
+                .is_some_and(|ledger| ledger.note_passed(Some(fingerprint(db, &key)), Mode::Write))
+            {
+                context.state.cluster.note_release();
+            }
             let entry = partition.dbs[db].find(hash(&key), &key);
             let hears = |waiter: &Waiter| is_news(waiter, &key, entry, context.clock.unix_ms);
             let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), hears) else { break };
@@ -323,9 +340,23 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         waiter.send_on();
         return Vec::new();
     }
-    // When the reservation ends, the waiter is served.
-    if let Some((_, partition)) = held.iter_mut().find(|(_, partition)| partition.is_reserved()) {
-        waiter.keys.iter().for_each(|key| partition.with_ledger(|ledger| ledger.defer(waiter.db, key)));
+    let mut waits = Waits::default();
+    let clash = if locked::may_be_locked(&held) {
+        locked::of_waiter(context.state, waiter.db, row.command, args, &held, &mut waits)
+    } else {
+        Clash::None
+    };
+    if clash == Clash::Ordered {
+        // There may always be such transactions, and only a new request can keep them away.
+        waiter.wait_on();
+        waiter.send_on();
+        return Vec::new();
+    }
+    // When a transaction ends, the waiter is served.
+    if clash > Clash::Ordered || held.iter().any(|(_, partition)| partition.is_misfiled()) {
+        for (_, partition) in held.iter_mut().filter(|(_, partition)| partition.is_reserved()) {
+            partition.ledger_mut().deferred.extend(waiter.keys.iter().map(|key| (waiter.db, key.clone())));
+        }
         waiter.wait_on();
         return Vec::new();
     }
@@ -367,7 +398,6 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         keys.note_states();
     }
     keys.note_effects(row.command, args);
-    let mut waits = Waits::default();
     let waits_on = || result == Err(error::WRONG_TYPE) && !row.command.flags.has(flag::NEEDS_KEY);
     let again = matches!(client.request.waiting, Waiting::Served { again: true }) || waits_on();
     if again {

@@ -123,6 +123,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
     let nanos = context.clock.now_ns() - began_ns;
     let cost = Cost { nanos, reply: context.out.len_since(mark) };
+    super::strain::note(context.state, context.client, row, keys.held().len(), nanos);
     record::count(context, row, cost);
     record::ran(context, row, args, cost);
     unlock(context, &mut keys);

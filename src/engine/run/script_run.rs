@@ -13,6 +13,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Stray;
 use crate::engine::place::distributed::runs_script;
+use crate::engine::place::locked;
 use crate::engine::table::command::{Command, Cx, Databases, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{is_keyless, reach};
@@ -261,10 +262,13 @@ impl Run<'_, '_, '_> {
             }
         })?;
         let (command, needs_memory) = (row.command, self.needs_memory(row));
+        if self.remote.is_some() {
+            record::report::end_if_long(self.cx.state, self.cx.stats, self.cx.client, args);
+        }
         let is_remote = self.remote.is_some() && self.cx.pause.is_some() && !is_keyless(command);
         // Only a distributed transaction can take a change of indexes back.
         let is_final = command.redefines_indexes() && self.cx.keys.is_tentative();
-        if !is_remote && (is_final || !self.hold_partitions(row, args)) {
+        if !is_remote && (is_final || !self.hold_partitions(row, args) || self.meets_transaction(row, args)) {
             self.cx.keys.stray(Stray::Partition);
             return Err(GIVEN_UP.into());
         }
@@ -314,6 +318,14 @@ impl Run<'_, '_, '_> {
         })
     }
 
+    /// Whether a distributed transaction keeps a command from its keys, whose partitions are held.
+    #[inline]
+    fn meets_transaction(&mut self, row: &Row, args: Args) -> bool {
+        let cx = &mut *self.cx;
+        locked::may_be_locked(cx.keys.held())
+            && !locked::admits_scripted(cx.state, cx.client, row.command, args, cx.keys.held())
+    }
+
     /// Locks another partition. A long script may have it: the wait counts as running time, so this one pauses, too.
     fn await_partition(&mut self, partition: u8) -> bool {
         let mut goes_on = true;
@@ -352,6 +364,9 @@ impl Run<'_, '_, '_> {
 fn note_remote(context: &mut RequestContext, row: &Row, args: Args, reply: Option<(Vec<u8>, u64)>) {
     let (bytes, nanos) = reply.unwrap_or_else(|| (b"+OK\r\n".to_vec(), 0));
     context.out.raw(&bytes);
+    if context.client.report.is_on() {
+        return record::report::answered_in_script(context.client, row, args, &bytes, nanos);
+    }
     record::answered(context, row, args, &bytes, nanos, false);
     record::show_scripted(context.state, context.client.db, row.command, args);
 }

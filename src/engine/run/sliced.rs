@@ -15,12 +15,14 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
 use crate::engine::place;
+use crate::engine::place::locked;
 use crate::engine::record::{self, Cost};
 use crate::engine::settle::end_caching;
 use crate::engine::table::Row;
 use crate::state::cluster::Route;
 use crate::state::keyspace::Held;
 use crate::state::replication::Waits;
+use crate::state::transaction::Mode;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, OwnedArgs};
 use std::time::Duration;
@@ -179,6 +181,7 @@ fn slice(
         at.partition = 0;
         walk.restart();
     }
+    let mode = if request.command.may_change() { Mode::Write } else { Mode::Read };
     let (first, mut budget, partitions) =
         (at.partition, Budget::slice(), sharding.partitions(context.client.db));
     for number in partitions.filter(|number| *number >= first && cover.contains(*number)) {
@@ -190,7 +193,10 @@ fn slice(
             partition.is_newer_than(context.client.known()) || place::is_misrouted(state, context.client);
         let held = Held::from_buf([(number, partition)]);
         match if state.cluster.is_on() { state.cluster.route(&held) } else { Route::Here } {
-            Route::Here if !is_late => {}
+            Route::Here if !is_late && locked::admits_visit(state, &held[0].1, mode) => {
+                held[0].1.add_unconfirmed(&mut at.waits)
+            }
+            Route::Here if !is_late => return Ok(End::Paused(Flow::Reserved)),
             Route::Reserved => return Ok(End::Paused(Flow::Reserved)),
             _ if context.client.is_peer() => return Ok(End::Unserved),
             // This node has just joined a cluster: the request is routed when it is called again.

@@ -68,7 +68,7 @@ pub(crate) struct Request<'a> {
     pub(crate) args: Args<'a>,
     /// The keys that the user has a right to.
     pub(crate) filter: KeyFilter<'a>,
-    command: &'static Command,
+    pub(super) command: &'static Command,
 }
 
 impl<'a> Request<'a> {

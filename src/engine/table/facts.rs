@@ -83,6 +83,8 @@ pub(crate) enum Fact {
     AheadOfProxied,
     /// Its cursor means nothing to another copy of its key.
     ScansKey,
+    /// Tells how its key is stored or used, in which a copy of the key may differ.
+    Introspects,
     /// It stands for the commands that only upstream servers know.
     Foreign,
     /// It exists on `sentinel-port`.

@@ -1,4 +1,4 @@
-//! Which partitions a request needs: those to lock for it on one node, and those to reserve for it in a cluster.
+//! Which partitions a request needs: those to lock for it on one node, and those that it reaches in a cluster.
 
 use super::command::{Command, Databases, Spread, flag};
 use super::facts::Fact;

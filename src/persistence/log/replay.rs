@@ -151,7 +151,12 @@ impl<'s> Replay<'s> {
             if source.is_none() {
                 *own = Replication::alone();
                 // Only the cluster knew the outcome of a transaction that is prepared.
-                partition.with_ledger(std::mem::take);
+                if let count @ 1.. = partition.claims().len() {
+                    tracing::warn!(
+                        "{count} unfinished transactions are left out of partition {number}: only its cluster could end them"
+                    );
+                }
+                partition.drop_ledger();
                 had_regions |= std::mem::take(&mut partition.filing.has) != 0;
             }
         }

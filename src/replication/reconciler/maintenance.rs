@@ -236,7 +236,6 @@ impl Reconciler {
             if self.is_short(&mut partition, number, *node, is_last) {
                 continue;
             }
-            let must_wait = partition.is_dirty();
             let Some(own) = &mut partition.replication else { continue };
             if own.role != Role::Primary || own.epoch != assignment.epoch {
                 continue;
@@ -257,8 +256,14 @@ impl Reconciler {
                     partition.full_sync(number, stream, assignment.given_up, version, self.pace.part());
                     continue;
                 }
-                None if self.syncing.contains_key(node) || must_wait => continue,
+                None if self.syncing.contains_key(node) => continue,
                 None => {
+                    // No further votes are cast once such a node is known.
+                    let is_too_old = state.cluster.peers.is_old(*node)
+                        && partition.ledger().is_some_and(|ledger| ledger.has_votes());
+                    if is_too_old || !partition.ask_for_rest(state.cluster.now_ns()) {
+                        continue;
+                    }
                     partition.begin_full_sync(number, stream, assignment.given_up, version);
                     self.syncing.insert(*node, number);
                 }
@@ -273,9 +278,12 @@ impl Reconciler {
         let Some(progress) = self.streams.get_mut(&node) else { return };
         loop {
             let entered = state.keyspace.enter_unless_scripted(number);
-            let Some(mut partition) = entered.filter(|partition| !partition.is_dirty()) else { return };
+            let Some(mut partition) = entered else { return };
             let Some(pace) = progress.pace_of(&partition) else { return };
             if !pace.has_room(now_ns) || partition.lacks_room(node, is_last).is_some() {
+                return;
+            }
+            if !partition.ask_for_rest(state.cluster.now_ns()) {
                 return;
             }
             let Some((end, bytes)) = partition.continue_full_sync(number, node, pace.part()) else {
@@ -313,7 +321,7 @@ impl Reconciler {
                 return Some(());
             }
             let pace = self.streams.get_mut(&to)?.pace_of(&partition)?;
-            if partition.is_dirty() || !pace.has_room(now_ns) {
+            if !pace.has_room(now_ns) || !partition.ask_for_rest(state.cluster.now_ns()) {
                 return None;
             }
             let (end, bytes) = partition.continue_move(number, to, pace.part())?;

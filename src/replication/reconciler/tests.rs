@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::ordered::VecSet;
 use crate::state::acl::catalogue::Catalogue;
 use crate::state::replication::{Acknowledgement, Refused, Role, Waits};
-use crate::state::transaction::TransactionId;
+use crate::state::transaction::{KeyLocks, Mode, TransactionId};
 use crate::store::entry::{Entry, Extras, Payload};
 
 const MS: u64 = 1_000_000;
@@ -395,13 +395,13 @@ fn a_partition_is_handed_over_between_transactions() {
     let epoch = one.copy_first(3);
     let period = one.map.partitions[3].period();
     let id = TransactionId { node: 2, number: 7 };
-    one.state.keyspace.enter(3).with_ledger(|ledger| ledger.reserve(id, epoch, one.now_ns, u64::MAX));
+    one.state.keyspace.enter(3).ledger_mut().lock(id, 1, KeyLocks::on(b"k", Mode::Write), one.now_ns);
     one.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
     assert!(one.look().1.is_empty());
     let is_closing =
         |one: &Fixture| one.state.keyspace.enter(3).replication.as_ref().is_some_and(|own| own.is_closing);
     assert_eq!((one.role(3), is_closing(&one)), (Some(Role::Primary), true));
-    one.state.keyspace.enter(3).with_ledger(|ledger| ledger.release(id));
+    assert!(one.state.keyspace.enter(3).release(id));
     assert_eq!(one.look().1, [Change::Several(vec![Change::HandedOver { partition: 3, period, to: 2 }])]);
     assert_eq!(one.role(3), Some(Role::Demoting));
     one.apply(Change::HandOver { partition: 3, epoch, to: None });

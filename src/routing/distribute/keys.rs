@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 /// How long a blocked request waits before it checks its keys again, even without a notification.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request that has found nothing, and still holds the partitions of its keys.
+/// A request that has found nothing, and still holds its keys.
 pub(super) struct Wait {
     pub id: TransactionId,
     /// The partitions, by node.
@@ -62,7 +62,7 @@ impl Wait {
             let (net, changed) = (Rc::clone(net), Rc::clone(&changed));
             spawn_local(async move {
                 if node == id.node {
-                    wait_here(net.worker(), ask).await
+                    wait_here(&net, ask).await
                 } else {
                     net.send(node, ask).await
                 };
@@ -78,15 +78,12 @@ impl Wait {
 }
 
 /// Answers an [`Ask::Await`].
-pub(crate) async fn wait_here(worker: &Worker, ask: Ask) -> Answer {
+pub(crate) async fn wait_here(net: &Net, ask: Ask) -> Answer {
     let Ask::Await { id, partitions, db, keys, token } = ask else { return Answer::Refused };
-    let mut proxy = loop {
-        match participant::begin_waiting(worker, id, &partitions, db, &keys) {
-            Some(Some(proxy)) => break proxy,
-            Some(None) => return Answer::Done,
-            None => worker.give_way().await,
-        }
+    let Some(mut proxy) = participant::begin_waiting(net, id, &partitions, db, &keys).await else {
+        return Answer::Done;
     };
+    let worker = net.worker();
     worker.proxies.borrow_mut().insert(token, Arc::clone(&proxy.shared));
     let _ = wait(worker, &mut proxy, &mut Output::default()).await;
     worker.proxies.borrow_mut().remove(&token);

@@ -118,7 +118,7 @@ struct Redefining<'a> {
     turn: Option<Turn>,
 }
 
-/// All partitions, reserved at a moment at which the change moves no key.
+/// All partitions, locked at a moment at which the change moves no key.
 struct Frozen {
     /// `None` if the request changes nothing.
     _reservation: Option<Box<dyn Any>>,
@@ -194,7 +194,7 @@ impl Redefining<'_> {
         Coordinator::new(self.net, self.client, self.proto, None).run(&request, false).await
     }
 
-    /// Gathers the keys that would move, and reserves all partitions. `None` if that needs the turn after all.
+    /// Gathers the keys that would move, and locks all partitions. `None` if that needs the turn after all.
     async fn freeze(&mut self) -> Result<Option<Frozen>, Halt> {
         let (net, state) = (self.net, &*self.net.worker().state);
         let (mut gathered, mut is_saved) = (Vec::new(), false);

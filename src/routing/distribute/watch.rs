@@ -6,7 +6,7 @@ use crate::memory::{self, Grant};
 use crate::routing::network;
 use crate::routing::{PendingRequest, is_overdue};
 use crate::state::transaction::{Answer, Ask, WatchedKey};
-use crate::transaction::ask_primary;
+use crate::transaction::{Net, ask_primary, join_all};
 use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
@@ -37,28 +37,39 @@ impl PendingRequest<'_> {
                 wanted.entry(worker.state.keyspace.partition_of(db, &watched.key)).or_default().push(watched);
             }
         }
-        for (partition, mut wanted) in wanted {
-            for some in wanted.chunks_mut(LOOKED_AT) {
-                let keys: Vec<Vec<u8>> = some.iter().map(|watched| watched.key.clone()).collect();
-                let seen = loop {
-                    let asked = Instant::now();
-                    match ask_primary(&net, partition, Ask::Look { partition, db, keys: keys.clone() }).await
-                    {
-                        Answer::Seen(seen) if seen.len() == keys.len() => break seen,
-                        // A transaction holds the partition, for as long as it needs.
-                        Answer::Busy => self.until += asked.elapsed(),
-                        _ if is_overdue(worker, self.until) => {
-                            return self.counted_unserved(&[partition]);
-                        }
-                        _ => tokio::time::sleep(RETRY_DELAY).await,
-                    }
-                };
-                for (watched, seen) in some.iter_mut().zip(seen) {
-                    (watched.db, watched.seen) = (db, seen);
-                }
-            }
-            self.client.watching.elsewhere.extend(wanted);
+        let until = self.until;
+        let looks = wanted.iter_mut().map(|(partition, keys)| look(&net, *partition, db, keys, until));
+        if let Some(partition) = join_all(looks).await.into_iter().find_map(Result::err) {
+            return self.counted_unserved(&[partition]);
         }
+        self.client.watching.elsewhere.extend(wanted.into_values().flatten());
         b"+OK\r\n".to_vec()
     }
+}
+
+/// Finds out the state of the `wanted` keys of database `db`. The error is their `partition`, if no node has served it `until` then.
+async fn look(
+    net: &Net,
+    partition: u8,
+    db: usize,
+    wanted: &mut [WatchedKey],
+    mut until: Instant,
+) -> Result<(), u8> {
+    for some in wanted.chunks_mut(LOOKED_AT) {
+        let seen = loop {
+            let (keys, asked) = (some.iter().map(|watched| watched.key.clone()).collect(), Instant::now());
+            match ask_primary(net, partition, Ask::Look { partition, db, keys }).await {
+                Answer::Seen(seen) if seen.len() == some.len() => break seen,
+                // A transaction holds a key, for as long as it needs.
+                Answer::Busy => until += asked.elapsed(),
+                _ if is_overdue(net.worker(), until) => return Err(partition),
+                _ => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        };
+        for (watched, seen) in some.iter_mut().zip(seen) {
+            watched.db = db;
+            watched.seen = seen;
+        }
+    }
+    Ok(())
 }

@@ -49,6 +49,9 @@ impl Peer {
             sender.refuse(frame.id, NOT_BEFORE);
             return true;
         }
+        if self.worker.puts_off(bytes) {
+            return false;
+        }
         let mut client = Client::for_peer(&self.worker.state);
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut client, &header) {
             refused.answer(sender, frame.id, &[routing::ANSWERED], &client.report);
@@ -56,6 +59,7 @@ impl Peer {
         }
         client.shared.set_flag(client_flag::REPORTS, client.report.is_on());
         client.request.fetches = std::mem::take(&mut self.client.request.fetches);
+        client.request.horizon = self.client.request.horizon;
         let mut out = Output::new(header.proto);
         let parser = &self.parser;
         let again = header.again;

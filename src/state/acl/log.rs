@@ -1,7 +1,9 @@
 //! ACL LOG: the latest denials, with repeated ones grouped.
 
+use crate::memory;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Denials within this many ms of each other are grouped.
@@ -10,6 +12,8 @@ const TOGETHER_MS: i64 = 60_000;
 const LOOKED_AT: usize = 10;
 /// Longer texts are cut off, or a user without any rights could fill the memory.
 const MAX_TEXT_BYTES: usize = 16 << 10;
+/// So many entries stay even if memory is short.
+const ALWAYS_KEPT: usize = 10;
 
 /// The permission that was missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,10 +71,17 @@ pub struct Entry {
     pub client: String,
 }
 
+impl Entry {
+    fn bytes(&self) -> usize {
+        size_of::<Entry>() + self.refusal.object.len() + self.refusal.user.len() + self.client.len()
+    }
+}
+
 /// The latest denials, and counts of all of them.
 #[derive(Default)]
 pub struct Log {
-    entries: Mutex<(u64, VecDeque<Entry>)>,
+    /// A reply shares the entries, as there may be no room for a copy.
+    entries: Mutex<(u64, VecDeque<Arc<Entry>>)>,
     counts: [AtomicU64; 6],
 }
 
@@ -85,34 +96,46 @@ impl Log {
         client.shrink_to_fit();
         self.counts[refusal.reason as usize].fetch_add(1, Ordering::Relaxed);
         let (next_id, entries) = &mut *self.entries.lock();
-        let belongs = |entry: &Entry| entry.refusal == refusal && now_ms - entry.updated_ms <= TOGETHER_MS;
+        let belongs =
+            |entry: &Arc<Entry>| entry.refusal == refusal && now_ms - entry.updated_ms <= TOGETHER_MS;
         match entries.iter().take(LOOKED_AT).position(belongs) {
             Some(at) => {
-                if let Some(mut entry) = entries.remove(at) {
+                if let Some(mut shared) = entries.remove(at) {
+                    let entry = Arc::make_mut(&mut shared);
                     entry.count += 1;
                     entry.updated_ms = now_ms;
                     entry.client = client;
-                    entries.push_front(entry);
+                    entries.push_front(shared);
                 }
             }
             None => {
                 let (id, count) = (*next_id, 1);
                 *next_id += 1;
-                entries.push_front(Entry {
+                entries.push_front(Arc::new(Entry {
                     refusal,
                     count,
                     id,
                     created_ms: now_ms,
                     updated_ms: now_ms,
                     client,
-                });
+                }));
                 entries.truncate(most);
             }
+        }
+        // A log that may be very long must not take the reserve, so older entries pay for the latest.
+        let mut freed = 0;
+        while memory::is_short() && entries.len() > ALWAYS_KEPT && freed < entries[0].bytes() {
+            freed += entries.pop_back().map_or(0, |oldest| oldest.bytes());
         }
     }
 
     /// At most `most` entries, latest first.
     pub fn latest(&self, most: usize) -> Vec<Entry> {
+        self.latest_shared(most).into_iter().map(Arc::unwrap_or_clone).collect()
+    }
+
+    /// [`Log::latest`] without a copy of each entry.
+    pub(crate) fn latest_shared(&self, most: usize) -> Vec<Arc<Entry>> {
         self.entries.lock().1.iter().take(most).cloned().collect()
     }
 

@@ -7,12 +7,12 @@
 use super::Terms;
 use super::catalogue::Catalogue;
 use super::rules::RuleError;
-use crate::text::glob::glob_match;
+use crate::text::glob::Glob;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// What a rule takes beyond its text, in bytes.
-pub(super) const RULE_BYTES: usize = 64;
+pub(super) const RULE_BYTES: usize = 88;
 
 /// How a request uses a key, or how keys that match a pattern may be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -65,7 +65,7 @@ pub enum Denied {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct KeyPattern {
     access: Access,
-    pattern: Arc<[u8]>,
+    glob: Glob<Arc<[u8]>>,
 }
 
 /// A set of commands, keys and channels.
@@ -87,7 +87,7 @@ pub struct Selector {
     /// The position of each pattern in `keys`.
     key_positions: BTreeMap<Arc<[u8]>, usize>,
     all_channels: bool,
-    channels: Vec<Arc<[u8]>>,
+    channels: Vec<Glob<Arc<[u8]>>>,
     /// The same patterns, to look them up.
     known_channels: BTreeSet<Arc<[u8]>>,
     all_databases: bool,
@@ -131,8 +131,8 @@ impl Selector {
 
     /// About how many bytes it takes.
     pub(super) fn weight(&self) -> usize {
-        let keys = self.keys.iter().map(|known| known.pattern.len());
-        let channels = self.channels.iter().map(|known| known.len());
+        let keys = self.keys.iter().map(|known| known.glob.pattern().len());
+        let channels = self.channels.iter().map(|known| known.pattern().len());
         let lens = keys.chain(channels).chain(self.ruled.iter().map(String::len));
         size_of::<Selector>() + lens.map(|len| len + RULE_BYTES).sum::<usize>()
     }
@@ -218,7 +218,7 @@ impl Selector {
                 known.access.read |= access.read;
                 known.access.write |= access.write;
             }
-            None => self.keys.push(KeyPattern { access, pattern }),
+            None => self.keys.push(KeyPattern { access, glob: Glob::new(pattern, false) }),
         }
         Ok(())
     }
@@ -230,7 +230,7 @@ impl Selector {
         check_name(pattern)?;
         let pattern: Arc<[u8]> = pattern.into();
         if self.known_channels.insert(Arc::clone(&pattern)) {
-            self.channels.push(pattern);
+            self.channels.push(Glob::new(pattern, false));
         }
         Ok(())
     }
@@ -339,22 +339,22 @@ impl Selector {
     }
 
     fn may_touch(&self, key: &[u8], access: Access) -> bool {
-        let allows =
-            |known: &KeyPattern| known.access.covers(access) && glob_match(&known.pattern, key, false);
+        let allows = |known: &KeyPattern| known.access.covers(access) && known.glob.matches(key);
         self.keys.iter().any(allows)
     }
 
     /// Whether the selector allows a channel. A pattern of channels must be literally one of the selector's
     /// own patterns.
     pub fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        let allows =
-            |known: &[u8]| if is_pattern { known == channel } else { glob_match(known, channel, false) };
-        self.all_channels || self.channels.iter().any(|known| allows(known))
+        let allows = |known: &Glob<Arc<[u8]>>| {
+            if is_pattern { **known.pattern() == *channel } else { known.matches(channel) }
+        };
+        self.all_channels || self.channels.iter().any(allows)
     }
 
     /// Whether any key may be read.
     pub(super) fn may_read_all(&self) -> bool {
-        self.all_keys || self.keys.iter().any(|known| *known.pattern == *b"*" && known.access.read)
+        self.all_keys || self.keys.iter().any(|known| **known.glob.pattern() == *b"*" && known.access.read)
     }
 
     /// The rules for keys, separated by spaces.
@@ -368,7 +368,7 @@ impl Selector {
                 Access { read: true, write: false } => b"%R~",
                 _ => b"%W~",
             };
-            [prefix, &known.pattern].concat()
+            [prefix, &known.glob.pattern()[..]].concat()
         });
         rules.collect::<Vec<_>>().join(&b' ')
     }
@@ -378,7 +378,7 @@ impl Selector {
         if self.all_channels {
             return b"&*".to_vec();
         }
-        self.channels.iter().map(|known| [b"&", &**known].concat()).collect::<Vec<_>>().join(&b' ')
+        self.channels.iter().map(|known| [b"&", &**known.pattern()].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
     /// The rule for databases; `None` if all are allowed, empty if none are.

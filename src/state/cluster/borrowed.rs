@@ -10,7 +10,7 @@ use super::Cluster;
 use crate::cluster::metadata::{Metadata, NodeId, Standing};
 use crate::ordered::VecMap;
 use crate::state::keyspace::partition::{PartitionSet, Unsharded};
-use crate::state::transaction::Holder;
+use crate::state::transaction::Claim;
 use parking_lot::{Mutex, RwLock};
 
 /// How long clients wait for the first word of another member, in ns. One that is loading, too, does not answer.
@@ -101,8 +101,8 @@ impl Borrowed {
         self.borrowers.lock().insert(node, (now_ns, running));
     }
 
-    /// Whether a borrower needs this reservation. It is down, so it cannot be asked, and its reservations would end at once.
-    pub(crate) fn is_needed(&self, holder: &Holder, now_ns: u64) -> bool {
+    /// Whether a borrower needs this claim. It is down, so it cannot be asked, and its claims would end at once.
+    pub(crate) fn is_needed(&self, holder: &Claim, now_ns: u64) -> bool {
         self.borrowers.lock().get(&holder.id.node).is_some_and(|(asked_ns, running)| {
             let may_run = running.contains(&holder.id.number) || *asked_ns < holder.since_ns + RUNNING_NS;
             may_run && now_ns < asked_ns + RUNNING_NS
@@ -210,11 +210,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_ends_with_its_borrower_or_its_transaction() {
-        let (borrowed, id) =
-            (Borrowed::default(), crate::state::transaction::TransactionId { node: 2, number: 7 });
-        let is_needed =
-            |now_s| borrowed.is_needed(&Holder { id, age: 1, since_ns: 0, is_slow: false }, now_s * SECOND);
+    fn a_claim_ends_with_its_borrower_or_its_transaction() {
+        use crate::state::transaction::{KeyLocks, Ledger, TransactionId};
+        let borrowed = Borrowed::default();
+        let mut ledger = Ledger::default();
+        ledger.lock(TransactionId { node: 2, number: 7 }, 1, KeyLocks::WHOLE, 0);
+        let is_needed = |now_s| borrowed.is_needed(&ledger.claims[0], now_s * SECOND);
         assert!(!is_needed(0));
         borrowed.note_borrower(2, vec![], 0);
         assert!(is_needed(0));

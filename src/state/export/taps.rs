@@ -117,7 +117,7 @@ fn each_tail(
     mut visit: impl FnMut(usize, &mut Option<Box<crate::state::replication::tail::Tail>>),
 ) {
     for number in 0..=u8::MAX {
-        match state.keyspace.try_enter(number).filter(|partition| partition.is_at_rest()) {
+        match state.keyspace.try_enter(number).filter(|partition| !partition.is_paused) {
             Some(mut partition) => {
                 partition.replication.iter_mut().for_each(|own| visit(number.into(), &mut own.tail))
             }

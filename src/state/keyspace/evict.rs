@@ -361,7 +361,7 @@ fn evict(
 fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best: &Candidate) -> i64 {
     let Some(mut partition) = state.keyspace.try_enter(best.partition) else { return 0 };
     // The partition may have been handed over since: only its primary evicts.
-    if partition.is_reserved() || !partition.is_led() || scope.policy(state, best.db) != Some(best.policy) {
+    if partition.is_misfiled() || !partition.is_led() || scope.policy(state, best.db) != Some(best.policy) {
         return 0;
     }
     let (before, clock) = (crate::memory::of_thread(), AccessClock::of_db(state, best.db));
@@ -373,9 +373,12 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
             && score(entry, order, clock, now_ms)
                 .map_or(entry.clock() == best.bits, |score| score >= best.score)
     };
-    let (db, is_owed) = partition.evictable(best.db);
+    let (db, is_pinned) = partition.evictable(best.db);
     if best.is_remains {
-        let Some(gone) = db.remains_mut().and_then(|all| all.remove_if(best.hash, still_fits)) else {
+        let Some(gone) = db
+            .remains_mut()
+            .and_then(|all| all.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry)))
+        else {
             return 0;
         };
         if is_stale(&gone) && state.tracking.is_active() {
@@ -386,7 +389,9 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
         state.count_memory(&mut partition);
         return gone.weight() as i64;
     }
-    let Some(entry) = db.remove_if(best.hash, |entry| still_fits(entry) && !is_owed(entry)) else { return 0 };
+    let Some(entry) = db.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry)) else {
+        return 0;
+    };
     // If there is little memory for all partitions, the space their tables reserve for new entries may be
     // most of it.
     db.release_unused();
@@ -512,6 +517,7 @@ mod tests {
     use crate::config::Config;
     use crate::state::keyspace::partition::partition_of;
     use crate::state::replication::{Replication, Role};
+    use crate::state::transaction::{KeyLocks, Mode, TransactionId};
     use crate::store::entry::{Extras, Payload};
     use crate::store::hasher::hash;
 
@@ -538,5 +544,29 @@ mod tests {
         stats.evicted.reset();
         assert_eq!(evict(&mut pool).1, Room::None);
         assert_eq!(stats.evicted.get(), 0);
+    }
+
+    #[test]
+    fn a_locked_key_is_not_evicted_but_its_neighbour_is() {
+        let mut config = Config::default();
+        config.set("maxmemory-policy", "allkeys-lru").expect("correct");
+        let state = State::new(config, 1, Default::default());
+        let enter = || state.keyspace.enter(partition_of(b"{t}"));
+        let keys = [&b"{t}a"[..], b"{t}b"];
+        for key in keys {
+            enter().dbs[0].put(hash(key), key, Payload::text(b"value"), Extras::default(), |_| 0, 0);
+        }
+        let survivors = || {
+            // Samples are random, so one round may miss a key.
+            for _ in 0..100 {
+                evict(&state, state.stats.worker(0), 0, &mut Vec::new(), Scope::Shared, None, |_| false);
+            }
+            keys.map(|key| enter().dbs[0].find(hash(key), key).is_some())
+        };
+        let id = TransactionId { node: 1, number: 1 };
+        enter().ledger_mut().lock(id, 1, KeyLocks::on(keys[0], Mode::Read), 0);
+        assert_eq!(survivors(), [true, false]);
+        assert!(enter().release(id));
+        assert_eq!(survivors(), [false; 2]);
     }
 }

@@ -45,7 +45,7 @@ impl<'a> Expiry<'a> {
     }
 
     fn note_removed(&mut self, partition: &mut Partition, db: usize, entry: Entry) {
-        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, entry.key()));
+        partition.note_expired(db, entry.key());
         if partition.is_awaited(db, entry.key()) {
             self.ready.push((db, entry.key().into()));
         }
@@ -59,6 +59,8 @@ impl<'a> Expiry<'a> {
     /// Ends up to `limit` locks of database `db` that have run out; returns whether there may be more.
     fn end_locks(&mut self, partition: &mut Partition, db: usize, limit: usize) -> bool {
         let over = partition.dbs[db].locks().take_while(|(_, lock)| !lock.holds_at(self.now_ms));
+        let over =
+            over.filter(|(entry, _)| !partition.ledger().is_some_and(|ledger| ledger.pins(db, entry.key())));
         let keys: Vec<Box<[u8]>> = over.take(limit).map(|(entry, _)| entry.key().into()).collect();
         for key in &keys {
             partition.set_lock(db, key, None, self.now_ms);
@@ -89,7 +91,7 @@ impl<'a> Expiry<'a> {
                 partition.dbs[db].prune(self.now_ms) | self.remove_remains(partition, db, looks) | more
             });
         }
-        if partition.is_reserved() {
+        if partition.is_locked_whole() || partition.is_misfiled() {
             return false;
         }
         let mut more = false;
@@ -105,7 +107,7 @@ impl<'a> Expiry<'a> {
     /// Removes expired keys and fields of database `db`; returns whether there is more to do.
     fn remove_due_in(&mut self, partition: &mut Partition, db: usize, looks: usize) -> bool {
         let mut all = Vec::new();
-        let more = partition.dbs[db].expire_due(self.now_ms, looks, |gone| all.push(gone));
+        let more = partition.expire_due(db, self.now_ms, looks, |gone| all.push(gone));
         for gone in all {
             if matches!(&gone, Gone::Entry(entry) if !entry.is_placeholder()) {
                 self.stats.expired_unasked.add(1);
@@ -127,7 +129,7 @@ impl<'a> Expiry<'a> {
                     db,
                     [name, &key].into_iter().chain(names.iter().map(|name| &**name)),
                 );
-                partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, &key));
+                partition.note_expired(db, &key);
                 // Otherwise the whole hash, however large, would be sent to replicas because of one field.
                 partition.note_expired_fields(db, &key, self.now_ms, count, |partition| {
                     state.key_changed(partition, db, &key, NOBODY);
@@ -186,6 +188,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::state::replication::{Replication, Role};
+    use crate::state::transaction::{KeyLocks, Mode, TransactionId};
     use crate::store::entry::{Extras, Payload};
     use crate::store::hasher::hash;
 
@@ -211,5 +214,44 @@ mod tests {
         assert_eq!(remove_due(&mut partition, 5000), (10, 10));
         partition.replication = None;
         assert_eq!(remove_due(&mut partition, 6000), (0, 0));
+    }
+
+    const ID: TransactionId = TransactionId { node: 1, number: 1 };
+
+    /// A partition whose keys `a` and `b` expire at 1000, and in which a transaction holds `a` in this `mode`.
+    fn locked(mode: Mode) -> Partition {
+        let mut partition = Partition::new(1);
+        for key in [&b"a"[..], b"b"] {
+            let extras = Extras { expires_at: Some(1000), ..Extras::default() };
+            partition.dbs[0].put(hash(key), key, Payload::text(b"value"), extras, |_| 0, 0);
+        }
+        partition.ledger_mut().lock(ID, 1, KeyLocks::on(b"a", mode), 0);
+        partition
+    }
+
+    #[test]
+    fn a_locked_key_expires_once_it_is_released() {
+        let state = State::new(Config::default(), 1, Default::default());
+        let left_at = |partition: &mut Partition, now_ms| {
+            assert!(!Expiry::new(&state, state.stats.worker(0), now_ms).remove_due(0, partition, 256));
+            [&b"a"[..], b"b"].map(|key| partition.dbs[0].find(hash(key), key).is_some())
+        };
+        // A hot key always has ordered transactions, and must still expire.
+        for (mode, stays) in [(Mode::Read, true), (Mode::Write, true), (Mode::Ordered, false)] {
+            let mut partition = locked(mode);
+            assert_eq!(left_at(&mut partition, 5000), [stays, false], "{mode:?}");
+            assert!(partition.is_open_to(ID) && partition.release(ID));
+            assert_eq!(left_at(&mut partition, 6000), [false; 2], "{mode:?}");
+        }
+    }
+
+    #[test]
+    fn a_transaction_starts_again_if_another_reader_finds_its_key_expired() {
+        let state = State::new(Config::default(), 1, Default::default());
+        let mut partition = locked(Mode::Read);
+        for (key, goes_on) in [(&b"b"[..], true), (&b"a"[..], false)] {
+            Expiry::new(&state, state.stats.worker(0), 5000).remove_key(&mut partition, 0, hash(key), key);
+            assert_eq!(partition.is_open_to(ID), goes_on);
+        }
     }
 }

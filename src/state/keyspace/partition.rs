@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 mod cached;
+mod claims;
 mod dbs;
 mod fallback;
 mod filing;
@@ -56,7 +57,7 @@ pub struct Partition {
     pub replication: Option<Box<Replication>>,
     /// Its part in distributed transactions, if any.
     ledger: Option<Box<Ledger>>,
-    /// The changes that a transaction or script may yet undo, while one runs.
+    /// The changes that a transaction or script may yet undo, while it runs a command. In between, a transaction's claim has them.
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
     /// The copy that was here before the one that is being received.
     fallback: Option<Box<fallback::Fallback>>,
@@ -86,38 +87,6 @@ impl Partition {
             is_paused: false,
             added: None,
         }
-    }
-
-    /// Whether a distributed transaction has reserved it, or has yet to refile it, so that all other requests wait.
-    #[inline]
-    pub fn is_reserved(&self) -> bool {
-        self.ledger.as_ref().is_some_and(|ledger| ledger.is_reserved()) || self.is_misfiled()
-    }
-
-    /// Whether a distributed transaction is changing its keys. A prepared change that this node has taken over is not in
-    /// them yet, though its client may have its reply.
-    pub(crate) fn is_changing(&self) -> bool {
-        let is_prepared = || self.ledger().is_some_and(|ledger| ledger.prepared().is_some());
-        self.is_dirty() || self.is_led() && (is_prepared() || self.is_misfiled())
-    }
-
-    /// Its part in distributed transactions, if any.
-    pub fn ledger(&self) -> Option<&Ledger> {
-        self.ledger.as_deref()
-    }
-
-    /// Runs `work` on its part in distributed transactions. If that ends a transaction whose changes were not kept
-    /// before, they are undone.
-    pub fn with_ledger<R>(&mut self, work: impl FnOnce(&mut Ledger) -> R) -> R {
-        let mut ledger = self.ledger.take().unwrap_or_default();
-        let result = work(&mut ledger);
-        let owner = self.uncommitted.as_ref().and_then(|uncommitted| uncommitted.owner);
-        let is_over = owner.is_some() && owner != ledger.holder().map(|holder| holder.id);
-        self.ledger = Some(ledger).filter(|ledger| !ledger.is_empty());
-        if is_over {
-            self.roll_back();
-        }
-        result
     }
 
     /// Raises `flag` when `key` changes, until [`Partition::unwatch`].
@@ -236,6 +205,11 @@ impl Partition {
         self.replication.as_ref().is_some_and(|own| own.is_syncing())
     }
 
+    /// Whether a replica may lack keys: during its full sync, or while those of caches without replicas are handed over.
+    pub(crate) fn may_replicas_lack_keys(&self) -> bool {
+        self.replication.as_ref().is_some_and(|own| own.is_syncing() || own.moving.is_some())
+    }
+
     /// Sends replicas the changes that no client waits for, such as expiry. `number` is the partition's own.
     pub fn tell_copies(&mut self, number: u8) {
         if self.replication.as_ref().is_some_and(|replication| replication.has_changed()) {
@@ -308,19 +282,12 @@ impl Partition {
         }
     }
 
-    /// The effects that give another copy this one's prepared change and decisions, its stamp, and its debts to upstream.
+    /// The effects that give another copy this one's prepared changes and decisions, its stamp, and its debts to upstream.
     pub(crate) fn ledger_effects(&self) -> Vec<u8> {
         let mut effects = Vec::new();
         if let Some(ledger) = &self.ledger {
-            if let Some(prepared) = ledger.prepared() {
-                effect::write_prepare(&mut effects, prepared.id, prepared.decider, &prepared.change);
-            }
-            if !ledger.partners().is_empty() {
-                effect::write_partners(&mut effects, ledger.partners());
-            }
-            for (id, decision) in ledger.decisions() {
-                effect::write_decide(&mut effects, id, &decision.prepared);
-            }
+            ledger.claims.iter().for_each(|claim| claim.write(&mut effects));
+            ledger.decisions.iter().for_each(|(id, decision)| decision.write(&mut effects, *id));
         }
         self.write_filing(&mut effects);
         self.write_debts(&mut effects);
@@ -379,7 +346,7 @@ impl Partition {
 
     /// Takes all entries out of `db`, and notifies their watchers.
     pub fn clear(&mut self, db: usize) -> Db {
-        self.break_reservation();
+        self.break_claims();
         self.effect(|out| effect::write_clear(out, db));
         self.touch_all(db, None);
         self.dbs.take(db)
@@ -387,7 +354,7 @@ impl Partition {
 
     /// Swaps two databases, and notifies the watchers of all keys in either.
     pub fn swap(&mut self, a: usize, b: usize) {
-        self.break_reservation();
+        self.break_claims();
         if self.dbs[a].holds_nothing() && self.dbs[b].holds_nothing() {
             return;
         }
@@ -402,17 +369,6 @@ impl Partition {
         self.touch_all(a, Some(b));
         self.touch_all(b, Some(a));
         self.dbs.swap(a, b);
-    }
-
-    /// Makes a distributed transaction that read the old contents start over, unless it replaces them itself.
-    pub(crate) fn break_reservation(&mut self) {
-        if self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_running) {
-            return;
-        }
-        self.roll_back();
-        if self.ledger.is_some() {
-            self.with_ledger(Ledger::break_reservation);
-        }
     }
 
     /// Notifies the watchers of every key of `db` that exists there or, if given, in database `also`.

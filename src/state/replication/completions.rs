@@ -9,8 +9,8 @@
 //! until the client's node has said that it no longer waits (`state/cluster/awaited.rs`). So no clock decides whether a
 //! request may run.
 //!
-//! Nobody says that of *foreign* records: those of processes that have ended, and of distributed
-//! transactions. They are kept for some seconds, and their senders tell how old a request is.
+//! Nobody says that of *foreign* records: those of processes that have ended, and of transactions
+//! in link protocol 7. They are kept for some seconds, and their senders tell how old a request is.
 
 use super::effect::{self, first_completion};
 use crate::state::cluster::awaited::{Senders, Status};
@@ -206,11 +206,16 @@ impl Completions {
         }
     }
 
+    /// Makes the attempts before this one [late](Completions::is_late).
+    pub(crate) fn bar_earlier(&mut self, attempt: Attempt, now_ns: u64) {
+        let latest = self.repeated.entry(attempt.request).or_default();
+        *latest = (latest.0.max(attempt.before), now_ns);
+    }
+
     /// Looks for the record of a request that `began` earlier. From now on, its earlier attempts are
     /// [late](Completions::is_late).
     pub fn find(&mut self, attempt: Attempt, began: Began, now_ns: u64) -> Found {
-        let latest = self.repeated.entry(attempt.request).or_default();
-        *latest = (latest.0.max(attempt.before), now_ns);
+        self.bar_earlier(attempt, now_ns);
         let [older, newer] = &mut self.foreign;
         let found = [&mut self.records, newer, older].into_iter().find_map(|all| all.find(attempt.request));
         let is_complete = match began.version {

@@ -16,14 +16,16 @@ pub(crate) mod staged;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use decode::{Attach, Effect, Effects, Put, begins_with_step, first_completion};
+pub(crate) use decode::{Attach, Effect, Effects, Put, first_completion};
 pub use decode::{Reader, first_key};
 
-use crate::state::transaction::{PartitionChange, TransactionId};
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{PartitionChange, Record, TransactionId};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
 use crate::store::table::Keyed;
 use crate::store::value::Object;
+use serde::Serialize;
 
 /// The kinds of effects, stored in their first byte. Those from 32 on are in `staged.rs`.
 ///
@@ -58,6 +60,10 @@ pub mod kind {
     pub const COMPLETE: u8 = 12;
     /// Name the partitions that prepare the same transaction, which has no decision.
     pub(super) const PARTNERS: u8 = 14;
+    /// Give the change that has just been prepared its locks, and say what commits it.
+    pub(super) const VOTE: u8 = 17;
+    /// Record that the entry is the partition's part of a committed transaction.
+    pub(super) const COMMIT: u8 = 18;
     /// Record under which table of regions the keys are filed.
     pub(super) const FILED: u8 = 15;
     /// Set the expiry of a key and nothing else.
@@ -244,18 +250,37 @@ pub fn write_swap(out: &mut Vec<u8>, a: usize, b: usize) {
     number(out, b as u64);
 }
 
-/// Writes the effect that stores the prepared `change` of a transaction until the partition `decider` knows
-/// the outcome.
+/// Writes the effect that stores the prepared `change` of a transaction until its outcome is known. Only a
+/// transaction of protocol 7 has a `decider` here.
 pub fn write_prepare(out: &mut Vec<u8>, id: TransactionId, decider: u8, change: &PartitionChange) {
     out.push(PREPARE);
     transaction(out, id);
     out.push(decider);
-    // The change may hold a large value, so it is measured first and then copied only once.
-    let len = postcard::serialize_with_flavor(change, postcard::ser_flavors::Size::default())
+    encoded(out, change);
+}
+
+/// Writes the effect that gives the change which `id` has just prepared the `terms` of a vote.
+pub(crate) fn write_vote(out: &mut Vec<u8>, id: TransactionId, terms: &impl Serialize) {
+    out.push(kind::VOTE);
+    transaction(out, id);
+    encoded(out, terms);
+}
+
+/// Writes the effect that keeps the `record` of a committed transaction on these `partitions`.
+pub(crate) fn write_commit(out: &mut Vec<u8>, id: TransactionId, partitions: PartitionSet, record: &Record) {
+    out.push(kind::COMMIT);
+    transaction(out, id);
+    bytes(out, &partitions.to_bytes());
+    encoded(out, record);
+}
+
+/// Writes the length and the encoding of `value`. It may be large, so it is measured first and then copied only once.
+fn encoded(out: &mut Vec<u8>, value: &impl Serialize) {
+    let len = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
         .expect("it only counts");
     number(out, len as u64);
     out.reserve(len + LATER_EFFECTS_BYTES);
-    postcard::to_io(change, out).expect("memory takes all bytes");
+    postcard::to_io(value, out).expect("memory takes all bytes");
 }
 
 /// Writes the effect that names the `partners` of the change that has just been prepared.

@@ -126,7 +126,7 @@ impl Partition {
     /// Tells followers of a `change` that is about to be made, if this partition's `number` is `among` those concerned.
     pub(crate) fn export_whole(&mut self, number: u8, change: Whole, among: PartitionSet) {
         if self.is_followed() && among.contains(number) {
-            self.break_reservation();
+            self.break_claims();
             self.effect(|out| Exported::Whole(change, among).write(out));
         }
     }

@@ -19,6 +19,8 @@ use std::task::{Context, Poll, Waker};
 pub(crate) enum Haste {
     /// At the end of the worker's turn.
     Now,
+    /// At the end of the turn, too, but only replies about the keys of its transaction wait for it.
+    Beside,
     /// With the next record of its lane, or once somebody waits for it. No reply does.
     Along,
 }
@@ -275,7 +277,7 @@ impl ReplicationStream {
         if effects.len() > LARGE_RECORD_BYTES {
             queue.large.push_back((position, effects.len()));
         }
-        let wakes = haste == Haste::Now && self.due.swap(position, Ordering::AcqRel) <= queue.framed;
+        let wakes = haste != Haste::Along && self.due.swap(position, Ordering::AcqRel) <= queue.framed;
         drop(queue);
         if wakes {
             self.sender.wake();

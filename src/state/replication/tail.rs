@@ -123,7 +123,7 @@ impl Partition {
         self.replication.as_ref().is_some_and(|own| own.is_followed())
     }
 
-    /// Whether no script or transaction has made changes that are not yet an entry. Only then may a tail begin or end.
+    /// Whether no script or transaction has made changes that are not yet an entry. Only then may a tail begin.
     pub(crate) fn is_at_rest(&self) -> bool {
         !self.is_paused && !self.is_dirty()
     }

@@ -4,26 +4,32 @@ use std::task::Poll;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+/// Any number of clients may have work. With a thread each, it would take all cores and all memory. Replication needs a thread
+/// per link at most, and takes no turn.
+static TURN: Semaphore = Semaphore::const_new(1);
+
+/// The right to have a thread work for a client. That thread must own it, as it goes on when the client is gone.
+pub(crate) type Turn = SemaphorePermit<'static>;
+
 /// The result of `work`, which runs on a new thread of this `name`; `None` if that cannot be started.
 pub(crate) async fn compute<R: Send + 'static>(
     name: &str,
+    turn: Option<Turn>,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Option<R> {
     let (sender, receiver) = oneshot::channel();
-    spawn(name, move || drop(sender.send(work())));
+    spawn(name, turn, move || drop(sender.send(work())));
     receiver.await.ok()
 }
 
-/// A turn to [`compute`] for a transaction, of which there may be any number. Replication needs a thread per link at most, and
-/// must not wait for them.
-pub(crate) async fn turn() -> SemaphorePermit<'static> {
-    static TURN: Semaphore = Semaphore::const_new(1);
+/// Waits for a transaction's turn. It comes before that of any [`Job`], as others wait for the transaction's keys.
+pub(crate) async fn turn() -> Turn {
     TURN.acquire().await.expect("it is never closed")
 }
 
 /// Drops something large, for a caller that cannot reach the lazy-free thread.
 pub(crate) fn free(garbage: impl Send + 'static) {
-    spawn("free", move || drop(garbage));
+    spawn("free", None, move || drop(garbage));
 }
 
 /// Work for a request, which asks for the result whenever it is called. It never begins if this is dropped before.
@@ -43,16 +49,11 @@ impl<R: Send + 'static> Job<R> {
     }
 
     fn try_to_begin(&mut self) {
-        /// Any number of clients may have jobs. With a thread each, these would take all cores and all memory.
-        static TURN: Semaphore = Semaphore::const_new(1);
         if self.work.is_some()
             && let Ok(turn) = TURN.try_acquire()
             && let Some(work) = self.work.take()
         {
-            spawn(self.name, move || {
-                work();
-                drop(turn);
-            });
+            spawn(self.name, Some(turn), work);
         }
     }
 
@@ -67,9 +68,10 @@ impl<R: Send + 'static> Job<R> {
 }
 
 /// Drops `work` if no thread can be started.
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
+fn spawn(name: &str, turn: Option<Turn>, work: impl FnOnce() + Send + 'static) {
     drop(std::thread::Builder::new().name(name.into()).spawn(move || {
         work();
         crate::memory::report();
+        drop(turn);
     }));
 }

@@ -6,9 +6,11 @@
 //! first, 18 cycles. A thread that waits here (housekeeping, the running script, ...) retries at growing
 //! intervals.
 //!
+//! A request that waits its turn (`queue.rs`) *closes* the lock to newcomers.
+//!
 //! Invariant: a thread that has a [`Guard`] has exclusive access.
 
-use super::platform::{AtomicBool, prefetch_to_write, sleep, spin_loop, yield_now};
+use super::platform::{AtomicU8, prefetch_to_write, sleep, spin_loop, yield_now};
 use std::cell::UnsafeCell;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
@@ -17,13 +19,25 @@ use std::time::Duration;
 /// The number of attempts before a waiting thread yields the processor between them.
 const SPINS: u32 = 100;
 /// The number of attempts before it sleeps between them.
-const YIELDS: u32 = 200;
+pub(crate) const YIELDS: u32 = 200;
 /// How long it sleeps.
 const SLEEP_INTERVAL: Duration = Duration::from_micros(50);
 
+const FREE: u8 = 0;
+const TAKEN: u8 = 1;
+/// Taken, by a holder that has outlasted a waiter.
+const SLOW: u8 = 2;
+/// A state that no lock ever has.
+const NEVER: u8 = 3;
+
 /// A value that one thread at a time may use.
 pub struct Lock<T> {
-    taken: AtomicBool,
+    state: AtomicU8,
+    /// The state in which a newcomer may take the lock. The exchange compares with this in place of a constant, so it
+    /// needs no further instruction to test for a closed lock.
+    ///
+    /// Invariant: [`FREE`] or [`NEVER`].
+    admits_at: AtomicU8,
     value: UnsafeCell<T>,
 }
 
@@ -42,45 +56,79 @@ unsafe impl<T: Sync> Sync for Guard<'_, T> {}
 impl<T> Lock<T> {
     /// A lock that is free.
     pub fn new(value: T) -> Lock<T> {
-        Lock { taken: AtomicBool::new(false), value: UnsafeCell::new(value) }
+        Lock { state: AtomicU8::new(FREE), admits_at: AtomicU8::new(FREE), value: UnsafeCell::new(value) }
     }
 
     /// Prefetches the lock. An exchange waits for all earlier ones, but several prefetches wait together.
     #[inline(always)]
     pub fn prefetch(&self) {
-        prefetch_to_write(std::ptr::from_ref(&self.taken).cast());
+        prefetch_to_write(std::ptr::from_ref(&self.state).cast());
     }
 
-    /// Takes the lock if it is free.
+    /// Takes the lock if it is free, and not closed.
     #[inline(always)]
     pub fn try_lock(&self) -> Option<Guard<'_, T>> {
-        let is_mine = self.taken.compare_exchange(false, true, Ordering::Acquire, Ordering::Relaxed).is_ok();
+        self.take_at(self.admits_at.load(Ordering::Relaxed))
+    }
+
+    /// Takes the lock if it is free, even if it is closed.
+    pub(crate) fn overtake(&self) -> Option<Guard<'_, T>> {
+        // A failed exchange would take the cache line away from the lock's holder.
+        if self.is_taken() { None } else { self.take_at(FREE) }
+    }
+
+    #[inline(always)]
+    fn take_at(&self, state: u8) -> Option<Guard<'_, T>> {
+        let is_mine = self.state.compare_exchange(state, TAKEN, Ordering::Acquire, Ordering::Relaxed).is_ok();
         is_mine.then(|| Guard { lock: self })
     }
 
-    /// Takes the lock, waiting until it is free.
+    /// Takes the lock, even if it is closed, waiting until it is free.
     #[inline]
     pub fn lock(&self) -> Guard<'_, T> {
-        self.try_lock().unwrap_or_else(|| self.wait())
+        self.take_at(FREE).unwrap_or_else(|| retry(|_| self.overtake()))
     }
 
-    #[cold]
-    fn wait(&self) -> Guard<'_, T> {
-        let mut attempts = 0;
-        loop {
-            // Check before the exchange: a failed exchange would take the cache line away from the lock's
-            // holder.
-            if !self.taken.load(Ordering::Relaxed)
-                && let Some(guard) = self.try_lock()
-            {
-                return guard;
-            }
-            attempts += 1;
-            match attempts {
-                ..SPINS => spin_loop(),
-                SPINS..YIELDS => yield_now(),
-                YIELDS.. => sleep(SLEEP_INTERVAL),
-            }
+    /// Makes [`Lock::try_lock`] fail until [`Lock::open`].
+    pub(super) fn close(&self) {
+        self.admits_at.store(NEVER, Ordering::Relaxed);
+    }
+
+    pub(super) fn open(&self) {
+        self.admits_at.store(FREE, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.admits_at.load(Ordering::Relaxed) == NEVER
+    }
+
+    pub(super) fn is_taken(&self) -> bool {
+        self.state.load(Ordering::Relaxed) != FREE
+    }
+
+    /// Marks the present holder, if there is one. The mark goes when it releases the lock.
+    pub(super) fn mark_slow(&self) {
+        _ = self.state.compare_exchange(TAKEN, SLOW, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.state.load(Ordering::Relaxed) == SLOW
+    }
+}
+
+/// Calls `attempt` at growing intervals until it returns something. It is told how often it has failed.
+#[cold]
+pub(crate) fn retry<R>(mut attempt: impl FnMut(u32) -> Option<R>) -> R {
+    let mut failures = 0;
+    loop {
+        if let Some(result) = attempt(failures) {
+            return result;
+        }
+        failures = failures.saturating_add(1);
+        match failures {
+            ..SPINS => spin_loop(),
+            SPINS..YIELDS => yield_now(),
+            YIELDS.. => sleep(SLEEP_INTERVAL),
         }
     }
 }
@@ -106,6 +154,6 @@ impl<T> DerefMut for Guard<'_, T> {
 impl<T> Drop for Guard<'_, T> {
     #[inline(always)]
     fn drop(&mut self) {
-        self.lock.taken.store(false, Ordering::Release);
+        self.lock.state.store(FREE, Ordering::Release);
     }
 }

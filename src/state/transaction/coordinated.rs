@@ -1,36 +1,35 @@
 //! The distributed transactions that this node coordinates.
 
 use super::TransactionId;
+use crate::state::keyspace::partition::PartitionSet;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// The transactions that this node coordinates.
 #[derive(Default)]
 pub(crate) struct Coordinated {
-    /// The numbers of those that run. Their reservations on other nodes must be released before this node exits.
-    running: Arc<Mutex<HashSet<u64>>>,
-    /// Those whose outcome all participants know, with their deciders, which may forget it.
-    known: Mutex<Vec<(TransactionId, u8)>>,
-}
-
-/// A transaction that runs, until this is dropped.
-pub(crate) struct Running {
-    all: Arc<Mutex<HashSet<u64>>>,
-    number: u64,
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.all.lock().remove(&self.number);
-    }
+    /// The numbers of those that run. Their locks on other nodes must be released before this node exits.
+    running: Mutex<HashSet<u64>>,
+    /// Those whose outcome all participants know, with the partitions that may forget it.
+    known: Mutex<Vec<(TransactionId, PartitionSet)>>,
+    /// How many were committed under locks.
+    pub(crate) locked: AtomicU64,
+    /// How many were put in order and committed.
+    pub(crate) ordered: AtomicU64,
+    /// How many attempts were given up for another request.
+    pub(crate) conflicts: AtomicU64,
 }
 
 impl Coordinated {
     /// Begins the transaction with this number.
-    pub(crate) fn begin(&self, number: u64) -> Running {
+    pub(crate) fn begin(&self, number: u64) {
         self.running.lock().insert(number);
-        Running { all: Arc::clone(&self.running), number }
+    }
+
+    /// Notes that this node will send nothing more for the transaction with this number.
+    pub(crate) fn end(&self, number: u64) {
+        self.running.lock().remove(&number);
     }
 
     /// Whether the transaction with this number runs.
@@ -49,12 +48,12 @@ impl Coordinated {
     }
 
     /// Records that all participants know the outcome of `id`.
-    pub(crate) fn note_known(&self, id: TransactionId, decider: u8) {
-        self.known.lock().push((id, decider));
+    pub(crate) fn note_known(&self, id: TransactionId, partitions: PartitionSet) {
+        self.known.lock().push((id, partitions));
     }
 
     /// Takes what [`Coordinated::note_known`] has recorded.
-    pub(crate) fn take_known(&self) -> Vec<(TransactionId, u8)> {
+    pub(crate) fn take_known(&self) -> Vec<(TransactionId, PartitionSet)> {
         std::mem::take(&mut self.known.lock())
     }
 }

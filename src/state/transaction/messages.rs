@@ -3,7 +3,8 @@
 //! Variants and fields keep their places, by which a link and the log tell them apart. So some are there that no
 //! node uses.
 
-use super::{Step, Stepped, TransactionId, wire};
+use super::{Delegation, Place, Status, Step, Stepped, TransactionId, protocol7, wire};
+use crate::state::keyspace::partition::PartitionSet;
 use crate::store::partial::Part;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -109,22 +110,22 @@ pub enum Seen {
 }
 
 /// A request to the primaries of partitions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Ask {
     /// Unused.
     Unused0,
     /// Unused.
     Unused1,
-    /// Release partitions; nothing was changed.
+    /// Undo the changes and release the locks of a transaction, where it has not voted.
     Release {
-        /// The transaction that reserved them.
+        /// The transaction.
         id: TransactionId,
         /// The partitions.
         partitions: Vec<u8>,
     },
     /// Unused.
     Unused3,
-    /// Commit a transaction.
+    /// In protocol 7: commit a transaction.
     Decide {
         /// The transaction.
         id: TransactionId,
@@ -137,7 +138,7 @@ pub enum Ask {
         /// Always `u64::MAX`: a reservation has no time limit.
         within_ns: u64,
     },
-    /// Apply prepared changes, or drop them.
+    /// Drop the changes of an aborted transaction or, in protocol 7, apply those of a committed one.
     Finish {
         /// The transaction.
         id: TransactionId,
@@ -146,23 +147,23 @@ pub enum Ask {
         /// Whether the transaction is committed.
         commit: bool,
     },
-    /// Forget a decision that all participants know.
+    /// In protocol 7: forget a decision that all participants know.
     Forget {
         /// The transaction.
         id: TransactionId,
         /// Its decider.
         decider: u8,
     },
-    /// Return the outcome of a transaction.
+    /// In protocol 7: return the outcome of a transaction.
     Outcome {
         /// The transaction.
         id: TransactionId,
         /// Its decider.
         decider: u8,
     },
-    /// Release partitions, and report when any of the keys may have changed.
+    /// Release locks, and report when any of the keys may have changed.
     Await {
-        /// The transaction that reserved them.
+        /// The transaction.
         id: TransactionId,
         /// The partitions.
         partitions: Vec<u8>,
@@ -182,7 +183,7 @@ pub enum Ask {
         /// The keys.
         keys: Vec<Vec<u8>>,
     },
-    /// Return the answer to the [`Ask::Decide`] or the committing step of a transaction, or at least its outcome.
+    /// In protocol 7: return the answer to the [`Ask::Decide`] or the committing step of a transaction, or at least its outcome.
     Recall {
         /// The transaction.
         id: TransactionId,
@@ -193,11 +194,11 @@ pub enum Ask {
         /// The time since the decider was first asked to decide, in ns.
         age_ns: u64,
     },
-    /// Reserve partitions and run commands on them.
-    Step(Step),
+    /// In protocol 7: lock whole partitions and run commands on them.
+    WideStep(protocol7::Step),
     /// To a coordinator: is this transaction still running?
     IsRunning(TransactionId),
-    /// Forget these decisions of these deciders, which all participants know.
+    /// Forget these decisions of these partitions, which all participants know.
     ForgetAll(Vec<(TransactionId, u8)>),
     /// Return the size and the use of the keys with a prefix.
     Measure {
@@ -235,6 +236,34 @@ pub enum Ask {
     /// To any member: some node cannot remember all that the earlier upstream servers of this database have missed. Answer
     /// [`Answer::Lag`].
     ForgetPast(usize),
+    /// Lock keys and run commands on them.
+    Step(Step),
+    /// Answer [`Answer::Statuses`], once these are durable.
+    Poll {
+        /// The transaction.
+        id: TransactionId,
+        /// The partitions; none if only the horizon is to be raised.
+        partitions: PartitionSet,
+        /// The transaction's place, if it is known. The node raises its horizon to it.
+        place: Option<Place>,
+        /// Whether the transaction is to be aborted where it has not voted.
+        gives_up: bool,
+    },
+    /// Make the changes of a committed transaction, in its turn, and answer [`Answer::Statuses`]; [`Answer::Busy`] if that is long in coming.
+    Commit {
+        /// The transaction.
+        id: TransactionId,
+        /// The partitions.
+        partitions: PartitionSet,
+        /// Its place, if it is ordered. All horizons have reached it.
+        place: Option<Place>,
+        /// The changes that its decider has worked out for these partitions.
+        changes: Vec<(u8, PartitionChange)>,
+    },
+    /// Run and commit a transaction in its turn, and answer [`Answer::Statuses`].
+    Delegate(Box<Delegation>),
+    /// Raise the horizon to this place, and answer [`Answer::Earlier`] for these partitions.
+    Earlier(Place, PartitionSet),
 }
 
 /// How much of their values the copies of keys have.
@@ -248,6 +277,8 @@ pub enum Values {
     Excerpts,
     /// What this XREAD or XREADGROUP request reads.
     Read(Vec<Vec<u8>>),
+    /// Those of all keys, unless one takes more than so many bytes.
+    Small(usize),
 }
 
 /// Copies of keys of a partition.
@@ -261,13 +292,6 @@ pub struct CopiedKeys {
     pub(crate) unused: u8,
 }
 
-impl Ask {
-    /// Whether the request concerns no partition.
-    pub fn is_idle(&self) -> bool {
-        matches!(self, Ask::Release { partitions, .. } | Ask::Finish { partitions, .. } if partitions.is_empty())
-    }
-}
-
 /// The answer to an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
@@ -275,7 +299,7 @@ pub enum Answer {
     Unused0,
     /// Unused.
     Unused1,
-    /// An older transaction has reserved a partition, or wants to: try again.
+    /// Something else is under way: try again.
     Busy,
     /// A partition is served by another node, or by none: nothing was done.
     Elsewhere,
@@ -303,7 +327,7 @@ pub enum Answer {
     Forgotten,
     /// The step was carried out.
     Stepped(Stepped),
-    /// A script that has exceeded its time limit holds a partition, or runs on the node that was asked.
+    /// A script that has exceeded its time limit holds a key, or runs on the node that was asked.
     Slow,
     /// The node refuses writes, as it cannot store them; nothing was done.
     Unsaved,
@@ -319,6 +343,29 @@ pub enum Answer {
     Unfetched(crate::state::warm::Refusal),
     /// How far the upstream servers are behind.
     Lag(crate::state::warm::switch::Lag),
+    /// A step has not got its locks in time; nothing was done. Other transactions hold the keys with these fingerprints.
+    Contended(Vec<u64>),
+    /// There is no memory for the reply of a command that has changed keys, so the transaction must be undone.
+    RepliesTooLarge,
+    /// A watched key has changed.
+    Changed,
+    /// The node's clients are paused; nothing was done.
+    Paused,
+    /// The step was carried out, and its votes are durable.
+    Voted(Stepped),
+    /// The step of an ordered transaction was carried out. Its votes are on their way to the replicas.
+    Proposed {
+        /// Its results.
+        stepped: Box<Stepped>,
+        /// The node's proposal.
+        place: Place,
+        /// The fingerprints of the keys that other ordered transactions use, too.
+        shared: Vec<u64>,
+    },
+    /// The status of a transaction in those of the partitions that the node serves.
+    Statuses(Vec<(u8, Status)>),
+    /// All partitions of the transactions that may run no later than the place, in the partitions that were asked.
+    Earlier(PartitionSet),
 }
 
 impl Answer {

@@ -1,15 +1,14 @@
-//! The queue of transactions that want to reserve partitions of this node: the oldest first.
+//! The queue of transactions that wait for locks on this node: the oldest first.
 //!
 //! Without an order, if hundreds of transactions want the same keys, some would be served at once and others
 //! only after seconds. A transaction keeps its age when it is tried again, so in the end it passes all others.
 //!
-//! The end of a transaction may arrive before its request to reserve, if the request came over a link whose
+//! The end of a transaction may arrive before its request for locks, if the request came over a link whose
 //! worker was busy. So a transaction that ended without releasing anything is remembered for a while.
 //!
-//! Invariant: no transaction reserves a partition that an earlier one in the queue wants.
+//! Invariant: no transaction takes a lock that excludes one which an earlier one in the queue wants.
 
-use super::TransactionId;
-use crate::state::keyspace::partition::PartitionSet;
+use super::{Locks, TransactionId};
 use crate::state::sync::event_count::EventCount;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
@@ -23,16 +22,16 @@ const REMEMBERED_NS: u64 = 30_000_000_000;
 #[derive(Default)]
 pub struct Queue {
     /// The waiting transactions, the oldest first.
-    places: Mutex<Vec<Arc<Place>>>,
+    places: Mutex<Vec<Arc<Entry>>>,
     over: Mutex<Over>,
     /// Until when transactions do not begin here, in ns.
     held_back_until_ns: AtomicU64,
 }
 
-struct Place {
+struct Entry {
     id: TransactionId,
     age: u64,
-    partitions: PartitionSet,
+    locks: Locks,
     /// Counts the changes that may affect this transaction's turn.
     changes: EventCount,
 }
@@ -50,13 +49,22 @@ struct Over {
 /// A place in the queue, until it is dropped.
 pub struct Waiting<'q> {
     queue: &'q Queue,
-    place: Arc<Place>,
+    place: Arc<Entry>,
 }
 
 impl Queue {
-    /// Queues `id` for `partitions` behind all that are not younger.
-    pub(crate) fn join_by_age(&self, id: TransactionId, age: u64, partitions: PartitionSet) -> Waiting<'_> {
-        let place = Arc::new(Place { id, age, partitions, changes: EventCount::default() });
+    /// Whether a transaction of this `age` would have to queue behind another for these `locks`.
+    pub(crate) fn has_older(&self, age: u64, locks: &Locks) -> bool {
+        self.places
+            .lock()
+            .iter()
+            .take_while(|place| place.age <= age)
+            .any(|place| place.locks.excludes(locks))
+    }
+
+    /// Queues `id` for `locks` behind all that are not younger.
+    pub(crate) fn join_by_age(&self, id: TransactionId, age: u64, locks: Locks) -> Waiting<'_> {
+        let place = Arc::new(Entry { id, age, locks, changes: EventCount::default() });
         let mut places = self.places.lock();
         let at = places.partition_point(|other| other.age <= age);
         places.insert(at, Arc::clone(&place));
@@ -74,7 +82,7 @@ impl Queue {
         now_ns < self.held_back_until_ns.load(Ordering::Relaxed)
     }
 
-    /// Ends `id`, whose client is gone: from now on it neither waits nor reserves anything.
+    /// Ends `id`, whose client is gone: from now on it neither waits nor locks anything.
     pub fn cancel(&self, id: TransactionId, now_ns: u64) {
         let mut over = self.over.lock();
         if now_ns.saturating_sub(over.since_ns) > REMEMBERED_NS {
@@ -85,7 +93,7 @@ impl Queue {
         self.places.lock().iter().filter(|place| place.id == id).for_each(|place| place.changes.increase());
     }
 
-    /// Forgets that `id` has ended, once everything it reserved is released: it will ask for nothing more.
+    /// Forgets that `id` has ended, once everything it locked is released: it will ask for nothing more.
     pub fn forget(&self, id: TransactionId) {
         let mut over = self.over.lock();
         let _ = over.new.remove(&id) || over.old.remove(&id);
@@ -97,24 +105,25 @@ impl Queue {
         over.new.contains(&id) || over.old.contains(&id)
     }
 
-    /// Wakes all transactions whose turn it is.
-    fn call(&self) {
-        let mut wanted = PartitionSet::default();
-        for place in self.places.lock().iter() {
-            if !wanted.intersects(&place.partitions) {
+    /// Takes `leaving` out of the queue, and wakes the transactions whose turn it is then.
+    fn leave(&self, leaving: &Arc<Entry>) {
+        let mut places = self.places.lock();
+        places.retain(|place| !Arc::ptr_eq(place, leaving));
+        for (at, place) in places.iter().enumerate().filter(|(_, place)| place.locks.excludes(&leaving.locks))
+        {
+            if !places[..at].iter().any(|earlier| earlier.locks.excludes(&place.locks)) {
                 place.changes.increase();
             }
-            wanted.extend(&place.partitions);
         }
     }
 }
 
 impl Waiting<'_> {
-    /// Whether no earlier transaction wants any of its partitions.
+    /// Whether no earlier transaction wants any of its keys.
     pub(crate) fn is_first(&self) -> bool {
         let all = self.queue.places.lock();
         let mut before = all.iter().take_while(|place| !Arc::ptr_eq(place, &self.place));
-        !before.any(|place| place.partitions.intersects(&self.place.partitions))
+        !before.any(|place| place.locks.excludes(&self.place.locks))
     }
 
     /// Ready once it is this transaction's turn, or the transaction has ended.
@@ -126,8 +135,7 @@ impl Waiting<'_> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.queue.places.lock().retain(|place| !Arc::ptr_eq(place, &self.place));
-        self.queue.call();
+        self.queue.leave(&self.place);
     }
 }
 
@@ -136,13 +144,15 @@ mod tests {
     use super::*;
 
     fn join<'q>(queue: &'q Queue, number: u64, partitions: &[u8]) -> Waiting<'q> {
-        let mut set = PartitionSet::default();
-        partitions.iter().for_each(|partition| set.insert(*partition));
-        queue.join_by_age(TransactionId { node: 1, number }, 1, set)
+        queue.join_by_age(
+            TransactionId { node: 1, number },
+            1,
+            Locks::whole(partitions.iter().copied().collect()),
+        )
     }
 
     #[test]
-    fn reservations_are_granted_in_order_of_arrival() {
+    fn locks_are_granted_in_order_of_arrival() {
         let queue = Queue::default();
         let [one, two, three, other] =
             [(1, &[1, 2][..]), (2, &[2, 3]), (3, &[3]), (4, &[4])].map(|(n, all)| join(&queue, n, all));
@@ -161,8 +171,7 @@ mod tests {
         assert!(!queue.is_cancelled(two.place.id));
     }
 
-    /// A transaction's request to reserve arrived after its end, and the partitions stayed reserved for
-    /// nothing.
+    /// A transaction's request for locks arrived after its end, and they were held for nothing.
     #[test]
     fn cancelled_transactions_are_remembered_for_a_while() {
         let queue = Queue::default();

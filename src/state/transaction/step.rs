@@ -1,7 +1,9 @@
-//! A step of a distributed transaction on one node: the partitions to reserve, and the work to do on them.
+//! A step of a distributed transaction on one node: the keys to lock, and the work to do on them.
 
 use super::regions::{Leaving, Position};
-use super::{CopiedKeys, PartitionChange, TransactionId, Values, Wanted, WatchedKey, wire};
+use super::{
+    Ballot, CopiedKeys, Locks, PartitionChange, Place, TransactionId, Values, Wanted, WatchedKey, wire,
+};
 use crate::state::keyspace::partition::PartitionSet;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::OwnedArgs;
@@ -11,15 +13,19 @@ use shoal_protocol::resp::OwnedArgs;
 pub struct Step {
     /// The transaction.
     pub id: TransactionId,
-    /// When its request began, as Unix time in ns. Of two transactions that want each other's partitions, the one with
+    /// When its request began, as Unix time in ns. Of two transactions that want each other's keys, the one with
     /// the greater number gives up.
     pub age: u64,
-    /// The partitions of this node that it has reserved already.
+    /// The version of the map under which it is sent. A later primary cannot know whether the step has been given up.
+    pub known: u64,
+    /// The partitions of this node in which it has locks already.
     pub held: PartitionSet,
-    /// The further ones to reserve first.
-    pub wanted: PartitionSet,
-    /// How long to wait for older transactions, in ns. It waits for younger ones without a limit.
-    pub patience_ns: u64,
+    /// The further locks to take first.
+    pub wanted: Locks,
+    /// How long to wait for them.
+    pub patience: Patience,
+    /// Whether these are among the first locks of the transaction, so that it loses little if it has to start again.
+    pub is_first: bool,
     /// The time at which keys expire or not, if an earlier step has fixed it.
     pub now_ms: Option<i64>,
     /// The client.
@@ -36,6 +42,44 @@ pub struct Step {
     pub end: End,
 }
 
+/// How long a step waits for the locks of other transactions, in ns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Patience {
+    /// For older ones.
+    pub older_ns: u64,
+    /// For younger ones, and those that have voted.
+    pub younger_ns: u64,
+}
+
+/// A script or command that the node of its contended partition runs and commits.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Delegation {
+    /// The transaction.
+    pub id: TransactionId,
+    /// The contended partition.
+    pub decider: u8,
+    /// The transaction's place.
+    pub place: Place,
+    /// Its locks on all nodes.
+    pub(crate) locks: Locks,
+    /// Its keys in the other partitions.
+    pub(crate) copies: Vec<CopiedKeys>,
+    /// The script or command.
+    pub call: Call,
+    /// If the request may block: whether it has before. It is refused if it finds nothing.
+    pub(crate) has_waited: Option<bool>,
+    /// The source of a script that is called by its digest.
+    #[serde(with = "serde_bytes")]
+    pub(crate) source: Option<Vec<u8>>,
+    pub(crate) caller: Caller,
+    /// See [`Step::user`].
+    pub(crate) user: Option<Vec<u8>>,
+    /// The version of the table of regions.
+    pub(crate) regions: u64,
+    /// Whether the arguments of all commands are to be reported.
+    pub(crate) reports_commands: bool,
+}
+
 /// What participants must know of the client of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
@@ -49,7 +93,7 @@ pub struct Caller {
     pub tracks: bool,
 }
 
-/// A piece of work on reserved partitions.
+/// A piece of work on locked keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     /// Run a command.
@@ -87,14 +131,18 @@ pub enum Work {
         /// Where to go on.
         from: Position,
     },
+    /// Answer [`Answer::Changed`](super::Answer::Changed) unless these keys of this partition are as they were when they were watched.
+    Require(u8, Vec<WatchedKey>),
+    /// Run a command in this partition when the transaction has its turn. The step must vote.
+    Defer(u8, Call),
 }
 
 impl Work {
     /// Whether it has an [`Output`].
     pub(crate) fn has_output(&self) -> bool {
         match self {
-            Work::Call(call) => call.expect == Expect::Reply,
-            Work::Apply(..) | Work::Under { .. } => false,
+            Work::Call(call) | Work::Defer(_, call) => call.expect == Expect::Reply,
+            Work::Apply(..) | Work::Under { .. } | Work::Require(..) => false,
             Work::Check(..) | Work::Copy { .. } | Work::Filing(_) | Work::Leaving { .. } => true,
         }
     }
@@ -144,21 +192,23 @@ pub enum Expect {
 pub enum End {
     /// Further steps may follow.
     Continue,
-    /// The transaction needs no further partition anywhere. Confirm that all are still reserved, prepare those that
-    /// changed, and release the others. The `decider` stays as it is; there is none if no command may have changed
-    /// anything.
+    /// In protocol 7: prepare the partitions that have changed, and release the others. The `decider` stays as it is.
     Prepare {
         /// The partition that will know the outcome.
         decider: Option<u8>,
     },
-    /// The same for a transaction that has no other node. It is committed at once if that is possible.
+    /// In protocol 7: [`End::Prepare`] for a transaction that has no other node.
     Commit {
         /// The partition that will know the outcome.
         #[serde(with = "wire::partition")]
         decider: u8,
-        /// Its epoch. A later primary cannot know whether the coordinator has given up on this step.
+        /// Its epoch.
         epoch: u64,
     },
+    /// The transaction has only read, and has all its locks. Confirm that those of this node have held, and release them.
+    Release,
+    /// Have all its partitions on this node vote for it.
+    Vote(Ballot),
 }
 
 /// The result of a step.
@@ -199,4 +249,6 @@ pub enum Output {
     Filing(u64, u64),
     /// Keys that belong into other partitions.
     Leaving(Leaving),
+    /// No copies, as a value is not [small](Values::Small).
+    TooLarge,
 }

@@ -5,6 +5,13 @@ use serde::ser::Serializer;
 use shoal_protocol::resp::OwnedArgs;
 use std::fmt;
 
+/// Encodes a message or a result. It is measured first, which costs less than growing its buffer.
+pub(crate) fn encode(value: &impl serde::Serialize) -> Vec<u8> {
+    let len =
+        postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).expect("plain data");
+    postcard::to_io(value, Vec::with_capacity(len)).expect("memory takes all bytes")
+}
+
 /// Bytes that are written at once.
 struct Bytes<'a>(&'a [u8]);
 

@@ -15,12 +15,13 @@ use crate::engine::table;
 use crate::engine::table::command::{Group, flag};
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::Usage;
+use crate::engine::table::uses::read_mode;
 use crate::memory::{self, Grant};
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::state::replication::Replication;
-use crate::state::transaction::{Ask, CopiedKeys, Output, PartitionChange, Values, Wanted, Work};
+use crate::state::transaction::{Ask, CopiedKeys, Mode, Output, PartitionChange, Use, Values, Wanted, Work};
 use crate::store::db::Shelf;
 use crate::store::hasher::hash;
 use crate::transaction::ask;
@@ -121,14 +122,13 @@ impl Attempt {
         for (partition, change) in
             changes.into_iter().filter(|_| self.would_wait.is_none()).collect::<Vec<_>>()
         {
-            let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
-            self.fetched.forget(PartitionSet::from_iter([partition]));
-            let member = self.enlisted(node);
-            member.changing.insert(partition);
+            let changed = change.keys.iter().map(|(db, key)| Use::of(partition, *db, key, Mode::Write));
+            self.enlist(&Vec::from_iter(changed)).await?;
+            let (node, share) = (self.runner_of(partition), PartitionSet::from_iter([partition]));
+            self.fetched.forget(share);
             // A node that is full may still give away what it has.
-            member.needs_memory |=
-                request.needs_memory && change.keys.iter().any(|(_, key)| !request.takes_from(key));
-            member.writes |= request.writes();
+            let grows = request.needs_memory && change.keys.iter().any(|(_, key)| !request.takes_from(key));
+            self.note_demands(node, share, grows, request.writes());
             self.queue(node, Work::Apply(partition, change));
         }
         Ok(Pending::Ready(reply))
@@ -144,8 +144,11 @@ impl Attempt {
         let Request { row, args, db, .. } = *request;
         let mut all: BTreeMap<u8, Wanted> = BTreeMap::new();
         let keys = needed.keys.iter().map(|key| (db, &**key)).chain(other_database(row.command, args));
+        let mut locks = Vec::new();
         for (db, key) in keys {
-            all.entry(self.sharding.partition_of(db, key)).or_default().keys.push(key.to_vec());
+            let partition = self.sharding.partition_of(db, key);
+            all.entry(partition).or_default().keys.push(key.to_vec());
+            locks.push(Use::of(partition, db, key, read_mode(self.state(), db)));
         }
         let reads = match values {
             Values::Read(_) => read::by_partition(args, |key| self.sharding.partition_of(db, key)),
@@ -160,6 +163,7 @@ impl Attempt {
         }
         for pattern in &needed.patterns {
             let partitions = self.reach(row, args, db);
+            locks.extend(partitions.iter().map(Use::whole));
             partitions
                 .iter()
                 .for_each(|partition| all.entry(partition).or_default().patterns.push(pattern.to_vec()));
@@ -175,7 +179,7 @@ impl Attempt {
         }
         let named = row.command.named_databases(args, self.state().keyspace.databases());
         let dbs: Vec<usize> = named.into_iter().map(|(_, other)| other).chain([db]).collect();
-        let shares = self.enlist(all.keys().copied().collect()).await?;
+        let shares = self.enlist(&locks).await?;
         let is_kept = *values == Values::Whole && needed.patterns.is_empty();
         let (mut copies, mut asked) = (Vec::with_capacity(all.len()), Vec::new());
         for (partition, mut wanted) in all {

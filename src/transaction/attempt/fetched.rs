@@ -1,7 +1,7 @@
 //! The whole values that an attempt has fetched, so that further commands on them fetch nothing.
 //!
-//! Invariant: a copy is dropped before any work is queued that uses its partition in place. The partition is reserved, so
-//! nothing else changes it.
+//! Invariant: a copy is dropped before any work is queued that uses its partition in place. The keys are locked, so
+//! nothing else changes them.
 
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{CopiedKeys, Wanted};

@@ -9,7 +9,7 @@ use crate::cluster::regions::Step;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::effect;
 use crate::state::transaction::regions::{Leaving, Position};
-use crate::state::transaction::{Caller, Output, PartitionChange, Work};
+use crate::state::transaction::{Caller, Output, PartitionChange, Use, Work};
 use crate::transaction::Net;
 use std::ops::Range;
 use std::rc::Rc;
@@ -95,11 +95,10 @@ pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Fa
 }
 
 impl Attempt {
-    /// Reserves `partitions`, and returns those that are misfiled: each with the stamp that it has, and the one that it needs.
+    /// Locks `partitions`, and returns those that are misfiled: each with the stamp that it has, and the one that it needs.
     async fn misfiled(&mut self, partitions: PartitionSet) -> Result<Vec<(u8, u64, u64)>, Abort> {
-        self.plan(partitions).await?;
         let mut slots = Vec::new();
-        for (node, share) in self.enlist(partitions).await? {
+        for (node, share) in self.plan_whole(partitions).await? {
             slots.extend(share.iter().map(|number| (number, self.queue(node, Work::Filing(number)))));
         }
         self.flush(|_| true).await?;
@@ -125,7 +124,7 @@ impl Attempt {
         while !left.is_empty() {
             let mut slots = Vec::new();
             for (partition, from) in left.split_off(left.len().saturating_sub(SOURCES_AT_ONCE)) {
-                let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
+                let (node, _) = self.enlist(&[Use::whole(partition)]).await?[0];
                 slots
                     .push((partition, self.queue(node, Work::Leaving { partition, dbs: dbs.clone(), from })));
             }
@@ -152,8 +151,7 @@ impl Attempt {
     /// Queues `effects` for a partition.
     async fn change(&mut self, partition: u8, effects: Vec<u8>) -> Result<(), Abort> {
         if !effects.is_empty() {
-            let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
-            self.enlisted(node).changing.insert(partition);
+            let (node, _) = self.enlist(&[Use::whole(partition)]).await?[0];
             self.queue(
                 node,
                 Work::Apply(partition, PartitionChange { effects, ..PartitionChange::default() }),

@@ -3,7 +3,8 @@
 //! Most commands go to one node as they are. Those that Redis defines key by key (MGET, DEL, ...) are split, and those
 //! on the whole keyspace go to all nodes. The rest run here, on copies of what they use (`copies.rs`).
 
-use super::{Abort, Attempt, Shares, Slot};
+use super::mirror::{MIRROR, runs_on_copy};
+use super::{Abort, Attempt, Shares, Slot, Way};
 use crate::cluster::metadata::NodeId;
 use crate::config::{id, notify};
 use crate::engine::client::Waiting;
@@ -15,7 +16,9 @@ use crate::engine::table::command::{Merge, Spread, flag};
 use crate::engine::table::needs::{self, reach};
 use crate::engine::table::spec;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
+use crate::state::search::Owner;
 use crate::state::transaction::{Call, Expect, Output, Work};
+use crate::transaction::plan::certain_uses;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
 /// A command of a transaction.
@@ -41,8 +44,9 @@ impl Request<'_> {
 }
 
 /// The reply to a command, and how long that has run.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub(in crate::transaction) struct Reply {
+    #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
     pub nanos: u64,
 }
@@ -71,27 +75,35 @@ impl Attempt {
         reach(&self.sharding, db, self.state().keyspace.databases(), row.command, args)
     }
 
-    /// The partitions that a request is certain to use: SORT finds out which ones its patterns need.
-    pub(in crate::transaction) fn certain_reach(&self, row: &Row, args: Args, db: usize) -> PartitionSet {
-        if row.command.keys.iter().any(|spec| spec.is_open(args)) {
-            PartitionSet::from_iter([self.sharding.partition_of(db, &args[1])])
-        } else {
-            self.reach(row, args, db)
-        }
-    }
-
     /// Has a command on keys run after all that were submitted before.
-    pub(in crate::transaction) async fn submit(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
+    pub(in crate::transaction) async fn submit(
+        &mut self,
+        mut request: Request<'_>,
+    ) -> Result<Pending, Abort> {
         let (command, args) = (request.row.command, request.args);
         self.flush_long().await?;
-        let partitions = self.certain_reach(request.row, args, request.db);
-        let mut shares = self.enlist(partitions).await?;
+        let locks = certain_uses(
+            self.state(),
+            &self.sharding,
+            request.db,
+            (command, args),
+            request.waiting != Waiting::Denied,
+        );
+        if self.mirror.is_some() && !runs_on_copy(command) {
+            self.leave_mirror(locks.iter().map(|lock| lock.partition).collect())?;
+        }
+        let mut shares = self.enlist(&locks).await?;
+        if let [(MIRROR, _)] = *shares {
+            // This reply costs no round trip.
+            request.expect = Expect::Reply;
+        }
         self.track(&request);
         self.used.note(request.db, command, args);
         if shares.is_empty() {
             // The arguments are invalid, and the command says how.
-            shares.push((self.id.node, PartitionSet::default()));
-            self.member(self.id.node).await?;
+            let me = self.state().cluster.me();
+            shares.push((me, PartitionSet::default()));
+            self.nodes.entry(me).or_default();
         }
         let is_open =
             self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
@@ -120,14 +132,32 @@ impl Attempt {
         // Events are published once the transaction is decided, as changes are.
         let tells_misses = self.state().config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::KEY_MISS != 0;
         self.fetched.forget(partitions);
-        let member = self.enlisted(node);
-        member.needs_memory |= request.needs_memory;
-        member.writes |= request.writes();
+        self.note_demands(node, partitions, request.needs_memory, request.writes());
         if tells_misses || request.row.command.may_change() {
-            member.changing.extend(&partitions);
+            self.enlisted(node).changing.extend(&partitions);
         }
         let (resp3, Request { db, in_script, expect, .. }) = (request.proto == Proto::Resp3, *request);
-        self.queue(node, Work::Call(Call { db, args, resp3, in_script, expect }))
+        let call = Call { db, args, resp3, in_script, expect };
+        match partitions.iter().next() {
+            Some(partition) if self.way == Way::Ordered => self.queue(node, Work::Defer(partition, call)),
+            _ => self.queue(node, Work::Call(call)),
+        }
+    }
+
+    /// Notes for which reasons `node` may refuse its next work, which concerns these `partitions`.
+    pub(super) fn note_demands(
+        &mut self,
+        node: NodeId,
+        partitions: PartitionSet,
+        needs_memory: bool,
+        writes: bool,
+    ) {
+        let member = self.enlisted(node);
+        member.needs_memory |= needs_memory;
+        member.writes |= writes;
+        if let Some(mirror) = self.mirror.as_mut().filter(|_| node == MIRROR && needs_memory) {
+            mirror.growing.extend(&partitions);
+        }
     }
 
     /// Splits a command with `stride` arguments per key by the nodes of its keys.
@@ -158,7 +188,7 @@ impl Attempt {
         shares: &Shares,
     ) -> Result<Pending, Abort> {
         // No node begins unless all can.
-        self.flush(|_| false).await?;
+        self.lock_all().await?;
         let parts = shares.iter().map(|(node, share)| (*node, *share, request.args.into(), Vec::new()));
         Ok(self.call_each(request, merge, parts.collect()))
     }
@@ -174,8 +204,12 @@ impl Attempt {
         let mut nodes = Participants { attempt: self, request, merge, shares, nanos: 0 };
         let answer = nodes.ask(request.args).await?;
         let (state, mut changes) = (&origin.net.worker().state, origin.changes.take());
+        if let Some(decider) = shares.iter().find_map(|(_, share)| share.iter().next()) {
+            changes.belong_to(Owner { id: nodes.attempt.id, decider });
+        }
         let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
         let reply = rounds.lead(&mut nodes, request.args, answer).await;
+        nodes.attempt.index_decider = changes.owner().map(|owner| owner.decider);
         origin.changes.set(changes);
         Ok(Pending::Ready(Reply { bytes: reply?, nanos: nodes.nanos }))
     }

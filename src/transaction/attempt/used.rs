@@ -24,7 +24,7 @@ pub(in crate::transaction) struct UsedKeys {
 
 impl UsedKeys {
     /// Notes the keys of a command in database `db`.
-    pub(super) fn note(&mut self, db: usize, command: &Command, args: Args) {
+    pub(in crate::transaction) fn note(&mut self, db: usize, command: &Command, args: Args) {
         if table::is_whole(command) || other_database(command, args).is_some() {
             self.common = Some((db, SmallVec::new()));
         }

@@ -1,6 +1,8 @@
-//! Encodes and copies the large values that a step will send or move, before it reserves their partitions.
+//! Saves, decodes, encodes and copies the large values of a step before it takes its locks, while other requests go on.
 
 use super::RETRY_DELAY;
+use crate::engine::admit::disk::{saves_key, saves_large_value};
+use crate::engine::replay::ahead;
 use crate::engine::run::ahead::Pause;
 use crate::engine::run::ahead::moving::{Move, Moving, Wants};
 use crate::engine::table;
@@ -10,7 +12,41 @@ use crate::store::hasher::hash;
 use crate::transaction::Net;
 use std::time::Duration;
 
-/// Does that while others go on. The results are there for `step` until they are dropped.
+/// Saves the large values that `step` will change for a snapshot that is being taken, while others go on.
+pub(super) async fn help_snapshot(net: &Net, step: &Step) {
+    for work in &step.work {
+        if let Work::Apply(number, change) = work {
+            for (db, key) in &change.keys {
+                while let Some(delay) = saves_key(&net.worker().state, *number, *db, hash(key)) {
+                    net.sleep(delay).await;
+                }
+            }
+        }
+        let Work::Call(call) = work else { continue };
+        let Ok(row) = table::find(call.args.as_args()) else { continue };
+        while row.command.may_change()
+            && let Some(delay) =
+                saves_large_value(&net.worker().state, call.db, row.command, call.args.as_args())
+        {
+            net.sleep(delay).await;
+        }
+    }
+}
+
+/// Decodes the large values that `step` will store, while others go on.
+pub(super) async fn decode(net: &Net, step: &mut Step) -> Vec<ahead::Offer> {
+    let mut offers = Vec::new();
+    for work in &mut step.work {
+        if let Work::Apply(_, change) = work
+            && change.effects.len() >= ahead::MIN_BYTES
+        {
+            offers.extend(Box::pin(ahead::decode_lent(&net.worker().state, &mut change.effects)).await);
+        }
+    }
+    offers
+}
+
+/// Encodes and copies the large values that `step` will send or move. The results are there for it until they are dropped.
 pub(super) async fn work_for(net: &Net, step: &Step) -> Vec<Moving> {
     let state = &net.worker().state;
     let mut all = plan(state, step);

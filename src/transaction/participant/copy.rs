@@ -1,13 +1,12 @@
 //! Copies the keys of a partition for a transaction that another node runs.
 
 use crate::command::stream::read::{entries_read, part_read};
-use crate::engine::keys::matches;
 use crate::memory::Grant;
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect;
-use crate::state::transaction::{CopiedKeys, Step, Values, Wanted, Work};
+use crate::state::transaction::{CopiedKeys, Mode, Step, Use, Values, Wanted, Work};
 use crate::store::entry::{Entry, Payload, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::partial::excerpt;
@@ -15,24 +14,46 @@ use crate::store::table::{Keyed, Place};
 use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
 use crate::store::value::{Object, Stored};
+use crate::text::glob::Glob;
 use shoal_protocol::resp::OwnedArgs;
 
 /// Memory for the values that `step` copies or stores; `None` if this node or the coordinator may lack it.
-pub(super) fn grant_for(state: &State, step: &Step) -> Option<Grant> {
+///
+/// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if memory is too short for many, the step is made to lock
+/// those keys for itself.
+pub(super) fn grant_for(state: &State, step: &mut Step) -> Option<Grant> {
     /// A value is encoded, made an effect, put into a message and decoded. A change is also prepared.
     const COPIES: usize = 4;
+    const MANY_READERS: usize = 256;
     let (mut read, mut written) = (0, 0);
     for work in &step.work {
         match work {
             Work::Copy { wanted, values, dbs } => read += weight(state, wanted, values, dbs),
             Work::Apply(_, change) => written += change.effects.len(),
             // At the coordinator, the request has a grant of its own.
-            Work::Call(call) if step.id.node != state.cluster.me() => written += call.args.as_args().extent(),
+            Work::Call(call) | Work::Defer(_, call) if step.id.node != state.cluster.me() => {
+                written += call.args.as_args().extent()
+            }
             _ => {}
         }
     }
     if read + written <= crate::memory::SMALL_BYTES {
         return Some(Grant::default());
+    }
+    let for_many = read.saturating_mul(MANY_READERS);
+    if read > crate::memory::SMALL_BYTES
+        && !(state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room_for_work())
+    {
+        for work in &step.work {
+            if let Work::Copy { wanted, .. } = work {
+                step.wanted.extend(
+                    wanted
+                        .keys
+                        .iter()
+                        .map(|key| Use::of(wanted.partition, wanted.reads.db, key, Mode::Write)),
+                );
+            }
+        }
     }
     // The coordinator gets the values of other nodes too.
     Grant::of((read + written) * COPIES + written * state.copies_of_a_change())
@@ -41,6 +62,10 @@ pub(super) fn grant_for(state: &State, step: &Step) -> Option<Grant> {
 
 /// About the memory of what `values` asks for, of the keys that are `wanted` by name.
 fn weight(state: &State, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usize {
+    if let Values::Small(_) = values {
+        // The coordinator has chosen a limit under which they all add up to little.
+        return 0;
+    }
     let request = request_of(values);
     let of_part = |entry: &Entry| {
         let ValueRef::Object(object) = entry.value() else { return None };
@@ -62,6 +87,15 @@ fn weight(state: &State, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usi
         .sum()
 }
 
+/// Whether no `wanted` key takes more than `limit` bytes, and no stale value of one.
+pub(super) fn are_small(partition: &Partition, wanted: &Wanted, limit: usize) -> bool {
+    let Some(db) = partition.dbs.get(wanted.reads.db) else { return true };
+    let mut tables = [db].into_iter().chain(db.remains());
+    tables.all(|table| {
+        wanted.keys.iter().filter_map(|key| table.find(hash(key), key)).all(|entry| entry.weight() <= limit)
+    })
+}
+
 fn request_of(values: &Values) -> OwnedArgs {
     if let Values::Read(args) = values { args.iter().collect() } else { OwnedArgs::new() }
 }
@@ -76,7 +110,9 @@ pub(super) fn wanted_of(
     if !wanted.patterns.is_empty() {
         let all = partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db));
         let all = all.flat_map(|(_, table)| table.iter()).map(Keyed::key);
-        let is_wanted = |key: &&[u8]| wanted.patterns.iter().any(|pattern| matches(pattern, key));
+        let globs = Vec::from_iter(wanted.patterns.iter().map(|pattern| Glob::new(&pattern[..], false)));
+        // As in KEYS, a single star also matches the empty key.
+        let is_wanted = |key: &&[u8]| globs.iter().any(|glob| *glob.pattern() == b"*" || glob.matches(key));
         keys.extend(all.filter(is_wanted).map(<[u8]>::to_vec));
         keys.sort_unstable();
         keys.dedup();
@@ -102,7 +138,7 @@ pub(super) fn copy_keys(
                 Some(part_read(Stream::of(object)?, entry.key(), request.as_args())?.into_object())
             }
             Values::Excerpts => excerpt(object, wanted.parts.get(entry.key())?, limits),
-            Values::Whole | Values::Unused0 => None,
+            Values::Whole | Values::Small(_) | Values::Unused0 => None,
         }
     };
     for key in keys {

@@ -1,4 +1,4 @@
-//! Measures the keys with a prefix, in short slices and without reserving anything: the result is only about right.
+//! Measures the keys with a prefix, in short slices and without locking anything: the result is only about right.
 
 use super::RETRY_DELAY;
 use crate::state::State;

@@ -1,4 +1,4 @@
-//! Warm mode (`state/warm.rs`) at a participant: it waits for the fetches of keys before it reserves or watches them.
+//! Warm mode (`state/warm.rs`) at a participant: it waits for the fetches of keys before it locks or watches them.
 
 use crate::engine::keys::access::{is_repeatable, visit_keys};
 use crate::engine::table;
@@ -39,7 +39,7 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
     let mut add = |db, key: &[u8], access| keys.push(((db, key.into()), access));
     for work in &step.work {
         match work {
-            Work::Call(call) => {
+            Work::Call(call) | Work::Defer(_, call) => {
                 let Ok(row) = table::find(call.args.as_args()) else { continue };
                 visit_keys(call.db, row.command, call.args.as_args(), &mut add);
             }
@@ -47,7 +47,11 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
                 dbs.iter().for_each(|db| wanted.keys.iter().for_each(|key| add(*db, key, Access::Read)));
             }
             Work::Apply(_, change) => change.keys.iter().for_each(|(db, key)| add(*db, key, Access::Replace)),
-            Work::Check(..) | Work::Under { .. } | Work::Filing(_) | Work::Leaving { .. } => {}
+            Work::Check(..)
+            | Work::Require(..)
+            | Work::Under { .. }
+            | Work::Filing(_)
+            | Work::Leaving { .. } => {}
         }
     }
     keys
@@ -133,6 +137,8 @@ fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
             | Effect::Swap { .. }
             | Effect::Prepare { .. }
             | Effect::Partners(_)
+            | Effect::Vote { .. }
+            | Effect::Commit { .. }
             | Effect::Finish { .. }
             | Effect::Decide { .. }
             | Effect::Forget { .. }
@@ -153,9 +159,11 @@ pub(super) async fn load_watched(net: &Net, number: u8, db: usize, keys: &[Vec<u
     let mut fetches = fetch(net, |want| keys.iter().for_each(|key| want(db, key))).await;
     loop {
         if let Some(mut partition) = state.keyspace.try_enter(number) {
-            if partition.is_led() && !partition.is_reserved() {
+            if partition.is_led() && !partition.is_misfiled() && !partition.is_paused {
                 for key in keys.iter().filter(|key| state.keyspace.partition_of(db, key) == number) {
-                    partition.load((state, stats), (db, key), unix_ms(), &mut fetches);
+                    if !partition.ledger().is_some_and(|ledger| ledger.pins(db, key)) {
+                        partition.load((state, stats), (db, key), unix_ms(), &mut fetches);
+                    }
                 }
                 partition.tell_copies(number);
             }

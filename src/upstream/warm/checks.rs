@@ -8,6 +8,7 @@ use crate::config::upstream::Kind;
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::stats::WorkerStats;
+use crate::state::transaction::Mode;
 use crate::state::warm::{Fetch, Fetches, Outcome, Refusal};
 use crate::state::{State, unix_ms};
 use crate::transaction::Net;
@@ -67,9 +68,12 @@ async fn check(net: &Net, stats: &WorkerStats, number: u8, db: usize) {
 /// Locks a partition once no transaction or script is using it.
 async fn enter(net: &Net, number: u8) -> Guard<'_> {
     loop {
-        let entered = net.worker().state.keyspace.try_enter(number);
-        if let Some(partition) = entered.filter(|own| !own.is_reserved() && !own.is_paused) {
-            return partition;
+        let state = &net.worker().state;
+        if let Some(partition) = state.keyspace.try_enter(number) {
+            if !partition.is_reserved() && !partition.is_paused {
+                return partition;
+            }
+            partition.want_whole(Mode::Write, state.cluster.now_ns());
         }
         net.sleep(LOCK_DELAY).await;
     }

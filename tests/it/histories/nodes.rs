@@ -12,6 +12,7 @@ use shoal_testkit::{Server, Value};
 
 use crate::harness;
 use crate::harness::cluster::signal;
+use crate::harness::slow_way::{SlowWay, Speed};
 
 const NODES: usize = 3;
 /// Maximum time for a reply: longer than a node holds a request.
@@ -71,12 +72,16 @@ impl Node {
     }
 }
 
-/// Starts a cluster in `base`, and waits until it has all its copies.
-pub fn start(base: &Path, lease_ms: u64, directives: &[&str]) -> Vec<Node> {
+/// Starts a cluster in `base`, and waits until it has all its copies. With a `speed`, its links lead through relays.
+pub fn start(base: &Path, lease_ms: u64, speed: Option<&Speed>, directives: &[&str]) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for number in 0..NODES {
         let place = Place::new(base.join(number.to_string())).expect("free ports");
-        let directives = directives.iter().map(|word| word.to_string()).collect();
+        let mut directives: Vec<String> = directives.iter().map(|word| word.to_string()).collect();
+        if let Some(speed) = speed {
+            let way = SlowWay::to(place.cluster_port, speed);
+            directives.extend(["--cluster-announce-bus-port".into(), way.port.to_string()]);
+        }
         let mut node =
             Node { place, directives, lease_ms, lives: Arc::default(), server: None, log: String::new() };
         node.start(nodes.first().map(|first| first.place.addr));

@@ -5,6 +5,7 @@
 //! pipelines. Some of these also push to queues, on which other requests block. `SHOAL_HISTORY_SEED` sets the choices of
 //! clients and faults, but not their timing. Faults follow each other for `SHOAL_HISTORY_SECONDS`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,12 +17,21 @@ use shoal_testkit::{TempDir, Value};
 use super::checker::{self, Element, End, Key, Operation, Outcome, Step};
 use super::nodes::{self, Fault, Node, PATIENCE, await_whole};
 use super::setting;
+use crate::harness::slow_way::Speed;
 use crate::harness::text;
+use crate::keyspace::info;
 
-const CLIENTS: u64 = 12;
+const CLIENTS: usize = 12;
 /// How many lists are in use at a time, and after how many elements the oldest gives way: reads stay short.
 const LISTS: usize = 5;
 const ELEMENTS_PER_LIST: usize = 30;
+/// The same for hot lists, which must stay in use after the nodes have found them contended.
+const HOT_LISTS: usize = 3;
+const ELEMENTS_PER_HOT_LIST: usize = 120;
+/// The lists from this one on are used by one client each.
+const FIRST_OWN_LIST: Key = 1_000_000;
+/// How long a message takes between distant nodes.
+const DISTANCE: Option<Duration> = Some(Duration::from_millis(2));
 const QUEUES: usize = 2;
 /// The list to which BLMOVE moves elements.
 const KEPT: &str = "kept";
@@ -35,17 +45,41 @@ const SCRIPT: &str = "local replies = {}
 
 #[test]
 fn sharded_lists_are_strictly_serializable_under_faults() {
-    run(Placement::Sharded);
+    run(Placement::Sharded, Mix::Even, None);
 }
 
 #[test]
 fn unsharded_lists_are_strictly_serializable_under_faults() {
-    run(Placement::Unsharded);
+    run(Placement::Unsharded, Mix::Even, None);
 }
 
 #[test]
 fn lists_are_strictly_serializable_while_regions_come_and_go_under_faults() {
-    run(Placement::Changing);
+    run(Placement::Changing, Mix::Even, None);
+}
+
+#[test]
+fn distant_lists_are_strictly_serializable_under_faults() {
+    run(Placement::Sharded, Mix::Even, DISTANCE);
+}
+
+#[test]
+fn hot_lists_are_strictly_serializable_under_faults() {
+    run(Placement::Sharded, Mix::Hot, None);
+}
+
+#[test]
+fn distant_hot_lists_are_strictly_serializable_under_faults() {
+    run(Placement::Sharded, Mix::Hot, DISTANCE);
+}
+
+/// What the clients send.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mix {
+    /// Mostly plain requests.
+    Even,
+    /// Mostly transactions and scripts, on fewer lists.
+    Hot,
 }
 
 /// Where the keys lie.
@@ -66,7 +100,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-fn run(placement: Placement) {
+fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
     let is_sharded = placement != Placement::Unsharded;
     // Two such clusters would keep each other from renewing their leases on a small machine.
     static TURN: Mutex<()> = Mutex::new(());
@@ -77,17 +111,18 @@ fn run(placement: Placement) {
     // A lease that lapses on a busy machine would be a second fault at the same time.
     let lease_ms = setting("SHOAL_HISTORY_LEASE_MS", 1500);
     let directives = ["--region-auto", "no", "--sharded", if is_sharded { "yes" } else { "no" }];
-    let mut nodes = nodes::start(&base, lease_ms, &directives);
+    let mut nodes = nodes::start(&base, lease_ms, delay.map(Speed::new).as_ref(), &directives);
     let shared = Arc::new(Shared {
         nodes: nodes.iter().map(|node| (node.place.addr, Arc::clone(&node.lives))).collect(),
         is_sharded,
+        mix,
         began: Instant::now(),
         elements: AtomicU64::new(0),
         history: Mutex::default(),
         stop: AtomicBool::new(false),
     });
-    let start = |_| {
-        let session = Session { shared: Arc::clone(&shared), rng: rng.fork(), connection: None };
+    let start = |number| {
+        let session = Session { number, shared: Arc::clone(&shared), rng: rng.fork(), connection: None };
         std::thread::spawn(move || session.run())
     };
     let stop = Stop(&shared.stop);
@@ -99,8 +134,11 @@ fn run(placement: Placement) {
     // However short the run, it has these three.
     let (mut due, mut faults) = (vec![Fault::Kill, Fault::Stop, Fault::Pause], Vec::new());
     rng.shuffle(&mut due);
+    let mut has_ordered = false;
     while !due.is_empty() || shared.began.elapsed().as_secs() < seconds {
         std::thread::sleep(Duration::from_millis(rng.u64(300..1000)));
+        // A restart resets the counters of its node.
+        has_ordered |= nodes.iter().any(has_ordered_transactions);
         let (fault, at_us) = (due.pop().unwrap_or_else(|| Fault::any(&mut rng)), shared.now_us());
         faults.push(format!("{} at {at_us}", fault.cause(&mut rng, &mut nodes)));
         await_whole(&nodes, &faults);
@@ -110,6 +148,12 @@ fn run(placement: Placement) {
     let changes = changing.map(|changing| changing.join().expect("it does not panic"));
     judge(&shared, &nodes, &format!("seed {seed}, {faults:?}, changes of regions: {changes:?}"));
     assert!(changes.is_none_or(|changes| changes > 2), "only {changes:?} regions were made or dissolved");
+    has_ordered |= nodes.iter().any(has_ordered_transactions);
+    assert!(has_ordered || mix != Mix::Hot, "no transaction was put in order");
+}
+
+fn has_ordered_transactions(node: &Node) -> bool {
+    info(&mut Client::connect(node.place.addr).expect("it runs"), "shoal_transactions_ordered") > 0
 }
 
 /// Makes and dissolves regions until the clients stop; returns how often that has succeeded.
@@ -134,8 +178,10 @@ fn judge(shared: &Shared, nodes: &[Node], title: &str) {
     let mut client = Client::connect(nodes[0].place.addr).expect("it runs");
     let mut read =
         |key: &str| elements(&client.line(&format!("LRANGE {key} 0 -1")).expect("a reply")).expect("a list");
+    let used: BTreeSet<Key> =
+        history.iter().flat_map(|operation| &operation.steps).filter_map(Step::list).collect();
     let end = End {
-        lists: (0..shared.oldest_list() + LISTS).map(|key| (key, read(&list(key)))).collect(),
+        lists: used.into_iter().map(|key| (key, read(&list(key)))).collect(),
         queued: (0..QUEUES).flat_map(|key| read(&queue(key))).collect(),
         kept: read(KEPT),
     };
@@ -161,6 +207,7 @@ struct Shared {
     /// The address of each node, and its [`Node::lives`].
     nodes: Vec<(std::net::SocketAddr, Arc<AtomicUsize>)>,
     is_sharded: bool,
+    mix: Mix,
     began: Instant,
     /// How many elements have been given out.
     elements: AtomicU64,
@@ -173,8 +220,14 @@ impl Shared {
         self.began.elapsed().as_micros() as u64
     }
 
-    fn oldest_list(&self) -> Key {
-        self.elements.load(Ordering::Relaxed) as usize / ELEMENTS_PER_LIST
+    /// The lists that all clients use now.
+    fn lists(&self) -> std::ops::Range<Key> {
+        let (count, elements_each) = match self.mix {
+            Mix::Even => (LISTS, ELEMENTS_PER_LIST),
+            Mix::Hot => (HOT_LISTS, ELEMENTS_PER_HOT_LIST),
+        };
+        let oldest = self.elements.load(Ordering::Relaxed) as usize / elements_each;
+        oldest..oldest + count
     }
 }
 
@@ -294,6 +347,7 @@ impl Connection {
 
 /// A client that stays with one node for a while.
 struct Session {
+    number: usize,
     shared: Arc<Shared>,
     rng: fastrand::Rng,
     connection: Option<Connection>,
@@ -322,7 +376,7 @@ impl Session {
     }
 
     fn step(&mut self) -> Step {
-        let list = self.shared.oldest_list() + self.rng.usize(..LISTS);
+        let list = self.rng.usize(self.shared.lists());
         let element = || self.shared.elements.fetch_add(1, Ordering::Relaxed);
         match self.rng.u8(..20) {
             0 => Step::Push { queue: self.rng.usize(..QUEUES), element: element() },
@@ -335,7 +389,29 @@ impl Session {
         (0..self.rng.usize(1..5)).map(|_| self.step()).collect()
     }
 
+    /// A step on a shared key and an append to a list of this client, in either order.
+    fn own_and_shared(&mut self) -> Vec<Step> {
+        let list = FIRST_OWN_LIST + self.shared.lists().start * CLIENTS + self.number;
+        let element = self.shared.elements.fetch_add(1, Ordering::Relaxed);
+        let mut steps = vec![Step::Append { list, element, len: None }, self.step()];
+        self.rng.shuffle(&mut steps);
+        steps
+    }
+
     fn request(&mut self, place: usize) -> Request {
+        if self.shared.mix == Mix::Even {
+            return self.even_request(place);
+        }
+        match self.rng.u8(..10) {
+            0..3 => Request::multi(self.steps()),
+            3 => Request::multi(self.own_and_shared()),
+            4 => Request::multi(self.shared.lists().map(|list| Step::Read { list, seen: None }).collect()),
+            5..7 => Request::script(self.own_and_shared(), 2, place),
+            _ => self.even_request(place),
+        }
+    }
+
+    fn even_request(&mut self, place: usize) -> Request {
         match self.rng.u8(..8) {
             0 => Request::multi(self.steps()),
             1 => {
@@ -365,7 +441,7 @@ impl Session {
 
     /// Watches and reads a list. Returns the transaction that is to follow.
     fn watched(&mut self) -> Option<Request> {
-        let key = self.shared.oldest_list() + self.rng.usize(..LISTS);
+        let key = self.rng.usize(self.shared.lists());
         let watch = Request {
             form: Form::Multi,
             steps: Vec::new(),

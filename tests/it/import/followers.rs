@@ -113,6 +113,79 @@ fn a_follower_stays_current_through_moves_regions_and_a_failover() {
     assert_eq!(read(&valkey, &format!("GET {key}")), "last");
 }
 
+/// How many clients run transactions at once.
+const WRITERS: usize = 18;
+
+/// Runs a transaction of the client with this `number`. Each keeps the sum of all counters at 0, and the MULTIs on shared
+/// keys record their order.
+fn transact(client: &mut Client, number: usize) {
+    let own = format!("own{number}");
+    let commands = match number % 3 {
+        0 => format!("INCR {own};DECR other{number}"),
+        1 => format!("INCR up;DECR down;RPUSH order {number}"),
+        _ => {
+            let script = "redis.call('incr', KEYS[1]); return redis.call('decr', KEYS[2])";
+            let reply = client.call(&["EVAL", script, "2", own.as_str(), "down"]).expect("a reply");
+            assert!(reply.int().is_some(), "{reply}");
+            return;
+        }
+    };
+    for line in std::iter::once("MULTI").chain(commands.split(';')) {
+        assert!(!client.line(line).expect("a reply").is_error(), "{line}");
+    }
+    let reply = client.line("EXEC").expect("a reply");
+    assert!(reply.items().len() >= 2, "{reply}");
+}
+
+#[test]
+fn a_follower_shows_no_half_of_many_concurrent_transactions() {
+    let Some(redis) = source("redis-server", &[]) else { return };
+    // A region would bring the keys to one node.
+    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+    let node = &cluster.nodes[0];
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut writers = Vec::new();
+    let mut read_all = String::from("MGET up down");
+    for number in 0..WRITERS {
+        read_all += &format!(" own{number} other{number}");
+        let mut client = cluster.nodes[number / 3 % 3].connect();
+        let stop = Arc::clone(&stop);
+        writers.push(std::thread::spawn(move || {
+            while !stop.load(Ordering::Relaxed) {
+                transact(&mut client, number);
+            }
+        }));
+    }
+    // The snapshot, too, is cut among the transactions.
+    follow(&redis, node);
+    await_info(&redis, "master_link_status", "up");
+    let mut reader = redis.connect();
+    let mut shared_count = || {
+        let reply = reader.line(&read_all).expect("a reply");
+        let counts: Vec<i64> = reply.items().iter().map(|count| text(count).parse().unwrap_or(0)).collect();
+        let sums: Vec<i64> = counts.chunks(2).map(|pair| pair[0] + pair[1]).collect();
+        let are_pairs_whole = sums[1..].iter().step_by(3).all(|sum| *sum == 0);
+        assert!(are_pairs_whole && sums.iter().sum::<i64>() == 0, "half a transaction: {counts:?}");
+        counts[0]
+    };
+    for _ in 0..100 {
+        let before = shared_count();
+        await_that(node, "more transactions", || shared_count() > before);
+    }
+    // The feed must catch up although some transaction is always under way.
+    let mut client = node.connect();
+    client.line("SET awaited 1").expect("a reply");
+    await_that(node, "WAIT", || client.line("WAIT 2 1000").expect("a reply").int() == Some(2));
+    assert_eq!(read(&redis, "GET awaited"), "1");
+    stop.store(true, Ordering::Relaxed);
+    for writer in writers {
+        writer.join().expect("its transactions succeed");
+    }
+    await_offset(node, &redis);
+    assert_same(node, &redis);
+    assert_eq!(syncs(node), ["1", "0"], "{}", cluster.logs());
+}
+
 #[test]
 fn a_short_break_is_resumed_and_a_long_one_is_not() {
     let Some(redis) = source("redis-server", &[]) else { return };

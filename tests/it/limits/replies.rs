@@ -2,9 +2,10 @@
 
 use super::{LONG, assert_out_of_memory, capped, capped_cluster, figure};
 use crate::harness::cluster::key_at;
-use crate::harness::{eventually, patiently, text};
+use crate::harness::{eventually, patiently, raw, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
+use std::io::{BufRead, BufReader, Write};
 
 /// Has a script run `statement` for each `i` up to `count`.
 fn repeat(client: &mut Client, count: usize, statement: &str) {
@@ -169,4 +170,36 @@ fn a_small_third_node_does_not_limit_the_replies_of_a_transaction() {
     }
     client.line(&format!("LPOP {far}")).unwrap();
     assert_eq!(patiently(client, "EXEC").items().iter().filter(|reply| text(reply) == job).count(), 41);
+}
+
+#[test]
+fn a_long_acl_log_stays_within_the_memory() {
+    let node = capped(300, &["--acllog-max-len", "1000000"]);
+    let (client, name) = (&mut node.connect(), "x".repeat(16_000));
+    // Near the limit, a long request is refused before it can be logged.
+    let is_logged = |n: &usize| {
+        text(&client.call(&["AUTH", &format!("{n}:{name}"), "wrong"]).unwrap()).starts_with("WRONGPASS")
+    };
+    let last = (0..20_000).filter(is_logged).max().unwrap();
+    assert_out_of_memory(&patiently(client, "ACL LOG 1000000"), "the whole log");
+    assert!(text(&patiently(client, "ACL LOG 1").items()[0].items()[9]).starts_with(&format!("{last}:")));
+}
+
+#[test]
+fn a_dump_of_more_prefixes_than_fit_is_refused() {
+    let node = capped(300, &[]);
+    let mut stream = BufReader::new(raw(node.memcached_addr()));
+    let mut ask = |line: &str| {
+        let mut reply = String::new();
+        stream.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
+        stream.read_line(&mut reply).unwrap();
+        reply
+    };
+    assert_eq!(ask("stats detail on"), "OK\r\n");
+    for first in (0..350_000).step_by(100) {
+        let keys = Vec::from_iter((first..first + 100).map(|n| format!("{n:0240}:")));
+        assert_eq!(ask(&format!("get {}", keys.join(" "))), "END\r\n");
+    }
+    assert_eq!(ask("stats detail dump"), "SERVER_ERROR out of memory writing stats\r\n");
+    assert_eq!([ask("stats reset"), ask("stats detail dump")], ["RESET\r\n", "END\r\n"]);
 }

@@ -11,7 +11,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 const LIBRARY: &str = "#!lua name=kit\nredis.register_function('answer', function() return 42 end)";
-/// It holds its reservations for longer than the others leave them to a node that is down.
+/// It holds its locks for longer than the others leave them to a node that is down.
 const LONG_SCRIPT: &str =
     "EVAL \"for i = 1, 3000 do if redis.call('INCR', 'n' .. i % 9) > i then return 0 end end return 1\" 0";
 /// The opcode of memcached's binary protocol.

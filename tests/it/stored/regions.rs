@@ -9,24 +9,24 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-const LOGGED: &[&str] = &["--appendonly", "yes"];
+pub(super) const LOGGED: &[&str] = &["--appendonly", "yes"];
 const METADATA: &str = "shoal-cluster-2-regions.redb.gz";
 const SNAPSHOT: &str = "shoal-1-regions.rdb";
 const LOG: &str = "log-1-regions";
 /// A Unix time before which the tombstones of the samples do not end. None can last for more than ten years.
 const TOMBSTONES_LAST: Duration = Duration::from_secs(2_100_000_000);
 
-fn sample(name: &str) -> PathBuf {
+pub(super) fn sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/samples").join(name)
 }
 
-fn gzip(options: &str, from: &Path, to: &Path) {
+pub(super) fn gzip(options: &str, from: &Path, to: &Path) {
     let output = Command::new("gzip").arg(options).arg(from).output().expect("gzip runs");
     assert!(output.status.success(), "{}", from.display());
     fs::write(to, output.stdout).expect("room for the file");
 }
 
-fn await_that(host: &Host, mut is_so: impl FnMut() -> bool) {
+pub(super) fn await_that(host: &Host, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_so() {
         assert!(began.elapsed() < SETTLES, "{}", host.log());

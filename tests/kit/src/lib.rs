@@ -12,6 +12,7 @@ mod ports;
 pub mod resp;
 pub mod server;
 pub mod shared;
+pub mod slow_way;
 mod temp_dir;
 pub mod transcript;
 pub mod value;

@@ -104,10 +104,10 @@ const REACH: &[(&str, &[&str])] = &[
             "worker/",
             "OUTER",
             "state/mod.rs",
-            "state/keyspace.rs",
             "state/keyspace/evict.rs",
+            "state/sync/queue.rs",
             "engine/run/blocking.rs",
-            "transaction/participant.rs",
+            "transaction/participant/watch.rs",
         ],
     ),
     // The system's clock may be wrong, so only the lines of the log show it.

@@ -9,7 +9,7 @@ use crate::engine::error::CmdError;
 use crate::engine::parse;
 use crate::engine::table::command::Cx;
 use crate::state::cluster::announced::{Addresses, Approach, Preferred};
-use crate::text::glob::glob_match;
+use crate::text::glob::Glob;
 use shoal_protocol::resp::Args;
 
 /// SENTINEL CONFIG GET pattern [pattern ...] | SET name value [name value ...]
@@ -35,9 +35,13 @@ pub(super) fn config(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         ("sentinel-user", ""),
         ("sentinel-pass", ""),
     ];
-    let is_wanted =
-        |name: &str| args.from(3).iter().any(|pattern| glob_match(pattern, name.as_bytes(), true));
-    let wanted = all.iter().filter(|(name, _)| is_wanted(name));
+    let mut is_wanted = all.map(|_| false);
+    for glob in args.from(3).iter().map(|pattern| Glob::new(pattern, true)) {
+        for ((name, _), is_wanted) in all.iter().zip(&mut is_wanted) {
+            *is_wanted |= glob.matches(name.as_bytes());
+        }
+    }
+    let wanted = all.iter().zip(is_wanted).filter_map(|(setting, is_wanted)| is_wanted.then_some(setting));
     cx.out.map(wanted.clone().count());
     for (name, value) in wanted {
         cx.out.bulk(name.as_bytes());
@@ -96,7 +100,8 @@ pub(super) fn pending_scripts(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// SENTINEL RESET pattern. Only counts the names: every answer is made from the present state of the cluster.
 pub(super) fn reset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let count = names(cx.state).iter().filter(|name| glob_match(&args[2], name.as_bytes(), false)).count();
+    let glob = Glob::new(&args[2], false);
+    let count = names(cx.state).iter().filter(|name| glob.matches(name.as_bytes())).count();
     cx.out.int(count as i64);
     Ok(())
 }

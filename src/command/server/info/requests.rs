@@ -19,4 +19,6 @@ pub(super) fn requests(cx: &mut Cx, text: &mut Vec<u8>) {
         text.extend_from_slice(b"\r\n");
     }
     line(text, "refused_writes", stats.sum(|worker| &worker.refused_writes));
+    line(text, "partition_lock_waits", cx.state.keyspace.queue.waits());
+    line(text, "partition_lock_retries", cx.state.keyspace.queue.retries());
 }

@@ -103,8 +103,8 @@ pub(super) fn fill(
         if tables.is_empty() {
             continue;
         }
-        if partition.is_reserved() {
-            has_seen_all = false;
+        has_seen_all &= !partition.is_reserved();
+        if partition.is_locked_whole() || partition.is_misfiled() {
             continue;
         }
         // A table is chosen in proportion to its number of entries. If all of them are locked, the next one is tried.
@@ -112,7 +112,7 @@ pub(super) fn fill(
         let is_inside = |table: &Table| at.checked_sub(table.count).map(|rest| at = rest).is_none();
         let chosen = tables.iter().position(is_inside).unwrap_or(0);
         for &Table { db, is_remains, policy, .. } in tables[chosen..].iter().chain(&tables[..chosen]) {
-            let (keys, is_owed) = partition.evictable(db);
+            let (keys, is_pinned) = partition.evictable(db);
             let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
             let is_random = policy.order == Order::Random;
             // Among many sessions, each further sample may take a walk through a whole table.
@@ -120,7 +120,7 @@ pub(super) fn fill(
                 wanted = 1;
             }
             let mut entries = table.sample(rng, policy.volatile, if is_random { 1 } else { wanted });
-            entries.retain(|entry| !is_owed(entry));
+            entries.retain(|entry| !is_pinned(entry));
             if entries.is_empty() {
                 continue;
             }

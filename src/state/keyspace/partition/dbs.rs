@@ -31,6 +31,13 @@ impl Dbs {
         Dbs { first: Db::default(), others: Vec::new(), count: count.max(1), changed: 0, unweighed: u64::MAX }
     }
 
+    /// Appends the [deferred removals](Db::take_deferred_removals) of all, each with the number of its database.
+    pub(super) fn take_deferred_removals(&mut self, all: &mut Vec<(usize, u32)>) {
+        for (number, db) in std::iter::once(&mut self.first).chain(&mut self.others).enumerate() {
+            all.extend(db.take_deferred_removals().into_iter().map(|h| (number, h)));
+        }
+    }
+
     /// How many there are.
     pub fn count(&self) -> usize {
         self.count

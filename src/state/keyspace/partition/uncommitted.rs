@@ -1,17 +1,16 @@
 //! The changes that a transaction or script has made to a partition in place, and may yet have to undo.
 //!
-//! Nobody else sees them: other requests wait for the partition's lock or its reservation, and a full sync waits for
+//! Nobody else sees them: other requests wait for the partition's lock or for the locks of the keys, and a full sync waits for
 //! the outcome. Watchers, caching clients, subscribers and replicas hear of them once they are committed.
 //!
 //! Invariant: only a primary has uncommitted changes, and those of a distributed transaction never outlive its
-//! reservation.
+//! claim.
 
 use super::{DbKey, Dbs, Partition, Timed};
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Role;
-use crate::state::transaction::{Event, PartitionChange, TransactionId};
-use crate::state::warm::notes::Notes;
+use crate::state::transaction::{Claim, Event, PartitionChange, TransactionId};
 use crate::state::{State, unix_ms};
 use crate::store::db::Db;
 use crate::store::entry::{Entry, Payload};
@@ -20,6 +19,7 @@ use crate::store::table::Keyed;
 use crate::store::undo::Part;
 use crate::store::value::Object;
 use hashbrown::{HashSet, HashTable};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -66,6 +66,10 @@ pub(crate) struct Uncommitted {
     pub(crate) timed: Timed,
     /// The stamp that the partition was filed under, if that has changed.
     pub(super) filed: Option<u64>,
+    /// The keys whose changes upstream is yet to hear of.
+    pub(super) owed: Vec<DbKey>,
+    /// The databases and hashes of the keys that earlier commands have removed, and that watches are yet to count.
+    removed: Vec<(usize, u32)>,
 }
 
 impl Uncommitted {
@@ -139,7 +143,7 @@ impl Uncommitted {
     }
 
     /// Takes the `effects` of a command of a distributed transaction.
-    pub(crate) fn take_effects(&mut self, effects: &mut Vec<u8>) {
+    fn take_effects(&mut self, effects: &mut Vec<u8>) {
         if self.effects.is_empty() {
             std::mem::swap(&mut self.effects, effects);
         }
@@ -147,23 +151,37 @@ impl Uncommitted {
     }
 
     /// Whether a rollback may give keys back to database `db`.
-    pub(super) fn has_taken_from(&self, db: usize) -> bool {
+    fn has_taken_from(&self, db: usize) -> bool {
         self.log.iter().any(|undo| matches!(undo, Undo::Entry(own, _) | Undo::Table(own, _) if *own == db))
     }
 
     /// Whether anything may have changed.
-    fn is_dirty(&self) -> bool {
+    pub(crate) fn is_dirty(&self) -> bool {
         !self.log.is_empty() || !self.expired.is_empty() || !self.effects.is_empty() || self.filed.is_some()
     }
 
     /// The keys that may have changed, apart from those of whole databases.
     fn keys(&self) -> Vec<(usize, Vec<u8>)> {
-        let logged = self.log.iter().filter_map(Undo::key).map(|(db, key)| (db, key.to_vec()));
+        let logged = self.log.iter().filter_map(Undo::key);
         let others = self.expired.iter().chain(self.changed.iter().map(|(key, _)| key));
-        let mut keys: Vec<_> = logged.chain(others.map(|(db, key)| (*db, key.to_vec()))).collect();
+        let mut keys: SmallVec<[_; 4]> = logged.chain(others.map(|(db, key)| (*db, &**key))).collect();
         keys.sort_unstable();
         keys.dedup();
-        keys
+        keys.into_iter().map(|(db, key)| (db, key.to_vec())).collect()
+    }
+
+    /// The changes that were made to a copy, for the real partition. `client` is the connection at the coordinator.
+    pub(crate) fn into_change(self, client: u64) -> PartitionChange {
+        let mut keys = Vec::from_iter(self.changed.into_iter().map(|((db, key), _)| (db, key.into_vec())));
+        keys.sort_unstable();
+        keys.dedup();
+        PartitionChange {
+            effects: self.effects,
+            keys,
+            client,
+            events: self.events,
+            ..PartitionChange::default()
+        }
     }
 
     /// The changes in the form in which replicas keep them until the outcome is known. `client` is the connection
@@ -214,16 +232,10 @@ impl Undo {
 impl Partition {
     /// Makes all changes from now on undoable, for `owner`. `number` is the partition's own.
     pub(crate) fn begin_undoable(&mut self, number: u8, owner: Option<TransactionId>) {
-        debug_assert!(self.uncommitted.is_none() && self.is_led());
-        self.tell_copies(number);
-        if let Some(own) = &mut self.replication {
-            // A prepared change must outlive a rollback, so it is needed even without replicas.
-            own.is_recording = owner.is_some();
-        }
-        self.dbs.counting_removals().for_each(Db::defer_removals);
-        self.uncommitted = Some(Box::new(Uncommitted {
+        debug_assert!(self.is_led());
+        self.continue_undoable(Box::new(Uncommitted {
             owner,
-            is_running: owner.is_none(),
+            is_running: true,
             number,
             log: Vec::new(),
             saved: HashTable::new(),
@@ -235,18 +247,63 @@ impl Partition {
             effects: Vec::new(),
             timed: Timed::default(),
             filed: None,
+            owed: Vec::new(),
+            removed: Vec::new(),
         }));
+    }
+
+    /// Adds all changes from now on to these `uncommitted` ones.
+    pub(super) fn continue_undoable(&mut self, uncommitted: Box<Uncommitted>) {
+        // A command that has panicked leaves its changes behind.
+        if let Some(left) = &self.uncommitted {
+            let owner = left.owner;
+            self.undo();
+            if let Some(id) = owner {
+                self.release(id);
+            }
+        }
+        if self.is_led() {
+            self.tell_copies(uncommitted.number);
+        }
+        if let Some(own) = &mut self.replication {
+            // A prepared change must outlive a rollback, so it is needed even without replicas.
+            own.is_recording = uncommitted.owner.is_some();
+        }
+        self.dbs.counting_removals().for_each(Db::defer_removals);
+        self.uncommitted = Some(uncommitted);
+    }
+
+    /// Moves the effects of the last command to its transaction, as other entries are sent before the commit. Returns whether there
+    /// were any.
+    pub(crate) fn set_effects_aside(&mut self) -> bool {
+        let (Some(own), Some(uncommitted)) = (&mut self.replication, &mut self.uncommitted) else {
+            return false;
+        };
+        let has_effects = !own.effects().is_empty();
+        if has_effects {
+            uncommitted.take_effects(own.effects());
+        }
+        has_effects
+    }
+
+    /// Takes the uncommitted changes away, so that later ones do not count among them.
+    pub(super) fn interrupt_undoable(&mut self) -> Option<Box<Uncommitted>> {
+        let mut uncommitted = self.end_undoable()?;
+        self.dbs.take_deferred_removals(&mut uncommitted.removed);
+        Some(uncommitted)
     }
 
     /// Whether it has changes that may yet be undone.
     #[inline]
     pub fn is_dirty(&self) -> bool {
         self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_dirty())
+            || self.claims().iter().any(Claim::is_dirty)
     }
 
-    /// Whether the transaction `id` makes its changes in place, and holds the partition.
-    pub(crate) fn is_undoable_by(&self, id: TransactionId) -> bool {
-        self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.owner == Some(id))
+    /// Whether a rollback may give keys back to database `db`.
+    pub(super) fn may_get_back(&self, db: usize) -> bool {
+        let suspended = self.claims().iter().filter_map(|claim| claim.uncommitted.as_ref());
+        self.uncommitted.iter().chain(suspended).any(|uncommitted| uncommitted.has_taken_from(db))
     }
 
     fn end_undoable(&mut self) -> Option<Box<Uncommitted>> {
@@ -260,14 +317,14 @@ impl Partition {
     /// Keeps the uncommitted changes, and tells everybody of them but the replicas. Returns the effects that these
     /// lack.
     pub(crate) fn keep_changes(&mut self, state: &State) -> Vec<u8> {
-        let Some(uncommitted) = self.end_undoable() else { return Vec::new() };
+        let Some(uncommitted) = self.interrupt_undoable() else { return Vec::new() };
         debug_assert!(
             self.replication.as_ref().is_none_or(|own| !matches!(own.role, Role::Replica | Role::None)),
             "only a primary has uncommitted changes"
         );
-        self.commit_debts(state, uncommitted.number);
-        let Uncommitted { log, changed, watchers, events, effects, .. } = *uncommitted;
-        self.dbs.counting_removals().for_each(|db| db.count_deferred_removals(|_| true));
+        self.commit_debts(state, uncommitted.number, &uncommitted.owed);
+        let Uncommitted { log, removed, changed, watchers, events, effects, .. } = *uncommitted;
+        removed.into_iter().for_each(|(db, h)| self.dbs[db].count_removal(h));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
         changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
         events.iter().for_each(|event| state.notify(event.class, &event.name, event.db, &event.key));
@@ -281,11 +338,10 @@ impl Partition {
         effects
     }
 
-    /// Undoes the uncommitted changes, if there are any, and ends the reservation of their transaction. A change that
-    /// is prepared stays so, as it does on a replica.
-    pub fn roll_back(&mut self) {
-        let Some(uncommitted) = self.end_undoable() else { return };
-        self.warm.values_mut().for_each(Notes::roll_back);
+    /// Undoes the changes of the script or transaction that is running, if there is one.
+    pub(crate) fn undo(&mut self) {
+        let Some(mut uncommitted) = self.end_undoable() else { return };
+        self.undo_debts(&uncommitted.owed);
         // A full sync has counted the changed keys as sent.
         let lacking = if self.is_syncing() {
             uncommitted.keys()
@@ -300,9 +356,9 @@ impl Partition {
         }
         self.filing.has = uncommitted.filed.unwrap_or(self.filing.has);
         uncommitted.log.into_iter().rev().for_each(|undo| undo.apply(&mut self.dbs, now_ms));
-        self.dbs.counting_removals().for_each(|db| db.count_deferred_removals(|h| !undone.contains(&h)));
-        if let Some(id) = uncommitted.owner {
-            self.with_ledger(|ledger| ledger.release(id));
+        self.dbs.take_deferred_removals(&mut uncommitted.removed);
+        for (db, h) in uncommitted.removed.into_iter().filter(|(_, h)| !undone.contains(h)) {
+            self.dbs[db].count_removal(h);
         }
         let Some(own) = &mut self.replication else { return };
         own.take_changed();

@@ -215,8 +215,9 @@ impl Partition {
             let promises = promises.filter(|all| !all.is_empty()).unwrap_or_else(|| Vec::from_iter(promise));
             notes.tentative.keys.insert(key.into(), (change.after(earlier), promises));
         });
-        if !is_tentative {
-            state.warm.note_due(state.keyspace.partition_of(db, key));
+        match &mut self.uncommitted {
+            Some(uncommitted) if is_tentative => uncommitted.owed.push((db, key.into())),
+            _ => state.warm.note_due(state.keyspace.partition_of(db, key)),
         }
     }
 
@@ -251,10 +252,14 @@ impl Partition {
         self.with_notes(state, db, |notes, table, _| notes.has_uncopied(table))
     }
 
-    /// The keys of database `db`, and which of them must not be evicted, as upstream has yet to get them.
+    /// The keys of database `db`, and which of them must not be evicted: upstream has yet to get them, or a transaction holds them.
     pub(crate) fn evictable(&mut self, db: usize) -> (&mut Db, impl Fn(&Entry) -> bool + Copy) {
-        let notes = self.warm.get(&db);
-        (&mut self.dbs[db], move |entry: &Entry| notes.is_some_and(|notes| notes.pins(entry.key())))
+        let (notes, ledger) = (self.warm.get(&db), self.ledger.as_deref());
+        let is_pinned = move |entry: &Entry| {
+            notes.is_some_and(|notes| notes.pins(entry.key()))
+                || ledger.is_some_and(|ledger| ledger.pins(db, entry.key()))
+        };
+        (&mut self.dbs[db], is_pinned)
     }
 
     /// Notes that `entry` has been evicted from database `db`.
@@ -273,15 +278,26 @@ impl Partition {
         self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_running)
     }
 
-    /// Lets upstream hear of the changes that have just been committed. `number` is the partition's own.
-    pub(super) fn commit_debts(&mut self, state: &State, number: u8) {
+    /// Lets upstream hear of the changes to the `owed` keys, which have just been committed. `number` is the partition's own.
+    pub(super) fn commit_debts(&mut self, state: &State, number: u8, owed: &[super::DbKey]) {
         for (db, notes) in self.warm.iter_mut().filter(|(_, notes)| !notes.tentative.is_empty()) {
             if let Some(flush) = notes.tentative.flush.take() {
                 state.warm.start_flush(&flush);
                 notes.owe_flush(Flushing::Sent(flush));
             }
-            notes.commit(&self.dbs[*db]);
+            owed.iter()
+                .filter(|(other, _)| other == db)
+                .for_each(|(_, key)| notes.commit(&self.dbs[*db], key));
             state.warm.note_due(number);
+        }
+    }
+
+    /// Drops what upstream would have heard of the changes to the `owed` keys, which are undone.
+    pub(super) fn undo_debts(&mut self, owed: &[super::DbKey]) {
+        for (db, notes) in &mut self.warm {
+            // A run that flushes has the partition to itself.
+            notes.tentative.flush = None;
+            owed.iter().filter(|(other, _)| other == db).for_each(|(_, key)| notes.roll_back(key));
         }
     }
 
@@ -308,8 +324,7 @@ impl Partition {
 
     /// The notes about database `db`, under its present plan. Only for the primary.
     pub(crate) fn notes(&mut self, state: &State, db: usize) -> &mut Notes {
-        let is_empty =
-            self.dbs[db].is_empty() && !self.uncommitted.as_ref().is_some_and(|own| own.has_taken_from(db));
+        let is_empty = self.dbs[db].is_empty() && !self.may_get_back(db);
         let (notes, version) = (self.warm.entry(db).or_default(), state.warm.plans.version());
         // What is being loaded must stay as it was stored, until it has been checked against the settings.
         if state.snapshots.is_loading() {

@@ -6,6 +6,7 @@
 use super::staged::{self, Adopt, StagedEffect};
 use super::{UpstreamRecord, kind};
 use crate::state::State;
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::exported::Exported;
 use crate::state::transaction::{PartitionChange, TransactionId};
 use crate::store::attachment::Attachment;
@@ -45,6 +46,10 @@ pub(crate) enum Effect<'a, 'd> {
     Prepare { id: TransactionId, decider: u8, change: EncodedChange<'a> },
     /// Name the partitions that prepare the same transaction, which has no decision.
     Partners(Partners<'a>),
+    /// Give the change that has just been prepared its locks, and say what commits it.
+    Vote { id: TransactionId, terms: &'a [u8] },
+    /// Record that the entry is the partition's part of a committed transaction on these `partitions`. The `rest` is its record.
+    Commit { id: TransactionId, partitions: PartitionSet, rest: &'a [u8] },
     /// Apply a prepared change, or drop it.
     Finish { id: TransactionId, commit: bool },
     /// Record that a distributed transaction is committed, with its prepared partitions.
@@ -151,6 +156,12 @@ impl<'a> Effects<'a> {
                 change: EncodedChange(self.reader.bytes()?),
             },
             kind::PARTNERS => Effect::Partners(Partners(self.reader.list(Partners::read_one)?)),
+            kind::VOTE => Effect::Vote { id: self.reader.transaction()?, terms: self.reader.bytes()? },
+            kind::COMMIT => Effect::Commit {
+                id: self.reader.transaction()?,
+                partitions: PartitionSet::from_bytes(self.reader.bytes()?.try_into().ok()?),
+                rest: self.reader.bytes()?,
+            },
             kind::FINISH => {
                 Effect::Finish { id: self.reader.transaction()?, commit: self.reader.byte()? == 1 }
             }
@@ -352,11 +363,6 @@ pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
         _ => return None,
     }
     Some((db as usize, reader.bytes()?))
-}
-
-/// Whether the first of `effects` prepares, decides or finishes a distributed transaction.
-pub(crate) fn begins_with_step(effects: &[u8]) -> bool {
-    matches!(effects.first(), Some(&(kind::PREPARE | kind::DECIDE | kind::FINISH)))
 }
 
 /// Reads the first of `effects`, which must be an [`Effect::Complete`]: the request, its answer if that is kept, and the

@@ -185,6 +185,17 @@ fn samples_of_partitions() -> Vec<Sample> {
             b"\x0e\x02\x01\xc8\x01",
             |effect| matches!(effect, Effect::Partners(partners) if partners.iter().eq([1, 200])),
         ),
+        // `state/transaction/tests/formats.rs` fixes the bytes within these two.
+        sample(
+            |out| write_vote(out, ID, &[4_u8, 5]),
+            b"\x11\x07\x09\x02\x04\x05",
+            |effect| matches!(effect, Effect::Vote { id: ID, terms: [4, 5] }),
+        ),
+        sample(
+            |out| write_commit(out, ID, PartitionSet::from_iter([1, 2]), &Record::default()),
+            &[&b"\x12\x07\x09\x20\x06"[..], &[0; 31], &[4, 0, 0, 0, 0]].concat(),
+            |effect| matches!(effect, Effect::Commit { id: ID, partitions, rest: [0, 0, 0, 0] } if partitions.iter().eq([1, 2])),
+        ),
         sample(|out| write_filed(out, 5), b"\x0f\x05", |effect| matches!(effect, Effect::Filed { stamp: 5 })),
         sample(
             |out| Exported::Next(Audience::All).write(out),

@@ -90,7 +90,8 @@ impl Replication {
 
     /// The arguments of `len` bytes that all replicas have.
     fn staged_of(&self, len: usize) -> impl Iterator<Item = Arc<Argument>> {
-        let first = self.replicas.first().filter(|_| is_worth_staging(len));
+        // The effects of a transaction are applied when the argument may be gone.
+        let first = self.replicas.first().filter(|_| is_worth_staging(len) && !self.is_recording);
         let all = first.into_iter().flat_map(|replica| &replica.staged);
         all.filter(|one| self.replicas.iter().all(|replica| replica.staged.iter().any(|own| own.ptr_eq(one))))
             .filter_map(|argument| argument.upgrade())

@@ -150,20 +150,20 @@ impl Notes {
         }
     }
 
-    /// Drops what a run has done that is undone.
-    pub(crate) fn roll_back(&mut self) {
-        let undone = std::mem::take(&mut self.tentative).keys.into_keys();
-        self.due.extend(undone.filter(|key| self.keys.contains_key(key)));
+    /// Drops what a run that is undone has done to `key`.
+    pub(crate) fn roll_back(&mut self, key: &[u8]) {
+        if self.tentative.keys.remove(key).is_some() && self.keys.contains_key(key) {
+            self.due.push_back(key.into());
+        }
     }
 
-    /// Makes debts of what a run has done that is committed.
-    pub(crate) fn commit(&mut self, table: &Db) {
-        for (key, (change, promises)) in std::mem::take(&mut self.tentative.keys) {
-            self.owe(table, &key, change, promises);
-            // It may have lost its turn during the run.
-            if self.keys.get(&key).is_some_and(|owed| owed.retry_ms == 0) && self.due.back() != Some(&key) {
-                self.due.push_back(key);
-            }
+    /// Makes a debt of what a run that is committed has done to `key`.
+    pub(crate) fn commit(&mut self, table: &Db, key: &[u8]) {
+        let Some((key, (change, promises))) = self.tentative.keys.remove_entry(key) else { return };
+        self.owe(table, &key, change, promises);
+        // It may have lost its turn during the run.
+        if self.keys.get(&key).is_some_and(|owed| owed.retry_ms == 0) && self.due.back() != Some(&key) {
+            self.due.push_back(key);
         }
     }
 

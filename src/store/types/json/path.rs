@@ -63,6 +63,11 @@ pub(crate) enum PathError {
     NoMemory(usize),
 }
 
+impl PathError {
+    /// The reply for [`PathError::TooCostly`].
+    pub(crate) const TOO_COSTLY: &str = "ERR the path visits the values of the document too many times";
+}
+
 impl fmt::Display for PathError {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
@@ -74,7 +79,7 @@ impl fmt::Display for PathError {
             PathError::TooLong => write!(f, "the path is longer than {MAX_BYTES} bytes"),
             PathError::TooDeep => write!(f, "the path's filters are nested more than {MAX_NESTING} deep"),
             PathError::RegexTooLarge => f.write_str("the path's regular expressions are too large"),
-            PathError::TooCostly => f.write_str("the path visits the values of the document too many times"),
+            PathError::TooCostly => f.write_str(PathError::TOO_COSTLY.trim_start_matches("ERR ")),
             PathError::NoMemory(_) => f.write_str("the path needs more memory than there is"),
         }
     }

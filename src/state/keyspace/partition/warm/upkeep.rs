@@ -175,7 +175,11 @@ impl Partition {
             Role::Promoting | Role::Demoting => return Lag::Pending,
             Role::Primary => {}
         }
-        let mut worst = if self.is_changing() { Lag::Pending } else { Lag::None };
+        let mut worst = Lag::None;
+        if self.is_changing() {
+            self.want_whole(crate::state::transaction::Mode::Read, state.cluster.now_ns());
+            worst = Lag::Pending;
+        }
         for db in (0..state.keyspace.databases()).filter(|db| dbs & bit(*db) != 0) {
             if self.warm.contains_key(&db) || !self.dbs[db].is_empty() {
                 worst = worst.max(Lag::of(self.notes(state, db)));

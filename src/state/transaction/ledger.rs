@@ -1,0 +1,415 @@
+//! One partition's part in distributed transactions: a *claim* for each that is under way, and a *decision* for each that it has
+//! committed and that somebody may still ask about.
+//!
+//! Invariants: the locks of two unfinished claims never exclude each other. Only the primary knows of an open claim, which ends with its
+//! coordinator or its epoch. Prepared claims and decisions are as durable as the partition's keys.
+
+use super::{KeyLocks, Mode, PartitionChange, Place, Record, Status, TransactionId, Vote};
+use crate::state::keyspace::partition::{DbKey, PartitionSet, Uncommitted};
+use crate::state::replication::{Waits, effect};
+use crate::state::sync::event_count::EventCount;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+/// How long new transactions leave a key to a request that waits for it, unless that asks again, in ns.
+const WANTED_NS: u64 = 10_000_000;
+/// How long a prepared claim delays the hand-over of its partition, in ns. It can move with it, but is then finished later.
+const HAND_OVER_DELAY_NS: u64 = 400_000_000;
+
+/// A partition's part in distributed transactions.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    pub(crate) claims: Vec<Claim>,
+    pub(crate) decisions: BTreeMap<TransactionId, Decision>,
+    /// Keys whose blocked clients are served when a claim ends.
+    pub(crate) deferred: BTreeSet<DbKey>,
+    /// What other requests than transactions wait for, how, and until when that counts. `None` is the whole partition. Without this,
+    /// overlapping transactions would keep them waiting for ever.
+    wanted: RefCell<BTreeMap<Option<u64>, (Mode, u64)>>,
+}
+
+/// A transaction that is under way.
+pub(crate) struct Claim {
+    pub(crate) id: TransactionId,
+    pub(crate) locks: KeyLocks,
+    pub(crate) stage: Stage,
+    pub(crate) since_ns: u64,
+    /// See [`Step::age`](super::Step::age). It is `u64::MAX` once the transaction waits for no lock without a limit.
+    pub(crate) age: u64,
+    /// If it is ordered: this node's proposal, and later its place, which is no lower.
+    pub(crate) place: Option<Place>,
+    /// If it is ordered and has not voted, as this is its decider: all its partitions.
+    pub(crate) delegated: Option<Box<PartitionSet>>,
+    /// Whether it is a script that has exceeded its time limit.
+    pub(crate) is_slow: bool,
+    /// Its changes, if they have been made in place. While one of its commands runs, the partition has them.
+    pub(crate) uncommitted: Option<Box<Uncommitted>>,
+    /// What makes its vote durable, if no answer has waited for that yet.
+    pub(crate) waits: Option<Box<Waits>>,
+    /// Set while others wait for its turn to end.
+    pub(crate) awaited: Option<Awaited>,
+}
+
+/// Wakes the transactions that wait for a claim when it is dropped.
+#[derive(Default)]
+pub(crate) struct Awaited(Arc<EventCount>);
+
+impl Drop for Awaited {
+    fn drop(&mut self) {
+        self.0.increase();
+    }
+}
+
+/// How far a claim has come.
+#[derive(Debug)]
+pub(crate) enum Stage {
+    /// It may run commands, and take further locks.
+    Open,
+    /// A key that it has read has expired, so it has to start again.
+    Broken,
+    /// It is ordered, and has its turn.
+    Running,
+    /// It keeps its locks until the outcome is known.
+    Prepared(Box<Prepared>),
+    /// It has run in its turn, and holds nothing. Replies about its keys wait for the replicas, which may lack that.
+    Unconfirmed,
+}
+
+/// A change that is applied if its transaction is committed.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    pub(crate) change: PartitionChange,
+    pub(crate) terms: Terms,
+}
+
+/// What commits a prepared change.
+#[derive(Debug)]
+pub(crate) enum Terms {
+    Vote(Vote),
+    /// All `partners` preparing it, or else its `decider`: see `transaction/protocol7.rs`.
+    Protocol7 {
+        decider: u8,
+        partners: Vec<u8>,
+    },
+}
+
+/// A committed transaction.
+#[derive(Debug)]
+pub(crate) struct Decision {
+    /// The partitions that must know of it before it is forgotten.
+    pub(crate) partitions: PartitionSet,
+    /// `None` for a transaction of protocol 7.
+    pub(crate) record: Option<Record>,
+    /// When this node learned of it.
+    pub(crate) since_ns: u64,
+}
+
+/// What a request that is no distributed transaction meets at a key, from the least to the greatest obstacle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Clash {
+    None,
+    /// A change that replicas may lack.
+    Unconfirmed,
+    /// An ordered transaction that may have run elsewhere.
+    Ordered,
+    Locked,
+    /// The lock of a script that has exceeded its time limit.
+    Slow,
+}
+
+impl fmt::Debug for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        (self.id, &self.locks, self.place, &self.stage).fmt(f)
+    }
+}
+
+impl Claim {
+    /// Whether its locks count.
+    pub(crate) fn holds(&self) -> bool {
+        !matches!(self.stage, Stage::Unconfirmed)
+    }
+
+    /// Whether it may run commands.
+    pub(crate) fn is_open(&self) -> bool {
+        matches!(self.stage, Stage::Open | Stage::Running)
+    }
+
+    pub(crate) fn prepared(&self) -> Option<&Prepared> {
+        if let Stage::Prepared(prepared) = &self.stage { Some(prepared) } else { None }
+    }
+
+    pub(crate) fn vote(&self) -> Option<&Vote> {
+        if let Terms::Vote(vote) = &self.prepared()?.terms { Some(vote) } else { None }
+    }
+
+    /// Whether it has changed keys in place.
+    pub(crate) fn is_dirty(&self) -> bool {
+        self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_dirty())
+    }
+
+    /// Whether its client may have its reply although the keys lack its changes. A share runs before that reply.
+    pub(crate) fn may_be_answered(&self) -> bool {
+        let is_share = |vote: &Vote| vote.ballot.is_ordered && vote.ballot.decider.is_none();
+        self.prepared().is_some() && !self.vote().is_some_and(is_share)
+    }
+
+    /// Appends the effects that give a replica this claim, if it is prepared.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        let Some(Prepared { change, terms }) = self.prepared() else { return };
+        match terms {
+            Terms::Vote(vote) => {
+                effect::write_prepare(out, self.id, 0, change);
+                effect::write_vote(out, self.id, &(&self.locks, self.place, vote));
+            }
+            Terms::Protocol7 { decider, partners } => {
+                effect::write_prepare(out, self.id, *decider, change);
+                if !partners.is_empty() {
+                    effect::write_partners(out, partners);
+                }
+            }
+        }
+    }
+
+    fn clash(&self, key: Option<u64>, mode: Mode, horizon: Place) -> Clash {
+        let Some(held) = key.map_or(Some(Mode::Write), |key| self.locks.mode_of(key)) else {
+            return Clash::None;
+        };
+        match self.stage {
+            _ if !held.excludes(mode) => Clash::None,
+            Stage::Unconfirmed => Clash::Unconfirmed,
+            _ if self.is_slow => Clash::Slow,
+            Stage::Running => Clash::Locked,
+            _ if !held.is_ordered() => Clash::Locked,
+            _ if self.place.is_some_and(|place| place <= horizon) => Clash::Ordered,
+            _ => Clash::None,
+        }
+    }
+}
+
+impl Decision {
+    /// Appends the effect that gives a replica this decision about `id`.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, id: TransactionId) {
+        match &self.record {
+            Some(record) => effect::write_commit(out, id, self.partitions, record),
+            None => effect::write_decide(out, id, &Vec::from_iter(self.partitions.iter())),
+        }
+    }
+}
+
+impl Ledger {
+    /// Whether the ledger is empty.
+    pub fn is_empty(&self) -> bool {
+        self.claims.is_empty()
+            && self.decisions.is_empty()
+            && self.deferred.is_empty()
+            && self.wanted.borrow().is_empty()
+    }
+
+    pub(crate) fn claim(&self, id: TransactionId) -> Option<&Claim> {
+        self.claims.iter().find(|claim| claim.id == id)
+    }
+
+    pub(crate) fn claim_mut(&mut self, id: TransactionId) -> Option<&mut Claim> {
+        self.claims.iter_mut().find(|claim| claim.id == id)
+    }
+
+    /// Removes the claim of `id`. The caller keeps or undoes its changes.
+    pub(crate) fn remove(&mut self, id: TransactionId) -> Option<Claim> {
+        let at = self.claims.iter().position(|claim| claim.id == id)?;
+        Some(self.claims.swap_remove(at))
+    }
+
+    /// The claims that keep `id` from taking these `locks`.
+    pub(crate) fn rivals<'a>(
+        &'a self,
+        id: TransactionId,
+        locks: &'a KeyLocks,
+    ) -> impl Iterator<Item = &'a Claim> {
+        self.claims.iter().filter(move |claim| claim.id != id && claim.holds() && claim.locks.excludes(locks))
+    }
+
+    /// Gives a transaction of this `age` further `locks`, for which it has no rivals.
+    pub(crate) fn lock(&mut self, id: TransactionId, age: u64, locks: KeyLocks, now_ns: u64) {
+        debug_assert!(self.rivals(id, &locks).next().is_none());
+        match self.claim_mut(id) {
+            Some(claim) => claim.locks.extend(&locks),
+            None => self.add(id, age, locks, Stage::Open, now_ns),
+        }
+    }
+
+    fn add(&mut self, id: TransactionId, age: u64, locks: KeyLocks, stage: Stage, since_ns: u64) {
+        let claim = Claim {
+            id,
+            locks,
+            stage,
+            since_ns,
+            age,
+            place: None,
+            delegated: None,
+            is_slow: false,
+            uncommitted: None,
+            waits: None,
+            awaited: None,
+        };
+        self.claims.push(claim);
+    }
+
+    /// At a replica: stores a prepared change. Unless a vote follows, it is of protocol 7.
+    pub(crate) fn follow_prepare(
+        &mut self,
+        id: TransactionId,
+        decider: u8,
+        change: PartitionChange,
+        now_ns: u64,
+    ) {
+        let prepared = Prepared { change, terms: Terms::Protocol7 { decider, partners: Vec::new() } };
+        self.add(id, u64::MAX, KeyLocks::WHOLE, Stage::Prepared(Box::new(prepared)), now_ns);
+    }
+
+    /// At a replica: gives the change that has just been prepared its `partners`; `None` if there is none.
+    pub(crate) fn follow_partners(&mut self, partners: Vec<u8>) -> Option<()> {
+        let Stage::Prepared(prepared) = &mut self.claims.last_mut()?.stage else { return None };
+        let Terms::Protocol7 { decider, .. } = prepared.terms else { return None };
+        prepared.terms = Terms::Protocol7 { decider, partners };
+        Some(())
+    }
+
+    /// At a replica: completes the claim of `id` by the `terms` that [`Claim::write`] has encoded; `None` if they make no sense.
+    pub(crate) fn follow_vote(&mut self, id: TransactionId, terms: &[u8]) -> Option<()> {
+        let claim = self.claims.last_mut().filter(|claim| claim.id == id)?;
+        let Stage::Prepared(prepared) = &mut claim.stage else { return None };
+        let (locks, place, vote) = postcard::from_bytes(terms).ok()?;
+        claim.locks = locks;
+        claim.place = place;
+        prepared.terms = Terms::Vote(vote);
+        Some(())
+    }
+
+    /// How far `id` has come here.
+    pub(crate) fn status(&self, id: TransactionId) -> Status {
+        if let Some(decision) = self.decisions.get(&id) {
+            return Status::Committed(decision.record.clone().unwrap_or_default());
+        }
+        let Some(claim) = self.claim(id).filter(|claim| claim.holds()) else { return Status::Aborted };
+        claim.vote().map_or(Status::Open, |vote| {
+            Status::Voted(Record { place: claim.place, results: vote.results.clone(), ..Record::default() })
+        })
+    }
+
+    /// Gives the ordered transaction `id` its `place`; returns whether that has moved it.
+    pub(crate) fn put_at(&mut self, id: TransactionId, place: Place) -> bool {
+        let moves = |claim: &&mut Claim| claim.place.is_some_and(|proposed| proposed != place);
+        let Some(claim) = self.claim_mut(id).filter(moves) else { return false };
+        claim.place = Some(place);
+        claim.awaited = None;
+        true
+    }
+
+    /// `None` if `id` has its turn. Otherwise a count that leaves 0 when the last transaction that may come before it on one of its keys
+    /// has moved or ended.
+    pub(crate) fn predecessor(&mut self, id: TransactionId) -> Option<Arc<EventCount>> {
+        let claim = self.claim(id).filter(|claim| claim.holds())?;
+        let (own, mut last) = ((claim.place?, id), None);
+        for (at, other) in self.claims.iter().enumerate().filter(|(_, other)| other.holds()) {
+            if let Some(rank) = other.place.map(|place| (place, other.id))
+                && rank < own
+                && Some((rank, at)) > last
+                && other.locks.common(&claim.locks, Mode::Ordered).next().is_some()
+            {
+                last = Some((rank, at));
+            }
+        }
+        Some(Arc::clone(&self.claims[last?.1].awaited.get_or_insert_default().0))
+    }
+
+    /// All partitions of the ordered transactions that have yet to run here, and may come no later than `place`.
+    pub(crate) fn partitions_before(&self, place: Place) -> PartitionSet {
+        let earlier = self
+            .claims
+            .iter()
+            .filter(|claim| claim.holds() && claim.place.is_some_and(|other| other <= place));
+        let all = earlier.filter_map(|claim| {
+            claim.vote().map(|vote| &vote.ballot.partitions).or(claim.delegated.as_deref())
+        });
+        all.flat_map(PartitionSet::iter).collect()
+    }
+
+    /// Whether it holds anything that a node of protocol 7 cannot be sent.
+    pub(crate) fn has_votes(&self) -> bool {
+        self.claims.iter().any(|claim| claim.vote().is_some())
+            || self.decisions.values().any(|decision| decision.record.is_some())
+    }
+
+    /// The keys on which `id` takes turns with other transactions, unless all only read.
+    pub(crate) fn shared_keys(&self, id: TransactionId) -> impl Iterator<Item = u64> {
+        let all = self.claim(id).into_iter().flat_map(|claim| claim.locks.iter());
+        all.filter_map(move |(key, mode)| {
+            let mut others = self
+                .claims
+                .iter()
+                .filter(|other| other.id != id)
+                .filter_map(|other| other.locks.mode_of(key?));
+            if others.any(|other| other.meets(mode) == Mode::Ordered && other.contends(mode)) {
+                key
+            } else {
+                None
+            }
+        })
+    }
+
+    /// What a request meets that uses `key`, or the whole partition, in this `mode`. It passes ordered transactions above the `horizon`.
+    pub(crate) fn clash(&self, key: Option<u64>, mode: Mode, horizon: Place) -> Clash {
+        self.claims.iter().map(|claim| claim.clash(key, mode, horizon)).max().unwrap_or(Clash::None)
+    }
+
+    /// Whether `key` of database `db` must neither be evicted nor expire by itself.
+    pub(crate) fn pins(&self, db: usize, key: &[u8]) -> bool {
+        !self.claims.is_empty()
+            && self.clash(Some(super::fingerprint(db, key)), Mode::Write, Place::default()) >= Clash::Locked
+    }
+
+    /// Keeps new transactions off `key`, or the whole partition, for a moment: a request waits to use it in this `mode`.
+    pub(crate) fn want(&self, key: Option<u64>, mode: Mode, now_ns: u64) {
+        let mut wanted = self.wanted.borrow_mut();
+        let earlier = wanted.get(&key).filter(|(_, until_ns)| now_ns < *until_ns);
+        let mode = earlier.map_or(mode, |(earlier, _)| earlier.and(mode));
+        wanted.insert(key, (mode, now_ns + WANTED_NS));
+    }
+
+    /// Notes that a request has got `key` in this `mode`; returns whether transactions were kept off it for that.
+    pub(crate) fn note_passed(&self, key: Option<u64>, mode: Mode) -> bool {
+        let mut wanted = self.wanted.borrow_mut();
+        // A pop waits as a reader while its list is missing.
+        wanted.get(&key).is_some_and(|(wanted, _)| *wanted == mode || mode == Mode::Write)
+            && wanted.remove(&key).is_some()
+    }
+
+    /// Whether a new transaction has to leave any of these `locks` to a waiting request.
+    pub(crate) fn is_wanted(&self, locks: &KeyLocks, now_ns: u64) -> bool {
+        let wanted = self.wanted.borrow();
+        if locks.is_whole {
+            return wanted.values().any(|(_, until_ns)| now_ns < *until_ns);
+        }
+        let mode_of =
+            |key| wanted.get(&key).filter(|(_, until_ns)| now_ns < *until_ns).map(|(mode, _)| *mode);
+        // A reader of the whole partition only waits for changes in place, which ordered keys never have for long.
+        let bars = |mode| mode_of(None).is_some_and(|whole| whole == Mode::Write || mode == Mode::Write);
+        !wanted.is_empty()
+            && locks
+                .iter()
+                .any(|(key, mode)| bars(mode) || mode_of(key).is_some_and(|other| other.excludes(mode)))
+    }
+
+    /// Forgets the requests that no longer wait.
+    pub(crate) fn tidy(&mut self, now_ns: u64) {
+        self.wanted.get_mut().retain(|_, (_, until_ns)| now_ns < *until_ns);
+    }
+
+    /// Whether a transaction uses the partition, and is likely to release it soon.
+    pub(crate) fn is_in_use(&self, now_ns: u64) -> bool {
+        let is_recent = |claim: &Claim| now_ns.saturating_sub(claim.since_ns) < HAND_OVER_DELAY_NS;
+        self.claims.iter().any(|claim| claim.is_open() || is_recent(claim))
+    }
+}

@@ -1,0 +1,88 @@
+//! The data that transactions need only beside nodes of link protocol 7: see `transaction/protocol7.rs`.
+
+use super::{Caller, End, Locks, Patience, TransactionId, Work};
+use crate::cluster::link::Peer;
+use crate::cluster::metadata::{Member, Metadata, NodeId};
+use crate::ordered::VecMap;
+use crate::state::keyspace::partition::PartitionSet;
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+
+/// A [`super::Step`] that locks whole partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    id: TransactionId,
+    age: u64,
+    held: PartitionSet,
+    wanted: PartitionSet,
+    patience_ns: u64,
+    now_ms: Option<i64>,
+    caller: Caller,
+    user: Option<Vec<u8>>,
+    needs_memory: bool,
+    writes: bool,
+    work: Vec<Work>,
+    end: End,
+}
+
+impl From<super::Step> for Step {
+    fn from(step: super::Step) -> Step {
+        let super::Step { id, age, held, now_ms, caller, user, needs_memory, writes, work, end, .. } = step;
+        let (wanted, patience_ns) = (step.wanted.partitions(), step.patience.older_ns);
+        Step { id, age, held, wanted, patience_ns, now_ms, caller, user, needs_memory, writes, work, end }
+    }
+}
+
+impl From<Step> for super::Step {
+    fn from(step: Step) -> super::Step {
+        let Step { id, age, held, now_ms, caller, user, needs_memory, writes, work, end, .. } = step;
+        let patience = Patience { older_ns: step.patience_ns, younger_ns: u64::MAX };
+        let (wanted, is_first, known) = (Locks::whole(step.wanted), held.is_empty(), u64::MAX);
+        super::Step {
+            id,
+            age,
+            known,
+            held,
+            wanted,
+            patience,
+            is_first,
+            now_ms,
+            caller,
+            user,
+            needs_memory,
+            writes,
+            work,
+            end,
+        }
+    }
+}
+
+/// The latest process of each node that has had a link with this one.
+#[derive(Default)]
+pub struct Peers(RwLock<VecMap<NodeId, Peer>>);
+
+impl Peers {
+    /// Notes the other end of a new link.
+    pub fn note(&self, peer: Peer) {
+        self.0.write().insert(peer.node, peer);
+    }
+
+    /// Whether `node` is known to speak only protocol 7.
+    pub(crate) fn is_old(&self, node: NodeId) -> bool {
+        self.0.read().get(&node).is_some_and(|peer| peer.version == 7)
+    }
+
+    /// Whether a member of `map` that serves, other than `me`, may speak only protocol 7.
+    pub fn may_be_old(&self, map: &Metadata, me: NodeId) -> bool {
+        let peers = self.0.read();
+        let is_new = |member: &Member| {
+            peers
+                .get(&member.id)
+                .is_some_and(|peer| peer.version > 7 && peer.incarnation == member.incarnation)
+        };
+        // One that is down may return at any time, and be sent copies.
+        let was_old = |node| peers.get(&node).is_some_and(|peer| peer.version == 7);
+        let mut others = map.members.values().filter(|member| member.id != me && !member.witness);
+        others.any(|member| if map.serves(member.id) { !is_new(member) } else { was_old(member.id) })
+    }
+}

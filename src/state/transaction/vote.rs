@@ -1,0 +1,77 @@
+//! What a partition stores when it votes for a transaction, and when it commits one. Replicas and the log have both, so their
+//! layout never changes.
+
+use super::{Call, Caller, PartitionChange, Place, wire};
+use crate::state::keyspace::partition::PartitionSet;
+use serde::{Deserialize, Serialize};
+
+/// Who takes part in a transaction, and what commits it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ballot {
+    /// All its partitions.
+    pub partitions: PartitionSet,
+    /// The one that runs and commits it, if it is delegated. Otherwise it is committed once all have voted.
+    pub decider: Option<u8>,
+    /// Whether it has yet to run, at a place that its nodes propose.
+    pub is_ordered: bool,
+}
+
+impl Ballot {
+    /// The partitions from which the outcome can be learned.
+    pub(crate) fn voters(&self) -> PartitionSet {
+        self.decider.map_or(self.partitions, |decider| PartitionSet::from_iter([decider]))
+    }
+}
+
+/// A partition's promise to commit a transaction unless it is aborted elsewhere.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Vote {
+    pub(crate) ballot: Ballot,
+    pub(crate) share: Option<Share>,
+    /// The encoded results of the step that has voted, for a coordinator that misses its answer. Only the step's first partition has them.
+    #[serde(with = "wire::bytes")]
+    pub(crate) results: Vec<u8>,
+}
+
+/// The commands that an ordered transaction runs in one partition.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Share {
+    pub(crate) caller: Caller,
+    pub(crate) calls: Vec<Call>,
+}
+
+/// What a partition can tell of a transaction that it has voted for, or committed.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Record {
+    /// Its place, if it is ordered. Before the commit this may be a mere proposal.
+    pub place: Option<Place>,
+    /// The encoded results for its coordinator, if there are any.
+    #[serde(with = "wire::bytes")]
+    pub results: Vec<u8>,
+    /// At a decider: the changes that the other partitions have to make.
+    pub changes: Vec<(u8, PartitionChange)>,
+    /// Whether another partition has decided it. Only that one can tell the rest.
+    pub is_decided_elsewhere: bool,
+}
+
+/// How far a transaction has come in one partition.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Status {
+    /// The partition does not know it, and will never vote for it.
+    Aborted,
+    /// It holds locks there, but the partition has not voted.
+    Open,
+    /// The partition has voted for it.
+    Voted(Record),
+    /// The partition has committed it.
+    Committed(Record),
+}
+
+impl Status {
+    pub(crate) fn record(&self) -> Option<&Record> {
+        match self {
+            Status::Voted(record) | Status::Committed(record) => Some(record),
+            Status::Aborted | Status::Open => None,
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The *mirror* of an attempt: copies of small keys of other nodes, on which its commands run without a round trip.
+//!
+//! It takes the place of a partition's node for as long as all commands keep to the copied keys. Then the partition *leaves* it: the changes
+//! are queued for the real node, and so are all later commands.
+//!
+//! Invariant: the real keys are locked, so they stay as they were copied.
+
+use super::{Abort, Attempt, Member, Slot, Way};
+use crate::cluster::metadata::NodeId;
+use crate::engine::replay::Replayer;
+use crate::engine::table::command::{Command, Group};
+use crate::engine::table::facts::Fact;
+use crate::ordered::VecMap;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::{Held, ScratchPartitions};
+use crate::state::transaction::{
+    CopiedKeys, Locks, Mode, Output, PartitionChange, Use, Values, Wanted, Work,
+};
+use crate::transaction::participant::work::Runner;
+use std::rc::Rc;
+
+/// Stands for the mirror among the nodes. No node has this identifier.
+pub(super) const MIRROR: NodeId = 0;
+/// The largest value that is mirrored, in bytes. Copying it takes about as long as a round trip within a data centre.
+const MAX_VALUE_BYTES: usize = 32 << 10;
+/// How many bytes all copies of an attempt may take.
+const MAX_BYTES: usize = 2 << 20;
+
+pub(super) struct Mirror {
+    /// Its work and results, and the partitions that have not left it.
+    pub member: Member,
+    scratch: ScratchPartitions,
+    /// The copied keys.
+    keys: Locks,
+    runner: Box<Runner>,
+    /// The partitions in which a command has run that a full node would refuse.
+    pub growing: PartitionSet,
+}
+
+/// Whether `command` does the same on a copy as on the real key. Others tell how a value is stored, or give out versions and cursors.
+pub(super) fn runs_on_copy(command: &Command) -> bool {
+    const TIED_TO_NODE: [Fact; 4] = [Fact::Introspects, Fact::NeedsPrimary, Fact::UsesExtras, Fact::ScansKey];
+    !matches!(command.group, Group::Server | Group::Cluster | Group::Search)
+        && !TIED_TO_NODE.iter().any(|fact| command.is(*fact))
+}
+
+impl Attempt {
+    /// Takes all planned locks, and mirrors those of the `keys` of database `db` that are small and on other nodes.
+    pub(in crate::transaction) async fn mirror(&mut self, db: usize, keys: &[&[u8]]) -> Result<(), Abort> {
+        let elsewhere =
+            self.locks.partitions().iter().filter(|partition| !self.is_here(*partition)).collect();
+        let slots = self.ask_for_copies(db, keys, elsewhere, MAX_VALUE_BYTES);
+        self.flush(|_| true).await?;
+        let copy = |slot| if let Some(Output::Copies(copy)) = self.output(slot) { Some(copy) } else { None };
+        let copies = Vec::from_iter(slots.into_iter().filter_map(copy));
+        let all = keys
+            .iter()
+            .map(|key| Use::of(self.sharding.partition_of(db, key), db, key, Mode::Read))
+            .collect();
+        self.load_mirror(&copies, all)
+    }
+
+    /// Queues requests for those of the `keys` that lie in these `partitions`, if no value there has more than `limit` bytes. The slots are
+    /// in the order of the partitions.
+    pub(super) fn ask_for_copies(
+        &mut self,
+        db: usize,
+        keys: &[&[u8]],
+        partitions: PartitionSet,
+        limit: usize,
+    ) -> Vec<Slot> {
+        let mut all = VecMap::<u8, Vec<Vec<u8>>>::new();
+        for key in keys {
+            let partition = self.sharding.partition_of(db, key);
+            if partitions.contains(partition) {
+                all.entry(partition).or_default().push(key.to_vec());
+            }
+        }
+        let limit = limit.min(MAX_BYTES / keys.len().max(1));
+        let ask = |(partition, keys)| {
+            let mut wanted = Wanted { partition, keys, applies_rules: true, ..Wanted::default() };
+            wanted.reads.db = db;
+            wanted.reads.no_touch = self.origin.caller.no_touch;
+            self.queue(
+                self.runner_of(partition),
+                Work::Copy { wanted, values: Values::Small(limit), dbs: vec![db] },
+            )
+        };
+        all.into_iter().map(ask).collect()
+    }
+
+    /// Makes a mirror of these `copies`, which have all `keys` of their partitions.
+    pub(in crate::transaction) fn load_mirror(
+        &mut self,
+        copies: &[CopiedKeys],
+        keys: Locks,
+    ) -> Result<(), Abort> {
+        if copies.is_empty() {
+            return Ok(());
+        }
+        let worker = self.origin.net.worker();
+        let (state, partitions) =
+            (&*worker.state, PartitionSet::from_iter(copies.iter().map(|copy| copy.partition)));
+        let (scratch, mut replayer) =
+            (ScratchPartitions::new(partitions.iter(), state.keyspace.max_databases()), None);
+        for copy in copies {
+            let mut partition = scratch.enter_one(copy.partition).expect("it has just been made");
+            if !copy.effects.is_empty() {
+                let replayer = replayer.get_or_insert_with(|| Replayer::new(state));
+                let loaded =
+                    replayer.apply_and_hold(state, worker.stats(), copy.partition, partition, &copy.effects);
+                partition = loaded.map_err(|_| Abort::Unserved)?;
+            }
+            partition.begin_undoable(copy.partition, Some(self.id));
+        }
+        let mut runner = Runner::new(state, self.id, &self.origin.caller);
+        runner.set_time(worker, None);
+        self.now_ms = runner.stepped.now_ms;
+        let member = Member { partitions, ..Member::default() };
+        self.mirror =
+            Some(Box::new(Mirror { member, scratch, keys, runner, growing: PartitionSet::default() }));
+        Ok(())
+    }
+
+    pub(super) fn is_mirrored(&self, partition: u8) -> bool {
+        self.mirror.as_ref().is_some_and(|mirror| mirror.member.partitions.contains(partition))
+    }
+
+    /// Does the work that is queued for the mirror.
+    pub(super) fn run_mirror(&mut self) -> Result<(), Abort> {
+        let Some(mirror) = self.mirror.as_mut().filter(|mirror| !mirror.member.work.is_empty()) else {
+            return Ok(());
+        };
+        let worker = Rc::clone(self.origin.net.worker());
+        // Commands look for their keys by the node's sharding.
+        let _kept = worker.state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
+        let Mirror { member, scratch, runner, .. } = &mut **mirror;
+        runner.stepped.now_ms = self.now_ms;
+        let changes = worker.stats().changes.get();
+        for work in member.work.drain(..) {
+            let partitions = Runner::partitions_of(&worker.state, &work, member.partitions);
+            let mut held: Held =
+                partitions.iter().filter_map(|number| Some((number, scratch.enter_one(number)?))).collect();
+            // The replies of a script do not add up.
+            runner.forget_replies();
+            if runner.work(&worker, &mut held, work).is_err() || runner.stepped.has_failed {
+                return Err(Abort::Unforeseen);
+            }
+        }
+        // They count where they are applied.
+        worker.stats().changes.lower_to(changes);
+        let stepped = std::mem::take(&mut runner.stepped);
+        self.note_stepped(MIRROR, stepped)
+    }
+
+    /// Has those partitions leave the mirror in which it lacks keys of these `locks`.
+    pub(super) fn leave_mirror_for(&mut self, locks: &[Use]) -> Result<(), Abort> {
+        let Some(mirror) = &self.mirror else { return Ok(()) };
+        self.leave_mirror(
+            locks
+                .iter()
+                .filter(|lock| mirror.keys.mode_of(**lock).is_none())
+                .map(|lock| lock.partition)
+                .collect(),
+        )
+    }
+
+    /// Has these `partitions` leave the mirror, if they are in it.
+    pub(super) fn leave_mirror(&mut self, partitions: PartitionSet) -> Result<(), Abort> {
+        let Some(mirror) =
+            self.mirror.as_ref().filter(|mirror| mirror.member.partitions.intersects(&partitions))
+        else {
+            return Ok(());
+        };
+        if self.way == Way::Delegated {
+            return Err(Abort::Unplanned);
+        }
+        let (growing, writes) = (mirror.growing, mirror.member.writes);
+        for (partition, change) in self.take_mirrored(partitions)? {
+            let node = self.runner_of(partition);
+            // Commands have asked for their locks, but a key may also have expired.
+            let changed = change.keys.iter().map(|(db, key)| Use::of(partition, *db, key, Mode::Write));
+            let lacking = Vec::from_iter(changed.filter(|lock| self.locks.add(*lock)));
+            let member = self.enlisted(node);
+            member.wanted.extend(lacking);
+            member.needs_memory |= growing.contains(partition);
+            member.writes |= writes;
+            self.queue(node, Work::Apply(partition, change));
+        }
+        Ok(())
+    }
+
+    /// Takes these `partitions` out of the mirror, and returns their changes.
+    pub(in crate::transaction) fn take_mirrored(
+        &mut self,
+        partitions: PartitionSet,
+    ) -> Result<Vec<(u8, PartitionChange)>, Abort> {
+        self.run_mirror()?;
+        let Some(mirror) = &mut self.mirror else { return Ok(Vec::new()) };
+        let leaving = mirror.member.partitions.iter().filter(|partition| partitions.contains(*partition));
+        mirror.member.partitions = mirror.member.partitions.without(&partitions);
+        let change_of = |partition| {
+            let change = mirror
+                .scratch
+                .enter_one(partition)?
+                .uncommitted
+                .take()?
+                .into_change(self.origin.caller.client);
+            (!change.effects.is_empty() || !change.events.is_empty()).then_some((partition, change))
+        };
+        Ok(leaving.filter_map(change_of).collect())
+    }
+}

@@ -1,0 +1,199 @@
+//! Sends the queued work of an attempt, and decides how long its steps wait for locks.
+//!
+//! No deadlock lasts: a step waits without a limit only for younger transactions, or while its own holds nothing. Those that have voted count as
+//! the youngest, so a step that votes beside others has a limit for all.
+
+use super::mirror::MIRROR;
+use super::{Abort, Attempt, Member, Way};
+use crate::cluster::metadata::NodeId;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{Answer, Ask, End, Patience, Step, Stepped, Work};
+use crate::transaction::{ask, join_all};
+use smallvec::SmallVec;
+
+/// How long a step waits if a deadlock is unlikely, in ns.
+const LONG_NS: u64 = 20_000_000;
+/// How long any other step waits, in ns.
+const SHORT_NS: u64 = 1_000_000;
+/// The work queued for a node is sent once it has this many pieces, or bytes.
+const MAX_QUEUED: (usize, usize) = (1024, 1 << 20);
+
+impl Attempt {
+    /// Sends the work queued for the nodes that are `due`.
+    pub(in crate::transaction) async fn flush(
+        &mut self,
+        is_due: impl Fn(NodeId) -> bool,
+    ) -> Result<(), Abort> {
+        self.run_mirror()?;
+        if self.is_plan_due && !self.is_hasty {
+            self.lock_all().await?;
+        }
+        let nodes = self.nodes_where(|node, member| {
+            let has_locks = !member.wanted.is_empty();
+            if is_due(node) { has_locks || !member.work.is_empty() } else { has_locks && self.is_plan_due }
+        });
+        self.step_all(&nodes, End::Continue).await?;
+        self.is_plan_due = false;
+        Ok(())
+    }
+
+    /// Takes all locks that were asked for.
+    pub(in crate::transaction) async fn lock_all(&mut self) -> Result<(), Abort> {
+        let nodes = self.nodes_where(|_, member| !member.wanted.is_empty());
+        let at_once = if self.is_plan_due && !self.is_hasty { 1 } else { nodes.len().max(1) };
+        for some in nodes.chunks(at_once) {
+            self.step_all(some, End::Continue).await?;
+        }
+        self.is_plan_due = false;
+        Ok(())
+    }
+
+    /// Takes the locks on this node, which costs no round trip.
+    pub(in crate::transaction) async fn lock_here(&mut self) -> Result<(), Abort> {
+        if !self.is_hasty {
+            return self.lock_all().await;
+        }
+        let me = self.state().cluster.me();
+        let nodes = self.nodes_where(|node, member| node == me && !member.wanted.is_empty());
+        self.step_all(&nodes, End::Continue).await
+    }
+
+    /// Sends queued work of which there is much.
+    pub(super) async fn flush_long(&mut self) -> Result<(), Abort> {
+        let is_long =
+            |member: &Member| member.work.len() >= MAX_QUEUED.0 || member.work_bytes >= MAX_QUEUED.1;
+        // Deferred commands go with the vote.
+        if self.way == Way::Ordered || !self.nodes.values().any(is_long) {
+            return Ok(());
+        }
+        Box::pin(self.flush(|_| true)).await
+    }
+
+    /// Carries out the next step on all these `nodes` at once.
+    pub(in crate::transaction) async fn step_all(&mut self, nodes: &[NodeId], end: End) -> Result<(), Abort> {
+        let (answers, mut result) = (self.send_steps(nodes, end).await, Ok(()));
+        for (node, answer) in nodes.iter().zip(answers) {
+            result = result.and(self.note_answer(*node, answer));
+        }
+        result
+    }
+
+    /// Sends the next step to all these `nodes` at once, and returns their answers.
+    pub(super) async fn send_steps(&mut self, nodes: &[NodeId], end: End) -> Vec<Answer> {
+        let (patience, is_first) = (self.patience(nodes, end), !self.holds_anything() || self.is_plan_due);
+        let steps: SmallVec<[Step; 1]> =
+            nodes.iter().map(|node| self.next_step(*node, patience, is_first, end)).collect();
+        let send = |(node, step): (&NodeId, Step)| {
+            ask(
+                self.net(),
+                *node,
+                if self.way == Way::Protocol7 { Ask::WideStep(step.into()) } else { Ask::Step(step) },
+            )
+        };
+        join_all(nodes.iter().zip(steps).map(send)).await
+    }
+
+    fn patience(&self, nodes: &[NodeId], end: End) -> Patience {
+        let votes = matches!(end, End::Vote(_)) && self.nodes.len() > 1;
+        if votes || (self.is_hasty && self.is_plan_due) {
+            // An ordered transaction mostly waits for a hasty one that is about to give up.
+            let limit_ns = if self.way == Way::Ordered { LONG_NS } else { SHORT_NS };
+            return Patience { older_ns: limit_ns, younger_ns: limit_ns };
+        }
+        let older_ns = match (nodes, self.nodes_where(|_, member| !member.held.is_empty()).last()) {
+            ([_], None) => u64::MAX,
+            ([node], Some(last)) if last < node && self.is_plan_due => LONG_NS,
+            _ => SHORT_NS,
+        };
+        Patience { older_ns, younger_ns: u64::MAX }
+    }
+
+    /// Takes the work that is queued for `node`.
+    fn next_step(&mut self, node: NodeId, patience: Patience, is_first: bool, end: End) -> Step {
+        debug_assert_ne!(node, MIRROR);
+        let (id, age, caller) = (self.id, self.origin.age, self.origin.caller);
+        let (known, user) = (self.state().cluster.version(), self.user_name());
+        let (regions, refiles) = (self.sharding.version, self.refiles);
+        let member = self.enlisted(node);
+        if regions != 0 || refiles {
+            member.work.insert(0, Work::Under { regions, refiles });
+        }
+        member.work_bytes = 0;
+        member.changing = PartitionSet::default();
+        Step {
+            id,
+            age,
+            known,
+            held: member.held,
+            wanted: std::mem::take(&mut member.wanted),
+            patience,
+            is_first,
+            now_ms: member.now_ms,
+            caller,
+            user,
+            needs_memory: std::mem::take(&mut member.needs_memory),
+            writes: std::mem::take(&mut member.writes),
+            work: std::mem::take(&mut member.work),
+            end,
+        }
+    }
+
+    /// The name of its user, unless that may do everything.
+    pub(super) fn user_name(&self) -> Option<Vec<u8>> {
+        (!self.origin.user.is_free()).then(|| self.origin.user.name.to_vec())
+    }
+
+    /// Takes in the `answer` to a step.
+    pub(super) fn note_answer(&mut self, node: NodeId, answer: Answer) -> Result<(), Abort> {
+        if let Answer::Contended(keys) = &answer {
+            self.note_contended(keys);
+        }
+        let refusal = match answer {
+            Answer::Stepped(stepped) | Answer::Concluded(stepped) | Answer::Voted(stepped) => {
+                return self.note_stepped(node, stepped);
+            }
+            Answer::Proposed { stepped, .. } => return self.note_stepped(node, *stepped),
+            Answer::Busy | Answer::Contended(_) => Abort::Conflict,
+            Answer::Paused => Abort::Paused,
+            Answer::NoMemory => Abort::NoMemory,
+            Answer::Unsaved => Abort::Unsaved,
+            Answer::Unfetched(why) => Abort::Unfetched(why),
+            Answer::Slow => Abort::Slow,
+            Answer::Changed => return Err(Abort::Changed),
+            Answer::RepliesTooLarge => return Err(Abort::RepliesTooLarge),
+            _ => return Err(Abort::Unserved),
+        };
+        if refusal == Abort::NoMemory {
+            self.want_again(node);
+        }
+        Err(refusal)
+    }
+
+    pub(super) fn note_contended(&self, keys: &[u64]) {
+        let cluster = &self.state().cluster;
+        cluster.contention.note(keys, cluster.now_ns());
+    }
+
+    /// Has the next step on `node` ask for all locks there, as the last one has taken none. A script goes on after such an error.
+    fn want_again(&mut self, node: NodeId) {
+        let Some(member) = self.nodes.get_mut(&node).filter(|_| self.way != Way::Delegated) else { return };
+        member.wanted = self.locks.iter().filter(|lock| member.partitions.contains(lock.partition)).collect();
+    }
+
+    pub(super) fn note_stepped(&mut self, node: NodeId, stepped: Stepped) -> Result<(), Abort> {
+        self.note_figures(&stepped);
+        let member = self.enlisted(node);
+        member.held = member.partitions;
+        member.changed.extend(&stepped.changed);
+        member.now_ms = Some(stepped.now_ms);
+        let first = member.expected.saturating_sub(stepped.outputs.len());
+        member.outputs.extend((first..).zip(stepped.outputs));
+        if stepped.has_failed { Err(Abort::Unforeseen) } else { Ok(()) }
+    }
+
+    pub(super) fn note_figures(&mut self, stepped: &Stepped) {
+        self.found[0] += stepped.hits;
+        self.found[1] += stepped.misses;
+        self.waited_ns += stepped.waited_ns;
+    }
+}

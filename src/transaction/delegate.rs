@@ -1,0 +1,167 @@
+//! Runs a script or command at the node of its contended partition, the *decider*, as in Chiller (Zamanian and others, 2020).
+//!
+//! The other partitions have voted, which keeps their keys locked, and the coordinator has sent copies of these. So the request runs without
+//! a round trip, and one entry of the decider commits it. That entry also holds what the others have to change.
+
+use super::attempt::{Abort, Attempt, Origin, Phase, Reply, Request, Way};
+use super::foresight::Foresight;
+use super::participant::finish::await_turn;
+use super::participant::{Response, enter, serves};
+use super::{Net, script, user_named};
+use crate::command::script::{digest, is_known, learn};
+use crate::config::optional::HAS_LUA;
+use crate::engine::client::{Client, Waiting};
+use crate::engine::place::distributed::runs_script;
+use crate::engine::pubsub::Message;
+use crate::engine::record::report::{Detail, Report};
+use crate::engine::table::{self, command::flag};
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{Answer, Call, Delegation, Expect, Mode, Record, Stage, Status, Use, encode};
+use serde::{Deserialize, Serialize};
+use shoal_protocol::resp::Proto;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The results of a delegated request.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Delegated {
+    pub reply: Reply,
+    /// Whether the report has the error in the reply, if there is one.
+    pub is_error_counted: bool,
+    /// The messages that the coordinator is to publish.
+    pub messages: Vec<Message>,
+    /// What it is to count.
+    #[serde(with = "serde_bytes")]
+    pub report: Vec<u8>,
+}
+
+/// Answers [`Ask::Delegate`](crate::state::transaction::Ask::Delegate). After [`Answer::Refused`], the request has to run at its coordinator.
+pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
+    let (state, Delegation { id, decider, place, caller, .. }) = (&*net.worker().state, &delegation);
+    let (id, decider, own) = (*id, *decider, PartitionSet::from_iter([*decider]));
+    {
+        let mut held = loop {
+            match await_turn(net, id, own, Some(*place)).await {
+                Some(held) => break held,
+                None if state.cluster.local_map().is_all_served() => {}
+                None => return Answer::Elsewhere,
+            }
+        };
+        let claim = held.first_mut().and_then(|(_, partition)| partition.ledger_mut().claim_mut(id));
+        let Some(claim) = claim.filter(|claim| matches!(claim.stage, Stage::Open)) else {
+            return Answer::Elsewhere;
+        };
+        claim.stage = Stage::Running;
+    }
+    let user =
+        delegation.user.as_ref().map_or_else(|| Arc::clone(state.acl.peer()), |name| user_named(state, name));
+    let origin = Origin {
+        net: Rc::clone(net),
+        age: u64::MAX,
+        caller: *caller,
+        user,
+        tracker: None,
+        changes: Default::default(),
+    };
+    let mut attempt = Attempt::empty(Rc::new(origin), id, Way::Delegated);
+    let member = attempt.nodes.entry(state.cluster.me()).or_default();
+    member.partitions = own;
+    member.held = own;
+    let record = match execute(&mut attempt, delegation).await {
+        Ok(record) => record,
+        Err(Abort::Unserved) => return Answer::Elsewhere,
+        Err(_) => return Answer::Refused,
+    };
+    let (mut held, mut response) = (enter(net, own).await, Response::new(net));
+    if !serves(state, &held) || !held[0].1.is_open_to(id) {
+        return Answer::Elsewhere;
+    }
+    attempt.phase = Phase::Closed;
+    held[0].1.resume(decider, id);
+    response.end_turn(id, (decider, &mut held[0].1), attempt.locks.partitions(), &record);
+    drop((held, attempt));
+    response.confirm_turn(id, own, Answer::Statuses(vec![(decider, Status::Committed(record))])).await
+}
+
+/// Runs the request, and returns the record of its commit.
+async fn execute(attempt: &mut Attempt, delegation: Delegation) -> Result<Record, Abort> {
+    let Delegation { place, locks, copies, call, has_waited, source, regions, reports_commands, .. } =
+        delegation;
+    if regions != attempt.sharding.version {
+        return Err(Abort::Unserved);
+    }
+    attempt.load_mirror(&copies, locks.clone())?;
+    attempt.locks = locks;
+    if let Some((digest, source)) = digest(call.args.as_args()).zip(source)
+        && HAS_LUA
+        && !is_known(attempt.state(), digest)
+    {
+        learn(attempt.state(), &source);
+    }
+    let mut report = Report::default();
+    report.begin(if reports_commands { Detail::Commands } else { Detail::Figures });
+    let waiting = has_waited.map_or(Waiting::Denied, |waited| Waiting::Noted { waited });
+    let mut ran = run_call(attempt, call, waiting, report).await?;
+    if attempt.would_wait.is_some() {
+        return Err(Abort::Unplanned);
+    }
+    let changes = attempt.take_mirrored(PartitionSet::ALL)?;
+    attempt.flush(|_| true).await?;
+    for (partition, change) in &changes {
+        if !change
+            .keys
+            .iter()
+            .all(|(db, key)| attempt.locks.allow(Use::of(*partition, *db, key, Mode::Write)))
+        {
+            return Err(Abort::Unplanned);
+        }
+    }
+    let mut report = Vec::new();
+    ran.report.add_figures(0, attempt.found);
+    ran.report.write(|bytes| report.extend_from_slice(bytes));
+    let results = Delegated {
+        reply: ran.reply,
+        is_error_counted: ran.is_error_counted,
+        messages: ran.messages,
+        report,
+    };
+    let results = encode(&results);
+    Ok(Record { place: Some(place), results, changes, is_decided_elsewhere: false })
+}
+
+async fn run_call(
+    attempt: &mut Attempt,
+    call: Call,
+    waiting: Waiting,
+    report: Report,
+) -> Result<script::Ran, Abort> {
+    let row = table::find(call.args.as_args()).map_err(|_| Abort::Unplanned)?;
+    let proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
+    if !runs_script(row.command) {
+        let (args, needs_memory) = (call.args.as_args(), row.command.flags.has(flag::DENYOOM));
+        let request = Request {
+            row,
+            args,
+            db: call.db,
+            proto,
+            expect: Expect::Reply,
+            in_script: false,
+            needs_memory,
+            waiting,
+        };
+        let pending = attempt.submit(request).await?;
+        let reply = attempt.wait_for(pending).await?;
+        return Ok(script::Ran { reply, is_error_counted: false, messages: Vec::new(), report });
+    }
+    if !HAS_LUA {
+        return Err(Abort::Unplanned);
+    }
+    let mut client = Box::new(Client::for_peer(attempt.state()));
+    client.user = Arc::clone(&attempt.origin.user);
+    client.db = call.db;
+    client.report = report;
+    // No reply takes a round trip.
+    let mut foresight = Foresight::default();
+    foresight.stop();
+    script::run(attempt, client, (row, call.args), proto, &mut foresight).await
+}

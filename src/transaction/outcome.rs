@@ -1,0 +1,287 @@
+//! Finds out the outcome of a transaction from its partitions, and tells them. The coordinator does this, and so does any participant that
+//! misses it.
+//!
+//! A transaction is committed once all its partitions have voted, as in CockroachDB's parallel commits; a delegated one, once its decider
+//! has run it. A partition that says [`Status::Aborted`] never votes later, so all who ask come to the same verdict.
+//!
+//! Invariant: a partition remembers a commit until all others have made it, and the coordinator no longer needs the results.
+
+use super::{Net, OUTCOME_TIMEOUT, RETRY_DELAY, ask, join_all};
+use crate::cluster::metadata::NodeId;
+use crate::ordered::VecMap;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{Answer, Ask, Ballot, Place, Record, Status, TransactionId};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::Duration;
+
+/// How much longer than its participants another node may take to answer, before a transaction tries to do without it.
+const BYSTANDER_DELAY: Duration = Duration::from_millis(10);
+
+/// What partitions have said of a transaction.
+pub(super) type Statuses = VecMap<u8, Status>;
+
+/// The outcome of a transaction.
+pub(super) enum Verdict {
+    /// With what its partitions need in order to commit it.
+    Committed(Record),
+    Aborted,
+}
+
+impl Verdict {
+    /// What follows from the `statuses` of a transaction with this `ballot`; `None` if that depends on partitions that have not told.
+    pub(super) fn of(ballot: &Ballot, statuses: &Statuses) -> Option<Verdict> {
+        let all = || ballot.voters().iter().map(|voter| statuses.get(&voter));
+        if let Some(Status::Committed(record)) =
+            all().flatten().find(|status| matches!(status, Status::Committed(_)))
+        {
+            return Some(Verdict::Committed(Record {
+                place: record.place,
+                changes: record.changes.clone(),
+                ..Record::default()
+            }));
+        }
+        if all().all(|status| matches!(status, Some(Status::Voted(_)))) {
+            let place = all().filter_map(|status| status?.record()?.place).max();
+            return Some(Verdict::Committed(Record { place, ..Record::default() }));
+        }
+        all().any(|status| status == Some(&Status::Aborted)).then_some(Verdict::Aborted)
+    }
+}
+
+/// Paces the attempts to reach partitions that have no node at present.
+#[derive(Default)]
+pub(super) struct Retries {
+    first_ns: Option<u64>,
+}
+
+impl Retries {
+    /// Waits for the next attempt; false if there is to be none.
+    pub(super) async fn again(&mut self, net: &Net) -> bool {
+        let now_ns = net.worker().state.cluster.now_ns();
+        let waited = Duration::from_nanos(now_ns - *self.first_ns.get_or_insert(now_ns));
+        net.sleep(waited.clamp(Duration::from_millis(1), RETRY_DELAY)).await;
+        waited < OUTCOME_TIMEOUT
+    }
+}
+
+/// The serving primaries of `partitions`, each with its share.
+fn primaries(net: &Net, partitions: PartitionSet) -> VecMap<NodeId, PartitionSet> {
+    let (map, mut shares) = (net.worker().state.cluster.local_map(), VecMap::<NodeId, PartitionSet>::new());
+    for partition in partitions.iter() {
+        if let Some(node) = map.primary(partition).filter(|node| map.serves(*node)) {
+            shares.entry(node).or_default().insert(partition);
+        }
+    }
+    shares
+}
+
+/// Asks the primaries of `partitions` about their shares, all at once.
+async fn ask_all(net: &Net, partitions: PartitionSet, question: impl Fn(PartitionSet) -> Ask) -> Vec<Answer> {
+    join_all(primaries(net, partitions).into_iter().map(|(node, share)| ask(net, node, question(share))))
+        .await
+}
+
+fn statuses_in(answers: Vec<Answer>) -> Statuses {
+    answers
+        .into_iter()
+        .flat_map(|answer| if let Answer::Statuses(told) = answer { told } else { Vec::new() })
+        .collect()
+}
+
+/// Asks `partitions` for the status of `id`, and aborts it in those that have not voted.
+pub(super) async fn poll(net: &Net, id: TransactionId, partitions: PartitionSet) -> Statuses {
+    statuses_in(
+        ask_all(net, partitions, |partitions| Ask::Poll { id, partitions, place: None, gives_up: true })
+            .await,
+    )
+}
+
+/// Raises the horizons to the `place` of `id`, and asks all its `partitions` for its status; `None` if a node has not answered that must.
+pub(super) async fn raise(
+    net: &Net,
+    id: TransactionId,
+    partitions: PartitionSet,
+    place: Place,
+) -> Option<Statuses> {
+    let cluster = &net.worker().state.cluster;
+    // An older map may lack primaries that would propose a lower place.
+    if cluster.version() < place.version {
+        return None;
+    }
+    let (shares, map) = (primaries(net, partitions), cluster.local_map());
+    let is_bystander = |node: &NodeId| {
+        !shares.contains_key(node)
+            && !cluster.peers.is_old(*node)
+            && (0..=u8::MAX).any(|number| map.primary(number) == Some(*node))
+    };
+    let bystanders = Vec::from_iter(map.serving_nodes().filter(is_bystander));
+    drop(map);
+    let tell =
+        |node, partitions| ask(net, node, Ask::Poll { id, partitions, place: Some(place), gives_up: false });
+    let have_all = |answers: &[Answer]| answers.iter().all(|answer| matches!(answer, Answer::Statuses(_)));
+    let mut told = pin!(join_all(bystanders.into_iter().map(|node| tell(node, PartitionSet::default()))));
+    let mut asked = pin!(join_all(shares.iter().map(|(node, share)| tell(*node, *share))));
+    let (answers, others) = match first(asked.as_mut(), told.as_mut()).await {
+        Ok(answers) => (answers, None),
+        Err(others) => (asked.await, Some(others)),
+    };
+    if !have_all(&answers) {
+        return None;
+    }
+    let mut without_them = pin!(async {
+        net.sleep(BYSTANDER_DELAY).await;
+        Box::pin(raise_earlier(net, partitions, place)).await
+    });
+    let is_raised = match others {
+        Some(others) => have_all(&others) || without_them.await,
+        None => match first(told.as_mut(), without_them.as_mut()).await {
+            Ok(others) => have_all(&others) || without_them.await,
+            Err(is_raised) => is_raised || have_all(&told.await),
+        },
+    };
+    is_raised.then(|| statuses_in(answers))
+}
+
+/// The result of `one`, unless that of the `other` is ready first.
+async fn first<A: Future, B: Future>(
+    mut one: Pin<&mut A>,
+    mut other: Pin<&mut B>,
+) -> Result<A::Output, B::Output> {
+    poll_fn(|task| match one.as_mut().poll(task) {
+        Poll::Ready(result) => Poll::Ready(Ok(result)),
+        Poll::Pending => other.as_mut().poll(task).map(Err),
+    })
+    .await
+}
+
+/// Raises only the horizons that must reach `place` before a transaction runs in these `partitions`: theirs, those of the transactions
+/// before it there, and so on. That takes a round for each link of the chain. False if one is not raised.
+async fn raise_earlier(net: &Net, partitions: PartitionSet, place: Place) -> bool {
+    let (mut raised, mut next) = (PartitionSet::default(), partitions);
+    while !next.is_empty() {
+        let shares = primaries(net, next);
+        if !shares.values().fold(next, PartitionSet::without).is_empty() {
+            return false;
+        }
+        raised.extend(&next);
+        for answer in
+            join_all(shares.into_iter().map(|(node, share)| ask(net, node, Ask::Earlier(place, share)))).await
+        {
+            let Answer::Earlier(further) = answer else { return false };
+            next.extend(&further);
+        }
+        next = next.without(&raised);
+    }
+    true
+}
+
+/// Has `partitions` commit `id` by this `record`, and returns their statuses; `None` if some have no node for too long. If the record has a
+/// place, the horizons must be there.
+pub(super) async fn commit(
+    net: &Net,
+    id: TransactionId,
+    mut partitions: PartitionSet,
+    record: &Record,
+) -> Option<Statuses> {
+    let question = |partitions: PartitionSet| {
+        let changes =
+            record.changes.iter().filter(|(number, _)| partitions.contains(*number)).cloned().collect();
+        Ask::Commit { id, partitions, place: record.place, changes }
+    };
+    let (mut statuses, mut retries) = (Statuses::new(), Retries::default());
+    loop {
+        let answers = ask_all(net, partitions, question).await;
+        // Time spent waiting for other transactions has no limit, unless these may be waiting for a node.
+        if answers.contains(&Answer::Busy) && net.worker().state.cluster.local_map().is_all_served() {
+            retries = Retries::default();
+        }
+        statuses.extend(statuses_in(answers));
+        partitions = partitions.without(&statuses.keys().copied().collect());
+        if partitions.is_empty() {
+            return Some(statuses);
+        }
+        if !retries.again(net).await {
+            return None;
+        }
+    }
+}
+
+/// Sends [`Ask::Finish`] to the primaries of `partitions` until all have answered; false if some have no node for too long.
+pub(super) async fn finish(net: &Net, id: TransactionId, mut partitions: PartitionSet, commit: bool) -> bool {
+    let mut retries = Retries::default();
+    loop {
+        let tell = |(node, share): (NodeId, PartitionSet)| async move {
+            ask(net, node, Ask::Finish { id, partitions: share.iter().collect(), commit })
+                .await
+                .is_done()
+                .then_some(share)
+        };
+        let told = join_all(primaries(net, partitions).into_iter().map(tell)).await;
+        partitions = told.iter().flatten().fold(partitions, PartitionSet::without);
+        if partitions.is_empty() || !retries.again(net).await {
+            return partitions.is_empty();
+        }
+    }
+}
+
+/// Makes one attempt to end `id` without its coordinator. A partition that misses this finds out by itself.
+pub(super) async fn settle(net: &Net, id: TransactionId, ballot: Ballot) {
+    match Verdict::of(&ballot, &poll(net, id, ballot.voters()).await) {
+        Some(Verdict::Committed(record)) => {
+            if let Some(place) = record.place
+                && raise(net, id, ballot.partitions, place).await.is_none()
+            {
+                return;
+            }
+            commit(net, id, ballot.partitions, &record).await;
+        }
+        Some(Verdict::Aborted) => _ = finish(net, id, ballot.partitions, false).await,
+        None => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Status::{Aborted, Committed, Open, Voted};
+    use super::*;
+    use crate::state::transaction::{PartitionChange, Sequencer};
+
+    fn at(tick: u64) -> Record {
+        Record { place: Some(Sequencer::default().propose(1, tick * 1000)), ..Record::default() }
+    }
+
+    /// The verdict on a transaction of partitions 0 to 2, of which the first have `told` this.
+    fn verdict(decider: Option<u8>, told: &[Status]) -> Status {
+        let ballot = Ballot { partitions: PartitionSet::from_iter(0..3), decider, is_ordered: true };
+        let statuses: Statuses = (0..3).zip(told.iter().cloned()).collect();
+        match Verdict::of(&ballot, &statuses) {
+            Some(Verdict::Committed(record)) => Committed(record),
+            Some(Verdict::Aborted) => Aborted,
+            None => Open,
+        }
+    }
+
+    #[test]
+    fn all_votes_commit_at_the_highest_proposal() {
+        assert_eq!(verdict(None, &[Voted(at(1)), Voted(at(3)), Voted(at(2))]), Committed(at(3)));
+        assert_eq!(verdict(None, &[Voted(at(1)), Voted(at(3)), Open]), Open);
+        assert_eq!(verdict(None, &[Voted(at(1)), Voted(at(3))]), Open);
+        assert_eq!(verdict(None, &[Voted(at(1)), Aborted]), Aborted);
+    }
+
+    #[test]
+    fn a_commit_outweighs_a_partition_that_has_forgotten_it() {
+        assert_eq!(verdict(None, &[Aborted, Committed(at(3))]), Committed(at(3)));
+    }
+
+    #[test]
+    fn only_its_decider_settles_a_delegated_transaction() {
+        let record = Record { changes: vec![(0, PartitionChange::default())], ..at(3) };
+        for status in [Open, Aborted, Committed(record)] {
+            assert_eq!(verdict(Some(2), &[Voted(at(1)), Voted(at(2)), status.clone()]), status);
+        }
+        assert_eq!(verdict(Some(2), &[Aborted, Committed(at(3))]), Open);
+    }
+}

@@ -1,0 +1,353 @@
+//! What a participant does after the votes: it tells how far a transaction has come, commits or aborts it, and in the end forgets it.
+//!
+//! Each of these may be asked any number of times, by the coordinator and by nodes that have taken it for dead.
+
+use super::work::Runner;
+use super::{Response, enter, leads, serves};
+use crate::engine::replay::Replayer;
+use crate::ordered::VecMap;
+use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::state::keyspace::{Guard, Held};
+use crate::state::pubsub::tracking::Author;
+use crate::state::replication::completions::Attempt;
+use crate::state::replication::{Haste, effect};
+use crate::state::transaction::{
+    Answer, Caller, Claim, Decision, PartitionChange, Place, Prepared, Record, Stage, Status, Terms,
+    TransactionId, Work, encode,
+};
+use crate::transaction::{Net, within};
+use std::time::Duration;
+
+/// How long a message waits for its turn, in ns. After a failover, the transaction before it may be waiting to hear of its place from the same
+/// coordinator, which asks again only when it has all answers.
+const TURN_TIMEOUT_NS: u64 = 100_000_000;
+
+/// Locks those of the `partitions` that this node serves.
+async fn enter_served(net: &Net, partitions: PartitionSet) -> Held<'_> {
+    let mut held = enter(net, partitions).await;
+    let has_lease = net.worker().state.cluster.has_lease();
+    held.retain(|(_, partition)| has_lease && leads(partition));
+    held
+}
+
+/// Answers [`Ask::Poll`](crate::state::transaction::Ask::Poll).
+pub(super) async fn poll(
+    net: &Net,
+    id: TransactionId,
+    partitions: PartitionSet,
+    place: Option<Place>,
+    gives_up: bool,
+) -> Answer {
+    let cluster = &net.worker().state.cluster;
+    if let Some(place) = place {
+        cluster.sequencer.raise(place);
+    }
+    let (mut response, mut statuses) = (Response::new(net), Vec::new());
+    for (number, mut partition) in enter_served(net, partitions).await {
+        let has_moved = place.is_some_and(|place| partition.ledger_mut().put_at(id, place));
+        let has_ended = gives_up && partition.release(id);
+        if has_moved || has_ended {
+            response.note_release(&mut partition);
+        }
+        let ledger = partition.ledger_mut();
+        let (status, waits) = (ledger.status(id), ledger.claim_mut(id).and_then(|claim| claim.waits.take()));
+        match waits {
+            // Later entries of a busy partition would take another round trip.
+            Some(waits) => response.waits.append(*waits),
+            None => response.await_durable(&mut partition),
+        }
+        if let (Status::Aborted, Some(replication)) = (&status, &mut partition.replication) {
+            // Its step may still be on its way.
+            let attempt = Attempt { request: id.number, before: 1, is_followed: false };
+            replication.completions.bar_earlier(attempt, cluster.now_ns());
+        }
+        statuses.push((number, status));
+    }
+    if statuses.is_empty() {
+        Answer::Statuses(statuses)
+    } else {
+        response.confirm(Answer::Statuses(statuses)).await
+    }
+}
+
+/// Answers [`Ask::Earlier`](crate::state::transaction::Ask::Earlier).
+pub(super) async fn earlier(net: &Net, place: Place, partitions: PartitionSet) -> Answer {
+    let state = &net.worker().state;
+    state.cluster.sequencer.raise(place);
+    let held = enter(net, partitions).await;
+    let all = held
+        .iter()
+        .filter_map(|(_, partition)| partition.ledger())
+        .flat_map(|ledger| ledger.partitions_before(place).iter());
+    if serves(state, &held) { Answer::Earlier(all.collect()) } else { Answer::Elsewhere }
+}
+
+/// Locks those of the `partitions` that this node serves, once no transaction that may come before `place` is left for the keys of `id`. `None` if
+/// that takes long.
+pub(in crate::transaction) async fn await_turn(
+    net: &Net,
+    id: TransactionId,
+    partitions: PartitionSet,
+    place: Option<Place>,
+) -> Option<Held<'_>> {
+    let cluster = &net.worker().state.cluster;
+    let began_ns = cluster.now_ns();
+    loop {
+        let mut held = enter_served(net, partitions).await;
+        let Some(place) = place else { return Some(held) };
+        for (_, partition) in &mut held {
+            partition.ledger_mut().put_at(id, place);
+        }
+        let Some(predecessor) =
+            held.iter_mut().find_map(|(_, partition)| partition.ledger_mut().predecessor(id))
+        else {
+            return Some(held);
+        };
+        drop(held);
+        let left = Duration::from_nanos(TURN_TIMEOUT_NS.checked_sub(cluster.now_ns() - began_ns)?);
+        within(net, left, predecessor.wait_for(|count| count != 0)).await?;
+    }
+}
+
+/// Answers [`Ask::Commit`](crate::state::transaction::Ask::Commit).
+pub(super) async fn commit(
+    net: &Net,
+    id: TransactionId,
+    partitions: PartitionSet,
+    place: Option<Place>,
+    changes: Vec<(u8, PartitionChange)>,
+) -> Answer {
+    let (mut response, mut statuses, mut runner) = (Response::new(net), Vec::new(), None);
+    let (mut changes, mut committed) = (VecMap::from_iter(changes), PartitionSet::default());
+    let Some(held) = await_turn(net, id, partitions, place).await else { return Answer::Busy };
+    for (number, mut partition) in held {
+        if partition.claim(id).and_then(Claim::vote).is_none() {
+            response.await_durable(&mut partition);
+            statuses.push((number, partition.ledger_mut().status(id)));
+        } else if let Some(record) =
+            response.commit(id, (number, partition), changes.remove(&number), &mut runner)
+        {
+            committed.insert(number);
+            statuses.push((number, Status::Committed(record)));
+        }
+    }
+    drop(runner);
+    match place {
+        Some(_) => response.confirm_turn(id, committed, Answer::Statuses(statuses)).await,
+        None => response.confirm_at_leisure(Answer::Statuses(statuses)).await,
+    }
+}
+
+impl<'n> Response<'n> {
+    /// Commits `id` in a partition that has voted for it. `decided` is what its decider has worked out. `None` if that or the prepared
+    /// change cannot be decoded.
+    fn commit(
+        &mut self,
+        id: TransactionId,
+        (number, mut partition): (u8, Guard<'n>),
+        decided: Option<PartitionChange>,
+        runner: &mut Option<Box<Runner>>,
+    ) -> Option<Record> {
+        let claim = partition.ledger_mut().claim_mut(id)?;
+        let Stage::Prepared(prepared) = std::mem::replace(&mut claim.stage, Stage::Running) else {
+            return None;
+        };
+        let Prepared { change, terms: Terms::Vote(vote) } = *prepared else { return None };
+        let mut record = Record {
+            place: claim.place,
+            results: vote.results,
+            changes: Vec::new(),
+            is_decided_elsewhere: vote.ballot.decider.is_some(),
+        };
+        if !vote.ballot.is_ordered {
+            let (mut partition, applies) = self.keep_prepared(id, (number, partition), &change)?;
+            let decision = Decision {
+                partitions: vote.ballot.partitions,
+                record: Some(record),
+                since_ns: self.state().cluster.now_ns(),
+            };
+            // A replica that takes over has the vote, and finds out that the transaction is committed.
+            self.replicate((number, &mut partition), Haste::Along, |out| {
+                effect::write_finish(out, id, applies);
+                decision.write(out, id);
+            });
+            partition.ledger_mut().decisions.insert(id, decision);
+            return Some(Record::default());
+        }
+        let worker = self.net.worker();
+        let (caller, all): (Caller, Vec<Work>) = match (vote.share, decided) {
+            (Some(share), _) => {
+                (share.caller, share.calls.into_iter().map(|call| Work::Defer(number, call)).collect())
+            }
+            (None, Some(change)) => {
+                (Caller { client: change.client, ..Caller::default() }, vec![Work::Apply(number, change)])
+            }
+            (None, None) => Default::default(),
+        };
+        partition.resume(number, id);
+        let mut held = Held::from_buf([(number, partition)]);
+        if !all.is_empty() {
+            let runner = runner.get_or_insert_with(|| Runner::new(&worker.state, id, &caller));
+            runner.set_time(worker, None);
+            for work in all {
+                if let Err(answer) = runner.work(worker, &mut held, work) {
+                    tracing::error!("a part of a committed transaction cannot run: {answer:?}");
+                }
+            }
+            record.results = encode(&std::mem::take(&mut runner.stepped));
+        }
+        let (_, mut partition) = held.pop()?;
+        partition.effect(|out| effect::write_finish(out, id, true));
+        self.end_turn(id, (number, &mut partition), vote.ballot.partitions, &record);
+        Some(record)
+    }
+
+    /// Keeps the prepared `change` of `id`, and removes its claim. Also returns whether the replicas are to apply that change; if not, they
+    /// have been written its results. `None` if it cannot be decoded.
+    pub(in crate::transaction) fn keep_prepared(
+        &mut self,
+        id: TransactionId,
+        (number, mut partition): (u8, Guard<'n>),
+        change: &PartitionChange,
+    ) -> Option<(Guard<'n>, bool)> {
+        let is_in_place = partition.claim(id).is_some_and(|claim| claim.uncommitted.is_some());
+        self.keep(id, (number, &mut partition));
+        if is_in_place || (change.effects.is_empty() && change.events.is_empty()) {
+            return Some((partition, true));
+        }
+        // This node has taken the partition over, or has undone the change for a snapshot.
+        let (state, mut replayer) = (self.state(), Replayer::new(self.state()));
+        replayer.author =
+            Author { node: if id.node == state.cluster.me() { 0 } else { id.node }, client: change.client };
+        let Some(mut partition) =
+            replayer.change(state, self.net.worker().stats(), number, partition, change, &mut self.ready)
+        else {
+            tracing::error!("a change of another node's transaction cannot be understood");
+            return None;
+        };
+        // A replica in full sync may lack the keys that the change builds on, so it gets their new state.
+        let sends_state = partition.is_syncing();
+        if sends_state {
+            partition.note_states_of(&change.keys);
+            let mut filing = Vec::new();
+            partition.write_filing(&mut filing);
+            partition.write_debts(&mut filing);
+            partition.effect(|out| out.extend(filing));
+        }
+        Some((partition, !sends_state))
+    }
+
+    /// Commits what the ordered transaction `id`, which has resumed, has done in its turn. It has `all` these partitions.
+    pub(in crate::transaction) fn end_turn(
+        &mut self,
+        id: TransactionId,
+        (number, partition): (u8, &mut Partition),
+        all: PartitionSet,
+        record: &Record,
+    ) {
+        let (state, bytes) = (self.state(), record.results.len());
+        let (effects, since_ns) = (partition.keep_changes(state), state.cluster.now_ns());
+        // Without the results, a coordinator that misses the answer says that the outcome is unknown.
+        let fits = bytes <= crate::memory::SMALL_BYTES
+            || crate::memory::has_room(bytes * (3 + state.copies_of_a_change()));
+        let results = if fits { record.results.clone() } else { Vec::new() };
+        let kept = Record { results, changes: record.changes.clone(), ..*record };
+        let decision = Decision { partitions: all, record: Some(kept), since_ns };
+        self.replicate((number, partition), Haste::Beside, |out| {
+            out.extend(effects);
+            decision.write(out, id);
+        });
+        let ledger = partition.ledger_mut();
+        ledger.decisions.insert(id, decision);
+        let claim = ledger.claim_mut(id).expect("it has its turn");
+        claim.stage = Stage::Unconfirmed;
+        claim.since_ns = since_ns;
+        claim.waits = None;
+        claim.awaited = None;
+        self.note_release(partition);
+    }
+
+    /// [`Response::confirm`] after `id` has had its turn in these `partitions`.
+    pub(in crate::transaction) async fn confirm_turn(
+        self,
+        id: TransactionId,
+        partitions: PartitionSet,
+        answer: Answer,
+    ) -> Answer {
+        let net = self.net;
+        let answer = self.confirm(answer).await;
+        if answer != Answer::Unknown {
+            for (_, mut partition) in enter(net, partitions).await {
+                partition.ledger_mut().claims.retain(|claim| claim.id != id || claim.holds());
+            }
+        }
+        answer
+    }
+}
+
+/// Answers [`Ask::Release`](crate::state::transaction::Ask::Release).
+pub(super) async fn release(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
+    let (cluster, mut response) = (&net.worker().state.cluster, Response::new(net));
+    // The end may arrive before the step that it is for, which must then lock nothing.
+    if !partitions.is_empty() {
+        cluster.reserving.cancel(id, cluster.now_ns());
+    }
+    let mut had_all = true;
+    for (_, mut partition) in enter(net, partitions).await {
+        had_all &= partition.release(id);
+        response.note_release(&mut partition);
+    }
+    if had_all {
+        cluster.reserving.forget(id);
+    }
+    response.wake();
+    Answer::Done
+}
+
+/// Ends the aborted transaction `id` in these `partitions`, which may have voted for it.
+pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
+    let (cluster, mut response, mut answer) = (&net.worker().state.cluster, Response::new(net), Answer::Done);
+    cluster.reserving.cancel(id, cluster.now_ns());
+    let mut had_all = true;
+    for (number, mut partition) in enter(net, partitions).await {
+        had_all &= partition.claim(id).is_some();
+        partition.release(id);
+        if !cluster.has_lease() || !leads(&partition) {
+            answer = Answer::Elsewhere;
+        } else if partition.claim(id).and_then(Claim::prepared).is_some() {
+            partition.abort(id);
+            response.replicate((number, &mut partition), Haste::Beside, |out| {
+                effect::write_finish(out, id, false)
+            });
+        }
+        response.note_release(&mut partition);
+    }
+    if had_all {
+        cluster.reserving.forget(id);
+    }
+    response.confirm(answer).await
+}
+
+/// Answers [`Ask::ForgetAll`](crate::state::transaction::Ask::ForgetAll). Nothing relies on that, so the answer waits for nobody.
+pub(in crate::transaction) async fn forget(net: &Net, mut all: Vec<(TransactionId, u8)>) -> Answer {
+    // Whoever ends their changes of indexes has yet to ask.
+    let definitions = net.worker().state.search.now();
+    all.retain(|(id, _)| definitions.undecided().all(|(_, owner)| owner.id != *id));
+    all.sort_unstable_by_key(|(_, number)| *number);
+    for same in all.chunk_by(|(_, one), (_, other)| one == other) {
+        let Some((number, mut partition)) =
+            enter_served(net, PartitionSet::from_iter([same[0].1])).await.pop()
+        else {
+            continue;
+        };
+        for (id, _) in same {
+            if partition.ledger_mut().decisions.remove(id).is_some() {
+                partition.effect(|out| effect::write_forget(out, *id));
+            }
+        }
+        if let Some(replication) = &mut partition.replication {
+            replication.commit_with(number, Haste::Beside);
+        }
+    }
+    Answer::Done
+}

@@ -1,0 +1,130 @@
+//! Ends the last step of a transaction: its partitions vote for it, or are released if it has only read.
+
+use super::Response;
+use super::lock::MAX_NAMED;
+use super::step::Deferred;
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::Haste;
+use crate::state::transaction::{
+    Answer, Ballot, Decision, Output, Prepared, Record, Share, Stage, Step, Stepped, Terms, TransactionId,
+    Vote, encode,
+};
+
+/// Results of more than this many bytes go to the coordinator before the vote. That takes a round trip, but spares the replicas and the log.
+const MAX_RECORDED_BYTES: usize = 16 << 10;
+
+/// Has the `held` partitions vote for the changes that the transaction of `step` has made in place.
+pub(super) fn cast(
+    response: &mut Response,
+    step: &Step,
+    ballot: Ballot,
+    held: &mut Held,
+    stepped: Stepped,
+) -> Answer {
+    let size = |output: &Output| {
+        if let Output::Reply { bytes, .. } = output { bytes.len() } else { MAX_RECORDED_BYTES + 1 }
+    };
+    if stepped.outputs.iter().map(size).sum::<usize>() > MAX_RECORDED_BYTES {
+        return Answer::Stepped(stepped);
+    }
+    let mut results = encode(&stepped);
+    // A partition that is alone commits by its vote.
+    if let [(number, partition)] = &mut **held
+        && ballot.partitions.iter().eq([*number])
+    {
+        let (state, record) = (response.state(), Some(Record { results, ..Record::default() }));
+        let decision = Decision { partitions: ballot.partitions, record, since_ns: state.cluster.now_ns() };
+        let effects = response.keep(step.id, (*number, partition));
+        response.replicate_plainly((*number, partition), |out| {
+            out.extend(effects);
+            decision.write(out, step.id);
+        });
+        partition.ledger_mut().decisions.insert(step.id, decision);
+        return Answer::Concluded(stepped);
+    }
+    for (number, partition) in held {
+        let vote = Vote { ballot, share: None, results: std::mem::take(&mut results) };
+        response.prepare(step, (*number, partition), Terms::Vote(vote));
+    }
+    Answer::Voted(stepped)
+}
+
+/// Proposes a place for the ordered transaction of `step`, and has the `held` partitions vote for running the `deferred` commands there.
+/// The answer does not wait for the replicas: the coordinator's next round does.
+pub(super) fn propose(
+    response: &mut Response,
+    step: &Step,
+    ballot: Ballot,
+    held: &mut Held,
+    mut deferred: Deferred,
+    stepped: Stepped,
+) -> Answer {
+    let (cluster, mut shared) = (&response.state().cluster, Vec::new());
+    // Partitions get their roles before the map is published.
+    let place = cluster.sequencer.propose(cluster.version().max(step.known), response.net.unix_ns());
+    for (number, partition) in held {
+        let ledger = partition.ledger_mut();
+        shared.extend(ledger.shared_keys(step.id).take(MAX_NAMED - shared.len()));
+        let claim = ledger.claim_mut(step.id).expect("it is open");
+        claim.place = Some(place);
+        claim.age = u64::MAX;
+        if ballot.decider == Some(*number) {
+            claim.delegated = Some(Box::new(ballot.partitions));
+        } else {
+            let share = deferred.remove(number).map(|calls| Share { caller: step.caller, calls });
+            response.prepare(
+                step,
+                (*number, partition),
+                Terms::Vote(Vote { ballot, share, results: Vec::new() }),
+            );
+        }
+        let claim = partition.ledger_mut().claim_mut(step.id).expect("it has just been placed");
+        claim.waits = Some(Box::new(std::mem::take(&mut response.waits)));
+    }
+    Answer::Proposed { stepped: Box::new(stepped), place, shared }
+}
+
+impl Response<'_> {
+    /// Prepares what the open transaction of `step` has changed in a partition.
+    pub(in crate::transaction) fn prepare(
+        &mut self,
+        step: &Step,
+        (number, partition): (u8, &mut Partition),
+        terms: Terms,
+    ) {
+        let mut claim = partition.ledger_mut().remove(step.id).expect("it is open");
+        let change =
+            claim.uncommitted.as_mut().map(|uncommitted| uncommitted.take_change(step.caller.client));
+        claim.stage = Stage::Prepared(Box::new(Prepared { change: change.unwrap_or_default(), terms }));
+        claim.since_ns = self.state().cluster.now_ns();
+        claim.age = u64::MAX;
+        claim.is_slow = false;
+        self.replicate((number, partition), Haste::Beside, |out| claim.write(out));
+        partition.ledger_mut().claims.push(claim);
+    }
+
+    /// Keeps what `id` has changed in place, and removes its claim. Returns the effects that the replicas lack.
+    pub(in crate::transaction) fn keep(
+        &mut self,
+        id: TransactionId,
+        (number, partition): (u8, &mut Partition),
+    ) -> Vec<u8> {
+        if partition.claim(id).is_some_and(|claim| claim.uncommitted.is_some()) {
+            partition.resume(number, id);
+        }
+        partition.ledger_mut().remove(id);
+        self.note_release(partition);
+        partition.keep_changes(self.state())
+    }
+
+    /// Releases a partition that `id` has only read. It may still have removed expired keys, which needs no vote.
+    pub(in crate::transaction) fn release_unchanged(
+        &mut self,
+        id: TransactionId,
+        (number, partition): (u8, &mut Partition),
+    ) {
+        let effects = self.keep(id, (number, partition));
+        self.replicate_plainly((number, partition), |out| out.extend(effects));
+    }
+}

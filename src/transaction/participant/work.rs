@@ -1,0 +1,295 @@
+//! Does the work of a transaction, undoably: on the partitions of a participant, or on a coordinator's copies of them.
+
+use super::copy::{are_small, copy_keys, touch_keys, wanted_of};
+use super::watch::{is_unchanged, watch_epoch};
+use crate::engine::client::Client;
+use crate::engine::error::TAKES_TOO_MUCH;
+use crate::engine::keys::Routed;
+use crate::engine::keys::tracking::Tracked;
+use crate::engine::place::pops;
+use crate::engine::replay::Replayer;
+use crate::engine::table::needs::reach;
+use crate::engine::table::uses::uses;
+use crate::engine::{encoding, run, table};
+use crate::state::State;
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
+use crate::state::replication::Waits;
+use crate::state::transaction::{
+    Answer, Call, Caller, Expect, Output, PartitionChange, Stepped, TransactionId, Values, Wanted,
+    WatchedKey, Work,
+};
+use crate::state::warm::Access;
+use crate::transaction::foresight::number_in;
+use crate::transaction::replies::HeldReplies;
+use crate::worker::Worker;
+use shoal_protocol::resp::{self, Proto};
+
+/// Runs pieces of work, and collects their results.
+pub(in crate::transaction) struct Runner {
+    id: TransactionId,
+    /// Stands in for the transaction's client.
+    pub client: Client,
+    out: resp::Output,
+    replies: HeldReplies,
+    pub stepped: Stepped,
+    /// What the results have to wait for.
+    pub waits: Waits,
+}
+
+impl Runner {
+    /// A runner for transaction `id`. It is boxed, as futures hold it.
+    pub(in crate::transaction) fn new(state: &State, id: TransactionId, caller: &Caller) -> Box<Runner> {
+        Box::new(Runner {
+            id,
+            client: Client::for_participant(state, id.node, caller),
+            out: resp::Output::default(),
+            replies: HeldReplies::default(),
+            stepped: Stepped::default(),
+            waits: Waits::default(),
+        })
+    }
+
+    /// Sets the time at which keys expire or not: the present one, unless it has been `fixed`.
+    pub(in crate::transaction) fn set_time(&mut self, worker: &Worker, fixed: Option<i64>) {
+        let clock = &mut worker.buffers.borrow_mut().clock;
+        clock.sync();
+        self.stepped.now_ms = fixed.unwrap_or(clock.unix_ms);
+    }
+
+    /// Notes that the replies so far have been passed on.
+    pub(in crate::transaction) fn forget_replies(&mut self) {
+        self.replies = HeldReplies::default();
+    }
+
+    /// The partitions that `work` needs, on a node where its transaction has locks in these `own` ones.
+    pub(in crate::transaction) fn partitions_of(
+        state: &State,
+        work: &Work,
+        own: PartitionSet,
+    ) -> PartitionSet {
+        match work {
+            Work::Call(call) => {
+                let (keyspace, args) = (&state.keyspace, call.args.as_args());
+                let Some(row) = table::find(args).ok().filter(|_| call.db < keyspace.max_databases()) else {
+                    return PartitionSet::default();
+                };
+                let sharding = keyspace.sharding();
+                // Invalid arguments may name no key. The command then has no lock, even in the home of its database.
+                if sharding.home(call.db).is_some()
+                    && uses(state, &sharding, call.db, row.command, args).is_empty()
+                {
+                    return PartitionSet::default();
+                }
+                let all = reach(&sharding, call.db, keyspace.databases(), row.command, args);
+                // Other nodes do the rest.
+                if table::is_whole(row.command) { all.without(&all.without(&own)) } else { all }
+            }
+            Work::Under { .. } => PartitionSet::default(),
+            Work::Check(partition, _)
+            | Work::Require(partition, _)
+            | Work::Defer(partition, _)
+            | Work::Apply(partition, _)
+            | Work::Filing(partition)
+            | Work::Leaving { partition, .. }
+            | Work::Copy { wanted: Wanted { partition, .. }, .. } => PartitionSet::from_iter([*partition]),
+        }
+    }
+
+    /// Does a piece of `work` on its partitions, which are `held` and undoable. An error is the answer to its step.
+    pub(in crate::transaction) fn work<'h>(
+        &mut self,
+        worker: &'h Worker,
+        held: &mut Held<'h>,
+        work: Work,
+    ) -> Result<(), Answer> {
+        let state = &*worker.state;
+        // An importer that has been replaced may have begun this long ago.
+        if self.client.is_importer() && state.import.refuses(self.client.author.client) {
+            return Err(Answer::Refused);
+        }
+        let output = match work {
+            Work::Call(call) => self.call(worker, held, &call, false),
+            Work::Defer(_, call) => self.call(worker, held, &call, true),
+            Work::Check(number, watched) => {
+                Ok(Some(Output::Unchanged(self.check(number, &mut held[0].1, &watched))))
+            }
+            Work::Require(number, watched) if self.check(number, &mut held[0].1, &watched) => Ok(None),
+            Work::Require(..) => Err(Answer::Changed),
+            Work::Copy { wanted, values, dbs } => {
+                self.copy(worker, &mut held[0].1, &wanted, &values, &dbs).map(Some)
+            }
+            Work::Apply(_, change) => self.apply(worker, held, change).map(|()| None),
+            Work::Under { .. } => Ok(None),
+            Work::Filing(_) => Ok(Some(Output::Filing(held[0].1.filing.has, held[0].1.filing.wanted))),
+            Work::Leaving { partition, dbs, from } => {
+                Ok(Some(Output::Leaving(held[0].1.leaving(partition, &state.keyspace.sharding(), dbs, from))))
+            }
+        };
+        for (number, partition) in held {
+            if partition.set_effects_aside() {
+                self.stepped.changed.insert(*number);
+            }
+        }
+        self.stepped.outputs.extend(output?);
+        Ok(())
+    }
+
+    /// Runs a command. One that `is_committed` cannot be refused, so it runs even if a region is about to move its keys.
+    fn call<'h>(
+        &mut self,
+        worker: &'h Worker,
+        held: &mut Held<'h>,
+        call: &Call,
+        is_committed: bool,
+    ) -> Result<Option<Output>, Answer> {
+        let (state, stats, args) = (&*worker.state, worker.stats(), call.args.as_args());
+        let row = table::find(args)
+            .ok()
+            .filter(|_| call.db < state.keyspace.max_databases())
+            .ok_or(Answer::Refused)?;
+        self.client.db = call.db;
+        self.client.request.in_script = call.in_script;
+        self.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
+        let (hits, misses) = (stats.hits.get(), stats.misses.get());
+        let (result, nanos) = worker.with_site_in_batch(&mut self.client, &mut self.out, |context| {
+            let mut keys = context.keys(std::mem::take(held), Routed::new());
+            keys.set_time(self.stepped.now_ms);
+            if is_committed {
+                keys.pin();
+            } else if table::is_whole(row.command) {
+                keys.cover(keys.held_set(), u64::MAX);
+            }
+            let began_ns = context.clock.now_ns();
+            let execute = |keys: &mut _| run::execute(context, row, args, keys);
+            let ran = if !is_committed {
+                keys.undoably(row.command, args, execute)
+            } else if self.replies.is_full() && pops(row.command) {
+                // What it takes could neither be sent nor be put back.
+                Err(TAKES_TOO_MUCH)
+            } else {
+                Ok(keys.holding_events(execute))
+            };
+            let result = ran.inspect_err(|refusal| context.out.error(refusal.text())).flatten();
+            if state.warm.is_on() {
+                state.warm.transactions.add(self.id, keys.take_waits());
+            }
+            let ready;
+            (*held, ready) = keys.into_held_and_ready();
+            defer(state, held, ready);
+            context.clock.lap();
+            (result, context.clock.now_ns() - began_ns)
+        });
+        // They count at the client's node.
+        self.stepped.hits += stats.hits.lower_to(hits);
+        self.stepped.misses += stats.misses.lower_to(misses);
+        self.stepped.has_failed = match call.expect {
+            Expect::Success => result.is_err(),
+            Expect::Number(number) => self.out.contiguous().and_then(number_in) != Some(number),
+            Expect::Reply | Expect::Nothing => false,
+        };
+        let reply = (call.expect == Expect::Reply).then(|| self.out.take_bytes());
+        self.out.clear();
+        let Some(mut bytes) = reply else { return Ok(None) };
+        let room = || state.cluster.loads.room_of(self.id.node, state.cluster.now_ns());
+        if is_committed && pops(row.command) {
+            self.replies.keep(&bytes);
+        } else if !self.replies.add_for(row.command, &mut bytes, room) && !is_committed {
+            return Err(Answer::RepliesTooLarge);
+        }
+        Ok(Some(Output::Reply { bytes, nanos }))
+    }
+
+    /// Whether the `watched` keys of the partition with this `number` are unchanged.
+    fn check(&mut self, number: u8, partition: &mut Partition, watched: &[WatchedKey]) -> bool {
+        for watched in watched {
+            if let Some(db) = partition.dbs.get_mut(watched.db) {
+                db.waive_tombstone(&watched.key, self.id.run());
+            }
+        }
+        if let Some(replication) = &partition.replication
+            && watched.is_empty()
+        {
+            replication.add_durable_wait(&mut self.waits);
+            replication.add_all_waits(&mut self.waits);
+        }
+        let epoch = watch_epoch(number, partition);
+        watched.iter().all(|watched| is_unchanged(partition, epoch, watched))
+    }
+
+    fn copy(
+        &mut self,
+        worker: &Worker,
+        partition: &mut Partition,
+        wanted: &Wanted,
+        values: &Values,
+        dbs: &[usize],
+    ) -> Result<Output, Answer> {
+        let (state, now_ms, is_wanted) = (&*worker.state, self.stepped.now_ms, |db: usize| dbs.contains(&db));
+        for db in dbs.iter().copied().filter(|db| state.is_warming(*db)) {
+            for key in
+                wanted.keys.iter().filter(|key| state.keyspace.partition_of(db, key) == wanted.partition)
+            {
+                let fetches = &mut self.client.request.fetches;
+                partition.load((state, worker.stats()), (db, key), now_ms, fetches);
+                partition.admit(state, (db, key), Access::Read, fetches).map_err(|_| Answer::Refused)?;
+            }
+        }
+        if matches!(*values, Values::Small(limit) if !are_small(partition, wanted, limit)) {
+            return Ok(Output::TooLarge);
+        }
+        let keys = wanted_of(partition, wanted, is_wanted);
+        if !wanted.reads.no_touch {
+            touch_keys(state, partition, wanted, now_ms);
+        }
+        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &encoding::limits(state));
+        if let Some(Tracked { tracker, .. }) = &self.client.tracking {
+            wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
+        }
+        Ok(Output::Copies(copies))
+    }
+
+    fn apply<'h>(
+        &mut self,
+        worker: &'h Worker,
+        held: &mut Held<'h>,
+        mut change: PartitionChange,
+    ) -> Result<(), Answer> {
+        let (state, (number, partition)) = (&*worker.state, held.pop().expect("a change has one partition"));
+        let (mut replayer, mut ready, events) =
+            (Replayer::new(state), Vec::new(), std::mem::take(&mut change.events));
+        replayer.author = self.client.author;
+        replayer.records = partition.may_replicas_lack_keys() || partition.is_followed();
+        let Some(mut partition) =
+            replayer.change(state, worker.stats(), number, partition, &change, &mut ready)
+        else {
+            tracing::error!("a change of another node's transaction cannot be understood");
+            state.keyspace.enter(number).roll_back();
+            return Err(Answer::Refused);
+        };
+        if let Some(uncommitted) = &mut partition.uncommitted {
+            uncommitted.events.extend(events);
+        }
+        let debts = if state.warm.is_on() {
+            super::warm::debts_of(state, number, &mut partition, &change)
+        } else {
+            Vec::new()
+        };
+        if !replayer.records {
+            partition.effect(|out| *out = change.effects);
+        }
+        debts.into_iter().for_each(|debt| super::warm::owe(state, self.id, &mut partition, debt));
+        held.push((number, partition));
+        defer(state, held, ready);
+        Ok(())
+    }
+}
+
+/// Has the clients that are blocked on `ready` keys served once these are released.
+fn defer(state: &State, held: &mut Held, ready: Vec<DbKey>) {
+    for (db, key) in ready {
+        let number = state.keyspace.partition_of(db, &key);
+        let at = held.iter().position(|(other, _)| *other == number).unwrap_or(0);
+        held[at].1.ledger_mut().deferred.insert((db, key));
+    }
+}

@@ -1,0 +1,184 @@
+//! What is known of a request before it runs: which locks it needs, and whether it had better be ordered.
+
+use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::table::command::{Command, Databases, Group, Spread, flag};
+use crate::engine::table::needs::{is_keyless, selected};
+use crate::engine::table::uses::{Uses, has_unnamed_keys, named_uses, read_mode, uses};
+use crate::engine::table::{Row, spec};
+use crate::state::State;
+use crate::state::keyspace::partition::{PartitionSet, Sharding};
+use crate::state::transaction::{Locks, Mode, Use};
+use shoal_protocol::resp::Args;
+
+/// A request with more arguments, or more bytes, is never ordered: each node would run its share without a pause.
+const MAX_ORDERED: (usize, usize) = (16 << 10, 1 << 20);
+
+/// The locks that a request is certain to need.
+#[derive(Default)]
+pub(super) struct Plan<'r> {
+    /// Those of its commands. A script's declared keys are read, unless it has changed them before.
+    commands: Locks,
+    watched: Locks,
+    /// The keys of the client's database that are needed together: those of scripts, and of commands on several partitions.
+    pub joined: Vec<&'r [u8]>,
+    /// How many commands cannot be split by partitions.
+    pub indivisible: usize,
+    pub has_scripts: bool,
+    /// Whether any command runs at the coordinator, where it cannot be undone.
+    pub has_keyless: bool,
+    /// Whether any command uses keys that it does not name.
+    pub has_unnamed: bool,
+    /// Whether any command only reads.
+    pub has_reads: bool,
+    may_wait: bool,
+    args: usize,
+    bytes: usize,
+}
+
+/// How a request on contended keys runs in its turn.
+pub(super) struct Order {
+    pub locks: Locks,
+    /// The partition to which it is delegated; `None` if each partition runs its own commands.
+    pub decider: Option<u8>,
+}
+
+/// The locks that a command is certain to need. In a sharded database, SORT finds out which keys its patterns name. And a pop that `may_wait`
+/// only reads its keys until it finds an element, so that idle workers do not queue behind each other.
+pub(super) fn certain_uses(
+    state: &State,
+    sharding: &Sharding,
+    db: usize,
+    (command, args): (&Command, Args),
+    may_wait: bool,
+) -> Uses {
+    let is_open = sharding.home(db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
+    let mut all = if is_open {
+        named_uses(state, sharding, db, command, args)
+    } else {
+        uses(state, sharding, db, command, args)
+    };
+    if may_wait
+        && command.inspect.takes_from_first
+        && all.iter().any(|lock| lock.partition != all[0].partition)
+    {
+        all.iter_mut().for_each(|lock| lock.mode = read_mode(state, db));
+    }
+    all
+}
+
+impl<'r> Plan<'r> {
+    /// The plan for a `request` that begins in database `first_db`.
+    pub(super) fn of(
+        state: &State,
+        sharding: &Sharding,
+        first_db: usize,
+        request: &'r Distributed,
+    ) -> Plan<'r> {
+        let watching = &request.watching;
+        let here = watching.keys.iter().map(|(db, key)| (*db, &**key));
+        let all = here.chain(watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key)));
+        let watched =
+            all.map(|(db, key)| Use::of(sharding.partition_of(db, key), db, key, Mode::Read)).collect();
+        let (mut plan, mut db) =
+            (Plan { watched, may_wait: request.may_wait(), ..Plan::default() }, first_db);
+        for (row, args) in &request.requests {
+            let args = args.as_args();
+            if is_keyless(row.command) {
+                plan.has_keyless = true;
+                db = selected(state, row.command, args).unwrap_or(db);
+            } else if !plan.add(state, sharding, db, row, args) {
+                plan.indivisible += 1;
+                if db == first_db {
+                    spec::visit(row.command, args, &mut |at, _| plan.joined.extend(args.get(at)));
+                }
+            }
+        }
+        plan
+    }
+
+    /// Adds a command on keys; returns whether each of its partitions can run its own part of it.
+    fn add(&mut self, state: &State, sharding: &Sharding, db: usize, row: &Row, args: Args) -> bool {
+        let command = row.command;
+        let mut all = certain_uses(state, sharding, db, (command, args), self.may_wait);
+        if let Some(script) = Distributed::called(row, args) {
+            let is_written = state.cluster.contention.written_by(script);
+            all.iter_mut()
+                .enumerate()
+                .filter(|(at, _)| is_written(*at))
+                .for_each(|(_, lock)| lock.mode = Mode::Write);
+        }
+        let is_open = has_unnamed_keys(command, args) || command.databases != Databases::None;
+        self.has_scripts |= runs_script(command);
+        self.has_unnamed |= is_open;
+        self.has_reads |= command.flags.has(flag::READONLY) || runs_script(command);
+        self.args += args.len();
+        self.bytes += args.extent();
+        let is_spread =
+            matches!(command.spread, Spread::Keys(stride, _) if (args.len() - 1).is_multiple_of(stride));
+        let is_divisible =
+            !all.is_empty() && (is_spread || all.iter().all(|lock| lock.partition == all[0].partition));
+        self.commands.extend(all);
+        is_divisible && !is_open && !self.may_wait && !runs_script(command)
+    }
+
+    /// All its locks, if it runs before the vote.
+    pub(super) fn locks(&self) -> impl Iterator<Item = Use> {
+        self.commands.iter().chain(self.watched.iter())
+    }
+
+    /// How to order the `request`, if one of its keys is hot and it can be.
+    pub(super) fn order(&self, state: &State, request: &Distributed) -> Option<Order> {
+        // Whoever watches a key needs it for itself anyway.
+        let unwatched = self.commands.iter().filter(|lock| self.watched.mode_of(*lock).is_none());
+        let hot =
+            state.cluster.contention.hot_among(unwatched.filter_map(|lock| lock.key), state.cluster.now_ns());
+        let is_large = self.args > MAX_ORDERED.0 || self.bytes > MAX_ORDERED.1;
+        if hot.is_empty() || is_large || self.has_unnamed {
+            return None;
+        }
+        let is_hot = |lock: &Use| lock.key.is_some_and(|key| hot.binary_search(&key).is_ok());
+        let decider = if self.indivisible == 0 { None } else { Some(self.decider(state, request, is_hot)?) };
+        // It cannot take further locks. A pop is likely to find its element in the hot key, and a new script may change any of its keys.
+        let (row, args) = &request.requests[0];
+        let is_new = !row.command.flags.has(flag::READONLY)
+            && Distributed::called(row, args.as_args())
+                .is_some_and(|script| !state.cluster.contention.knows(script));
+        let order = |lock: Use| {
+            let runs_here = decider.is_none_or(|decider| decider == lock.partition);
+            let writes = lock.mode == Mode::Write || is_new || (self.may_wait && runs_here);
+            let mode = match (writes, runs_here) {
+                (true, true) => Mode::Ordered,
+                (true, false) => Mode::Write,
+                (false, true) if is_hot(&lock) => Mode::OrderedRead,
+                (false, _) => Mode::Read,
+            };
+            Use { mode, ..lock }
+        };
+        Some(Order { locks: self.commands.iter().map(order).chain(self.watched.iter()).collect(), decider })
+    }
+
+    /// The partition to which the `request` can be delegated: the only one in which it changes hot keys, or else reads them.
+    fn decider(&self, state: &State, request: &Distributed, is_hot: impl Fn(&Use) -> bool) -> Option<u8> {
+        let ([(row, args)], RequestKind::Single) = (&*request.requests, request.kind) else { return None };
+        if Distributed::called(row, args.as_args())
+            .is_some_and(|script| state.scripts.wanders(script) == Some(true))
+        {
+            return None;
+        }
+        // Streams are too large to be copied.
+        if self.may_wait && row.command.group == Group::Stream {
+            return None;
+        }
+        let hot = |mode| {
+            PartitionSet::from_iter(
+                self.commands
+                    .iter()
+                    .filter(|lock| lock.mode == mode && is_hot(lock))
+                    .map(|lock| lock.partition),
+            )
+        };
+        let mut partitions =
+            [Mode::Write, Mode::Read].into_iter().map(hot).find(|all| !all.is_empty())?.iter();
+        partitions.next().filter(|_| partitions.next().is_none())
+    }
+}
