@@ -16,7 +16,9 @@ const SLOW_NS: u64 = 250_000;
 const SLICE_NS: u64 = 10_000_000;
 /// A break is so many times shorter than the work before it.
 const WORK_PER_BREAK: u64 = 32;
-const MAX_BREAK_NS: u64 = 5_000_000;
+const MAX_BREAK_NS: u64 = 20_000_000;
+/// A thread hardly ever loses its core for so long.
+const LONG_NS: u64 = 100_000_000;
 /// After so long without a slow command, the earlier ones are forgotten.
 const MEMORY_NS: u64 = 200_000_000;
 /// After a JSON command that has taken longer, other clients run before the rest of its pipeline: each has a budget of its own.
@@ -43,8 +45,14 @@ struct Strain {
 impl Strain {
     /// Counts a command that has run from `began_ns` until `now_ns`, when the thread has used `cpu_ns` in all.
     fn add(&mut self, row: usize, began_ns: u64, now_ns: u64, cpu_ns: u64) {
-        // Nobody has read the CPU time at its start, so assume that the thread was busy until then.
-        let own_ns = cpu_ns.saturating_sub(self.cpu_ns + began_ns.saturating_sub(self.read_ns));
+        // Nobody has read the CPU time at its start, so assume that the thread was busy until then. That would hide a long command
+        // behind the time for which it has waited for its partitions.
+        let (used_ns, took_ns) = (cpu_ns.saturating_sub(self.cpu_ns), now_ns - began_ns);
+        let own_ns = if took_ns > LONG_NS {
+            used_ns.min(took_ns)
+        } else {
+            used_ns.saturating_sub(began_ns.saturating_sub(self.read_ns))
+        };
         (self.read_ns, self.cpu_ns) = (now_ns, cpu_ns);
         // A script or a transaction is also slow if one of its commands was.
         if own_ns <= SLOW_NS && began_ns >= self.ended_ns {
@@ -131,5 +139,6 @@ mod tests {
         assert_eq!(add(2, 101, 108, 58), (7, vec![2]));
         assert_eq!(add(3, 100, 108, 58), (7, vec![2, 3]), "the script of that command");
         assert_eq!(add(4, 1108, 1110, 1060), (2, vec![4]), "a second later");
+        assert_eq!(add(5, 2000, 2300, 1400), (300, vec![5]), "a long one, after a wait");
     }
 }
