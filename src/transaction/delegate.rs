@@ -22,6 +22,9 @@ use shoal_protocol::resp::Proto;
 use std::rc::Rc;
 use std::sync::Arc;
 
+/// The age of a transaction at its decider. As all that have voted, it counts as the youngest.
+pub(super) const AGE: u64 = u64::MAX;
+
 /// The results of a delegated request.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Delegated {
@@ -57,7 +60,7 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
         delegation.user.as_ref().map_or_else(|| Arc::clone(state.acl.peer()), |name| user_named(state, name));
     let origin = Origin {
         net: Rc::clone(net),
-        age: u64::MAX,
+        age: AGE,
         caller: *caller,
         user,
         tracker: None,

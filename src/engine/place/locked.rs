@@ -15,6 +15,7 @@ use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Waits;
 use crate::state::transaction::{Clash, Ledger, Mode, Place, Use};
+use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
@@ -125,6 +126,7 @@ pub(crate) fn of_waiter(
     command: &Command,
     args: Args,
     held: &Held<'_>,
+    now_ms: i64,
     waits: &mut Waits,
 ) -> Clash {
     let all = declared(state, db, command, args, held);
@@ -132,7 +134,7 @@ pub(crate) fn of_waiter(
     let deciding = if is_one_key(&all) {
         0
     } else if command.inspect.takes_from_first {
-        missing_first(state, db, command, args, held).min(all.len())
+        missing_first(state, db, command, args, held, |entry| !entry.is_expired(now_ms)).min(all.len())
     } else {
         all.len()
     };
@@ -164,7 +166,7 @@ fn declared(state: &State, db: usize, command: &Command, args: Args, held: &Held
     let mut all = uses(state, &state.keyspace.sharding(), db, command, args);
     // Workers keep asking their empty queues, which others are reading in the same way.
     if command.inspect.takes_from_first
-        && missing_first(state, db, command, args, held) == all.len()
+        && missing_first(state, db, command, args, held, |_| true) == all.len()
         && held.len() == 1
     {
         all.iter_mut().for_each(|lock| lock.mode = read_mode(state, db));
@@ -172,14 +174,21 @@ fn declared(state: &State, db: usize, command: &Command, args: Args, held: &Held
     all
 }
 
-/// How many of a request's keys precede the first that exists.
-fn missing_first(state: &State, db: usize, command: &Command, args: Args, held: &Held<'_>) -> usize {
+/// How many of a request's keys precede the first that exists and `counts`.
+fn missing_first(
+    state: &State,
+    db: usize,
+    command: &Command,
+    args: Args,
+    held: &Held<'_>,
+    counts: impl Fn(&Entry) -> bool,
+) -> usize {
     let (mut count, mut is_found) = (0, false);
     spec::visit(command, args, &mut |at, _| {
         let (key, own) = (&args[at], state.keyspace.partition_of(db, &args[at]));
         is_found = is_found
             || held.iter().any(|(number, partition)| {
-                *number == own && partition.dbs[db].find(hash(key), key).is_some()
+                *number == own && partition.dbs[db].find(hash(key), key).is_some_and(&counts)
             });
         count += usize::from(!is_found);
     });

@@ -342,7 +342,15 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
     }
     let mut waits = Waits::default();
     let clash = if locked::may_be_locked(&held) {
-        locked::of_waiter(context.state, waiter.db, row.command, args, &held, &mut waits)
+        locked::of_waiter(
+            context.state,
+            waiter.db,
+            row.command,
+            args,
+            &held,
+            context.clock.unix_ms,
+            &mut waits,
+        )
     } else {
         Clash::None
     };

@@ -41,7 +41,9 @@ pub(super) fn grant_for(state: &State, step: &mut Step) -> Option<Grant> {
         return Some(Grant::default());
     }
     let for_many = read.saturating_mul(MANY_READERS);
+    // A delegated transaction has its keys to itself during its turn.
     if read > crate::memory::SMALL_BYTES
+        && step.age != crate::transaction::delegate::AGE
         && !(state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room_for_work())
     {
         for work in &step.work {
