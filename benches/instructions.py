@@ -48,7 +48,11 @@ COUNTED = [
     "shoal::server::peer::held::Group::send::{{closure}}",
     "shoal::replication::receiver::Applier::work_off::{{closure}}",
 ]
-CLOCK = {"shoal::engine::clock::Clock::read_ns", "shoal::engine::clock::Clock::resync"}
+CLOCK = {
+    "shoal::engine::clock::Clock::read_ns",
+    "shoal::engine::clock::Clock::resync",
+    "shoal::engine::run::strain::note_slow",
+}
 # ECHO makes callgrind write its counts to the next file.
 MARK = "shoal::command::connection::echo"
 CALLGRIND_TOOL = ["--tool=callgrind", "--callgrind-out-file=counts"]
@@ -163,6 +167,13 @@ def await_result(what, attempt):
     return result
 
 
+def no_cpu_time(directory: Path) -> Path:
+    """Builds the library of no_cpu_time.c in `directory`."""
+    source, library = Path(__file__).with_name("no_cpu_time.c"), directory / "no_cpu_time.so"
+    subprocess.check_call(["cc", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", library, source])
+    return library
+
+
 class Node:
     """A node with one worker, which ends with `stack`. It runs under valgrind if that is given `options`."""
 
@@ -171,7 +182,7 @@ class Node:
         self.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.port, self.memcached_port = free_port(), free_port()
         command = [
-            *(["valgrind", *options] if options else []),
+            *(["env", f"LD_PRELOAD={no_cpu_time(self.dir)}", "valgrind", *options] if options else []),
             shoal,
             "--bind",
             "127.0.0.1",
