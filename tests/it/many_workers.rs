@@ -1,4 +1,4 @@
-//! Requests on many partitions beside 32 busy workers. They used to need a moment at which all their partitions were free.
+//! Requests on many partitions beside 32 busy workers, which hardly ever leave all those partitions free at once.
 
 use crate::harness::{node, text};
 use shoal_testkit::resp::{Client, encode};
