@@ -33,6 +33,7 @@ pub use step::{Call, Caller, Delegation, End, Expect, Output, Patience, Step, St
 pub use vote::{Ballot, Record, Status};
 pub(crate) use vote::{Share, Vote};
 pub(crate) use wire::encode;
+pub(super) use wire::encoded_len;
 
 /// A transaction's identifier: its coordinator and a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

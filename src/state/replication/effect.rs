@@ -20,7 +20,7 @@ pub(crate) use decode::{Attach, Effect, Effects, Put, first_completion};
 pub use decode::{Reader, first_key};
 
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{PartitionChange, Record, TransactionId};
+use crate::state::transaction::{PartitionChange, Record, TransactionId, encoded_len};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
 use crate::store::table::Keyed;
@@ -276,8 +276,7 @@ pub(crate) fn write_commit(out: &mut Vec<u8>, id: TransactionId, partitions: Par
 
 /// Writes the length and the encoding of `value`. It may be large, so it is measured first and then copied only once.
 fn encoded(out: &mut Vec<u8>, value: &impl Serialize) {
-    let len = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
-        .expect("it only counts");
+    let len = encoded_len(value);
     number(out, len as u64);
     out.reserve(len + LATER_EFFECTS_BYTES);
     postcard::to_io(value, out).expect("memory takes all bytes");

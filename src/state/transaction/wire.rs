@@ -7,9 +7,12 @@ use std::fmt;
 
 /// Encodes a message or a result. It is measured first, which costs less than growing its buffer.
 pub(crate) fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    let len =
-        postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).expect("plain data");
-    postcard::to_io(value, Vec::with_capacity(len)).expect("memory takes all bytes")
+    postcard::to_io(value, Vec::with_capacity(encoded_len(value))).expect("memory takes all bytes")
+}
+
+/// How many bytes the encoding of `value` takes.
+pub(in crate::state) fn encoded_len(value: &impl serde::Serialize) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).expect("it only counts")
 }
 
 /// Bytes that are written at once.
