@@ -187,12 +187,12 @@ bench-targets:
 	tests/clients/run --install
 	$(COMPARE) targets --charts $(CHARTS)
 
-# The instructions and the messages that three nodes take per request; needs valgrind, and root for real-time scheduling.
+# The instructions and the messages that three nodes take per request; needs valgrind, cc, and root for real-time scheduling.
 bench-counts:
 	cargo build --release
 	benches/cluster_counts.py target/release/shoal
 
-# The instructions that a node takes per request, against benches/instructions.txt; needs valgrind. What is inlined depends on the
+# The instructions that a node takes per request, against benches/instructions.txt; needs valgrind and cc. What is inlined depends on the
 # codegen units, so this counts in the tests' build as `.ci/run` makes it.
 instructions record-instructions: export CARGO_INCREMENTAL = 0
 instructions record-instructions: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 16
