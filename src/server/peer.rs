@@ -192,7 +192,7 @@ async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
                 Ask::Await { .. } => distribute::wait_here(&network::of(&worker), ask).await,
                 _ => participant::answer(&network::of(&worker), ask).await,
             };
-            sender.reply(frame.id, &encode(&answer));
+            sender.reply_from(frame.id, std::io::Cursor::new(crate::memory::aside(|| encode(&answer))));
         }
         Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
     }

@@ -15,20 +15,44 @@ use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
 use crate::store::value::{Object, Stored};
 use crate::text::glob::Glob;
+use crate::transaction::Net;
 use shoal_protocol::resp::OwnedArgs;
 
-/// Memory for the values that `step` copies or stores; `None` if this node or the coordinator may lack it.
+/// About the memory of the values that `step` would copy now.
+pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
+    let mut bytes = 0;
+    for work in &step.work {
+        // For small values the coordinator has chosen a limit under which they all add up to little.
+        if let Work::Copy { wanted, values, dbs } = work
+            && !matches!(values, Values::Small(_))
+        {
+            bytes += loop {
+                if let Some(partition) = net.worker().state.keyspace.try_enter(wanted.partition) {
+                    break weight(&partition, wanted, values, dbs);
+                }
+                net.give_way().await;
+            };
+        }
+    }
+    bytes
+}
+
+/// Whether the values that `step` copies are too large by now for a grant that was made to `read` so many bytes.
+pub(super) async fn has_outgrown(net: &Net, step: &Step, read: usize) -> bool {
+    weigh(net, step).await > read + read / 4 + crate::memory::SMALL_BYTES
+}
+
+/// Memory for `step` to `read` so many bytes, and for what it stores; `None` if this node or the coordinator may lack it.
 ///
 /// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if memory is too short for many, the step is made to lock
 /// those keys for itself.
-pub(super) fn grant_for(state: &State, step: &mut Step) -> Option<Grant> {
+pub(super) fn grant_for(state: &State, step: &mut Step, read: usize) -> Option<Grant> {
     /// A value is encoded, made an effect, put into a message and decoded. A change is also prepared.
     const COPIES: usize = 4;
     const MANY_READERS: usize = 256;
-    let (mut read, mut written) = (0, 0);
+    let mut written = 0;
     for work in &step.work {
         match work {
-            Work::Copy { wanted, values, dbs } => read += weight(state, wanted, values, dbs),
             Work::Apply(_, change) => written += change.effects.len(),
             // At the coordinator, the request has a grant of its own.
             Work::Call(call) | Work::Defer(_, call) if step.id.node != state.cluster.me() => {
@@ -63,11 +87,7 @@ pub(super) fn grant_for(state: &State, step: &mut Step) -> Option<Grant> {
 }
 
 /// About the memory of what `values` asks for, of the keys that are `wanted` by name.
-fn weight(state: &State, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usize {
-    if let Values::Small(_) = values {
-        // The coordinator has chosen a limit under which they all add up to little.
-        return 0;
-    }
+fn weight(partition: &Partition, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usize {
     let request = request_of(values);
     let of_part = |entry: &Entry| {
         let ValueRef::Object(object) = entry.value() else { return None };
@@ -81,7 +101,6 @@ fn weight(state: &State, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usi
         let bytes = Stream::of(object).map_or_else(|| entry.weight(), Stream::node_bytes);
         Some(bytes / object.len().max(1) * elements.min(object.len()))
     };
-    let Some(partition) = state.keyspace.enter_unless_scripted(wanted.partition) else { return 0 };
     let tables = dbs.iter().filter_map(|db| partition.dbs.get(*db));
     tables
         .flat_map(|table| wanted.keys.iter().filter_map(|key| table.find(hash(key), key)))

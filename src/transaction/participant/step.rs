@@ -19,8 +19,9 @@ pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
 /// Answers [`Ask::Step`](crate::state::transaction::Ask::Step).
 pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     let state = &*net.worker().state;
-    let Some(_memory) = copy::grant_for(state, &mut step) else { return Answer::NoMemory };
-    let (mut runner, deferred) = match lock_and_work(net, &mut step).await {
+    let read = copy::weigh(net, &step).await;
+    let Some(_memory) = copy::grant_for(state, &mut step, read) else { return Answer::NoMemory };
+    let (mut runner, deferred) = match lock_and_work(net, &mut step, read).await {
         Ok(worked) => worked,
         Err(answer) => return answer,
     };
@@ -54,8 +55,8 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     response.confirm(answer).await
 }
 
-/// Takes the locks and the work out of `step`, and carries them out. An error is the answer to it.
-async fn lock_and_work(net: &Net, step: &mut Step) -> Result<(Box<Runner>, Deferred), Answer> {
+/// Takes the locks and the work out of `step`, and carries them out. It has memory to `read` so many bytes. An error is the answer to it.
+async fn lock_and_work(net: &Net, step: &mut Step, read: usize) -> Result<(Box<Runner>, Deferred), Answer> {
     let worker = net.worker();
     let (state, (regions, _)) = (&*worker.state, step.under());
     let mut runner = admit(worker, step)?;
@@ -68,6 +69,10 @@ async fn lock_and_work(net: &Net, step: &mut Step) -> Result<(Box<Runner>, Defer
     }
     let _moving = ahead::work_for(net, step).await;
     runner.stepped.waited_ns = lock::acquire(net, step).await?;
+    // Others could change the values until now. The next attempt asks for more memory.
+    if copy::has_outgrown(net, step, read).await {
+        return Err(Answer::Refused);
+    }
     runner.set_time(worker, step.now_ms);
     let mut deferred = Deferred::new();
     for work in std::mem::take(&mut step.work) {

@@ -234,3 +234,31 @@ fn a_read_of_many_streams_is_split_among_their_partitions() {
     let reply = patiently(client, &format!("XREAD STREAMS{keys}{}", " 0".repeat(30_000)));
     assert_eq!(reply, client.line("XREAD STREAMS 7 0").unwrap());
 }
+
+/// A value counted as empty if its partition was in use, or if it grew while its readers waited for its lock.
+#[test]
+fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
+    let cluster = capped_cluster(
+        &[400; 2],
+        &["--cluster-lease-time", "5000", "--busy-reply-threshold", "90000", "--region-auto", "no"],
+    );
+    let [large, own, other] =
+        [(0, "large"), (1, "own"), (1, "other")].map(|(at, name)| key_at(&cluster.nodes[at], name));
+    let script = "redis.call('DEL', KEYS[1], KEYS[2]) redis.call('EXISTS', KEYS[1]) redis.log(redis.LOG_WARNING, 'holds ' .. KEYS[2]) \
+        for i = 1, 1e8 do end \
+        for i = 1, 10 do redis.call('SADD', KEYS[1], i .. ('x'):rep(1e3):rep(1e3)) end return 1";
+    // On one partition the script holds that. On two nodes it locks its keys.
+    for second in [&large, &other] {
+        let mut writer = cluster.nodes[0].connect();
+        let mut readers = Vec::from_iter((0..60).map(|_| cluster.nodes[1].connect()));
+        writer.send(&["EVAL", script, "2", &large, second]).unwrap();
+        eventually("the script runs", || cluster.logs().contains(&format!("holds {second}")));
+        readers.iter_mut().for_each(|reader| reader.send(&["SINTERCARD", "2", &large, &own]).unwrap());
+        for mut client in readers.into_iter().chain([writer]) {
+            let reply = client.recv_within(LONG).unwrap().expect("a reply");
+            if reply.int().is_none() {
+                assert_out_of_memory(&reply, second);
+            }
+        }
+    }
+}
