@@ -313,9 +313,11 @@ fn start_again(cluster: &mut Cluster, seed: u64) {
         cluster.nodes.push(node.start_again().unwrap());
     }
     for node in &cluster.nodes {
-        eventually_within(PATIENCE, "the node serves again", || {
+        let began = Instant::now();
+        // The assertion fails first, and shows the logs.
+        eventually_within(2 * PATIENCE, "the node serves again", || {
             assert!(
-                peak_mb(node).is_some(),
+                peak_mb(node).is_some() && began.elapsed() < PATIENCE,
                 "seed {seed}: a node does not start again\n{}",
                 last_lines(cluster)
             );
