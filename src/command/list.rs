@@ -509,11 +509,12 @@ pub fn move_element(
     to: End,
 ) -> Result<bool, CmdError> {
     let limits = list_limits(cx.state);
-    if cx.keys.update_as::<List>(source)?.is_none() {
-        return Ok(false);
-    }
+    let Some(list) = cx.keys.update_as::<List>(source)? else { return Ok(false) };
+    let bytes = list.get(if from == End::Front { 0 } else { -1 }).map_or(0, reply::bytes_of);
     // The type of the destination must be checked before an element is removed from the source.
     cx.keys.update_as::<List>(destination)?;
+    reply::Delivery::of(cx).check_ahead(cx.out, bytes)?;
+    let _memory = cx.keys.grants().for_value(bytes)?;
     let Some(list) = cx.keys.update_as::<List>(source)? else { return Ok(false) };
     let Some(element) = list.pop(from, limits, |element| element.to_vec()) else { return Ok(false) };
     let target = cx.keys.create_as::<List>(destination)?;

@@ -262,3 +262,17 @@ fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
         }
     }
 }
+
+#[test]
+fn an_element_that_cannot_be_copied_stays_in_its_list() {
+    let node = capped(400, &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);
+    let client = &mut node.connect();
+    assert_eq!(client.call(&["RPUSH", "jobs", "small", &"x".repeat(20 << 20)]).unwrap(), Value::Int(2));
+    let filler = "x".repeat(100_000);
+    (0..1400).for_each(|n| assert_eq!(text(&client.call(&["SET", &n.to_string(), &filler]).unwrap()), "OK"));
+    for line in ["RPOPLPUSH jobs taken", "LMOVE jobs jobs RIGHT LEFT", "BLMOVE jobs taken RIGHT LEFT 0"] {
+        assert_out_of_memory(&client.line(line).expect(line), line);
+        assert_eq!(client.line("LLEN jobs").unwrap(), Value::Int(2));
+    }
+    assert_eq!(text(&client.line("LMOVE jobs taken LEFT LEFT").unwrap()), "small");
+}
