@@ -20,6 +20,8 @@ use crate::config::{Config, id};
 use crate::state::State;
 use crate::state::log::item::Item;
 use crate::state::replication::restored::{self, Description};
+use crate::store::db::Db;
+use crate::store::entry::Entry;
 use directory::{Directory, Manifest};
 use format::{Damage, Records};
 use replay::Replay;
@@ -199,9 +201,11 @@ fn may_cut(
 
 /// Refuses data that exceeds `maxmemory` by far and cannot be evicted. A node that was full must be able to start.
 fn must_fit(state: &State) -> Result<(), String> {
-    let (limit, mut bytes) = (state.config.size(id::MAXMEMORY) as u64, 0);
+    let (limit, mut bytes) = (state.config.size(id::MAXMEMORY), 0);
     if limit > 0 && state.config.choice(id::MAXMEMORY_POLICY) == "noeviction" {
-        state.keyspace.each(|_, partition| bytes += partition.about_bytes());
+        // Every key is weighed: one large value in a sample would stand for many.
+        let weigh = |db: &Db| db.table_bytes() + db.iter().map(Entry::weight).sum::<usize>();
+        state.keyspace.each(|_, partition| bytes += partition.dbs.iter().map(weigh).sum::<usize>());
     }
     if bytes > limit + limit / 2 {
         return Err(format!(

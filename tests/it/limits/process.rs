@@ -276,3 +276,19 @@ fn an_element_that_cannot_be_copied_stays_in_its_list() {
     }
     assert_eq!(text(&client.line("LMOVE jobs taken LEFT LEFT").unwrap()), "small");
 }
+
+/// The keys of a log were judged by a sample, which here meets the large value in some starts.
+#[test]
+fn a_large_value_among_small_ones_does_not_keep_a_node_from_starting() {
+    let mut node = capped(400, &["--appendonly", "yes", "--maxmemory", "30mb"]);
+    let client = &mut node.connect();
+    (0..63).for_each(|n| assert_eq!(text(&client.line(&format!("SET {{a}}{n} 1")).unwrap()), "OK"));
+    assert_eq!(client.line("SETRANGE {a}large 20000000 x").unwrap(), Value::Int(20_000_001));
+    for _ in 0..16 {
+        signal(&node, "KILL");
+        node.wait(PATIENCE).unwrap();
+        node = node.start_again().unwrap();
+        await_loaded(&node);
+        assert_eq!(node.connect().line("DBSIZE").unwrap(), Value::Int(64));
+    }
+}
