@@ -279,7 +279,7 @@ fn cpu_ms(thread: &Path) -> u64 {
 }
 
 /// The most memory that `node` has had resident, apart from its program; `None` if it has ended.
-fn peak_mb(node: &Server) -> Option<u64> {
+pub(super) fn peak_mb(node: &Server) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).ok()?;
     let kb = |name| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
     // The system may have taken back pages of the program since the peak.

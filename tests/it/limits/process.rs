@@ -260,6 +260,10 @@ fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
                 assert_out_of_memory(&reply, second);
             }
         }
+        for node in &cluster.nodes {
+            let peak_mb = super::campaign::peak_mb(node).expect("it runs");
+            assert!(peak_mb <= 400 / 4 * 3 - 64, "{second}: {peak_mb} MB are above the node's limit");
+        }
     }
 }
 
