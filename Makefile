@@ -125,11 +125,13 @@ test-operator: SEEDS = 30
 test-operator:
 	SHOAL_OPERATOR_SEEDS=$(SEEDS) SHOAL_OPERATOR_FIRST=$(FIRST) cargo test --test it operator:: -- --nocapture
 
-# The checker of histories on real processes: four minutes for each seed.
+# The checker of histories on real processes: two minutes for each seed and each campaign in HISTORIES.
+HISTORIES ?= serializable delivery
+
 test-history: SEEDS = 5
 test-history:
 	for seed in $$(seq $(FIRST) $$(($(FIRST) + $(SEEDS) - 1))); do \
-		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test --test it histories::serializable -- --nocapture || exit; \
+		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test --test it -- $(HISTORIES:%=histories::%) --nocapture --test-threads 1 || exit; \
 	done
 
 # Large and awkward requests for nodes with a memory limit, for so many seconds. Waits are measured, so the nodes are optimised.

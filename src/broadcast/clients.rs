@@ -127,7 +127,9 @@ pub(crate) fn add_up(
         }
     }
     match (total, failure) {
-        (Total::Lines, Some(text)) => return Err(CmdError::with(text)),
+        (Total::Target, None) if lines.iter().all(Vec::is_empty) => return Err(error::NO_SUCH_TARGET),
+        (Total::Target, None) => out.ok(),
+        (Total::Lines | Total::Target, Some(text)) => return Err(CmdError::with(text)),
         (Total::Lines, None) if !memory::may_copy(out.len() + lines.iter().map(Vec::len).sum::<usize>()) => {
             return Err(error::REPLY_TOO_LARGE);
         }

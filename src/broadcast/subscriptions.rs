@@ -1,208 +1,194 @@
-//! Subscriptions to other nodes, for this node's clients: events and messages they subscribe to, and changes
-//! of keys they cache.
+//! Carries subscriptions, messages and invalidations between nodes: sends what their outboxes hold (`state/pubsub/outbox.rs`).
 //!
-//! A node keeps one dedicated link to each other node. It sends its clients' interests and receives
-//! notifications in order (`state/pubsub/remote_subscribers.rs`). When such a link starts or ends, or a partition
-//! gets another primary, notifications may have been missed: then clients are told to invalidate everything
-//! they cache of it.
+//! A node opens a link for this to each member that is up, and sends on that. A member that is down, as while it loads its files,
+//! is reached by the link that it has opened itself. Each batch of items is a request, whose answer acknowledges it.
 
-use crate::cluster::link::{Frame, Sender};
+mod protocol7;
+
+use crate::cluster::link::{CallError, Frame, Reply, Sender};
 use crate::cluster::metadata::NodeId;
-use crate::ordered::VecSet;
+use crate::ordered::VecMap;
+use crate::process::until_due;
 use crate::state::State;
-use crate::state::keyspace::partition::{PartitionSet, partition_of};
-use crate::state::pubsub::Kind;
-use crate::state::pubsub::remote_subscribers::{INTEREST_TIMEOUT, Interest, Notification, RemoteSubscriber};
+use crate::state::pubsub::neighbour::{Neighbour, Opener};
+use crate::state::pubsub::notice::Item;
+use crate::state::pubsub::outbox::Outbox;
+use crate::state::pubsub::upkeep::Upkeep;
+use crate::state::transaction::encode;
 use crate::transport::data::{NOT_UNDERSTOOD, connect, kind};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
-use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
-/// Delay before a new attempt to subscribe to a node.
+/// Delay before a new attempt to reach a node.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often silent nodes and overdue notices are looked for.
+const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
+/// No further batch is sent while so many bytes are unacknowledged.
+const WINDOW_BYTES: usize = 4 << 20;
 
-/// Subscribes to all serving nodes, for ever.
+/// Keeps in touch with all members, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let cluster = &worker.state.cluster;
-    let listening: Rc<RefCell<VecSet<NodeId>>> = Rc::default();
-    let mut epochs: Vec<u64> = Vec::new();
+    let (state, mut upkeep) = (&worker.state, Upkeep::default());
+    let mut tasks: VecMap<NodeId, [JoinHandle<()>; 2]> = VecMap::new();
+    spawn_local(deliver_own(Arc::clone(state)));
     loop {
-        let map = cluster.map();
-        for node in cluster.serving_nodes() {
-            if cluster.is_on() && node != cluster.me() && listening.borrow_mut().insert(node) {
-                let (worker, listening) = (Rc::clone(&worker), Rc::clone(&listening));
-                spawn_local(async move {
-                    while worker.state.cluster.map().serves(node) {
-                        listen_to(&worker, node).await;
-                        sleep(RETRY_DELAY).await;
-                    }
-                    listening.borrow_mut().remove(&node);
-                });
+        let map = state.cluster.map();
+        for node in upkeep.look(state, &map) {
+            tasks.entry(node.outbox.node).or_insert_with(|| {
+                [
+                    spawn_local(keep_link(Rc::clone(&worker), Arc::clone(&node))),
+                    spawn_local(send(Arc::clone(state), node)),
+                ]
+            });
+        }
+        tasks.retain(|node, tasks| {
+            let is_member = map.members.contains_key(node);
+            if !is_member {
+                tasks.iter().for_each(JoinHandle::abort);
+            }
+            is_member
+        });
+        if state.cluster.is_on() {
+            let _ = timeout(until_due(UPKEEP_INTERVAL), state.cluster.newer(map.version)).await;
+        } else {
+            state.cluster.newer(map.version).await;
+        }
+    }
+}
+
+/// Delivers the notices for this node's own subscribers.
+async fn deliver_own(state: Arc<State>) {
+    let outbox = &state.audience.own;
+    loop {
+        let batch = poll_fn(|task| outbox.poll_batch(task)).await;
+        batch.items.iter().for_each(|(_, parcel)| state.deliver_own(&parcel.item));
+        outbox.acknowledge(batch.last);
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Keeps a link open to `node` while that is up.
+async fn keep_link(worker: Rc<Worker>, node: Arc<Neighbour>) {
+    let (state, id) = (&worker.state, node.outbox.node);
+    loop {
+        let map = state.cluster.map();
+        if !map.is_up(id) {
+            state.cluster.newer(map.version).await;
+            continue;
+        }
+        if let Some(link) = connect(&worker, id).await
+            && node.attach(state, &link.sender(), Opener::This)
+        {
+            let end = link.run(|sender, frame| take(state, sender, &frame, Opener::This)).await;
+            tracing::debug!("nothing is heard of node {id:016x} any more: {end}");
+            // Its invalidations may be long in coming.
+            node.invalidate_all(state);
+        }
+        let _ = timeout(RETRY_DELAY, state.cluster.newer(map.version)).await;
+    }
+}
+
+/// Sends `node` its items, on whichever link there is.
+async fn send(state: Arc<State>, node: Arc<Neighbour>) {
+    loop {
+        let seen = node.linked.get();
+        let relinked = node.linked.wait_for(|now| now != seen);
+        let Some(sender) = node.link() else {
+            relinked.await;
+            continue;
+        };
+        node.outbox.rewind();
+        if sender.peer().version == 7 {
+            protocol7::send(&state, &node, &sender).await;
+            continue;
+        }
+        tokio::select! {
+            biased;
+            _ = sender.ended() => {}
+            () = relinked => {}
+            Err(error) = send_on(&node.outbox, &sender) => {
+                sender.close();
+                if matches!(error, CallError::Refused(_) | CallError::TooLarge(_)) {
+                    tracing::warn!("messages for node {:016x} are dropped: {error}", node.outbox.node);
+                    node.outbox.close();
+                }
             }
         }
-        if worker.state.tracking.is_active() {
-            let moved = map.numbered().zip(&epochs).filter(|((_, now), before)| now.epoch != **before);
-            forget(&worker.state, moved.map(|((partition, _), _)| partition));
-        }
-        epochs = map.partitions.iter().map(|assignment| assignment.epoch).collect();
-        cluster.newer(map.version).await;
     }
 }
 
-/// Invalidates everything that clients have read of some partitions.
-fn forget(state: &State, partitions: impl Iterator<Item = u8>) {
-    let (mut partitions, sharding) = (PartitionSet::from_iter(partitions), state.keyspace.sharding());
-    // What is read of other nodes is recorded by its slot, also if it belongs to a region.
-    if sharding.homes(state.keyspace.databases()).any(|(home, ..)| partitions.contains(home)) {
-        partitions = PartitionSet::ALL;
-    }
-    for number in partitions.iter() {
-        state.tracking.forget_all(&mut state.keyspace.enter(number));
-    }
-}
-
-/// Subscribes to `node` until the link ends.
-async fn listen_to(worker: &Rc<Worker>, node: NodeId) {
-    let Some(link) = connect(worker, node).await else { return };
-    let (sender, subscribers) = (link.sender(), &worker.state.remote_subscribers);
-    let hearing = link.run(|_, frame| hear(&worker.state, node, &frame));
-    let telling = async {
-        let mut seen = None;
-        // Clients may have subscribed before this node had a cluster. From now on `node` believes what it is told of that, so
-        // further ones wait for it.
-        worker.state.note_interest();
-        subscribers.note_told(node, Some(0));
+/// Sends the items of `outbox` until that fails.
+async fn send_on(outbox: &Outbox, sender: &Sender) -> Result<Infallible, CallError> {
+    // The answer to each batch, its last number and its size.
+    let mut sent: VecDeque<(Reply, u64, usize)> = VecDeque::new();
+    let mut sent_bytes = 0;
+    poll_fn(|task| {
         loop {
-            if let Some(seen) = seen {
-                poll_fn(|task| subscribers.poll_wanted(seen, task)).await;
+            while let Some((reply, last, bytes)) = sent.front_mut()
+                && Pin::new(reply).poll(task)?.is_ready()
+            {
+                outbox.acknowledge(*last);
+                sent_bytes -= *bytes;
+                sent.pop_front();
             }
-            let (interest, version) = subscribers.wanted_with_channels();
-            let Ok(interest) = postcard::to_stdvec(&interest) else { return };
-            if sender.request(kind::LISTEN, &interest).await.is_err() {
-                return;
+            if sent_bytes >= WINDOW_BYTES {
+                return Poll::Pending;
             }
-            if seen.is_none() {
-                // Until now, `node` may have sent notifications to an earlier link whose end it had not
-                // noticed.
-                forget_node(&worker.state, node);
-            }
-            subscribers.note_told(node, Some(version));
-            seen = Some(version);
+            let batch = ready!(outbox.poll_batch(task));
+            let items = Vec::from_iter(batch.items.iter().map(|(number, parcel)| (*number, &parcel.item)));
+            let payload = crate::memory::aside(|| encode(&items));
+            let bytes = payload.len();
+            sent.push_back((sender.force_request(kind::NOTICES, payload.into(), false)?, batch.last, bytes));
+            sent_bytes += bytes;
         }
+    })
+    .await
+}
+
+/// Takes in a `frame` of another node, on a link of this `opener`.
+pub(crate) fn take(state: &State, sender: &Sender, frame: &Frame, opener: Opener) {
+    let peer = sender.peer();
+    // It tries again, and this node has a newer map by then.
+    let Some(node) = state.audience.neighbour(peer.node).filter(|node| node.attach(state, sender, opener))
+    else {
+        return sender.close();
     };
-    tokio::select! {
-        // After a stall, news must leave before any other sign of life.
-        biased;
-        () = telling => {}
-        end = hearing => tracing::debug!("nothing is heard of node {node:016x} any more: {end}"),
-    }
-    subscribers.note_told(node, None);
-    forget_node(&worker.state, node);
-}
-
-/// Invalidates everything that may have changed on `node` without a notification.
-fn forget_node(state: &State, node: NodeId) {
-    if state.tracking.is_active() {
-        forget_keys_of(state, node);
-        state.tracking.missed();
-    }
-}
-
-/// Invalidates everything that clients have read of the partitions that `node` serves.
-fn forget_keys_of(state: &State, node: NodeId) {
-    let map = state.cluster.map();
-    forget(state, (0..=u8::MAX).filter(|partition| map.primary(*partition) == Some(node)));
-}
-
-/// Passes the notifications of `node` to this node's clients.
-fn hear(state: &State, node: NodeId, frame: &Frame) {
-    if frame.kind != kind::HEARD {
-        return;
-    }
-    let Ok(notifications) = postcard::from_bytes::<Vec<Notification>>(&frame.payload) else {
-        return tracing::warn!("another node said something that cannot be understood");
+    let items = match frame.kind {
+        kind::NOTICES => postcard::from_bytes::<Vec<(u64, Item)>>(&frame.payload)
+            .map(|items| items.into_iter().map(|(number, item)| (Some(number), item)).collect()),
+        _ => protocol7::read(&node, frame),
     };
-    for notification in notifications {
-        match notification {
-            Notification::Message { channel, text, is_shard } => {
-                let kind = if is_shard { Kind::Shard } else { Kind::Channel };
-                state.pubsub.publish(kind, &channel, &text);
-            }
-            Notification::Changed { key, by } => {
-                let mut partition = state.keyspace.enter(partition_of(&key));
-                state.tracking.changed_there(&mut partition, &key, by);
-            }
-            Notification::Replaced => forget_keys_of(state, node),
-            Notification::Broadcast(keys) => {
-                state.tracking.changed_elsewhere(keys.iter().map(|(key, by)| (key.as_slice(), *by)));
-            }
+    match items {
+        Ok(items) => {
+            node.receive(state, peer.incarnation, items.into_iter());
+            sender.reply(frame.id, &[]);
+        }
+        Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
+    }
+}
+
+/// Waits until all nodes that are up know the subscriptions of this one.
+pub(crate) async fn told(state: &State) {
+    loop {
+        let seen = state.audience.contacts.get();
+        let Some(mut arrivals) = state.interest_on_its_way() else {
+            state.audience.contacts.wait_for(|now| now != seen).await;
+            continue;
+        };
+        poll_fn(|task| arrivals.poll(task)).await;
+        // They also end if their items are dropped.
+        if state.interest_on_its_way().is_some() {
+            return;
         }
     }
-}
-
-/// Waits until the other nodes know this node's interests of this `version`.
-pub(crate) async fn told(worker: &Worker, version: u64) {
-    let (cluster, subscribers) = (&worker.state.cluster, &worker.state.remote_subscribers);
-    let told = async {
-        loop {
-            // Do not wait for a node that fell silent.
-            let map = cluster.map();
-            tokio::select! {
-                () = poll_fn(|task| subscribers.poll_told(version, |node| map.serves(node), task)) => return,
-                () = cluster.newer(map.version) => {}
-            }
-        }
-    };
-    let _ = timeout(INTEREST_TIMEOUT, told).await;
-}
-
-/// Registers a peer as a subscriber, or updates its interests.
-pub(crate) fn listen(
-    worker: &Rc<Worker>,
-    subscriber: &mut Option<Arc<RemoteSubscriber>>,
-    sender: &Sender,
-    frame: &Frame,
-) {
-    // The channels follow the interest.
-    let Ok((interest, channels)) = postcard::take_from_bytes::<Interest>(&frame.payload) else {
-        return sender.refuse(frame.id, NOT_UNDERSTOOD);
-    };
-    let state = &worker.state;
-    let subscriber = subscriber.get_or_insert_with(|| {
-        let subscriber = state.remote_subscribers.open(sender.peer().node, &state.tracking);
-        spawn_local(speak(Arc::clone(&subscriber), sender.clone()));
-        subscriber
-    });
-    state.remote_subscribers.set(subscriber, &interest, &state.tracking);
-    state
-        .remote_subscribers
-        .set_channels(subscriber, postcard::from_bytes(channels).unwrap_or(PartitionSet::ALL));
-    sender.reply(frame.id, &[]);
-}
-
-/// Sends a subscriber its notifications.
-async fn speak(subscriber: Arc<RemoteSubscriber>, sender: Sender) {
-    while let Some(notifications) = poll_fn(|task| subscriber.poll(task)).await {
-        // Send pieces that fit into a frame.
-        for notifications in notifications.chunks(1024) {
-            let sent = match postcard::to_stdvec(notifications) {
-                Ok(bytes) => sender.send(kind::HEARD, &bytes).await.is_ok(),
-                Err(_) => false,
-            };
-            if !sent {
-                return sender.close();
-            }
-        }
-    }
-    sender.close();
-}
-
-/// Removes a subscriber whose link has ended.
-pub(crate) fn close(worker: &Worker, subscriber: &Arc<RemoteSubscriber>) {
-    worker.state.remote_subscribers.close(subscriber, &worker.state.tracking);
 }

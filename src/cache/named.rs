@@ -14,7 +14,7 @@ use crate::config::id;
 use crate::server::jobs::Jobs;
 use crate::state::State;
 use crate::state::pubsub::tracking::Tracker;
-use crate::worker::proxy::REQUEST_TIMEOUT;
+use crate::worker::REQUEST_TIMEOUT;
 use parking_lot::Mutex;
 use shoal_protocol::resp::Reply;
 use std::collections::HashMap;

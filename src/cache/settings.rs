@@ -7,7 +7,7 @@ use super::{Cache, Error};
 use crate::config::cache::MAX_CACHES;
 use crate::config::id;
 use crate::state::caches::bit;
-use crate::worker::proxy::REQUEST_TIMEOUT;
+use crate::worker::REQUEST_TIMEOUT;
 use shoal_protocol::resp::Reply;
 use std::collections::BTreeMap;
 use std::sync::Arc;

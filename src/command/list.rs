@@ -392,7 +392,7 @@ fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
         _ => return Err(error::wrong_arity(cx.command.name)),
     };
     let limits = list_limits(cx.state);
-    let count = count.map(|count| (count, reply::Delivery::of(cx)));
+    let delivery = reply::Delivery::of(cx);
     let list = cx.keys.update_as::<List>(key)?;
     let Some(list) = list else {
         if count.is_some() {
@@ -403,18 +403,32 @@ fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
         return Ok(());
     };
     let empty = match count {
-        Some((0, _)) => {
+        Some(0) => {
             cx.out.array(0);
             return Ok(());
         }
-        Some((count, delivery)) => pop_many(cx.out, delivery, list, end, count, limits)?,
-        None => {
-            list.pop(end, limits, |element| reply::element(cx.out, element));
-            list.is_empty()
-        }
+        Some(count) => pop_many(cx.out, delivery, list, end, count, limits)?,
+        None => pop_one(cx.out, delivery, list, end, limits)?,
     };
     popped(cx, key, end, empty);
     Ok(())
+}
+
+/// Removes the element at `end` and replies with it. Returns whether it was the last.
+#[inline]
+fn pop_one(
+    out: &mut Output,
+    delivery: reply::Delivery,
+    list: &mut List,
+    end: End,
+    limits: ListLimits,
+) -> Result<bool, CmdError> {
+    if let Some(element) = list.get(if end == End::Front { 0 } else { -1 }) {
+        reply::element(out, element);
+    }
+    delivery.check(out)?;
+    list.pop(end, limits, |_| ());
+    Ok(list.is_empty())
 }
 
 /// Removes up to `count` elements from `end` and replies with them as an array. Returns whether these were

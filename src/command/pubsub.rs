@@ -1,8 +1,11 @@
 //! Publish/subscribe: channels, patterns and shard channels.
 
-use crate::engine::client::{Client, Waiting};
+use crate::engine::client::Client;
 use crate::engine::error::{self, CmdError};
+use crate::engine::place::redirect::is_redirected;
 use crate::engine::pubsub;
+use crate::engine::record::report::is_nested;
+use crate::engine::settle::messages::{self, Interest};
 use crate::engine::table::command::{
     Channels, Command, Cx, Flags, Group, Merge, Spread, command, flag, flags,
 };
@@ -11,6 +14,7 @@ use crate::engine::table::spec::{self, KeySpec};
 use crate::memory::Grant;
 use crate::state::State;
 use crate::state::pubsub::Kind;
+use crate::state::pubsub::census::Census;
 use shoal_protocol::resp::{Args, Output};
 
 const SUBSCRIBE: Flags = flags([flag::PUBSUB, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
@@ -187,44 +191,43 @@ fn spublish(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     let (channel, text) = (&args[1], &args[2]);
-    let receivers = if cx.keys.is_tentative() {
-        // The run may have to be repeated, and a message cannot be taken back.
-        cx.keys.defer(pubsub::Message { kind, channel: channel.into(), text: text.to_vec() });
-        cx.state.pubsub.receivers(kind, channel)
-    } else {
-        if is_alone(cx) {
-            cx.state.remote_subscribers.tell_message(channel, text, kind == Kind::Shard);
-        } else if cx.state.cluster.is_on() {
-            tell_nodes_without_keys(cx, channel, text, kind);
-        }
+    let message = || pubsub::Message::published(kind, channel, text);
+    let receivers = if !cx.state.cluster.is_on() && !cx.keys.is_tentative() {
         cx.state.pubsub.publish(kind, channel, text)
+    } else if is_nested(cx.client) {
+        // The messages of a script pile up until it has ended, and are copied on their way.
+        if crate::memory::is_short() && text.len() > crate::memory::room_for_work() / 1024 {
+            return Err(error::PROCESS_IS_FULL);
+        }
+        cx.keys.defer(message());
+        cx.client.unconfirmed.published = cx.client.unconfirmed.published.wrapping_add(1);
+        Census::of_cluster(cx.state).receivers(kind, channel)
+    } else if cx.client.is_peer() {
+        tell_nodes_without_keys(cx, message);
+        cx.state.pubsub.publish(kind, channel, text)
+    } else {
+        let receivers = Census::of_cluster(cx.state).receivers(kind, channel);
+        messages::publish(cx.state, cx.client, vec![message()]);
+        receivers
     };
     cx.out.int(receivers as i64);
     Ok(())
 }
 
-/// Passes a message on to witnesses, and to members that are loading: the request goes only to nodes that serve keys. The
-/// client's node does this if it is one of those, and otherwise the first of them.
-fn tell_nodes_without_keys(cx: &Cx, channel: &[u8], text: &[u8], kind: Kind) {
+/// Passes a PUBLISH that goes to all serving nodes on to witnesses, and to members that are loading. The client's node does this if
+/// it serves, and otherwise the first that does.
+fn tell_nodes_without_keys(cx: &Cx, message: impl FnOnce() -> pubsub::Message) {
     let (map, me, origin) = (cx.state.cluster.local_map(), cx.state.cluster.me(), cx.client.author.node);
-    if map.serving_nodes().count() == map.members.len() {
-        return;
-    }
     let stands_in = || !map.serves(origin) && map.serving_nodes().next() == Some(me);
-    if origin == 0 || stands_in() {
-        cx.state.remote_subscribers.tell_message_to(
-            |node| !map.serves(node),
-            channel,
-            text,
-            kind == Kind::Shard,
-        );
+    if map.serving_nodes().count() < map.members.len() && (origin == 0 || stands_in()) {
+        cx.state.send_to(|node| !map.serves(node), message());
     }
 }
 
-/// Whether PUBLISH runs only on this node, which must then pass the message to the others. This is the case
-/// in scripts and transactions; otherwise the request itself is sent to the nodes that may have subscribers.
-fn is_alone(cx: &Cx) -> bool {
-    cx.state.cluster.is_on() && (cx.client.request.in_script || cx.client.request.waiting == Waiting::Denied)
+/// The subscribers that PUBSUB tells of: those of this node if all nodes are being asked, and otherwise all.
+fn census<'s>(cx: &Cx<'s, '_>) -> Census<'s> {
+    let asks_all = cx.client.is_peer() || is_redirected(cx.state, cx.client);
+    if asks_all && !is_nested(cx.client) { Census::of_node(cx.state) } else { Census::of_cluster(cx.state) }
 }
 
 /// The words in the confirmations for subscribing and unsubscribing.
@@ -237,6 +240,7 @@ pub(crate) fn words(kind: Kind) -> (&'static str, &'static str) {
 }
 
 fn enter(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
+    messages::publish_now(cx.state, cx.client, cx.keys.take_unrecorded());
     let _memory = grant_for_subscribing(cx.state, kind, args.from(1))?;
     subscribe_to(cx.state, cx.client, kind, args.from(1), cx.out);
     Ok(())
@@ -256,10 +260,11 @@ pub(crate) fn subscribe_to(state: &State, client: &mut Client, kind: Kind, names
         confirm(out, words(kind).0, Some(name), client.subscriptions.counted_with(kind));
     }
     client.note_subscriptions();
-    client.note_interest(state);
+    client.note_interest(state, Interest::More);
 }
 
 fn leave(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
+    messages::publish_now(cx.state, cx.client, cx.keys.take_unrecorded());
     let word = words(kind).1;
     if args.len() > 1 {
         for name in args.from(1) {
@@ -280,7 +285,7 @@ fn leave(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
         }
     }
     cx.client.note_subscriptions();
-    cx.client.note_interest(cx.state);
+    cx.client.note_interest(cx.state, Interest::Less);
     cx.client.hear_less();
     Ok(())
 }
@@ -297,13 +302,16 @@ fn confirm(out: &mut Output, word: &str, name: Option<&[u8]>, count: usize) {
 
 /// Removes all subscriptions of a connection without sending confirmations.
 pub fn leave_all(state: &State, client: &mut Client) {
+    if !client.shared.is_subscribed() {
+        return;
+    }
     for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
         for name in client.subscriptions.take(kind) {
             state.pubsub.unsubscribe(kind, &name, &client.shared);
         }
     }
     client.note_subscriptions();
-    client.note_interest(state);
+    client.note_interest(state, Interest::Less);
 }
 
 /// PUBSUB
@@ -316,9 +324,9 @@ fn pubsub_channels(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> 
     if args.len() > 3 {
         return Err(error::bad_subcommand("PUBSUB", &args[1]));
     }
-    let out = &mut *cx.out;
+    let (census, out) = (census(cx), &mut *cx.out);
     let (reply, mut len) = (out.deferred_array(), 0);
-    cx.state.pubsub.each_name(kind, args.get(2), |name| {
+    census.each_name(kind, args.get(2), |name| {
         out.bulk(name);
         len += 1;
     });
@@ -328,17 +336,20 @@ fn pubsub_channels(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> 
 
 /// PUBSUB NUMSUB [channel [channel ...]], PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]
 fn pubsub_numsub(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
+    let census = census(cx);
     cx.out.array((args.len() - 2) * 2);
     for name in args.from(2) {
         cx.out.bulk(name);
-        cx.out.int(cx.state.pubsub.listeners(kind, name) as i64);
+        cx.out.int(census.listeners(kind, name) as i64);
     }
     Ok(())
 }
 
 /// PUBSUB NUMPAT
 fn pubsub_numpat(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    cx.out.int(cx.state.pubsub.len(Kind::Pattern) as i64);
+    let mut patterns = 0;
+    census(cx).each_name(Kind::Pattern, None, |_| patterns += 1);
+    cx.out.int(patterns);
     Ok(())
 }
 

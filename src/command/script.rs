@@ -171,10 +171,30 @@ fn run_source(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> 
 fn run_digest(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
     script_run::show(cx, args);
     let (state, digest) = (cx.state, eval::parse_digest(&args[1]).ok_or(NO_SCRIPT)?);
-    run(cx, args, digest, read_only, || {
-        let scripts = state.scripts.eval();
-        Ok(scripts.as_ref().and_then(|scripts| scripts.find(&digest)).ok_or(NO_SCRIPT)?.1.original())
-    })
+    let mut is_missing = false;
+    let result = run(cx, args, digest, read_only, || {
+        let source =
+            state.scripts.eval().as_ref().and_then(|scripts| Some(scripts.find(&digest)?.1.original()));
+        is_missing = source.is_none();
+        source.ok_or(NO_SCRIPT)
+    });
+    if is_missing {
+        ask_for_source(cx);
+    }
+    result
+}
+
+/// Refuses a forwarded call of a script that this node lacks, so that its sender passes the source along. A transaction has brought
+/// its scripts, and a node of 0.2.0 expects the error.
+fn ask_for_source(cx: &mut Cx) {
+    let sender = cx.client.author.node;
+    let may_ask = sender != 0
+        && !cx.state.cluster.peers.is_old(sender)
+        && !crate::engine::record::report::is_nested(cx.client);
+    if may_ask && let Some(peer) = cx.client.peer_mut() {
+        peer.refused = true;
+        peer.lacks_script = true;
+    }
 }
 
 /// Runs this machine's copy of the script with `digest`, which is made from the `original` if there is none.

@@ -300,12 +300,15 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             delivery.check_ahead(cx.out, count * (set.weight() / set.len()))?;
             // Each member is copied as it is drawn, for the replicas, and to undo the command.
             let _memory = grants.for_work(3 * count * (size_of::<Vec<u8>>() + set.weight() / set.len()))?;
-            garbage = pop_some(cx.out, set, count, rng, set_limits(cx.state), tell);
+            garbage = pop_some(cx.out, delivery, set, count, rng, set_limits(cx.state), tell)?;
             false
         }
         None => {
-            if let Some(member) = set.pop_random(rng) {
-                cx.out.bulk(&member);
+            if let Some(member) = set.random(rng) {
+                reply::element(cx.out, member);
+                delivery.check(cx.out)?;
+                let member = member.to_vec();
+                set.remove(&member);
                 tell(&member);
             }
             set.is_empty()
@@ -334,20 +337,26 @@ const STAY_BY_GO: usize = 5;
 /// to drop.
 fn pop_some(
     out: &mut Output,
+    delivery: reply::Delivery,
     set: &mut Set,
     count: usize,
     rng: &mut fastrand::Rng,
     limits: SetLimits,
     mut tell: impl FnMut(&[u8]),
-) -> Option<Set> {
+) -> Result<Option<Set>, CmdError> {
     out.set(count);
     let stay = set.len() - count;
     if stay.saturating_mul(STAY_BY_GO) > count {
-        set.pop_many(count, rng, |member| {
-            out.bulk(member);
-            tell(member);
+        let mut members = Vec::with_capacity(count);
+        set.sample(count, rng, |member| {
+            reply::element(out, member);
+            members.push(delivery.check(out).map(|()| member.to_vec()));
         });
-        return None;
+        for member in members.into_iter().collect::<Result<Vec<_>, _>>()? {
+            set.remove(&member);
+            tell(&member);
+        }
+        return Ok(None);
     }
     let mut kept: Option<Set> = None;
     set.sample(stay, rng, |member| {
@@ -356,7 +365,8 @@ fn pop_some(
     });
     let kept = kept.unwrap_or_default();
     set.iter().filter(|&member| !kept.contains(member)).for_each(|member| reply::element(out, member));
-    Some(std::mem::replace(set, kept))
+    delivery.check(out)?;
+    Ok(Some(std::mem::replace(set, kept)))
 }
 
 // Released paths.

@@ -12,6 +12,7 @@ use crate::config::{id, notify};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
 use crate::engine::parse::{self, Time, is, operand};
+use crate::engine::reply::Delivery;
 use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::{Edit, ForFollowers};
@@ -328,6 +329,7 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             Some(entry) => reply_text(cx.out, entry)?,
             None => cx.out.null(),
         }
+        Delivery::of(cx).check(cx.out)?;
     }
     if !options.condition.holds(cx.keys.entry_mut(key).map(|entry| &*entry))? {
         if !options.get {
@@ -399,6 +401,7 @@ fn set_for(cx: &mut Cx, args: Args, time: Time) -> Result<(), CmdError> {
 /// GETSET key value
 fn getset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     get(cx, args)?;
+    Delivery::of(cx).check(cx.out)?;
     store(cx, &args[1], &args[2], Ttl::Clear);
     Ok(())
 }
@@ -407,6 +410,7 @@ fn getset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn getdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let found = cx.keys.exists(&args[1]);
     get(cx, args)?;
+    Delivery::of(cx).check(cx.out)?;
     if found {
         cx.keys.remove(&args[1]);
         cx.keys.modified(notify::GENERIC, "del", &args[1]);
@@ -450,6 +454,7 @@ fn getex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if let Some(entry) = cx.keys.entry_mut(key) {
         reply_text(cx.out, entry)?;
     }
+    Delivery::of(cx).check(cx.out)?;
     match change {
         Some(Some(at_ms)) if cx.keys.is_past(at_ms) => {
             expire_now(cx, key);

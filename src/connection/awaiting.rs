@@ -3,8 +3,8 @@
 //! come here only if they fail or last (`parking.rs`).
 
 use super::socket::Stream;
-use super::{Connection, READ_ON_BYTES, note_too_much};
-use crate::broadcast::{settings, subscriptions};
+use super::{Connection, READ_ON_BYTES};
+use crate::broadcast::settings;
 use crate::config::id;
 use crate::engine::admit::cut_off;
 use crate::engine::client::{Ending, ReplyMode};
@@ -16,14 +16,12 @@ use crate::engine::settle::unconfirmed::{Answered, Revised};
 use crate::engine::table::command::Merge;
 use crate::process::uptime_ns;
 use crate::routing;
-use crate::state::clients::limits;
-use crate::state::clients::{ClientShared, client_flag};
 use crate::state::cluster::unknown::Cause;
-use crate::state::{State, unix_ms};
+use crate::state::unix_ms;
 use crate::upstream;
 use crate::upstream::warm::fetch_ahead;
+use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::codec::{Protocol, Turn};
-use crate::worker::proxy;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -35,8 +33,6 @@ use tokio::time::timeout_at;
 const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
 /// How often a client that is blocked at an upstream server counts as active; less than any `timeout`.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a client that was killed waits for other nodes to end its blocked request.
-const KILLED_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
@@ -51,7 +47,7 @@ impl Connection {
         if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
         }
-        let mut until = Instant::now() + proxy::REQUEST_TIMEOUT;
+        let mut until = Instant::now() + REQUEST_TIMEOUT;
         // Reads that this node cannot confirm are forwarded in a further round.
         loop {
             self.confirm(&mut until).await;
@@ -64,6 +60,12 @@ impl Connection {
             }
             if self.client.pipeline.forwarded.is_empty() {
                 break;
+            }
+        }
+        if self.client.conditions.messages.is_some() || self.client.tracking.is_some() {
+            Box::pin(self.settle_messages()).await;
+            if self.client.ending == Ending::Now {
+                return Turn::Close;
             }
         }
         let after = std::mem::replace(&mut self.after, Turn::Done);
@@ -126,15 +128,13 @@ impl Connection {
         if self.client.ending == Ending::Now {
             return;
         }
-        let Conditions { mut waits, asked, interest, .. } = std::mem::take(&mut self.client.conditions);
+        let Conditions { mut waits, asked, messages, .. } = std::mem::take(&mut self.client.conditions);
+        self.client.conditions.messages = messages;
         if !asked.is_empty() && !settings::agreed(&self.worker, asked).await {
             // Earlier replies stay: one of them may be half sent.
             self.output.truncate(self.confirmed);
             self.answer_unknown(routing::UNCONFIRMED, true);
             return;
-        }
-        if let Some(version) = interest {
-            subscriptions::told(&self.worker, version).await;
         }
         // A replica that does not keep up is cut off long before, unless a majority of voters is gone.
         let arriving = noting_input(
@@ -151,7 +151,7 @@ impl Connection {
         }
         let may_ask = !routing::is_overdue(&self.worker, *until);
         if may_ask && arrived.is_none() {
-            *until = Instant::now() + proxy::REQUEST_TIMEOUT;
+            *until = Instant::now() + REQUEST_TIMEOUT;
         }
         let unlogged = self.worker.state.log.refusal().map(|refusal| format!("-{refusal}{UNLOGGED}"));
         let unknown = if arrived.is_none() { routing::UNCONFIRMED } else { routing::UNKNOWN };
@@ -241,80 +241,20 @@ impl Connection {
     async fn fetch_answers(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
         let parts = self.client.pipeline.forwarded.iter().flat_map(|request| &request.parts);
         let may_search = parts.clone().any(|part| matches!(part.target, Target::Partitions(_)));
-        let tokens: Vec<u64> = parts.filter_map(|part| part.form.token()).collect();
-        let mut distributed =
-            self.client.pipeline.forwarded.iter().filter_map(|request| request.distributed.as_ref());
-        let may_wait = distributed.any(|distributed| distributed.may_wait());
+        if parts.clone().any(|part| part.form.token().is_some()) {
+            return Box::pin(self.fetch_blocking(answered, until)).await;
+        }
         let shared = Arc::clone(&self.client.shared);
         let answered = routing::answer(&self.worker, &mut self.client, self.flight.take(), answered, until);
-        if tokens.is_empty() && !may_wait {
-            let mut queued_ns = None;
-            let noting = async { noting_input(&self.stream, &mut queued_ns, pin!(answered)).await };
-            tokio::select! {
-                biased;
-                () = noting => {}
-                () = routing::pass_on_hang_up(&self.worker, &shared), if may_search => {}
-            }
-            self.client.stopwatch.queued_ns = self.client.stopwatch.queued_ns.or(queued_ns);
-            return true;
+        let mut queued_ns = None;
+        let noting = async { noting_input(&self.stream, &mut queued_ns, pin!(answered)).await };
+        tokio::select! {
+            biased;
+            () = noting => {}
+            () = routing::pass_on_hang_up(&self.worker, &shared), if may_search => {}
         }
-        let (worker, others) = (&self.worker, shared.figures.memory.load(Ordering::Relaxed));
-        let others = others.saturating_sub(self.input.capacity());
-        let may_go_on = |input: &Vec<u8>| {
-            shared.figures.input.store(input.len(), Ordering::Relaxed);
-            limits::account(&worker.state, worker.stats(), &shared, others + input.capacity());
-            let limit = worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
-            input.len() <= limit || crate::state::import::is_importer(shared.id) || {
-                note_too_much(worker, &shared);
-                false
-            }
-        };
-        // A request that may block for long ends when its client disconnects.
-        let gone = async {
-            until_closed(&mut self.stream, &mut self.input, may_go_on).await;
-            // Whoever has killed it waits until it can take nothing more, which only the answer shows.
-            if shared.is_closed() && !may_wait {
-                tokio::time::sleep(KILLED_TIMEOUT).await;
-            }
-        };
-        let is_there = {
-            let _waits = WaitElsewhere::begin(&self.worker.state, &shared);
-            tokio::select! {
-                () = answered => true,
-                () = gone => false,
-                () = routing::pass_on_unblock(&self.worker, &shared, &tokens), if !may_wait => true,
-            }
-        };
-        if !is_there {
-            routing::cancel(&self.worker, &tokens);
-            if may_search {
-                routing::abandon(&self.worker, &shared);
-            }
-        }
-        is_there
-    }
-}
-
-/// Marks a connection whose request may be blocked on a key of other nodes.
-struct WaitElsewhere<'a> {
-    state: &'a State,
-    client: &'a ClientShared,
-}
-
-impl<'a> WaitElsewhere<'a> {
-    fn begin(state: &'a State, client: &'a ClientShared) -> WaitElsewhere<'a> {
-        client.set_flag(client_flag::WAITS_ELSEWHERE, true);
-        state.clients.blocked.fetch_add(1, Ordering::Relaxed);
-        WaitElsewhere { state, client }
-    }
-}
-
-impl Drop for WaitElsewhere<'_> {
-    fn drop(&mut self) {
-        self.client.set_flag(client_flag::WAITS_ELSEWHERE, false);
-        // An unblock that came too late must not affect the next blocked request.
-        let _ = self.client.take_unblock();
-        self.state.clients.blocked.fetch_sub(1, Ordering::Relaxed);
+        self.client.stopwatch.queued_ns = self.client.stopwatch.queued_ns.or(queued_ns);
+        true
     }
 }
 
@@ -334,7 +274,11 @@ fn noting_input<T>(
 }
 
 /// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts.
-async fn until_closed(stream: &mut Stream, input: &mut Vec<u8>, may_go_on: impl Fn(&Vec<u8>) -> bool) {
+pub(super) async fn until_closed(
+    stream: &mut Stream,
+    input: &mut Vec<u8>,
+    may_go_on: impl Fn(&Vec<u8>) -> bool,
+) {
     while may_go_on(input) {
         // The input grows, and is parsed at once later.
         if input.len() > crate::memory::SMALL_BYTES.max(crate::memory::room_for_work() / 4) {

@@ -8,7 +8,7 @@ use crate::process::until_due;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::cluster::cut_off::Absence;
 use crate::state::{State, unix_ms};
-use crate::worker::proxy::REQUEST_TIMEOUT;
+use crate::worker::REQUEST_TIMEOUT;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

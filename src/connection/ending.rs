@@ -23,6 +23,9 @@ const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
 impl Connection {
     /// Sends the last replies of a connection that this node closes, as long as the client reads them.
     pub(super) async fn drain(&mut self) {
+        if self.client.request.blocked.is_some() {
+            Box::pin(self.end_wait()).await;
+        }
         while self.client.ending != Ending::Now && !self.output.is_empty() {
             let Ok(Ok(())) = timeout(UNREAD_TIMEOUT, self.stream.writable()).await else { return };
             self.flush();
@@ -63,6 +66,7 @@ impl Drop for Connection {
             mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
             std::thread::yield_now();
         }
+        self.release_messages();
         self.let_go();
         self.has_gone_on();
         self.worker.state.monitors.remove(&self.client.shared);

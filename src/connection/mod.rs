@@ -8,11 +8,13 @@
 
 mod awaiting;
 mod batch;
+mod blocked;
 pub(crate) mod cut_off;
 mod ending;
 mod export;
 mod follower;
 mod lookup;
+mod messages;
 mod migrate;
 mod other_clients;
 mod parking;
@@ -282,7 +284,7 @@ impl Connection {
         };
         loop {
             match turn {
-                // A forwarded request has blocked here, as its key has come to this node. Its end resumes the input.
+                // The end of the wait resumes the input.
                 Turn::Again if self.client.request.blocked.is_some() => break,
                 // It lines up below. Tasks that give way would come back in another order.
                 Turn::Again if self.must_line_up() => {}

@@ -1,8 +1,9 @@
-//! Completes the replies to CLIENT LIST, KILL and UNBLOCK with what other nodes say: see `engine/client/other_clients.rs`.
+//! Completes the replies to CLIENT LIST, KILL, UNBLOCK and TRACKING with what other nodes say: see `engine/client/other_clients.rs`.
 
 use super::Connection;
 use crate::broadcast::clients::{self, Share};
-use crate::engine::client::other_clients::OtherClients;
+use crate::command::connection::tracking;
+use crate::engine::client::other_clients::{OtherClients, Total};
 
 impl Connection {
     /// Asks the other nodes, and replaces the markers in the output. All other replies must be confirmed, as they move.
@@ -28,6 +29,11 @@ impl Connection {
             if let Err(error) = clients::add_up(question.total, shares, &mut self.output) {
                 self.output.error(error.text());
                 state.count_error(worker.stats(), error.text());
+                match question.tracker.clone() {
+                    Some(tracker) => tracking::begin(state, &mut self.client, tracker),
+                    None if question.total == Total::Target => tracking::stop(state, &mut self.client),
+                    None => {}
+                }
             }
             self.output.proto = proto;
         }

@@ -223,7 +223,8 @@ impl Connection {
             && client.pipeline.proxied.is_none()
             && client.request.other_clients.is_none()
             && conditions.asked.is_empty()
-            && conditions.interest.is_none()
+            && conditions.messages.is_none()
+            && client.tracking.is_none()
             && !conditions.lease.is_due
             && (client.pipeline.forwarded.is_empty() || Flight::takes(&self.worker, client))
     }

@@ -208,6 +208,10 @@ impl Connection {
         // Invalidations of keys evicted for a request precede its reply.
         if self.client.shared.has_mail() {
             mail::open(state, stats, &mut self.client, &mut self.output);
+            // A consumer that was killed gets its last reply, but runs nothing more.
+            if self.client.shared.is_closed() {
+                return (0, Turn::Close);
+            }
         }
         if self.client.ending == Ending::Now {
             return (0, Turn::Close);

@@ -308,13 +308,6 @@ impl Client {
         self.authenticated = default.is_open();
     }
 
-    /// Makes replies wait until other nodes know this node's subscriptions.
-    pub fn note_interest(&mut self, state: &crate::state::State) {
-        if state.cluster.is_on() {
-            self.conditions.interest = Some(state.note_interest());
-        }
-    }
-
     /// Publishes the number of subscriptions for other threads.
     pub fn note_subscriptions(&self) {
         let counts = &self.shared.subscriptions;

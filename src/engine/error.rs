@@ -191,8 +191,15 @@ pub const NEGATIVE_TIMEOUT: CmdError = CmdError::new("ERR timeout is negative");
 pub const TIMEOUT_OUT_OF_RANGE: CmdError = CmdError::new("ERR timeout is out of range");
 /// CLIENT KILL has found no client at an address.
 pub(crate) const NO_SUCH_CLIENT: CmdError = CmdError::new("ERR No such client");
+/// CLIENT TRACKING names no connection to redirect to.
+pub(crate) const NO_SUCH_TARGET: CmdError =
+    CmdError::new("ERR The client ID you want redirect to does not exist");
 /// The client was unblocked by CLIENT UNBLOCK with ERROR.
 pub const UNBLOCKED: CmdError = CmdError::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+/// The client was unblocked by REPLICAOF.
+pub(crate) const DEMOTED: CmdError = CmdError::new(
+    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
+);
 
 /// A script exceeds its time limit `at` this or another node; `kill` is the command that stops it.
 pub fn busy(at: &str, kill: &str) -> CmdError {

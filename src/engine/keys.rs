@@ -19,6 +19,7 @@ mod fields;
 pub(crate) mod grants;
 mod hooks;
 mod long;
+pub(crate) mod messages;
 mod restored;
 mod scripted;
 mod text;
@@ -169,6 +170,10 @@ struct Rare {
     waits: Waits,
     /// Whether it has left a debt to upstream. The log must have that before the reply, even if no key has changed.
     has_debt: bool,
+    /// Whether its partitions have messages of it, which the reply waits for.
+    has_notices: bool,
+    /// What it has published without holding a partition of this node.
+    messages: Vec<super::pubsub::Message>,
     written: warm::Written,
     /// If the held partitions are scratch copies: the keys they contain.
     fetched: Option<Fetched>,

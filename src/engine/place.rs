@@ -13,6 +13,7 @@ pub mod distributed;
 pub mod forwarded;
 pub(crate) mod locked;
 pub(crate) mod merge;
+pub(crate) mod messages;
 pub mod redirect;
 pub(crate) mod rounds;
 mod transaction;
@@ -26,6 +27,7 @@ pub(super) use whole::{changes_at_once, end_whole, tells_of_this_node};
 use super::client::Client;
 use super::context::{Flow, RequestContext};
 use super::record;
+use super::run::blocking::promises;
 use super::run::script_run;
 use super::table::command::{Command, Merge, Spread, flag};
 use super::table::facts::Fact;
@@ -42,6 +44,7 @@ use crate::state::replication::staging::is_worth_staging;
 use distributed::{Distributed, runs_script};
 use forwarded::Requester;
 use locked::Passage;
+use messages::Placement;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
 use waves::Turn;
@@ -66,6 +69,13 @@ fn forward_in_turn(
     args: Args,
     held: &Held<'_>,
 ) -> Option<Flow> {
+    if row.command.flags.has(flag::PUBSUB) && !context.client.is_peer() {
+        match messages::place(context, row.command) {
+            Placement::Here => return None,
+            Placement::Later => return Some(Flow::Contended),
+            Placement::AsUsual => {}
+        }
+    }
     let asked = context.client.pipeline.forwarded.len();
     match if asked > 0 { waves::turn(context, row, args, held) } else { Turn::Now } {
         Turn::Now => {}
@@ -78,7 +88,7 @@ fn forward_in_turn(
     // Earlier replies would wait for this one, and the client may do nothing before it has read them.
     if row.command.flags.has(flag::BLOCKING)
         && !context.client.is_peer()
-        && (asked > 0 || !context.out.is_empty())
+        && (asked > 0 || !context.out.is_empty() || context.client.conditions.messages.is_some())
     {
         return Some(Flow::Full);
     }
@@ -99,7 +109,7 @@ fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Hel
     let (command, partition, was_owed) = (row.command, held[0].0, context.client.pipeline.is_owed);
     note_written(context, command, held);
     let mut part = Part::new(Target::Partition(partition), command, args);
-    part.is_recorded = command.may_change() && is_recorded(command);
+    part.is_recorded = command.may_change();
     push(context, smallvec![part], Merge::Only).wave = wave;
     // Only later requests for the same partition have to wait for it.
     context.client.pipeline.is_owed = was_owed;
@@ -181,9 +191,14 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
         }
         Route::Here if is_staged(context, command, args, held) => {
             let mut part = Part::new(Target::Partition(held[0].0), command, args);
-            part.is_recorded = is_recorded(command);
-            push(context, smallvec![part], Merge::Only);
+            part.is_recorded = true;
+            let holds = runs_script(command) && messages::holds_published(context);
+            push(context, smallvec![part], Merge::Only).caller.holds |= holds;
             context.client.pipeline.waves.note_forwarded(row, args, route);
+        }
+        // Each partition sends its own events, and only those of a forwarded request are put in order.
+        Route::Here if held.len() > 1 && has_split_events(context, command, args, held) => {
+            scatter(context, command, args)
         }
         Route::Here => {
             let passage = if locked::may_be_locked(held) {
@@ -192,6 +207,9 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
                 Passage::Run
             };
             match passage {
+                Passage::Run if !promises::take_turn(context.state, context.client, command, args, held) => {
+                    return Some(Flow::Reserved);
+                }
                 Passage::Run => {
                     count_for_regions(context, command, args, held, false);
                     return None;
@@ -235,9 +253,12 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             };
             let request = forwarded::copy(args, context.client.request.len);
             let mut part = Part::of_command(Target::Partition(first), command, request);
-            part.is_recorded = held.len() == 1 && command.may_change() && is_recorded(command);
+            part.is_recorded = held.len() == 1 && command.may_change();
             let untried = wanders.is_none().then(|| Distributed::called(row, args)).flatten();
-            push(context, Parts::from_buf([part]), Merge::Only).untried = untried;
+            let holds = runs_script(command) && messages::holds_published(context);
+            let forwarded = push(context, Parts::from_buf([part]), Merge::Only);
+            forwarded.untried = untried;
+            forwarded.caller.holds |= holds;
             context.client.pipeline.is_barred |= untried.is_some();
             context.client.pipeline.waves.note_forwarded(row, args, route);
         }
@@ -365,15 +386,20 @@ pub(crate) fn pops(command: &Command) -> bool {
     !command.keys.is_empty() && command.keys.iter().all(takes)
 }
 
-/// Whether a partition records what a command does: it does not record messages.
-fn is_recorded(command: &Command) -> bool {
-    !command.flags.has(flag::PUBSUB)
+/// Whether a client's command changes the `held` partitions one by one, and its events are heard.
+fn has_split_events(context: &RequestContext, command: &Command, args: Args, held: &Held<'_>) -> bool {
+    context.state.are_events_heard()
+        && command.may_change()
+        && is_spread(command, args)
+        && !context.client.is_peer()
+        && context.state.cluster.is_any_copied(held)
 }
 
 #[inline]
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db, proto) = (context.out.mark(), context.client.db, context.out.proto);
-    let caller = Requester::of(context.client);
+    let mut caller = Requester::of(context.client);
+    caller.holds = messages::holds_events(context, &parts);
     context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
     // Requests after a blocking one run once that is answered.
     context.client.pipeline.is_barred |= parts.iter().any(|part| part.form.token().is_some());
@@ -400,6 +426,11 @@ pub fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
 }
 
 fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
+    // Routing decides for each of its attempts whether that needs a transaction.
+    if let ([(row, args)], true) = (&*distributed.requests, distributed.may_wait()) {
+        push(context, smallvec![Part::new(Target::Partition(0), row.command, args.as_args())], Merge::Only);
+        return;
+    }
     push(context, Parts::new(), Merge::Only).distributed = Some(Box::new(distributed));
     // Later requests may depend on its result.
     context.client.pipeline.is_barred = true;

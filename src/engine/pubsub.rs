@@ -1,26 +1,9 @@
-//! What subscriptions change about running a request: which commands are allowed, and messages that wait for a commit.
+//! What subscriptions change about running a request: which commands are allowed.
 
 use super::error::CmdError;
 use super::table::command::Command;
 use super::table::facts::Fact;
-use crate::state::State;
-use crate::state::pubsub::Kind;
-
-/// A message to publish once its transaction or script is committed.
-#[derive(serde::Serialize, serde::Deserialize)]
-pub struct Message {
-    pub(crate) kind: Kind,
-    pub(crate) channel: Box<[u8]>,
-    pub(crate) text: Vec<u8>,
-}
-
-impl Message {
-    /// Sends the message to the subscribers on all nodes.
-    pub fn publish(&self, state: &State) {
-        state.remote_subscribers.tell_message(&self.channel, &self.text, self.kind == Kind::Shard);
-        state.pubsub.publish(self.kind, &self.channel, &self.text);
-    }
-}
+pub use crate::state::pubsub::notice::Message;
 
 /// Whether a command is allowed on a RESP2 connection with subscriptions, where other replies could not be
 /// distinguished from messages.

@@ -144,7 +144,7 @@ impl Replayer {
             own.take_changed();
         }
         for event in &change.events {
-            state.notify(event.class, &event.name, event.db, &event.key);
+            state.notify(Some(&mut guard), event.class, &event.name, event.db, &event.key);
         }
         stats.changes.add(change.keys.len() as u64);
         Some(guard)
@@ -260,6 +260,13 @@ impl Replayer {
                 Effect::Complete { request, answer } => {
                     if let Some(own) = &mut held[0].1.replication {
                         own.completions.add(request, answer);
+                    }
+                }
+                // Another copy has sent those of a log, or else their subscribers were closed.
+                Effect::Notices(_) if state.snapshots.is_loading() => {}
+                Effect::Notices(effect) => {
+                    if let Some(own) = &mut held[0].1.replication {
+                        own.follow_notices(state, effect)?;
                     }
                 }
                 Effect::Forget { id } => {

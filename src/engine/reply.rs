@@ -2,7 +2,9 @@
 
 use super::error::{self, CmdError};
 use super::table::command::Cx;
+use crate::cluster::metadata::NodeId;
 use crate::memory;
+use crate::state::State;
 use crate::state::clients::limits;
 use crate::store::types::listpack::Element;
 use shoal_protocol::resp::{Args, Output};
@@ -42,16 +44,21 @@ fn is_copied(cx: &Cx) -> bool {
 
 /// Tells a command that removes what it returns whether its reply will arrive. If not, it must remove nothing.
 #[derive(Clone, Copy)]
-pub(crate) struct Delivery {
+pub(crate) struct Delivery<'s> {
+    state: &'s State,
+    /// The client's node; 0 for this one.
+    node: NodeId,
     is_copied: bool,
     /// Whether the command has already run elsewhere, so that nobody wants the reply.
     is_settled: bool,
 }
 
-impl Delivery {
+impl<'s> Delivery<'s> {
     #[inline]
-    pub(crate) fn of(cx: &Cx) -> Delivery {
+    pub(crate) fn of(cx: &Cx<'s, '_>) -> Delivery<'s> {
         Delivery {
+            state: cx.state,
+            node: cx.client.author.node,
             is_copied: is_copied(cx),
             is_settled: cx.keys.grants().is_settled() || cx.keys.is_importing(),
         }
@@ -59,18 +66,33 @@ impl Delivery {
 
     /// Fails if there will be no memory to add so many `bytes` to `out`.
     pub(crate) fn check_ahead(self, out: &Output, bytes: usize) -> Result<(), CmdError> {
-        let all = out.len() + bytes;
+        self.check_behind(out.len(), bytes)
+    }
+
+    /// The same for an output to which so many bytes have been `written`.
+    pub(crate) fn check_behind(self, written: usize, bytes: usize) -> Result<(), CmdError> {
+        let all = written + bytes;
         // This is stricter than the checks on the reply itself, as callers estimate.
         let arrives = bytes <= memory::SMALL_BYTES
-            || (all <= memory::request_limit(0) / 2 && memory::has_room(2 * all));
+            || (all <= memory::request_limit(0) / 2
+                && memory::has_room(2 * all)
+                && self.fits_at_its_node(all));
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 
     /// Fails if there is no memory for the reply that has been written to `out`.
     #[inline]
     pub(crate) fn check(self, out: &Output) -> Result<(), CmdError> {
-        let arrives = !out.is_cut() && (!self.is_copied || memory::may_copy(out.len()));
+        let arrives = !out.is_cut()
+            && (!self.is_copied || (memory::may_copy(out.len()) && self.fits_at_its_node(out.len())));
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
+    }
+
+    /// Whether the client's node could receive and pass on so many `bytes`, as far as it has told.
+    fn fits_at_its_node(self, bytes: usize) -> bool {
+        let cluster = &self.state.cluster;
+        bytes <= memory::ALWAYS_ALLOWED
+            || cluster.loads.room_of(self.node, cluster.now_ns()).is_none_or(|room| bytes <= room / 2)
     }
 }
 

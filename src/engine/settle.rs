@@ -1,6 +1,7 @@
 //! The stage that ends a request: it unlocks the partitions, and notes what must hold before the reply may leave. The
 //! connection waits for these [`Conditions`], and repairs the replies if they fail (`unconfirmed.rs`).
 
+pub(crate) mod messages;
 pub(crate) mod unconfirmed;
 
 use super::client::{Caller, ReplyMode};
@@ -25,8 +26,8 @@ pub struct Conditions {
     pub waits: Waits,
     /// Changes that all nodes must have agreed on.
     pub asked: Vec<Arc<SettingsProposal>>,
-    /// The version of this node's subscriptions that other nodes must know.
-    pub interest: Option<u64>,
+    /// What other nodes must have heard of subscriptions and messages. A proxy client has none.
+    pub(crate) messages: Option<Box<messages::Messages>>,
     /// The lease under which data was read.
     pub lease: LeaseCheck,
 }
@@ -35,7 +36,7 @@ impl Conditions {
     /// Whether there are none.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.waits.is_empty() && self.asked.is_empty() && self.interest.is_none() && !self.lease.is_due
+        self.waits.is_empty() && self.asked.is_empty() && self.messages.is_none() && !self.lease.is_due
     }
 
     /// Proposes `settings` to the cluster, or logs them on a single node, and has the replies wait for that.
@@ -56,7 +57,6 @@ impl Conditions {
     pub fn append(&mut self, more: Conditions) {
         self.waits.append(more.waits);
         self.asked.extend(more.asked);
-        self.interest = self.interest.max(more.interest);
         self.lease.is_due |= more.lease.is_due;
     }
 }
@@ -101,9 +101,13 @@ pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
 /// Unlocks the partitions and serves the clients that waited for the changed keys.
 #[inline(always)]
 pub(super) fn release(context: &mut RequestContext, keys: &mut Keys) {
-    // Commands on whole partitions have already unlocked them.
-    context.client.conditions.lease.is_due |=
-        context.state.cluster.is_on() && (keys.is_holding() || keys.dirty > 0);
+    if context.state.cluster.is_on() {
+        // Commands on whole partitions have already unlocked them.
+        context.client.conditions.lease.is_due |= keys.is_holding() || keys.dirty > 0;
+        if keys.has_messages() {
+            messages::end(context, keys);
+        }
+    }
     if let Some(ready) = keys.unlock(&mut context.client.conditions.waits) {
         blocking::serve(context, ready);
     }

@@ -111,6 +111,7 @@ impl<'a> Meaning<'a> {
                 Effect::Attach(_)
                 | Effect::DropRemains { .. }
                 | Effect::Forget { .. }
+                | Effect::Notices(_)
                 | Effect::Move { .. } => {}
             }
         }

@@ -102,7 +102,6 @@ impl Membership {
         self.state.cluster.extend_lease(self.now_ns() + lease_ns);
         self.state.cluster.turn_on(me.id);
         self.state.cluster.note_founded();
-        self.state.note_interest();
         self.begin(consensus);
         tracing::info!("founded cluster {:016x} as node {}", owner.cluster, me.name());
         Ok(owner)

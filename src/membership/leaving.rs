@@ -174,9 +174,10 @@ impl Membership {
         let is_on_disk =
             self.state.snapshots.status().saves_at_exit || log.is_complete() && !log.is_failing();
         let mut lost = Vec::new();
-        if last.keys > 0 && !is_on_disk {
+        if !last.partitions.is_empty() && !is_on_disk {
             let (count, slots) = (last.partitions.len(), slots_text(last.partitions.clone()));
-            lost.push(format!("{} keys in {count} partitions (slots {slots})", last.keys));
+            let more = if last.has_uncounted { " or more" } else { "" };
+            lost.push(format!("{}{more} keys in {count} partitions (slots {slots})", last.keys));
         }
         if last.unreplicated_keys > 0 {
             lost.push(format!("{} keys of caches with replicated=no", last.unreplicated_keys));
@@ -195,7 +196,7 @@ impl Membership {
                 );
             }
             Some(lost) => self.state.fail(format!("the node has stopped with the only copy of {lost}")),
-            None if last.keys > 0 => tracing::info!(
+            None if !last.partitions.is_empty() => tracing::info!(
                 "{} partitions are only on this node's disk, and wait until it is back",
                 last.partitions.len()
             ),

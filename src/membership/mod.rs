@@ -37,6 +37,7 @@ use crate::replication::reconciler::{Pace, Reconciler};
 use crate::server::jobs::Jobs;
 use crate::server::listeners::Listeners;
 use crate::state::State;
+use crate::state::clients::client_flag;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::transport::control::{ControlLinks, Incoming};
 use crate::worker::tasks::{erased, spawn_local};
@@ -87,6 +88,8 @@ mod kind {
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a stopping node waits for the replies to its clients.
 const CLOSE_CLIENTS_TIMEOUT: Duration = Duration::from_millis(500);
+/// How much longer it waits for jobs that other nodes may have taken out of their queues for them.
+const LAST_JOBS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a member cannot do what it was asked.
 type Failure = Box<dyn std::error::Error>;
@@ -109,6 +112,7 @@ pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
                     own.leave().await;
                     clients.close();
                     let _ = timeout(CLOSE_CLIENTS_TIMEOUT, dismiss(state)).await;
+                    let _ = timeout(LAST_JOBS_TIMEOUT, deliver_last_jobs(state)).await;
                     state.stop();
                 }
                 () = state.stopped() => {}
@@ -129,6 +133,13 @@ pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
 async fn dismiss(state: &State) {
     while !state.clients.is_empty() {
         state.clients.dismiss();
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the last attempts of blocking requests are answered.
+async fn deliver_last_jobs(state: &State) {
+    while state.clients.all().iter().any(|client| client.has_flag(client_flag::LEAVES)) {
         sleep(POLL_INTERVAL).await;
     }
 }

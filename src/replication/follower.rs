@@ -105,6 +105,7 @@ impl Follower {
                     (own.is_whole, own.stream) = (false, head.stream);
                     own.staged.clear(&state.lazyfree);
                     own.completions.restart(state.cluster.now_ns());
+                    own.forget_notices();
                     own.log(Item::Begin(head.partition));
                 }
                 self.replay_part(state, guard, head.partition, effects)

@@ -91,7 +91,7 @@ impl PendingRequest<'_> {
     }
 
     /// This request with other `parts`, which are placed by the present sharding.
-    fn request_of(&self, parts: Parts) -> Forwarded {
+    pub(super) fn request_of(&self, parts: Parts) -> Forwarded {
         let Forwarded { mark, db, proto, merge, ref caller, .. } = *self.request;
         let sharding = self.worker.state.keyspace.sharding();
         let flush = self.request.flush.clone();
@@ -99,7 +99,7 @@ impl PendingRequest<'_> {
     }
 
     /// The same wait for another `request`.
-    fn with<'p>(&'p mut self, request: &'p Forwarded) -> PendingRequest<'p> {
+    pub(super) fn with<'p>(&'p mut self, request: &'p Forwarded) -> PendingRequest<'p> {
         let PendingRequest { worker, later, until, .. } = *self;
         PendingRequest {
             worker,

@@ -61,6 +61,9 @@ pub fn recall(
             // It may rest on an entry that not all replicas have yet.
             own.add_waits(&mut client.conditions.waits, false);
             client.conditions.lease.is_due = true;
+            if client.peer().is_some_and(|peer| peer.holds) {
+                client.report.note_held(attempt.request);
+            }
             out.raw(&answer);
             Ok(Some(Flow::Next))
         }

@@ -1,31 +1,19 @@
 //! A client's request that runs as a distributed transaction (`transaction/`): what comes before, between and after the
 //! attempts at it.
 
-mod keys;
 pub(crate) mod redefine;
 mod watch;
-
-pub(crate) use keys::{cancel, wait_here};
 
 use super::network;
 use super::outcome::Failure;
 use super::{PendingRequest, UNKNOWN, unserved_error};
 use crate::command::script;
-use crate::engine::client::WouldWait;
 use crate::engine::place::distributed::{Distributed, RequestKind};
-use crate::engine::place::forwarded::{Form, Part, Target};
-use crate::engine::run::{blocking, multi};
-use crate::engine::table::command::Command;
-use crate::engine::table::spec::Find;
-use crate::engine::{context, record};
-use crate::state::clients::Unblock;
-use crate::text::error_code::ErrorCode;
+use crate::engine::run::{blocking::Vain, multi};
 use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::worker::Worker;
-use crate::worker::proxy::REQUEST_TIMEOUT;
-use shoal_protocol::resp::{Args, Output, OwnedArgs};
-use smallvec::smallvec;
-use std::time::{Duration, Instant};
+use shoal_protocol::resp::Args;
+use std::time::Duration;
 
 /// Delay before another look at this node's scripts, while one runs.
 const SCRIPTS_DELAY: Duration = Duration::from_millis(1);
@@ -46,7 +34,7 @@ impl PendingRequest<'_> {
             {
                 Box::pin(self.redefine_databases(row, args.as_args(), how)).await
             }
-            _ => self.run_distributed(&mut distributed).await,
+            _ => self.run_distributed(&distributed).await,
         };
         later_db.into_iter().for_each(|db| self.client.select(db));
         multi::end_watches(&self.worker.state, std::mem::take(&mut distributed.watching));
@@ -63,45 +51,17 @@ impl PendingRequest<'_> {
         }
     }
 
-    /// Runs a command, script or transaction, and waits for its keys whenever it would block.
-    async fn run_distributed(&mut self, distributed: &mut Distributed) -> Vec<u8> {
-        let (worker, request, began) = (self.worker, self.request, Instant::now());
-        let (net, mut has_waited) = (network::of(worker), false);
-        loop {
-            if let Some(reply) = self.pop_from_first_key(distributed).await {
-                return reply;
+    /// Runs a command, script or transaction.
+    async fn run_distributed(&mut self, distributed: &Distributed) -> Vec<u8> {
+        let (net, request) = (network::of(self.worker), self.request);
+        let mut coordinator =
+            Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
+        match coordinator.run(distributed, distributed.has_waited).await {
+            Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
+                self.note_failure(Failure::Unknown);
+                reply
             }
-            let mut coordinator =
-                Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
-            let (id, reserved, blocked) = match coordinator.run(distributed, has_waited).await {
-                Outcome::Waits { id, reserved, request } => (id, reserved, request),
-                Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
-                    self.note_failure(Failure::Unknown);
-                    return reply;
-                }
-                outcome => return self.reply_of(outcome),
-            };
-            let WouldWait { request: again, timeout, nothing } = blocked;
-            distributed.shown = 1;
-            // Use the request in its present form: from here on, only new entries count for it.
-            let (row, args) = &mut distributed.requests[0];
-            (*args, has_waited) = (again, true);
-            let ends = timeout.and_then(|timeout| began.checked_add(timeout));
-            let wait = keys::Wait { id, reserved, db: request.db, ends };
-            let unblocked = Box::pin(wait.for_keys(&net, &self.client.shared, row, args.as_args())).await;
-            // A node serves the keys; the deadline limits only the time during which none does.
-            self.until = Instant::now() + REQUEST_TIMEOUT;
-            if let Some(how) =
-                unblocked.or(ends.filter(|ends| *ends <= Instant::now()).map(|_| Unblock::TimeUp))
-            {
-                let mut out = Output::new(request.proto);
-                blocking::answer_unblocked(&worker.state, worker.stats(), how, nothing, &mut out);
-                let counts = |context: &mut context::RequestContext| {
-                    record::answered(context, row, args.as_args(), &[], 0, true)
-                };
-                worker.with_site(self.client, &mut Output::default(), counts);
-                return out.take_bytes();
-            }
+            outcome => self.reply_of(outcome),
         }
     }
 
@@ -109,7 +69,8 @@ impl PendingRequest<'_> {
         match outcome {
             Outcome::Answered(reply) => reply,
             Outcome::Unserved(partitions) => self.counted_unserved(&partitions.iter().collect::<Vec<_>>()),
-            Outcome::Unknown | Outcome::Waits { .. } => self.counted_unknown(),
+            Outcome::Waits { request } => Vain::answer(request.as_args(), None),
+            Outcome::Unknown => self.counted_unknown(),
         }
     }
 
@@ -130,47 +91,6 @@ impl PendingRequest<'_> {
         super::count_error(self.worker, self.request, &error);
         error
     }
-
-    /// The reply to a pop from several keys if the first has an element. The others do not matter then, so a busy queue
-    /// is served in one round trip.
-    async fn pop_from_first_key(&mut self, distributed: &Distributed) -> Option<Vec<u8>> {
-        let ([(row, args)], RequestKind::Single) = (&*distributed.requests, distributed.kind) else {
-            return None;
-        };
-        let (key, alone) = for_first_key(row.command, args.as_args())?;
-        let partition = self.worker.state.keyspace.partition_of(self.request.db, key);
-        let mut part = Part::new(Target::Partition(partition), row.command, alone.as_args());
-        // In a transaction it does not block.
-        (part.form, part.is_recorded, part.requests) = (Form::Transaction, true, smallvec![alone]);
-        let answer = Box::pin(self.resolve(&part, None)).await;
-        let reply = answer.strip_prefix(b"*1\r\n").unwrap_or(&answer);
-        let is_nothing = [&b"*-1\r\n"[..], b"_\r\n"].contains(&reply);
-        // The command itself has to word its errors, and ignores keys of another type once it has waited.
-        let is_refused = ErrorCode::of_reply(&answer) == Some(ErrorCode::ExecAbort);
-        if is_nothing || is_refused || answer.starts_with(b"*1\r\n-") {
-            return None;
-        }
-        self.client.written.insert(partition);
-        self.worker.with_site(self.client, &mut Output::default(), |context| {
-            if distributed.shown == 0 {
-                record::passed_on(context, row, args.as_args());
-            }
-            record::answered(context, row, args.as_args(), reply, 0, false);
-        });
-        Some(reply.to_vec())
-    }
-}
-
-/// The first key of a request that pops from the first that has elements, and the request without the other keys.
-fn for_first_key<'a>(command: &Command, args: Args<'a>) -> Option<(&'a [u8], OwnedArgs)> {
-    let spec = command.keys.first().filter(|_| command.inspect.takes_from_first)?;
-    let (mut first, mut last) = (None, 0);
-    let is_valid = spec.visit(args, &mut |at| (first, last) = (first.or(Some(at)), at));
-    let first = first.filter(|_| is_valid)?;
-    let is_counted = matches!(spec.find, Find::Count { .. });
-    let kept = args.iter().enumerate().filter(|(at, _)| *at <= first || *at > last);
-    let alone = kept.map(|(at, arg)| if is_counted && at + 1 == first { b"1" } else { arg });
-    Some((args.get(first)?, alone.collect()))
 }
 
 /// The result of `work` on this node's scripts, once no other thread uses them.

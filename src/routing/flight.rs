@@ -16,6 +16,7 @@ use crate::engine::client::Client;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, recycle};
 use crate::engine::place::owes;
 use crate::engine::record::report::Report;
+use crate::engine::settle::messages;
 use crate::engine::table::command::Merge;
 use crate::memory::ALWAYS_ALLOWED;
 use crate::state::State;
@@ -157,6 +158,7 @@ impl Flight {
                 merge(request, request.proto, request.parts.iter().map(answer).collect()).into()
             };
             self.numbers.note_answer(&answer);
+            messages::answered(client, request, inserts.len());
             inserts.push((request.mark, account(worker, client, request, None, answer, &mut bytes)));
         }
         note_sizes(client, bytes, inserts.len());

@@ -20,6 +20,8 @@ pub(crate) const IMPORTS: u8 = 4;
 pub(crate) const FOLLOWS: u8 = 8;
 /// Flag: see [`Attempt::is_followed`].
 const IS_FOLLOWED: u8 = 64;
+/// In the byte of the protocol version: see [`RequestHeader::holds`].
+const HOLDS: u8 = 2;
 /// In the byte of the kind: [`Again::first_known`] follows the length of the user's name.
 const HAS_FIRST_KNOWN: u8 = 128;
 /// In the same byte: [`RequestHeader::regions`] follows that.
@@ -57,6 +59,8 @@ pub(crate) struct RequestHeader<'h> {
     pub kind: Kind,
     /// Flags of its connection: [`TRACKS`] and the following.
     pub flags: u8,
+    /// Whether its messages wait for a release.
+    pub holds: bool,
     /// The id of its connection at the sending node.
     pub client: u64,
     /// Which request this is, if it is recorded.
@@ -168,7 +172,7 @@ impl<'h> RequestHeader<'h> {
         let kind = kind | if self.again.first_known.is_some() { HAS_FIRST_KNOWN } else { 0 };
         let kind = kind | if self.regions != 0 { HAS_REGIONS } else { 0 };
         let flags = self.flags | if self.attempt.is_followed { IS_FOLLOWED } else { 0 };
-        put(&[u8::from(self.proto == Proto::Resp3), kind, flags]);
+        put(&[u8::from(self.proto == Proto::Resp3) | if self.holds { HOLDS } else { 0 }, kind, flags]);
         put(&self.client.to_le_bytes());
         put(&self.attempt.request.to_le_bytes());
         put(&[self.attempt.before, self.again.partition]);
@@ -208,9 +212,10 @@ impl<'h> RequestHeader<'h> {
             db: u32::from_le_bytes(*db),
             known: u64::from_le_bytes(*known),
             regions,
-            proto: if *proto == 1 { Proto::Resp3 } else { Proto::Resp2 },
+            proto: if proto & !HOLDS == 1 { Proto::Resp3 } else { Proto::Resp2 },
             kind,
             flags: flags & !IS_FOLLOWED,
+            holds: proto & HOLDS != 0,
             client: u64::from_le_bytes(*client),
             attempt: Attempt {
                 request: u64::from_le_bytes(*request),
@@ -250,6 +255,7 @@ mod tests {
             proto: Proto::Resp3,
             kind: Kind::Single,
             flags: REPORTS | flags,
+            holds: true,
             client,
             attempt: Attempt { request, before: 0, is_followed },
             again: Again::default(),
@@ -287,6 +293,7 @@ mod tests {
                     proto,
                     kind,
                     flags,
+                    holds: kind == Kind::Transaction,
                     client,
                     attempt,
                     again,

@@ -10,7 +10,6 @@ use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::record::report::{self, Detail};
-use crate::engine::run::blocking;
 use crate::engine::{self, table};
 use crate::state::replication::completions::Attempt;
 use crate::transport::data::FORGOTTEN;
@@ -20,7 +19,6 @@ use bytes::Bytes;
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The answer to a part of several keys begins with so many bytes of room for each, up to so many keys.
 const GUESSED_BYTES: usize = 96;
@@ -54,7 +52,9 @@ pub(super) async fn run_here(
         Target::Partition(_) | Target::Node(_) => None,
     };
     let regions = Some(request.sharding.version).filter(|_| !matches!(part.target, Target::Node(_)));
-    let as_peer = |attempt| Caller::Peer(Peer { cover, regions, attempt, ..Peer::default() });
+    let as_peer = |attempt| {
+        Caller::Peer(Peer { cover, regions, attempt, holds: request.caller.holds, ..Peer::default() })
+    };
     let caller = std::mem::replace(&mut client.caller, as_peer(run.attempt));
     let caching = client.tracking.as_ref().map(|tracked| tracked.caching);
     // Whether an earlier write is still to be checked.
@@ -100,9 +100,12 @@ pub(super) async fn run_here(
         if client.is_refused() {
             break;
         }
-        blocking::wait_less(client, Duration::from_millis(again.age_ms.into()));
         match flow {
             Flow::Next => break,
+            _ if client.shared.has_withdrawn() && part.is_attempt() => {
+                client.refuse();
+                break;
+            }
             Flow::Reserved if client.request.fetches.are_awaited() => client.request.fetches.ended().await,
             Flow::Reserved => {
                 client.request.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
@@ -149,8 +152,11 @@ async fn run_as_proxy(
     let mut proxy = Client::for_peer(&worker.state);
     (proxy.db, proxy.author) = (request.db, client.author);
     // If its keys have moved apart since it was placed, it needs a distributed transaction.
-    proxy.caller =
-        Caller::Peer(Peer { regions: client.peer().and_then(|peer| peer.regions), ..Peer::default() });
+    proxy.caller = Caller::Peer(Peer {
+        regions: client.peer().and_then(|peer| peer.regions),
+        holds: request.caller.holds,
+        ..Peer::default()
+    });
     proxy.report.begin(client.report.detail);
     proxy.user = Arc::clone(&client.user);
     (proxy.no_touch, proxy.imports) = (client.no_touch, client.imports);

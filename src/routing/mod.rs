@@ -8,6 +8,7 @@
 //! changes nothing, or if its partition would know that it has run (`state/replication/completions.rs`).
 
 mod anew;
+pub mod blocking;
 pub mod dedup;
 pub(crate) mod distribute;
 pub(crate) mod flight;
@@ -37,15 +38,16 @@ use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary}
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, memcached_errors};
 use crate::engine::run::walk;
+use crate::engine::settle::messages;
 use crate::engine::settle::unconfirmed::{Answered, Inserts};
 use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
-use crate::state::clients::{ClientShared, Unblock};
+use crate::state::clients::ClientShared;
 use crate::state::cluster::LocalMap;
 use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
+use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
-use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use flight::Flight;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
@@ -54,7 +56,6 @@ use run::{Numbers, Run};
 use shoal_protocol::resp::{Limits, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -65,11 +66,6 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// For how many forwarded requests a connection keeps room between two batches.
 const MAX_KEPT_REQUESTS: usize = 4;
-/// First byte of an answer to [`kind::BLOCKING`]: the reply follows.
-pub(crate) const ANSWERED: u8 = 0;
-/// First byte of an answer to [`kind::BLOCKING`]: the node has stopped waiting, and the request that follows
-/// must be sent to the node that serves the keys now.
-pub(crate) const SENT_ON: u8 = 1;
 
 /// The client's reply when a request was sent and no answer came.
 pub(crate) const UNKNOWN: &[u8] =
@@ -121,13 +117,8 @@ pub(crate) async fn answer(
             take_scripts_along(worker, part).await;
         }
     }
-    for request in &forwarded {
-        if let Some(tracker) = &request.caller.tracker {
-            // Track the keys before they are read: they may change right after.
-            let requests = request.parts.iter().flat_map(|part| &part.requests);
-            requests.for_each(|args| remember_elsewhere(&worker.state, tracker, args.as_args()));
-        }
-    }
+    // The keys may change right after they are read.
+    track(&worker.state, &forwarded);
     let mut inserts: Inserts = forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
     // The places of the requests, in the order in which they run.
     let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
@@ -185,6 +176,10 @@ pub(crate) async fn answer(
                     answered.has_lapsed |= has_lapsed;
                     answered.unconfirmed.push(place);
                 }
+                if failure == Some(Failure::Unknown) && request.caller.holds {
+                    // Any hold makes the release cover the notices that nobody has reported.
+                    client.report.note_held(0);
+                }
                 has_failed |= failure.is_some();
                 has_unknown |= failure == Some(Failure::Unknown) && !request.is_silent;
                 if failure != Some(Failure::Unserved) {
@@ -198,6 +193,7 @@ pub(crate) async fn answer(
             }
         };
         numbers.note_answer(&answer);
+        messages::answered(client, request, place);
         inserts[place].1 = account(worker, client, request, queue.as_deref(), answer, &mut bytes);
     }
     if has_waves {
@@ -205,6 +201,13 @@ pub(crate) async fn answer(
         placed.sort_unstable_by_key(|(place, _)| *place);
         forwarded = placed.into_iter().map(|(_, request)| request).collect();
         answered.unconfirmed.sort_unstable();
+    }
+    // The invalidation of the client's own write has also ended the tracking of what it has read behind that.
+    if client.tracking.is_some()
+        && let Some(write) =
+            forwarded.iter().position(|request| request.parts.iter().any(|part| !part.is_repeatable))
+    {
+        track(&worker.state, &forwarded[write + 1..]);
     }
     note_sizes(client, bytes, inserts.len());
     if has_failed {
@@ -214,6 +217,16 @@ pub(crate) async fn answer(
         client.ending = Ending::Now;
     }
     (answered.requests, answered.answers) = (forwarded, inserts);
+}
+
+/// Tracks the keys that these `requests` of a caching client read.
+fn track(state: &State, requests: &[Forwarded]) {
+    for request in requests {
+        if let Some(tracker) = &request.caller.tracker {
+            let all = request.parts.iter().flat_map(|part| &part.requests);
+            all.for_each(|args| remember_elsewhere(state, tracker, args.as_args()));
+        }
+    }
 }
 
 /// Sends the parts of these requests without waiting, as far as links take them. If the map is another than that of
@@ -243,7 +256,7 @@ fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (A
                 nodes.len() - 1
             });
             let link = &mut nodes[at].1;
-            let sender = link.filter(|_| !large::is_large(part));
+            let sender = link.filter(|_| !large::is_large(part) && part.form.token().is_none());
             let sent = sender.and_then(|sender| {
                 let run = numbers.run(asked.len(), part, is_followed, began, map.version);
                 send(worker, sender, request, part, run, known.is_some()).ok()
@@ -331,10 +344,10 @@ pub(crate) fn closes_unknown(worker: &Worker) -> bool {
 /// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
 /// of a batch, that is nearly always so.
 fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
-    let ([part], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
+    let ([_], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
         return None;
     };
-    if request.is_silent || part.form.token().is_some() {
+    if request.is_silent {
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
@@ -354,11 +367,6 @@ fn into_vec(answer: Bytes) -> Vec<u8> {
     if answer.len() >= LARGE_BYTES { answer.into() } else { crate::memory::aside(|| answer.to_vec()) }
 }
 
-/// Tells the other nodes that the client no longer waits for these blocking requests.
-pub(crate) fn cancel(worker: &Worker, tokens: &[u64]) {
-    tokens.iter().for_each(|token| tell_all(worker, kind::CANCEL, &token.to_le_bytes()));
-}
-
 /// Has the other nodes end the searches of `client` once it is gone; never returns.
 pub(crate) async fn pass_on_hang_up(worker: &Worker, client: &ClientShared) {
     loop {
@@ -370,27 +378,9 @@ pub(crate) async fn pass_on_hang_up(worker: &Worker, client: &ClientShared) {
     }
 }
 
-/// Tells the other nodes that `client` no longer waits for its searches.
+/// Tells the other nodes that `client` no longer waits for its searches and attempts.
 pub(crate) fn abandon(worker: &Worker, client: &ClientShared) {
     tell_all(worker, kind::CANCEL, [0, client.id].map(u64::to_le_bytes).as_flattened());
-}
-
-/// Forwards a CLIENT UNBLOCK to the nodes where the client's requests are blocked; never returns.
-pub(crate) async fn pass_on_unblock(worker: &Worker, client: &ClientShared, tokens: &[u64]) {
-    let how = unblocked(client).await;
-    loop {
-        for token in tokens {
-            tell_all(worker, kind::UNBLOCK, &[&token.to_le_bytes()[..], &[how as u8]].concat());
-        }
-        // A request may be on its way from one node to another.
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
-}
-
-/// Waits for a CLIENT UNBLOCK, and says how the wait on other nodes is to end.
-pub(crate) async fn unblocked(client: &ClientShared) -> Unblock {
-    // CLIENT UNBLOCK wakes the connection's task.
-    poll_fn(|_| client.take_unblock().map_or(Poll::Pending, Poll::Ready)).await
 }
 
 /// The protocol version in which a part is requested: RESP2 if the answers are merged, as that has to decode
@@ -422,20 +412,24 @@ fn send(
         [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
         requests => requests.iter().for_each(|args| args.write_request(out)),
     };
-    let token = part.form.token();
-    let reply = if token.is_none() && header.fits_bundle() {
+    let with_header = |out: &mut Vec<u8>| {
+        header.write(out);
+        write(out);
+    };
+    let reply = if sender.peer().version == 7 && part.is_attempt() {
+        blocking::protocol7::send(sender, size, &with_header)?
+    } else if header.fits_bundle() {
         let (shared, own) = header.split();
         sender.try_request_bundled([&shared, header.user], size, |out| {
             out.extend_from_slice(&own);
             write(out);
         })?
     } else {
-        let kind = if token.is_some() { kind::BLOCKING } else { kind::FORWARD };
-        sender.try_request_with(kind, 8 + RequestHeader::LEN + header.user.len() + size, |out| {
-            token.inspect(|token| out.extend_from_slice(&token.to_le_bytes()));
-            header.write(out);
-            write(out);
-        })?
+        sender.try_request_with(
+            kind::FORWARD,
+            8 + RequestHeader::LEN + header.user.len() + size,
+            with_header,
+        )?
     };
     Ok(Asked::new(sender, reply, run))
 }
@@ -472,6 +466,7 @@ fn header<'r>(
             Form::Memcached => Kind::Memcached,
         },
         flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum::<u8>() | more,
+        holds: caller.holds,
         client: caller.client,
         attempt: run.attempt,
         again: run.again(part),
@@ -505,6 +500,7 @@ pub(crate) fn why_refused(peer: &Peer) -> &'static str {
     match peer {
         Peer { strayed: Some(_), .. } => STRAYS,
         Peer { is_misrouted: true, .. } => MISROUTED,
+        Peer { lacks_script: true, .. } => crate::transport::data::LACKS_SCRIPT,
         _ => "moved",
     }
 }

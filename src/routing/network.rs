@@ -1,12 +1,12 @@
-//! The links and timers of a worker, for distributed transactions.
+//! The links and timers of a worker, for distributed transactions and blocking requests.
 
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::transaction::{Answer, Ask, encode};
+use crate::state::transaction::{Answer, Ask, Question, encode};
 use crate::transaction::{Net, Network, Task, participant};
-use crate::transport::data::{is_down, kind, link};
+use crate::transport::data::{is_down, kind, link, open_link};
+use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
-use crate::worker::proxy::REQUEST_TIMEOUT;
 use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -52,8 +52,14 @@ impl Network for Links {
         Box::pin(async move {
             let Some(sender) = link(&self.0, node).await else { return Answer::Elsewhere };
             let payload = encode(&ask);
+            let question = if let Ask::Queue(asked) = &ask { Some(asked.question) } else { None };
             drop(ask);
-            let Ok(reply) = sender.try_request_in_parts(kind::TWO_PHASE, payload.into()) else {
+            let sent = match question {
+                // Its `Leave` must not overtake it.
+                Some(_) => sender.try_request(kind::GUEST, &payload),
+                None => sender.try_request_in_parts(kind::TWO_PHASE, payload.into()),
+            };
+            let Ok(reply) = sent else {
                 return Answer::Elsewhere;
             };
             tokio::select! {
@@ -65,9 +71,17 @@ impl Network for Links {
                 },
                 // A witness serves nothing, but has clients.
                 () = is_down(&self.0, node) => Answer::Unknown,
-                () = is_cut_off(&self.0.state) => Answer::Unknown,
+                // An idle client needs no timer: `connection/cut_off.rs` closes it.
+                () = is_cut_off(&self.0.state), if question != Some(Question::Next) => Answer::Unknown,
             }
         })
+    }
+
+    fn tell(&self, node: NodeId, ask: Ask) {
+        if let Some(sender) = open_link(&self.0, node) {
+            // A link that accepts nothing is about to end, and so is everything that was asked over it.
+            let _ = sender.try_send(kind::GUEST, &encode(&ask));
+        }
     }
 
     fn sleep(&self, duration: Duration) -> Task<'_, ()> {

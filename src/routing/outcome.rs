@@ -1,10 +1,13 @@
 //! What has become of a forwarded request, apart from its reply.
 //!
 //! A script can reply with any bytes, so routing takes no orders from a reply. What routing has found out itself is a
-//! [`Failure`], which is kept beside the reply. What another node has done is in its report (`engine/record/report.rs`).
+//! [`Failure`], which is kept beside the reply. A node that has not run a request gives a
+//! [`Refusal`](crate::transport::data::Refusal) in place of one. Only the attempts of blocking commands, whose replies no client can word, are
+//! told apart by their type (`blocking.rs`).
 
 use crate::command::script::NO_SCRIPT;
 use crate::engine::record::report::Report;
+use crate::state::State;
 
 /// Why a request has got an error of routing in place of the reply of its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,28 +18,17 @@ pub(super) enum Failure {
     Unserved,
 }
 
-/// What a node has done with a request that calls a script by its digest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ScriptCall {
-    /// The answer is final.
-    Answered,
-    /// Nothing has run, and the request can be sent again with the source.
-    Missing,
+/// Whether `answer`, which has come with this `report`, is that of a node of 0.2.0 to a call of a script that it lacks.
+///
+/// Such a node answers with the error, which a script can return as well. But its report lists each command that a script has run. If
+/// it lists none, a second run does no harm.
+pub(super) fn old_node_lacks_script(state: &State, answer: &[u8], report: &Report) -> bool {
+    // A request that has become a distributed transaction has no report, and has fetched its script before.
+    let has_run = || report.is_counted || report.has_scripted_commands();
+    may_lack_script(answer) && state.cluster.may_have_old_nodes() && !has_run()
 }
 
-impl ScriptCall {
-    /// Decodes the `answer` to such a request, which has come with this `report`.
-    ///
-    /// The link has no mark for a missing script, and a script can return the same error. But the report lists each command
-    /// that a script has run. If it lists none, a second run does no harm.
-    pub(super) fn of(answer: &[u8], report: &Report) -> ScriptCall {
-        // A request that has become a distributed transaction has no report, and has fetched its script before.
-        let has_run = || report.is_counted || report.has_scripted_commands();
-        if may_lack_script(answer) && !has_run() { ScriptCall::Missing } else { ScriptCall::Answered }
-    }
-}
-
-/// Whether [`ScriptCall::of`] has to look at `answer`. All other answers of a node go to the client as they are.
+/// Whether [`old_node_lacks_script`] has to look at `answer`. All other answers of a node go to the client as they are.
 #[inline]
 pub(super) fn may_lack_script(answer: &[u8]) -> bool {
     answer.strip_prefix(b"-").is_some_and(|text| text.starts_with(NO_SCRIPT.text()))

@@ -3,11 +3,11 @@
 
 use super::here::{Patience, run_here};
 use super::merge::{is_unserved, merge};
-use super::outcome::{Failure, ScriptCall};
+use super::outcome::{Failure, old_node_lacks_script};
 use super::run::Numbers;
 use super::{
-    ANSWERED, Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, SENT_ON, UNKNOWN, into_vec, is_overdue, large,
-    limits, multiget, node_of, own_script, proto, send, unserved_error, without_report,
+    Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, UNKNOWN, into_vec, is_overdue, large, multiget, node_of,
+    own_script, proto, send, unserved_error, without_report,
 };
 use crate::cluster::link::{CallError, LinkError};
 use crate::cluster::metadata::NodeId;
@@ -28,13 +28,13 @@ use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::transport::CONNECT_TIMEOUT;
 use crate::transport::data::{Refusal, link};
+use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
-use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::OwnedFrame;
-use shoal_protocol::resp::{OwnedArgs, Proto, RequestParser};
+use shoal_protocol::resp::{OwnedArgs, Proto};
 use smallvec::smallvec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -88,6 +88,9 @@ impl PendingRequest<'_> {
     /// Gets the answers to all parts, as far as they were `asked` already, and makes one reply of them.
     pub(super) async fn resolve_parts(&mut self, asked: &mut [Option<Asked>]) -> Vec<u8> {
         let request = self.request;
+        if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
+            return Box::pin(self.block(part)).await;
+        }
         let mut answers = Vec::with_capacity(request.parts.len());
         for (part, asked) in request.parts.iter().zip(asked) {
             answers.push(self.resolve(part, asked.take()).await);
@@ -133,12 +136,18 @@ impl PendingRequest<'_> {
         if let Target::Partitions(partitions) = part.target {
             return Box::pin(self.resolve_shares(part, partitions, answer)).await;
         }
-        if ScriptCall::of(&answer, &self.client.report) == ScriptCall::Answered {
-            return answer;
+        match script::digest(part.requests[0].as_args()) {
+            Some(digest) if old_node_lacks_script(&self.worker.state, &answer, &self.client.report) => {
+                self.send_source(part, digest).await
+            }
+            _ => answer,
         }
-        let Some(digest) = script::digest(part.requests[0].as_args()) else { return answer };
+    }
+
+    /// Gets the answer to a part whose node lacks the script with this `digest`.
+    async fn send_source(&mut self, part: &Part, digest: &[u8]) -> Vec<u8> {
         let Some(source) = self.find_script(digest).await else {
-            return answer;
+            return [b"-", script::NO_SCRIPT.text(), b"\r\n"].concat();
         };
         let requests = smallvec![script::with_source(part.requests[0].as_args(), &source)];
         let part = Part { requests, places: Vec::new(), ..*part };
@@ -182,12 +191,20 @@ impl PendingRequest<'_> {
         answer
     }
 
-    async fn resolve_run(&mut self, part: &Part, mut run: Run, mut asked: Option<Asked>) -> Vec<u8> {
+    pub(super) async fn resolve_run(
+        &mut self,
+        part: &Part,
+        mut run: Run,
+        mut asked: Option<Asked>,
+    ) -> Vec<u8> {
         let worker = self.worker;
         let cluster = &worker.state.cluster;
         let (mut is_again, mut has_not_run) = (false, false);
         let mut pause = FIRST_RETRY_DELAY;
         loop {
+            if is_again && self.client.shared.has_withdrawn() && part.is_attempt() {
+                return Box::pin(self.withdraw(part, run)).await;
+            }
             // What may have run is only sent again as it was.
             if asked.is_none() && (run.attempt.before == 0 || has_not_run) && self.is_outdated(part) {
                 return Box::pin(self.place_anew(part)).await;
@@ -226,13 +243,7 @@ impl PendingRequest<'_> {
                     None => Err(CallError::Full),
                 },
             };
-            if part.form.token().is_some() && !answer.as_ref().is_err_and(CallError::is_harmless) {
-                // The deadline limits only the time during which no node serves the keys, and the request has been
-                // blocked on one.
-                self.until = Instant::now() + REQUEST_TIMEOUT;
-            }
             let error = match answer {
-                Ok(bytes) if part.form.token().is_some() => return self.finish_blocking(part, &bytes).await,
                 Ok(bytes) => return into_vec(bytes),
                 Err(error) => error,
             };
@@ -241,6 +252,11 @@ impl PendingRequest<'_> {
                 && let Some(distributed) = as_distributed(part)
             {
                 return self.distribute_instead(distributed).await;
+            }
+            if refusal == Some(Refusal::LacksScript)
+                && let Some(digest) = script::digest(part.requests[0].as_args())
+            {
+                return Box::pin(self.send_source(part, digest)).await;
             }
             has_not_run = refusal == Some(Refusal::Misrouted);
             match self.after(part, run, &error, refusal) {
@@ -327,19 +343,6 @@ impl PendingRequest<'_> {
             send(self.worker, &sender, self.request, part, run, false)?
         };
         await_reply(self.worker, part, asked, seen, &mut self.client.report).await
-    }
-
-    /// Reads the answer to a request that may block. If its node has stopped waiting, the request goes to the
-    /// node that serves the keys now.
-    async fn finish_blocking(&mut self, part: &Part, answer: &[u8]) -> Vec<u8> {
-        let again = match answer.split_first() {
-            Some((&ANSWERED, reply)) => return reply.to_vec(),
-            Some((&SENT_ON, again)) => read_request(&self.worker.state, again),
-            _ => None,
-        };
-        let Some(again) = again else { return self.unknown(part, Cause::Unrecorded) };
-        let part = Part { requests: smallvec![again], places: Vec::new(), ..*part };
-        Box::pin(self.resolve_unmodified(&part, None)).await
     }
 
     /// Completes the first `answer` to a part for the partitions in `share`, which may have moved to several nodes.
@@ -519,13 +522,6 @@ fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later:
     })
 }
 
-/// Parses a request in the format used on links.
-fn read_request(state: &State, bytes: &[u8]) -> Option<OwnedArgs> {
-    let mut parser = RequestParser::new();
-    parser.parse(bytes, &limits(state)).ok()??;
-    Some(OwnedArgs::from(parser.args(bytes)))
-}
-
 /// A part as a distributed transaction, if it is a whole request on keys.
 pub(super) fn as_distributed(part: &Part) -> Option<Distributed> {
     if part.form == Form::Memcached || !part.places.is_empty() || !matches!(part.target, Target::Partition(_))
@@ -651,7 +647,9 @@ mod tests {
             let mut config = Config::default();
             config.set("proto-max-bulk-len", longest).expect("a directive");
             let state = State::new(config, 1, Default::default());
-            assert_eq!(read_request(&state, &request).is_some(), is_read, "{longest}");
+            let parsed =
+                shoal_protocol::resp::RequestParser::new().parse(&request, &crate::routing::limits(&state));
+            assert_eq!(matches!(parsed, Ok(Some(_))), is_read, "{longest}");
         }
     }
 }

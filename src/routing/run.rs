@@ -25,7 +25,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Where to look for the record of `part`, and for how long it has been waiting.
+    /// Where to look for the record of `part`.
     pub(super) fn again(self, part: &Part) -> Again {
         let age_ms = || self.began.elapsed().as_millis() as u32;
         let recorded_in = |partition| Again { partition, age_ms: age_ms(), first_known: Some(self.version) };
@@ -35,7 +35,6 @@ impl Run {
             Target::Partitions(only) if self.attempt.before > 0 => {
                 recorded_in(only.iter().next().unwrap_or(0))
             }
-            _ if part.form.token().is_some() => Again { age_ms: age_ms(), ..Again::default() },
             _ => Again::default(),
         }
     }
@@ -75,7 +74,7 @@ impl Numbers {
         let mut attempt = Attempt { is_followed, ..Attempt::default() };
         if part.is_recorded || is_followed {
             let begin = || self.worker.state.cluster.awaited.begin(self.worker.index, self.count);
-            attempt.request = self.ticket.get_or_insert_with(begin).number(nth, part.form.token().is_some());
+            attempt.request = self.ticket.get_or_insert_with(begin).number(nth, false);
         }
         Run { attempt, began, version }
     }

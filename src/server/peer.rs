@@ -5,11 +5,12 @@
 //! A node that does not serve the requested keys refuses and does nothing: the sender has a newer map by
 //! then, or soon will.
 
+mod backlog;
 mod bundled;
 mod fetching;
 mod held;
 mod large;
-mod waiting;
+mod protocol7;
 
 use super::jobs::{Job, Jobs};
 use crate::broadcast::{awaited, load, monitor, settings, subscriptions, survey};
@@ -28,14 +29,13 @@ use crate::replication::receiver::Applier;
 use crate::routing;
 use crate::routing::dedup::{Forgotten, recall};
 use crate::routing::header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
-use crate::routing::{distribute, network};
+use crate::routing::network;
 use crate::state::State;
-use crate::state::clients::Unblock;
 use crate::state::cluster::LeaseCheck;
-use crate::state::pubsub::remote_subscribers::RemoteSubscriber;
+use crate::state::pubsub::neighbour::Opener;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
-use crate::state::transaction::{Ask, Place, encode};
+use crate::state::transaction::{Ask, WaitId, encode};
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
 use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, kind, read_worker};
@@ -44,20 +44,16 @@ use crate::worker::Worker;
 use crate::worker::prefetch::Next;
 use crate::worker::run_memcache;
 use crate::worker::tasks::spawn_local;
+use backlog::Backlog;
 use held::Held;
+use protocol7::Proxies;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::net::TcpStream;
-
-/// Length of the token before a blocking request.
-const TOKEN: usize = 8;
-/// How many requests one round tries at most in vain. The next round begins with those that it left out.
-const TRIES: usize = 64;
 
 /// Admits a data link that a peer has opened, and has the worker that it is meant for serve it.
 pub(crate) async fn receive(
@@ -114,6 +110,9 @@ impl Handler for Receiver {
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
             kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
+            kind::NOTICES | kind::LISTEN => {
+                subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour)
+            }
             kind::SURVEY => {
                 spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
             }
@@ -125,6 +124,9 @@ impl Handler for Receiver {
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
                 spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
+            }
+            kind::GUEST => {
+                spawn_local(host(Rc::clone(&self.peer), sender.clone(), frame));
             }
             kind::PULL => {
                 let state = Arc::clone(&self.worker.state);
@@ -146,11 +148,7 @@ impl Handler for Receiver {
     }
 
     fn end(&mut self, sender: &Sender) {
-        let mut peer = self.peer.borrow_mut();
-        peer.end_batch(sender);
-        peer.subscriber
-            .iter()
-            .for_each(|subscriber| subscriber.note_heard(self.worker.state.cluster.now_ns()));
+        self.peer.borrow_mut().end_batch(sender);
     }
 }
 
@@ -158,7 +156,7 @@ impl Handler for Receiver {
 enum Refused {
     /// This node does not know the request's user.
     User,
-    /// The peer has not subscribed to this node yet.
+    /// The peer cannot be told of invalidations yet.
     Unheard,
 }
 
@@ -188,13 +186,33 @@ fn keep(state: &State, node: NodeId, sender: &Sender, frame: &Frame) {
 async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
     match postcard::from_bytes(&frame.payload) {
         Ok(ask) => {
-            let answer = match ask {
-                Ask::Await { .. } => distribute::wait_here(&network::of(&worker), ask).await,
-                _ => participant::answer(&network::of(&worker), ask).await,
-            };
+            let answer = participant::answer(&network::of(&worker), ask).await;
             sender.reply_from(frame.id, std::io::Cursor::new(crate::memory::aside(|| encode(&answer))));
         }
         Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
+    }
+}
+
+/// Handles a message about a guest, which stays no longer than its link.
+async fn host(peer: Rc<RefCell<Peer>>, sender: Sender, Frame { id, payload, .. }: Frame) {
+    let (worker, ask) = (Rc::clone(&peer.borrow().worker), postcard::from_bytes(&payload));
+    // It would keep the link's buffer for as long as the guest waits.
+    drop(payload);
+    match ask {
+        Ok(Ask::Queue(asked)) if sender.closed().is_none() => {
+            let guest = asked.id;
+            peer.borrow_mut().guests.insert(guest);
+            let answer = participant::guests::queue(&network::of(&worker), asked).await;
+            // Nobody waits for the answer once the guest has said that it leaves.
+            if peer.borrow().guests.contains(&guest) {
+                sender.reply(id, &encode(&answer));
+            }
+        }
+        Ok(Ask::Leave(guest)) => {
+            peer.borrow_mut().guests.remove(&guest);
+            participant::guests::leave(&worker, guest);
+        }
+        _ => sender.refuse(id, NOT_UNDERSTOOD),
     }
 }
 
@@ -203,15 +221,12 @@ struct Peer {
     worker: Rc<Worker>,
     /// The peer.
     node: NodeId,
-    /// The peer's subscription to this node, if this link carries it.
-    subscriber: Option<Arc<RemoteSubscriber>>,
     client: Client,
     out: Output,
     parser: RequestParser,
     held: Held,
-    /// Requests that could not run yet, with the peer's connection and this node's horizon when they came; and their number per connection.
-    backlog: VecDeque<(u64, Sender, Frame, Place)>,
-    waiting: HashMap<u64, usize>,
+    /// Requests that could not run yet.
+    backlog: Backlog,
     /// How far those of them have come that run in slices, by the number of their frame.
     progress: HashMap<u64, Box<Progress>>,
     /// What is fetched from upstream for them, by connection.
@@ -220,7 +235,7 @@ struct Peer {
     running: HashSet<u64>,
     /// The connection whose last request took so long that its next one lets others run first.
     barred: Option<u64>,
-    /// Whether requests have been slow lately, so that further ones may have to line up (`worker/line.rs`).
+    /// Whether requests have been slow lately or had long answers, so that further ones may have to line up (`worker/line.rs`).
     is_strained: bool,
     /// Whether the last request could not run because a distributed transaction holds its keys, or because
     /// clients are paused.
@@ -235,10 +250,9 @@ struct Peer {
     answered: Vec<u64>,
     /// The peer's connections with a refused request: requests sent after it are refused, too.
     refused: HashSet<u64>,
-    /// Blocked requests, by token.
-    proxies: HashMap<u64, Arc<crate::state::clients::ClientShared>>,
-    /// The bytes of their answers that were made at once, and have not been handed to the link.
-    unsent_bytes: usize,
+    /// The peer's requests in the queues of keys.
+    guests: HashSet<WaitId>,
+    proxies: Proxies,
 }
 
 impl Peer {
@@ -247,13 +261,11 @@ impl Peer {
         Peer {
             worker,
             node,
-            subscriber: None,
             client,
             out: Output::default(),
             parser: RequestParser::new(),
             held: Held::default(),
-            backlog: VecDeque::new(),
-            waiting: HashMap::new(),
+            backlog: Backlog::default(),
             progress: HashMap::new(),
             fetches: HashMap::new(),
             running: HashSet::new(),
@@ -265,27 +277,23 @@ impl Peer {
             lease: LeaseCheck::default(),
             answered: Vec::new(),
             refused: HashSet::new(),
-            proxies: HashMap::new(),
-            unsent_bytes: 0,
+            guests: HashSet::new(),
+            proxies: Proxies::default(),
         }
     }
 
     /// Runs a frame now, or queues it behind earlier ones of the same connection.
     fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame) {
         let mut peer = this.borrow_mut();
-        if frame.kind == kind::CANCEL
-            && let ([_, client], []) = frame.payload.as_chunks()
-        {
-            return peer.abandon(u64::from_le_bytes(*client));
-        }
-        if frame.kind == kind::CANCEL
-            && let Some(at) = peer.backlog.iter().position(|(_, _, other, _)| is_about(&frame, other))
-            && let Some((client, sender, other, _)) = peer.backlog.remove(at)
-        {
-            peer.waits_less(client);
-            return sender.refuse(other.id, "cancelled");
-        }
-        let client = peer.client_of(&frame);
+        let client = match frame.kind {
+            kind::CANCEL if let ([_, client], []) = frame.payload.as_chunks() => {
+                return peer.abandon(u64::from_le_bytes(*client));
+            }
+            kind::CANCEL => return peer.cancel_blocking(&frame),
+            kind::FORWARD => RequestHeader::client_of(&frame.payload),
+            kind::BLOCKING | kind::UNBLOCK => peer.client_of_blocking(&frame),
+            _ => 0,
+        };
         if peer.is_waiting(client)
             || !peer.with_fetches(client, |peer| Peer::handle(this, peer, sender, &frame))
         {
@@ -293,110 +301,10 @@ impl Peer {
         }
     }
 
-    /// Has the searches of the peer's connection `client` end.
-    fn abandon(&mut self, client: u64) {
-        for (_, _, frame, _) in self.backlog.iter().filter(|(own, ..)| *own == client) {
-            self.progress.entry(frame.id).and_modify(|progress| progress.is_abandoned = true);
-        }
-    }
-
     /// Whether an earlier request of the peer's connection `client` is unfinished, and later ones have to wait for it.
     #[inline]
     fn is_waiting(&self, client: u64) -> bool {
-        self.running.contains(&client) || self.waiting.contains_key(&client)
-    }
-
-    /// Has a frame of that connection handled later.
-    fn queue(&mut self, this: &Rc<RefCell<Peer>>, client: u64, sender: &Sender, frame: Frame) {
-        if self.is_waiting(client) {
-            self.fetch_ahead(client, &frame);
-        }
-        self.backlog.push_back((client, sender.clone(), frame, self.worker.state.cluster.horizon()));
-        *self.waiting.entry(client).or_default() += 1;
-        if self.backlog.len() == 1 {
-            spawn_local(Peer::work_off(Rc::clone(this)));
-        }
-    }
-
-    async fn work_off(this: Rc<RefCell<Peer>>) {
-        let worker = Rc::clone(&this.borrow().worker);
-        loop {
-            if std::mem::take(&mut this.borrow_mut().is_held_up) {
-                network::released(&worker.state).await;
-            } else {
-                worker.give_way().await;
-            }
-            let mut peer = this.borrow_mut();
-            // Connections whose request still cannot run: their later requests wait.
-            let mut stuck = peer.running.clone();
-            let (mut tries, mut tried) = (0, VecDeque::new());
-            for _ in 0..peer.backlog.len() {
-                let Some((client, sender, frame, mut horizon)) = peer.backlog.pop_front() else { return };
-                // One of an older map is not used (`engine/place/locked.rs`).
-                if horizon.version < worker.state.cluster.version() {
-                    horizon = worker.state.cluster.horizon();
-                }
-                if stuck.contains(&client) {
-                    tried.push_back((client, sender, frame, horizon));
-                } else if tries == TRIES {
-                    peer.backlog.push_back((client, sender, frame, horizon));
-                } else if peer
-                    .with_fetches(client, |peer| Peer::handle_queued(&this, peer, &sender, &frame, horizon))
-                {
-                    peer.waits_less(client);
-                    peer.end_batch(&sender);
-                    // Requests behind a paused script wait, too.
-                    stuck.extend(peer.running.get(&client));
-                } else {
-                    tries += 1;
-                    stuck.insert(client);
-                    tried.push_back((client, sender, frame, horizon));
-                }
-            }
-            peer.backlog.append(&mut tried);
-            if peer.backlog.is_empty() {
-                return;
-            }
-        }
-    }
-
-    /// Counts one waiting request less for a connection.
-    fn waits_less(&mut self, client: u64) {
-        if let Entry::Occupied(mut waiting) = self.waiting.entry(client) {
-            *waiting.get_mut() -= 1;
-            if *waiting.get() == 0 {
-                waiting.remove();
-                self.fetches.remove(&client);
-            }
-        }
-    }
-
-    /// The peer's connection that a frame belongs to; 0 if it belongs to none.
-    fn client_of(&self, frame: &Frame) -> u64 {
-        match frame.kind {
-            kind::FORWARD => RequestHeader::client_of(&frame.payload),
-            kind::BLOCKING => RequestHeader::client_of(frame.payload.get(TOKEN..).unwrap_or_default()),
-            // The request it unblocks may still be in the backlog.
-            kind::UNBLOCK => {
-                let meant = self.backlog.iter().find(|(_, _, other, _)| is_about(frame, other));
-                meant.map_or(0, |(client, ..)| *client)
-            }
-            _ => 0,
-        }
-    }
-
-    /// [`Peer::handle`] for a frame that has waited since this node had that `horizon`.
-    fn handle_queued(
-        this: &Rc<RefCell<Peer>>,
-        peer: &mut Peer,
-        sender: &Sender,
-        frame: &Frame,
-        horizon: Place,
-    ) -> bool {
-        peer.client.request.horizon = Some(horizon);
-        let is_done = Peer::handle(this, peer, sender, frame);
-        peer.client.request.horizon = None;
-        is_done
+        self.running.contains(&client) || self.backlog.has(client)
     }
 
     /// Handles a frame; false if it must be tried again.
@@ -410,26 +318,8 @@ impl Peer {
                 }
             },
             kind::BLOCKING => peer.begin_blocking(this, sender, frame),
-            kind::CANCEL => {
-                let token = frame.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-                if let Some(proxy) = token.and_then(|token| peer.proxies.remove(&token)) {
-                    proxy.send(crate::state::clients::Mail::Close);
-                } else if let Some(token) = token {
-                    distribute::cancel(&peer.worker, token);
-                }
-                true
-            }
             kind::UNBLOCK => {
-                if let Some((token, &[how])) = frame.payload.split_first_chunk()
-                    && let Some(proxy) = peer.proxies.get(&u64::from_le_bytes(*token))
-                {
-                    let error = how == Unblock::Error as u8;
-                    proxy.unblock(if error { Unblock::Error } else { Unblock::TimeUp }, true);
-                }
-                true
-            }
-            kind::LISTEN => {
-                subscriptions::listen(&peer.worker, &mut peer.subscriber, sender, frame);
+                peer.proxies.end_wait(frame);
                 true
             }
             kind::SETTLED => {
@@ -477,7 +367,7 @@ impl Peer {
         bytes: &[u8],
         found: Option<Next>,
     ) -> bool {
-        if self.is_strained && self.puts_off(header, bytes) {
+        if self.is_strained && self.puts_off(sender, header, bytes) {
             return false;
         }
         if !self.progress.is_empty() {
@@ -496,7 +386,13 @@ impl Peer {
 
     /// Whether a request with these `bytes` has to let others run first.
     #[cold]
-    fn puts_off(&mut self, header: &RequestHeader, bytes: &[u8]) -> bool {
+    fn puts_off(&mut self, sender: &Sender, header: &RequestHeader, bytes: &[u8]) -> bool {
+        // Many readers of one stream are woken at once, and their answers must leave before more are made.
+        let unsent = sender.unsent_bytes() + self.held.bytes();
+        if unsent > 0 && !crate::memory::has_room(4 * unsent) && backlog::is_attempt(header, bytes) {
+            self.is_held_up = true;
+            return true;
+        }
         let is_put_off = self.barred.take() == Some(header.client)
             || (header.kind != Kind::Memcached && self.worker.puts_off(bytes));
         self.is_strained = is_put_off || engine::run::strain::is_break_due();
@@ -569,6 +465,7 @@ impl Peer {
             self.answered.push(id);
         }
         self.answered_bytes += self.out.len();
+        self.is_strained |= self.out.len() >= Output::SHARE_MIN;
         self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
         if self.client.bars_followers() {
             self.note_refused(asker);
@@ -681,21 +578,12 @@ impl Peer {
 
     /// Cleans up after the link has ended: cancels everything that waits.
     fn leave(&mut self) {
-        self.backlog.clear();
+        self.backlog = Backlog::default();
         self.progress.clear();
         self.fetches.clear();
-        if let Some(subscriber) = self.subscriber.take() {
-            subscriptions::close(&self.worker, &subscriber);
-        }
-        for (_, proxy) in self.proxies.drain() {
-            proxy.send(crate::state::clients::Mail::Close);
-        }
+        self.guests.drain().for_each(|guest| participant::guests::leave(&self.worker, guest));
+        self.proxies.close();
     }
-}
-
-/// Whether `frame` carries the token of the blocking request `other`.
-fn is_about(frame: &Frame, other: &Frame) -> bool {
-    other.kind == kind::BLOCKING && other.payload.get(..TOKEN) == frame.payload.get(..TOKEN)
 }
 
 /// Makes `client` act for the client that sent the request.
@@ -709,15 +597,20 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
         // What the request runs is checked against the rights of this user.
         name => client.user = state.acl.user(name).ok_or(Refused::User)?,
     }
-    let (RequestHeader { cover, known, attempt, .. }, regions) = (*asked, Some(asked.regions));
-    client.caller =
-        client::Caller::Peer(client::Peer { cover, known, regions, attempt, ..client::Peer::default() });
+    let (RequestHeader { cover, known, attempt, holds, .. }, regions) = (*asked, Some(asked.regions));
+    client.caller = client::Caller::Peer(client::Peer {
+        cover,
+        known,
+        regions,
+        attempt,
+        holds,
+        ..client::Peer::default()
+    });
     client.tracking = None;
     client.no_touch = asked.flags & NO_TOUCH != 0;
     client.imports = asked.flags & IMPORTS != 0;
     if asked.flags & TRACKS != 0 {
-        // The peer must have subscribed before it can be told of invalidations. It is about to.
-        let tracker = state.remote_subscribers.reader(node, &state.tracking).ok_or(Refused::Unheard)?;
+        let tracker = state.reader_for(node).ok_or(Refused::Unheard)?;
         client.tracking = Some(Tracked { tracker, caching: false });
     }
     Ok(())

@@ -4,6 +4,7 @@
 //! the worker updates as it goes. Requests to a connection (send a push, close) go into its inbox, and its
 //! worker is woken.
 
+pub(crate) mod guests;
 pub mod limits;
 pub mod monitors;
 pub mod pause;
@@ -51,13 +52,15 @@ pub enum Mail {
     Close,
 }
 
-/// How CLIENT UNBLOCK ends a blocked request.
+/// How others end a blocked request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unblock {
     /// With the reply for a timeout.
     TimeUp,
     /// With an error.
     Error,
+    /// With an error, after which the connection closes: the node has begun to follow another server.
+    Demoted,
 }
 
 /// Names that describe a connection.
@@ -109,10 +112,16 @@ pub mod client_flag {
     pub const INTERNAL: u32 = 1 << 12;
     /// Waits for a key on behalf of a client of another node, which counts the request.
     pub(crate) const REPORTS: u32 = 1 << 20;
+    /// Is about to close, so its request takes nothing further at other nodes.
+    pub(crate) const LEAVES: u32 = 1 << 19;
+    /// Has made an attempt of its blocking request, and not gone back to waiting.
+    pub(crate) const ATTEMPTS: u32 = 1 << 18;
     /// Connected to `sentinel-port`.
     pub(crate) const SENTINEL: u32 = 1 << 21;
     /// Has shown there that it is StackExchange.Redis.
     pub(crate) const STACKEXCHANGE: u32 = 1 << 22;
+    /// Has been told that it is subscribed, and must be closed if it misses a message of another node.
+    pub(crate) const RELIES_ON_MESSAGES: u32 = 1 << 30;
     /// Has sent PSYNC.
     pub(crate) const FOLLOWER: u32 = 1 << 25;
     /// Used by the typed API of the program that embeds the node, or for the State Server. What is configured for clients from outside does not
@@ -288,6 +297,17 @@ impl ClientShared {
         self.unblock.take()
     }
 
+    /// Whether its request that may block at other nodes is to take nothing any more.
+    pub(crate) fn has_withdrawn(&self) -> bool {
+        self.has_flag(client_flag::WAITS_ELSEWHERE)
+            && (self.has_flag(client_flag::LEAVES) || self.unblock.load().is_some())
+    }
+
+    /// Whether it was killed, or its socket shows that it sends no more. A blocked client counts as gone then, as in Redis.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        self.is_closed() || crate::process::has_hung_up(self.fd(), false)
+    }
+
     /// The size of the pushes in the inbox, in bytes.
     pub fn inbox_bytes(&self) -> usize {
         self.inbox_bytes.load(Ordering::Relaxed)
@@ -451,6 +471,27 @@ impl Clients {
         drop(by_id);
         client.unblock(Unblock::TimeUp, false);
         client.send(Mail::Close);
+    }
+
+    /// [`Clients::kill`] for a connection whose last command takes jobs. If it has taken one, the reply still leaves.
+    pub(crate) fn kill_consumer(&self, client: &ClientShared) {
+        let waiter = client.waiter.lock().clone();
+        if waiter.is_some_and(|waiter| waiter.cancel()) {
+            self.kill(client);
+            client.send(Mail::Unblock(Unblock::TimeUp));
+        } else {
+            self.remove(client.id);
+            client.send(Mail::Leave);
+        }
+    }
+
+    /// Ends all waits for keys, as another server decides about the keys from now on.
+    pub(crate) fn demote(&self) {
+        for client in self.all() {
+            if client.waiter.lock().as_ref().is_none_or(|waiter| !waiter.keys.is_empty()) {
+                client.unblock(Unblock::Demoted, false);
+            }
+        }
     }
 
     /// Removes a connection.

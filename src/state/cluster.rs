@@ -497,6 +497,11 @@ impl Cluster {
         !self.is_on() || self.local_map().primary(partition) == Some(self.me())
     }
 
+    /// Whether a member with keys may speak only link protocol 7.
+    pub(crate) fn may_have_old_nodes(&self) -> bool {
+        self.peers.may_be_old(&self.local_map(), self.me())
+    }
+
     /// The nodes that serve clients.
     pub fn serving_nodes(&self) -> Vec<NodeId> {
         self.local_map().serving_nodes().collect()

@@ -319,7 +319,11 @@ impl State {
             let source = plan.as_ref().map(|plan| format!("{} {}", plan.host, plan.port));
             self.config.show(id::REPLICAOF, &source.unwrap_or_default());
         }
+        let begins = own.is_none();
         self.import.store(own, plan);
+        if begins {
+            self.clients.demote();
+        }
     }
 
     /// The latest login for the source that any node was given.

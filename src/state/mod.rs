@@ -88,8 +88,8 @@ pub struct State {
     pub clients: clients::Clients,
     /// The cluster, as this node sees it.
     pub cluster: cluster::Cluster,
-    /// Notifications to and from other nodes.
-    pub remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers,
+    /// The subscribers and caching clients of other nodes.
+    pub(crate) audience: pubsub::audience::Audience,
     /// Entries kept for replicas of other nodes that do not answer.
     pub hints: replication::hints::Hints,
     /// The append-only log.
@@ -198,7 +198,7 @@ impl State {
             search: search::Catalog::default(),
             clients: clients::Clients::default(),
             cluster,
-            remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers::default(),
+            audience: pubsub::audience::Audience::default(),
             hints: replication::hints::Hints::default(),
             log,
             import: import::Import::new(&config),
@@ -240,7 +240,6 @@ impl State {
     pub(crate) fn await_cluster(&self, me: crate::cluster::metadata::NodeId) {
         self.cluster.turn_on(me);
         self.cluster.learn_settings();
-        self.note_interest();
     }
 
     /// Whether changes may have to be written as effects: for replicas, the log or followers.
@@ -320,19 +319,6 @@ impl State {
         if self.tracking.is_active() && !keyspace::events::is_silent() && !keyspace::events::is_recording() {
             self.tracking.changed(partition, key, by);
         }
-    }
-
-    /// Publishes to other nodes what this node's clients are interested in, if that has changed; returns its
-    /// version.
-    pub fn note_interest(&self) -> u64 {
-        self.remote_subscribers.want_with(|| {
-            let interest = pubsub::remote_subscribers::Interest {
-                events: self.pubsub.hears_events(),
-                messages: !self.pubsub.is_empty(),
-                prefixes: self.tracking.own_prefixes(),
-            };
-            (interest, self.pubsub.wanted_channels())
-        })
     }
 
     /// Sends pending invalidations and keeps the tracking table small. The caller must not hold a partition.

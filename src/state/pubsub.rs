@@ -3,16 +3,32 @@
 //! A message is encoded once per protocol version, shared by all receivers, and put into their inboxes.
 //! Publishing takes only a read lock, so it may be done while partitions are held: the events of one key are
 //! sent in the order they happened.
+//!
+//! In a cluster, a message passes these files on its way here:
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `audience.rs`, `remote_subscribers.rs`, `census.rs` | know the subscriptions of all nodes |
+//! | `../replication/notices.rs` | records the messages of a write with it, as a *notice* (`notice.rs`) |
+//! | `outbox.rs` | keeps them for a node until it has them |
+//! | `neighbour.rs`, `upkeep.rs` | take in what a node sends, and give up one that is gone |
+//! | `order.rs`, `delivery.rs` | put notices in order, and close the subscribers that may have missed one |
 
-mod channels;
+pub(crate) mod audience;
+pub(crate) mod census;
+mod delivery;
+pub(crate) mod neighbour;
+pub mod notice;
+mod order;
+pub(crate) mod outbox;
 pub mod remote_subscribers;
 pub mod tracking;
+pub(crate) mod upkeep;
 
 use super::clients::{ClientShared, Mail, client_flag};
-use super::keyspace::partition::PartitionSet;
 use crate::state::cluster::announced::Approach;
 use crate::store::hasher::hash;
-use crate::text::glob::{Glob, Reading};
+use crate::text::glob::Reading;
 use crate::text::number::parse_i64;
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
@@ -47,7 +63,10 @@ pub struct PubSub {
     for_events: AtomicUsize,
     /// The number of subscriptions of clients that have come by the port of a cache.
     of_cache_ports: AtomicUsize,
-    by_partition: channels::Channels,
+    /// The same for `sentinel-port`. These receive no published messages.
+    of_sentinels: AtomicUsize,
+    /// The names whose subscribers have changed since [`PubSub::take_changed`].
+    changed: Mutex<Vec<(Kind, Box<[u8]>)>>,
     /// Locked while a message is sent, by channel: all receivers get the messages of a channel in the same order.
     sending: [Mutex<()>; 32],
 }
@@ -113,6 +132,7 @@ impl PubSub {
     /// Subscribes `client`, which must not have this subscription yet.
     pub fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
         self.of_cache_ports.fetch_add(usize::from(client.first_db() != 0), Ordering::Relaxed);
+        self.of_sentinels.fetch_add(client.has_flag(client_flag::SENTINEL).into(), Ordering::Relaxed);
         let client = Arc::clone(client);
         match kind {
             Kind::Channel => self.channels.write().entry(name.into()).or_default().push(client),
@@ -123,7 +143,7 @@ impl PubSub {
             }
         }
         self.count.fetch_add(1, Ordering::Relaxed);
-        self.by_partition.add(kind, name);
+        self.changed.lock().push((kind, name.into()));
         self.for_events.fetch_add(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
@@ -160,18 +180,14 @@ impl PubSub {
         }
         self.of_cache_ports.fetch_sub(usize::from(client.first_db() != 0), Ordering::Relaxed);
         self.count.fetch_sub(1, Ordering::Relaxed);
-        self.by_partition.remove(kind, name);
+        self.of_sentinels.fetch_sub(client.has_flag(client_flag::SENTINEL).into(), Ordering::Relaxed);
+        self.changed.lock().push((kind, name.into()));
         self.for_events.fetch_sub(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
-    /// The partitions of the channels whose messages this node wants: see `pubsub/channels.rs`.
-    pub(crate) fn wanted_channels(&self) -> PartitionSet {
-        self.by_partition.wanted()
-    }
-
-    /// Call this once a second. Returns whether fewer channels may be wanted now.
-    pub(crate) fn age(&self) -> bool {
-        self.by_partition.age()
+    /// Takes the names whose subscribers have changed.
+    fn take_changed(&self) -> Vec<(Kind, Box<[u8]>)> {
+        std::mem::take(&mut self.changed.lock())
     }
 
     /// Whether any subscription may receive keyspace events.
@@ -248,26 +264,40 @@ impl PubSub {
 
     /// How many subscribers [`PubSub::publish`] would reach.
     pub fn receivers(&self, kind: Kind, channel: &[u8]) -> usize {
-        let patterns = self.patterns.read();
-        let matching = patterns.iter().filter(|(pattern, (reading, _))| reading.matches(pattern, channel));
-        let by_pattern =
-            if kind == Kind::Shard { 0 } else { matching.map(|(_, (_, clients))| clients.len()).sum() };
-        self.listeners(kind, channel) + by_pattern
+        let mut receivers = self.listeners(kind, channel);
+        if kind == Kind::Channel {
+            let patterns = self.patterns.read();
+            let matching =
+                patterns.iter().filter(|(pattern, (reading, _))| reading.matches(pattern, channel));
+            receivers += matching.map(|(_, (_, clients))| self.count_of(clients)).sum::<usize>();
+        }
+        receivers
     }
 
-    /// The channels or shard channels that have subscribers and match `pattern`.
-    pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
-        let mut names = Vec::new();
-        self.each_name(kind, pattern, |name| names.push(Box::from(name)));
-        names
+    /// Whether [`PubSub::publish`] may reach anybody.
+    fn may_hear(&self, kind: Kind, channel: &[u8]) -> bool {
+        let has_alias = || {
+            self.of_cache_ports.load(Ordering::Relaxed) > 0
+                && in_database_zero(channel).is_some_and(|(_, alias)| self.receivers(kind, &alias) > 0)
+        };
+        !self.is_empty() && (self.receivers(kind, channel) > 0 || has_alias())
     }
 
-    /// Visits the [`PubSub::names`] without copying them.
-    pub(crate) fn each_name(&self, kind: Kind, pattern: Option<&[u8]>, mut visit: impl FnMut(&[u8])) {
-        let glob = pattern.map(|pattern| Glob::new(pattern, false));
-        let channels = if kind == Kind::Shard { self.shards.read() } else { self.channels.read() };
-        let names = channels.keys().filter(|name| glob.as_ref().is_none_or(|glob| glob.matches(name)));
-        names.for_each(|name| visit(name));
+    /// How many of these `clients` receive published messages.
+    fn count_of(&self, clients: &[Arc<ClientShared>]) -> usize {
+        if self.of_sentinels.load(Ordering::Relaxed) == 0 {
+            return clients.len();
+        }
+        clients.iter().filter(|client| !client.has_flag(client_flag::SENTINEL)).count()
+    }
+
+    /// Visits the channels, shard channels or patterns that have subscribers.
+    fn each_name(&self, kind: Kind, mut visit: impl FnMut(&[u8])) {
+        match kind {
+            Kind::Channel => self.channels.read().keys().for_each(|name| visit(name)),
+            Kind::Shard => self.shards.read().keys().for_each(|name| visit(name)),
+            Kind::Pattern => self.patterns.read().keys().for_each(|name| visit(name)),
+        }
     }
 
     /// Visits each channel, shard channel and pattern with its subscribers.
@@ -277,10 +307,14 @@ impl PubSub {
         self.patterns.read().iter().for_each(|(name, (_, clients))| visit(Kind::Pattern, name, clients));
     }
 
-    /// The number of subscribers of the channel or shard channel `name`.
+    /// The number of subscribers of the channel, shard channel or pattern `name`.
     pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
-        let channels = if kind == Kind::Shard { self.shards.read() } else { self.channels.read() };
-        channels.get(name).map_or(0, Vec::len)
+        let count = match kind {
+            Kind::Channel => self.channels.read().get(name).map(|clients| self.count_of(clients)),
+            Kind::Shard => self.shards.read().get(name).map(|clients| self.count_of(clients)),
+            Kind::Pattern => self.patterns.read().get(name).map(|(_, clients)| self.count_of(clients)),
+        };
+        count.unwrap_or(0)
     }
 
     /// The number of channels or shard channels with subscribers, or the number of patterns.

@@ -18,6 +18,7 @@ pub mod full_sync;
 pub mod hints;
 mod link;
 pub(crate) mod logged;
+mod notices;
 pub mod recent;
 mod record;
 pub mod restored;
@@ -95,6 +96,8 @@ pub struct Replication {
     effects: Vec<u8>,
     /// Keys changed since the last effect was written, by database.
     changed: Vec<DbKey>,
+    /// Its messages and invalidations, while any are on their way.
+    notices: Option<Box<notices::Notices>>,
     /// Its end of the append-only log, while that is on.
     logged: Option<logged::Logged>,
     /// Its latest entries, while there are followers.
@@ -150,6 +153,7 @@ impl Replication {
             staged: Staged::default(),
             unreplicated: 0,
             moving: None,
+            notices: None,
             logged: None,
             tail: None,
             restored: None,
@@ -162,6 +166,11 @@ impl Replication {
         own.is_recording = true;
         own.touched = Some(Vec::new());
         own
+    }
+
+    /// Whether it is that of a [scratch copy](Replication::scratch).
+    pub(crate) fn is_scratch(&self) -> bool {
+        self.touched.is_some()
     }
 
     /// Consumes a scratch copy; returns the effects of everything done to it, and the keys that changed.
@@ -279,16 +288,18 @@ impl Replication {
     /// Ends the current command: its effects, if any, become an entry that is sent to all replicas.
     #[inline]
     pub fn commit(&mut self, partition: u8) {
-        if !self.effects.is_empty() {
-            self.send(partition, None, Haste::Now);
-        }
+        self.commit_with(partition, Haste::Now);
     }
 
     /// [`Replication::commit`] for a step of a distributed transaction. Unless its `haste` is [`Haste::Now`], whoever relies on it
     /// must wait for [all entries](Replication::add_all_waits).
+    #[inline]
     pub(crate) fn commit_with(&mut self, partition: u8, haste: Haste) {
         if !self.effects.is_empty() {
             self.send(partition, None, haste);
+        }
+        if self.notices.is_some() {
+            self.send_notices();
         }
     }
 
@@ -305,6 +316,9 @@ impl Replication {
         let previous = self.last_entry();
         self.sequence += 1;
         self.made_in = self.epoch;
+        if self.notices.is_some() {
+            self.record_notice(partition);
+        }
         let refers = !self.referred.is_empty();
         if refers {
             effect::staged::mark_as_referring(&mut self.effects);
@@ -351,6 +365,9 @@ impl Replication {
     #[inline]
     pub(crate) fn add_waits_of(&self, waits: &mut Waits, at_once: bool, is_change: bool) {
         self.add_log_wait(waits, is_change);
+        if is_change {
+            self.add_arrivals(waits);
+        }
         for replica in &self.replicas {
             let allowed = if at_once { FAR_BEHIND / replica.stream.lanes().count() as u64 } else { 0 };
             if replica.in_sync && !replica.lane().is_safe(replica.awaited.saturating_sub(allowed)) {
@@ -362,6 +379,12 @@ impl Replication {
     /// [`Replication::add_waits`], also for the entries of [transactions](Replication::commit_with).
     pub(crate) fn add_all_waits(&self, waits: &mut Waits) {
         self.add_log_wait(waits, true);
+        self.add_arrivals(waits);
+        self.add_unsafe_entries(waits);
+    }
+
+    /// Adds the entries that would not yet outlive this node.
+    fn add_unsafe_entries(&self, waits: &mut Waits) {
         for replica in self.replicas.iter().filter(|it| it.in_sync && !it.lane().is_safe(it.last)) {
             waits.add(replica.lane(), replica.last);
         }
@@ -414,6 +437,7 @@ impl Replication {
             replica.in_sync = true;
             replica.lane().require(replica.last);
         }
+        self.send_notices_again();
     }
 
     /// Starts the present epoch with an empty copy. A copy elsewhere with the same entry number has other entries; the
@@ -421,6 +445,7 @@ impl Replication {
     pub(crate) fn begin_anew(&mut self, partition: u8, now_ns: u64) {
         (self.made_in, self.sequence, self.is_whole) = (self.epoch, 0, true);
         self.completions.restart(now_ns);
+        self.forget_notices();
         self.completions.count_from(self.since);
         self.log(Item::Drop(partition));
         self.log(Item::Entry(partition, self.last_entry(), &[]));

@@ -18,6 +18,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 mod vote;
+mod waits;
 mod wire;
 
 pub use ledger::Ledger;
@@ -30,8 +31,10 @@ pub use messages::{
 pub use order::Place;
 pub(crate) use order::Sequencer;
 pub use step::{Call, Caller, Delegation, End, Expect, Output, Patience, Step, Stepped, Work};
+pub(crate) use vote::{Announcement, Share, Vote};
 pub use vote::{Ballot, Record, Status};
-pub(crate) use vote::{Share, Vote};
+pub(crate) use waits::{Awaited, Question};
+pub use waits::{Queued, Queueing, WaitId};
 pub(crate) use wire::encode;
 pub(super) use wire::encoded_len;
 

@@ -21,6 +21,7 @@ pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
 
 use super::Net;
+use super::messages::Messages;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
 use crate::engine::place::rounds::Changes;
@@ -78,6 +79,8 @@ pub(super) struct Origin {
     pub user: Arc<User>,
     /// The tracker that records the keys read, if the client caches them.
     pub tracker: Option<Arc<Tracker>>,
+    /// Whether the client has a cache, and must hear of its own changes with the reply.
+    pub caches: bool,
     /// What the attempts have changed in the definitions of indexes.
     pub changes: Cell<Changes>,
 }
@@ -138,6 +141,7 @@ pub(super) struct Attempt {
     fetched: FetchedCopies,
     /// The keys that its commands have named.
     pub used: UsedKeys,
+    pub messages: Messages,
     /// The partition that is asked for the outcome of its changes of indexes, if it has any.
     pub index_decider: Option<u8>,
     /// Whether it moves the keys of regions.
@@ -193,13 +197,14 @@ impl Attempt {
         let net = Rc::clone(&origin.net);
         let cluster = &net.worker().state.cluster;
         let ticket = cluster.awaited.begin(net.worker().index, 1);
-        let (way, number) = if cluster.peers.may_be_old(&cluster.local_map(), cluster.me()) {
+        let (way, number) = if cluster.may_have_old_nodes() {
             (Way::Protocol7, completions::foreign_number())
         } else {
             (Way::Locking, ticket.number(0, false))
         };
         cluster.coordinated.begin(number);
         let mut attempt = Attempt::empty(origin, TransactionId { node: cluster.me(), number }, way);
+        attempt.messages = Messages::new(&net.worker().state);
         attempt.running = Some(Rc::new(Running { net, number, ticket }));
         attempt
     }
@@ -225,6 +230,7 @@ impl Attempt {
             loans: Loans::default(),
             fetched: FetchedCopies::default(),
             used: UsedKeys::default(),
+            messages: Messages::default(),
             index_decider: None,
             refiles: false,
             running: None,
@@ -360,12 +366,6 @@ impl Attempt {
     /// The result in `slot`, once it has arrived.
     pub(super) fn output(&mut self, slot: Slot) -> Option<Output> {
         self.enlisted(slot.node).outputs.remove(&slot.index)
-    }
-
-    /// Passes its partitions, by node, to a caller that has them released.
-    pub(super) fn into_reservations(mut self) -> Vec<(NodeId, Vec<u8>)> {
-        let nodes = std::mem::take(&mut self.nodes).into_iter();
-        nodes.map(|(node, member)| (node, member.held.iter().collect())).collect()
     }
 }
 

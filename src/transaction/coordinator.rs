@@ -10,16 +10,14 @@ use super::foresight::Foresight;
 use super::plan::Plan;
 use super::replies::HeldReplies;
 use super::{Net, RETRY_DELAY, script};
-use crate::cluster::metadata::NodeId;
 use crate::engine::admit::permission;
 use crate::engine::client::{self, Peer};
-use crate::engine::client::{Client, Waiting, WouldWait};
+use crate::engine::client::{Client, Waiting};
 use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Routed;
 use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
 use crate::engine::place::rounds;
-use crate::engine::pubsub::Message;
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, Cost};
 use crate::engine::run::{self, script_run};
@@ -31,7 +29,7 @@ use crate::engine::table::{self, Row};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::pubsub::tracking::Tracker;
-use crate::state::transaction::{Caller, Expect, Locks, Mode, TransactionId};
+use crate::state::transaction::{Caller, Expect, Locks, Mode};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -55,14 +53,10 @@ const UNSAVED: CmdError = CmdError::new(
 pub enum Outcome {
     /// It is committed, or refused, with this reply.
     Answered(Vec<u8>),
-    /// It would block. Its keys are still locked, and the caller has to release them.
+    /// It would block, or its client has stopped waiting. It has done nothing.
     Waits {
-        /// The transaction that holds them.
-        id: TransactionId,
-        /// Their partitions, by node.
-        reserved: Vec<(NodeId, Vec<u8>)>,
-        /// How it blocks.
-        request: WouldWait,
+        /// The request to make again.
+        request: OwnedArgs,
     },
     /// Nothing was done, as no node served some of these partitions.
     Unserved(PartitionSet),
@@ -98,9 +92,7 @@ pub struct Coordinator<'a> {
     kept: BTreeMap<usize, Vec<u8>>,
     /// How many commands the monitors have been shown.
     shown: usize,
-    /// The messages to publish if the present attempt is committed.
-    messages: Vec<Message>,
-    /// The commands of scripts to count then.
+    /// The commands of scripts to count if the present attempt is committed.
     report: Report,
     /// True if the last attempt may or may not have changed a search index.
     pub(crate) is_unconfirmed: bool,
@@ -118,7 +110,15 @@ impl<'a> Coordinator<'a> {
         let caller = Caller { client: client.shared.id, no_touch, imports, tracks: tracker.is_some() };
         let (net, age, user) = (Rc::clone(net), net.unix_ns().max(1), Arc::clone(&client.user));
         Coordinator {
-            origin: Rc::new(Origin { net, age, caller, user, tracker, changes: Default::default() }),
+            origin: Rc::new(Origin {
+                net,
+                age,
+                caller,
+                user,
+                tracker,
+                caches: client.tracking.is_some(),
+                changes: Default::default(),
+            }),
             client,
             proto,
             learned: Locks::default(),
@@ -128,7 +128,6 @@ impl<'a> Coordinator<'a> {
             foresight: Foresight::default(),
             kept: BTreeMap::new(),
             shown: 0,
-            messages: Vec::new(),
             report: Report::default(),
             is_unconfirmed: false,
         }
@@ -155,6 +154,9 @@ impl<'a> Coordinator<'a> {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,
             };
+            if let Some(request) = self.withdrawn(request) {
+                return Outcome::Waits { request };
+            }
             self.client.select(db);
             let needed = attempt.locks.partitions();
             if attempt.way != Way::Ordered {
@@ -207,6 +209,15 @@ impl<'a> Coordinator<'a> {
         }
     }
 
+    /// The command of a blocking `request`, if it is to take nothing any more.
+    fn withdrawn(&self, request: &Distributed) -> Option<OwnedArgs> {
+        let (_, args) = request.requests.first()?;
+        (self.client.shared.has_withdrawn()
+            && request.may_wait()
+            && run::blocking::asks_to_wait(args.as_args()))
+        .then(|| args.clone())
+    }
+
     /// Keeps or undoes what an attempt that has `ended` so has changed in indexes; false if the request's outcome is unknown then.
     async fn end_index_changes(&mut self, ended: &Result<Outcome, Abort>) -> bool {
         let (net, mut changes) = (&self.origin.net, self.origin.changes.take());
@@ -234,7 +245,6 @@ impl<'a> Coordinator<'a> {
         has_waited: bool,
     ) -> Result<Outcome, Abort> {
         let plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, request);
-        self.messages.clear();
         self.report = Report::default();
         if let Some(decider) = self.begin(attempt, request, &plan).await? {
             return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
@@ -253,12 +263,10 @@ impl<'a> Coordinator<'a> {
             }
             all.push(done);
         }
-        if let Some(request) = attempt.would_wait.take() {
-            return Ok(Outcome::Waits {
-                id: attempt.id,
-                reserved: attempt.take().into_reservations(),
-                request,
-            });
+        if let Some(request) =
+            attempt.would_wait.take().map(|would| would.request).or_else(|| self.withdrawn(request))
+        {
+            return Ok(Outcome::Waits { request });
         }
         // Only a request that may block ends with its client's connection.
         let committed = if request.may_wait() {
@@ -280,9 +288,9 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Publishes and counts what `attempt` has done.
-    fn note_committed(&mut self, attempt: &Attempt, request: &Distributed) {
+    fn note_committed(&mut self, attempt: &mut Attempt, request: &Distributed) {
+        attempt.release_messages(self.client);
         let (state, stats) = (attempt.state(), attempt.net().worker().stats());
-        self.messages.drain(..).for_each(|message| message.publish(state));
         attempt.used.report(state);
         report::count_scripted(state, stats, self.client, &self.report);
         stats.hits.add(attempt.found[0]);
@@ -311,7 +319,7 @@ impl<'a> Coordinator<'a> {
             return Ok(Done::Refused(why));
         }
         if is_keyless(command) {
-            return self.run_here(place, row, args).await.map(Done::Counted);
+            return self.run_here(attempt, place, row, args).await.map(Done::Counted);
         }
         if is_new {
             self.with_site(|context| record::passed_on(context, row, args));
@@ -363,13 +371,19 @@ impl<'a> Coordinator<'a> {
             }
         }
         let ran = ran?;
-        self.messages.extend(ran.messages);
+        attempt.messages.publish(&state, ran.messages)?;
         self.report.append(&ran.report);
         Ok(Done::Ran { pending: Pending::Ready(ran.reply), is_error_counted: ran.is_error_counted })
     }
 
     /// Runs a command without keys on this node.
-    async fn run_here(&mut self, place: usize, row: &'static Row, args: Args<'_>) -> Result<Vec<u8>, Abort> {
+    async fn run_here(
+        &mut self,
+        attempt: &mut Attempt,
+        place: usize,
+        row: &'static Row,
+        args: Args<'_>,
+    ) -> Result<Vec<u8>, Abort> {
         if let Some(reply) = self.kept.get(&place) {
             return Ok(reply.clone());
         }
@@ -387,7 +401,7 @@ impl<'a> Coordinator<'a> {
         };
         let (mut out, was) =
             (Output::new(self.proto), std::mem::replace(&mut self.client.request.waiting, Waiting::Denied));
-        let messages = worker.with_site(self.client, &mut out, |context| {
+        let mut messages = worker.with_site(self.client, &mut out, |context| {
             let mut keys = context.keys(Held::new(), Routed::new());
             keys.coordinate(None);
             run::command(context, row, args, &mut keys);
@@ -398,7 +412,8 @@ impl<'a> Coordinator<'a> {
         if messages.is_empty() && !row.is(Fact::Selects) {
             self.kept.insert(place, reply.clone());
         }
-        self.messages.extend(messages);
+        messages.iter_mut().for_each(|message| attempt.messages.place(message));
+        attempt.messages.publish(&worker.state, messages)?;
         Ok(reply)
     }
 

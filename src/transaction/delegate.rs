@@ -5,6 +5,7 @@
 
 use super::attempt::{Abort, Attempt, Origin, Phase, Reply, Request, Way};
 use super::foresight::Foresight;
+use super::messages::{Announcing, Messages};
 use super::participant::finish::await_turn;
 use super::participant::{Response, enter, serves};
 use super::{Net, script, user_named};
@@ -12,7 +13,6 @@ use crate::command::script::{digest, is_known, learn};
 use crate::config::optional::HAS_LUA;
 use crate::engine::client::{Client, Waiting};
 use crate::engine::place::distributed::runs_script;
-use crate::engine::pubsub::Message;
 use crate::engine::record::report::{Detail, Report};
 use crate::engine::table::{self, command::flag};
 use crate::state::keyspace::partition::PartitionSet;
@@ -31,9 +31,9 @@ pub(super) struct Delegated {
     pub reply: Reply,
     /// Whether the report has the error in the reply, if there is one.
     pub is_error_counted: bool,
-    /// The messages that the coordinator is to publish.
-    pub messages: Vec<Message>,
-    /// What it is to count.
+    /// See [`Messages::keys`].
+    pub keys: Option<Vec<u64>>,
+    /// What the coordinator is to count.
     #[serde(with = "serde_bytes")]
     pub report: Vec<u8>,
 }
@@ -64,12 +64,15 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
         caller: *caller,
         user,
         tracker: None,
+        caches: false,
         changes: Default::default(),
     };
     let mut attempt = Attempt::empty(Rc::new(origin), id, Way::Delegated);
+    attempt.messages = Messages::new(state);
     let member = attempt.nodes.entry(state.cluster.me()).or_default();
     member.partitions = own;
     member.held = own;
+    let (client, is_held) = (caller.client, delegation.is_held);
     let record = match execute(&mut attempt, delegation).await {
         Ok(record) => record,
         Err(Abort::Unserved) => return Answer::Elsewhere,
@@ -81,7 +84,10 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
     }
     attempt.phase = Phase::Closed;
     held[0].1.resume(decider, id);
-    response.end_turn(id, (decider, &mut held[0].1), attempt.locks.partitions(), &record);
+    // The other partitions keep their locks until this notice has arrived, so it can stand for their keys.
+    let locks = attempt.locks.iter().map(|lock| (lock.key, lock.mode));
+    let announcing = Announcing::new(attempt.messages.announce(state, client, is_held), locks);
+    response.end_turn(id, (decider, &mut held[0].1), attempt.locks.partitions(), &record, Some(announcing));
     drop((held, attempt));
     response.confirm_turn(id, own, Answer::Statuses(vec![(decider, Status::Committed(record))])).await
 }
@@ -119,13 +125,14 @@ async fn execute(attempt: &mut Attempt, delegation: Delegation) -> Result<Record
             return Err(Abort::Unplanned);
         }
     }
+    attempt.messages.publish(&attempt.origin.net.worker().state, ran.messages)?;
     let mut report = Vec::new();
     ran.report.add_figures(0, attempt.found);
     ran.report.write(|bytes| report.extend_from_slice(bytes));
     let results = Delegated {
         reply: ran.reply,
         is_error_counted: ran.is_error_counted,
-        messages: ran.messages,
+        keys: attempt.messages.keys.take(),
         report,
     };
     let results = encode(&results);

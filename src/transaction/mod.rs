@@ -16,6 +16,7 @@ mod attempt;
 pub mod coordinator;
 mod delegate;
 mod foresight;
+mod messages;
 mod outcome;
 pub mod participant;
 mod plan;
@@ -58,6 +59,8 @@ pub trait Network {
     /// Asks another node, and waits for as long as that may still answer. The answer is [`Answer::Elsewhere`] if the
     /// message was not sent, and [`Answer::Unknown`] if none came.
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer>;
+    /// Sends a message that needs no answer, behind the earlier ones, if there is a link.
+    fn tell(&self, node: NodeId, ask: Ask);
     /// Waits; with no duration, only until other tasks have had a turn.
     fn sleep(&self, duration: Duration) -> Task<'_, ()>;
     /// Lets others run before another try to lock a partition.

@@ -13,6 +13,7 @@
 mod ahead;
 mod copy;
 pub(super) mod finish;
+pub(crate) mod guests;
 mod lock;
 mod measure;
 mod overdue;
@@ -23,7 +24,6 @@ mod watch;
 pub(super) mod work;
 
 pub use overdue::keep;
-pub(crate) use watch::begin_waiting;
 
 use super::{Net, delegate, protocol7, within};
 use crate::process::until_due_at;
@@ -42,7 +42,7 @@ const FINISH_INTERVAL: Duration = Duration::from_millis(5);
 /// How often the lease is checked while an answer waits for replicas, and how many times at most.
 const REPLICAS_WAIT: (Duration, u32) = (Duration::from_secs(1), 60);
 
-/// Handles a coordinator's message. [`Ask::Await`] is left to [`begin_waiting`].
+/// Handles a coordinator's message.
 pub async fn answer(net: &Net, ask: Ask) -> Answer {
     let state = &*net.worker().state;
     let cluster = &state.cluster;
@@ -84,7 +84,13 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Flushed { db, node, has_failed } => Answer::Lag(state.note_flushed(db, node, has_failed)),
         Ask::ForgetPast(db) => Answer::Lag(state.forget_past(db)),
         Ask::AwaitUpstream(id) => Box::pin(warm::await_payments(net, id)).await,
-        Ask::Await { .. } | Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Answer::Refused,
+        Ask::Queue(asked) => guests::queue(net, asked).await,
+        Ask::Leave(id) => {
+            guests::leave(net.worker(), id);
+            Answer::Done
+        }
+        Ask::Await { id, partitions, .. } => Box::pin(protocol7::pause_blocked(net, id, partitions)).await,
+        Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Answer::Refused,
     }
 }
 
@@ -121,13 +127,22 @@ pub(super) struct Response<'n> {
     /// Keys whose blocked clients must be served.
     pub(super) ready: Vec<DbKey>,
     has_released: bool,
+    /// Whether a client waits for a commit that could otherwise take its time.
+    is_awaited: bool,
     lease_epoch: u64,
 }
 
 impl<'n> Response<'n> {
     pub(super) fn new(net: &'n Net) -> Response<'n> {
         let lease_epoch = net.worker().state.cluster.lease_epoch();
-        Response { net, waits: Waits::default(), ready: Vec::new(), has_released: false, lease_epoch }
+        Response {
+            net,
+            waits: Waits::default(),
+            ready: Vec::new(),
+            has_released: false,
+            is_awaited: false,
+            lease_epoch,
+        }
     }
 
     pub(super) fn state(&self) -> &'n State {
@@ -208,7 +223,7 @@ impl<'n> Response<'n> {
     /// [`Response::confirm`] if no client waits for the answer, so that the entries go with other traffic if there is any.
     pub(super) async fn confirm_at_leisure(mut self, answer: Answer) -> Answer {
         self.wake();
-        if self.waits.is_pending() {
+        if self.waits.is_pending() && !self.is_awaited {
             self.net.sleep(until_due_at(FINISH_INTERVAL, self.state().cluster.now_ns())).await;
         }
         self.confirm(answer).await

@@ -26,6 +26,8 @@ const REMEMBERED_NS: u64 = FORGET_DELAY_NS / 8 * 7;
 const TRANSIT_NS: u64 = 5_000_000;
 /// How long a step waits for the end of CLIENT PAUSE before it is refused. Its coordinator tries again at once.
 const PAUSE_DELAY: Duration = Duration::from_millis(20);
+/// How often an old node looks at this node's keys for a client that is blocked on several partitions.
+const BLOCKED_INTERVAL: Duration = Duration::from_millis(250);
 
 // The coordinator.
 
@@ -314,4 +316,11 @@ impl Overdue {
             }
         }
     }
+}
+
+/// Answers [`Ask::Await`].
+pub(super) async fn pause_blocked(net: &Net, id: TransactionId, partitions: Vec<u8>) -> Answer {
+    participant::finish::release(net, id, partitions.into_iter().collect()).await;
+    net.sleep(BLOCKED_INTERVAL).await;
+    Answer::Done
 }

@@ -249,6 +249,10 @@ impl Remote for Scripted {
         self.wait(suspend, paused)
     }
 
+    fn place(&self, message: &mut Message) {
+        self.attempt.borrow().messages.place(message);
+    }
+
     fn waited_ms(&self) -> i64 {
         (self.attempt.borrow().waited_ns / 1_000_000) as i64
     }

@@ -36,12 +36,12 @@ pub(crate) mod kind {
     /// Entries of a replication stream to another node, which does not answer; answered once they are kept. See
     /// [`Hint`](crate::state::replication::hints::Hint).
     pub const HINT: u8 = 0x83;
-    /// A blocking request, preceded by a token.
+    /// In protocol 7: a blocking request, preceded by a token.
     pub const BLOCKING: u8 = 0x82;
-    /// The client of the blocking request with this token is gone. After the token 0 follows the id of a client whose searches
-    /// are to end.
+    /// After the token 0 follows the id of a client that is gone: its searches and attempts are to end. In protocol 7 also: the client of the
+    /// blocking request with this token is gone.
     pub const CANCEL: u8 = 0x43;
-    /// The blocking request with this token must stop waiting, as an
+    /// In protocol 7: the blocking request with this token must stop waiting, as an
     /// [`Unblock`](crate::state::clients::Unblock) says.
     pub const UNBLOCK: u8 = 0x46;
     /// How many keys the sender's partitions have.
@@ -62,9 +62,11 @@ pub(crate) mod kind {
     pub const COUNT: u8 = 0x4f;
     /// Asks a node to sync its log, and which replicas have everything of some partitions.
     pub const SYNC_LOG: u8 = 0x64;
-    /// What the clients of a node are interested in; answered once the receiver has recorded it.
+    /// Subscriptions, messages and invalidations; answered once they are taken in. See `broadcast/subscriptions.rs`.
+    pub const NOTICES: u8 = 0xd0;
+    /// In protocol 7: what the clients of a node are interested in; answered once the receiver has recorded it.
     pub const LISTEN: u8 = 0x87;
-    /// A notification for a node that has sent [`LISTEN`].
+    /// In protocol 7: notifications for a node that has sent [`LISTEN`].
     pub const HEARD: u8 = 0x88;
     /// Answered once the settings of the given version of the map are applied.
     pub const SETTLED: u8 = 0x45;
@@ -79,6 +81,8 @@ pub(crate) mod kind {
     pub const PULL: u8 = 0xb9;
     /// Asks for the map, if it is newer than the given version: see `broadcast/map.rs`.
     pub const MAP: u8 = 0xbe;
+    /// A blocking request joins or leaves the queues of keys: see `routing/blocking.rs`.
+    pub const GUEST: u8 = 0xbf;
 }
 
 /// The reason a node gives for refusing a request that it cannot parse, so that sending it again is useless.
@@ -96,6 +100,9 @@ pub(crate) const STRAYS: &str = "a script that strays";
 /// No earlier attempt has run.
 pub(crate) const MISROUTED: &str = "other regions";
 
+/// The reason a node gives for refusing to call a script whose digest it does not know.
+pub(crate) const LACKS_SCRIPT: &str = "a script that is missing";
+
 /// The reason for which a node has refused a request, decoded from the texts above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
@@ -104,6 +111,7 @@ pub(crate) enum Refusal {
     NotBefore,
     Strays,
     Misrouted,
+    LacksScript,
     /// Any other reason, such as that its keys have moved.
     Other,
 }
@@ -118,6 +126,7 @@ impl Refusal {
             Ok(NOT_BEFORE) => Refusal::NotBefore,
             Ok(STRAYS) => Refusal::Strays,
             Ok(MISROUTED) => Refusal::Misrouted,
+            Ok(LACKS_SCRIPT) => Refusal::LacksScript,
             _ => Refusal::Other,
         })
     }

@@ -5,7 +5,7 @@ use crate::engine::place::upstream;
 use crate::engine::record::{self, Cost};
 use crate::engine::run::blocking;
 use crate::engine::settle::unconfirmed::Unconfirmed;
-use crate::engine::{error, table};
+use crate::engine::table;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{Mail, Unblock};
@@ -55,11 +55,11 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                     let Some(blocked) = &client.request.blocked else { continue };
                     let (nothing, row, is_silent) = (blocked.nothing, blocked.waiter.row, blocked.is_silent);
                     blocking::leave(state, client);
+                    if how == Unblock::Demoted {
+                        client.close();
+                    }
                     if client.report.is_on() {
-                        match how {
-                            Unblock::TimeUp => nothing.reply(out),
-                            Unblock::Error => out.error(error::UNBLOCKED.text()),
-                        }
+                        nothing.reply_unblocked(how, out);
                         continue;
                     }
                     stats.note_calls(row, 1, 0);
@@ -68,7 +68,7 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                     if is_silent {
                         out.truncate(mark);
                     }
-                    if how == Unblock::Error {
+                    if how != Unblock::TimeUp {
                         stats.commands[row].failed.add(1);
                     }
                 }

@@ -7,7 +7,6 @@ mod line;
 pub(crate) mod mail;
 pub(crate) mod on_stack;
 pub(crate) mod prefetch;
-pub(crate) mod proxy;
 pub(crate) mod run_memcache;
 pub(crate) mod run_resp;
 pub(crate) mod tasks;
@@ -20,7 +19,7 @@ use crate::engine::clock::Clock;
 use crate::engine::context::RequestContext;
 use crate::engine::run::blocking;
 use crate::state::State;
-use crate::state::clients::ClientShared;
+use crate::state::clients::guests::Guests;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::stats::WorkerStats;
 use corosensei::stack::DefaultStack;
@@ -30,6 +29,9 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+/// How long the requests of a batch are held altogether while no node serves their keys.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often in a row a worker may find partitions locked, without running anything in between, before it
 /// sleeps for [`GIVE_WAY_DELAY`].
@@ -57,8 +59,8 @@ pub struct Worker {
     /// For each node, a lock held while a link is opened, so that only one is, and the time of the last
     /// failed attempt.
     pub connecting: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<Option<Instant>>>>>,
-    /// Proxy clients that wait here for keys on behalf of requests run by other workers or nodes, by token.
-    pub proxies: RefCell<HashMap<u64, Arc<ClientShared>>>,
+    /// The blocked requests that have been put into the queues of keys through this worker, and that others run.
+    pub(crate) guests: RefCell<Guests>,
     /// The stacks and buffers for the next turns that run scripts, kept from earlier ones.
     own_stacks: RefCell<Vec<OwnStack>>,
     /// How often partitions were found locked since the worker last ran anything, and its number of processed
@@ -101,7 +103,7 @@ impl Worker {
             offered_links: RefCell::default(),
             link_server: Cell::default(),
             connecting: RefCell::default(),
-            proxies: RefCell::default(),
+            guests: RefCell::default(),
             own_stacks: RefCell::default(),
             in_vain: Cell::default(),
             line: line::Line::default(),

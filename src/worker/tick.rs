@@ -59,9 +59,6 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
                     state.end_allowances();
                 }
             }
-            if ticks.is_multiple_of(TICKS_PER_SECOND) && state.pubsub.age() {
-                state.note_interest();
-            }
             if !resting && ticks.is_multiple_of(TICKS_PER_SECOND) {
                 limits::sweep(state, worker.stats(), unix_ms());
             }

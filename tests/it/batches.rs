@@ -269,8 +269,7 @@ fn reads_of_all_nodes_keep_their_places_and_count_once() {
     }
 }
 
-/// A message leaves before replicas have what was written ahead of it. So a node must not answer from its own copy, even
-/// if that has all acknowledged writes.
+/// A subscriber acts on a message at once, at any node.
 #[test]
 fn a_read_after_a_message_sees_what_was_written_before_that() {
     let speed = Speed::new(Duration::ZERO);

@@ -8,9 +8,11 @@
 //! everything acknowledged before.
 //!
 //! The faults are derived from a seed, which `SHOAL_HISTORY_SEED` can set; their timing relative to the
-//! clients' requests is not reproducible. `serializable.rs` checks the order of transactions under the same faults.
+//! clients' requests is not reproducible. `serializable.rs` checks the order of transactions under the same faults,
+//! and `delivery.rs` checks messages, invalidations and jobs.
 
 mod checker;
+mod delivery;
 mod nodes;
 mod serializable;
 

@@ -11,13 +11,13 @@ use crate::harness::cluster::{Cluster, key_at, signal, slots};
 use crate::harness::slow_way::{Speed, Trap, distant};
 use crate::harness::{eventually, raw, text};
 
-const FOR_EVER: Duration = Duration::from_secs(3600);
+pub const FOR_EVER: Duration = Duration::from_secs(3600);
 const LATE: Duration = Duration::from_secs(1);
-const PRIMARY: usize = 0;
+pub const PRIMARY: usize = 0;
 const REPLICA: usize = 1;
 
 /// Three nodes behind relays, by what they are to one partition.
-struct Roles {
+pub struct Roles {
     cluster: Cluster,
     speeds: [Speed; 3],
     /// The indexes of its primary, its replica, and the node without a copy.
@@ -25,7 +25,7 @@ struct Roles {
 }
 
 impl Roles {
-    fn of(slot: u16, directives: &[&str]) -> Roles {
+    pub fn of(slot: u16, directives: &[&str]) -> Roles {
         let speeds = [(); 3].map(|()| Speed::new(Duration::ZERO));
         let cluster = distant(&speeds, &[&["--workers", "1"], directives].concat());
         let all = slots(&cluster.nodes[0]).expect("a map");
@@ -43,12 +43,12 @@ impl Roles {
         Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[])
     }
 
-    fn nodes(&self) -> [&Server; 3] {
+    pub fn nodes(&self) -> [&Server; 3] {
         self.order.map(|at| &self.cluster.nodes[at])
     }
 
     /// Holds up data that contain `word` between the node without a copy and the one that has this `role`.
-    fn trap(&self, role: usize, word: &'static str, time: Duration) {
+    pub fn trap(&self, role: usize, word: &'static str, time: Duration) {
         let ends = [role, 2].map(|role| (self.nodes()[role], &self.speeds[self.order[role]]));
         Trap { word, time, lets_pass: false }.lay(ends);
     }

@@ -563,6 +563,39 @@ fn elements_of_large_values_move_between_releases() {
     }
 }
 
+#[test]
+fn clients_wait_for_keys_of_the_other_release() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 2].map(|()| Seat::new());
+    let nodes = vec![seats[0].start(Path::new(BINARY), &seats[0]), seats[1].start(&previous, &seats[0])];
+    let cluster = Cluster { nodes };
+    cluster.settle(2);
+    for (near, far) in [(0, 1), (1, 0)].map(|(near, far)| (&cluster.nodes[near], &cluster.nodes[far])) {
+        let ([list, stream], own) = (["list", "stream"].map(|name| key_at(far, name)), key_at(near, "own"));
+        let (push, add) = (format!("RPUSH {list} job"), format!("XADD {stream} * job 1"));
+        let (mut client, mut producer) = (near.connect(), far.connect());
+        assert!(client.line(&format!("BLPOP {list} 0.05")).is_ok_and(|reply| reply.text().is_none()));
+        for (wait, give) in [
+            (format!("XREAD BLOCK 0 STREAMS {stream} $"), &add),
+            (format!("XREAD BLOCK 0 STREAMS {own} {stream} $ $"), &add),
+            (format!("BLPOP {list} 0"), &push),
+            (format!("BLPOP {own} {list} 0"), &push),
+            (format!("BLMOVE {list} {own} LEFT LEFT 0"), &push),
+        ] {
+            producer.line(&format!("DEL {list}")).expect("a reply");
+            client.send_raw(format!("{wait}\r\n").as_bytes()).expect("sent");
+            // An entry that comes before `$` is pinned does not count.
+            cluster.await_that(&wait, || {
+                let reply = client.recv_within(Duration::from_millis(300)).expect("a connection");
+                producer.line(give).expect("a reply");
+                reply
+                    .inspect(|reply| assert!(reply.to_string().contains("\"job\""), "{wait}: {reply}"))
+                    .is_some()
+            });
+        }
+    }
+}
+
 /// A replica that ran the command would find the cache's lifetime in the way of `EXPIRE ... NX`.
 #[test]
 fn an_older_replica_follows_the_rules_of_a_cache() {
@@ -589,6 +622,17 @@ fn an_older_replica_follows_the_rules_of_a_cache() {
     }
     signal(&cluster.nodes[1], "KILL");
     assert!((1..=600).contains(&number(&old.line(&format!("TTL {key}")).expect("a reply"))));
+}
+
+#[test]
+fn messages_counts_and_invalidations_pass_between_releases() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let binaries = [&previous, Path::new(BINARY), Path::new(BINARY)];
+    let start = |(seat, binary): (&Seat, &Path)| seat.start_with(binary, &seats[0], &["--region-auto", "no"]);
+    let cluster = Cluster { nodes: seats.iter().zip(binaries).map(start).collect() };
+    cluster.settle(3);
+    crate::messages::mixed::check(&cluster);
 }
 
 /// In proxy mode, nodes publish and subscribe at the servers.

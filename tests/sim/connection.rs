@@ -12,7 +12,7 @@
 use crate::data::{self, RESERVED, Said, Then};
 use crate::routing::{self, Request};
 use crate::world::World;
-use crate::{distribute, planted};
+use crate::{blocking, distribute, planted};
 use shoal::engine::client::{Client, Multi, Watching};
 use shoal::engine::context::Flow;
 use shoal::engine::place::distributed::{Distributed, RequestKind};
@@ -92,6 +92,13 @@ fn run_batch(w: &mut World, mut this: Connection) {
             });
         }
         this.input.pop_front();
+        let forwarded = client.pipeline.forwarded.last().and_then(|request| request.parts.first());
+        if let Some(part) = forwarded.filter(|part| part.form.token().is_some()) {
+            assert!(this.replies.is_empty(), "a pop comes first in its pipeline");
+            return blocking::run(w, at, part.requests[0].clone(), move |w, said| {
+                go_on(w, Connection { replies: vec![said], ..this });
+            });
+        }
         // `Nobody` keeps the place of an answer from elsewhere.
         this.replies.push(if client.pipeline.forwarded.len() == asked {
             Said::Reply(reply)

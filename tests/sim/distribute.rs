@@ -1,7 +1,6 @@
 //! Requests on keys of several partitions, and watches of keys that another node serves.
 //!
-//! The coordinator and the participants are the real ones. This file stands in for `routing/distribute.rs`. A blocked
-//! request does not wait in the queues of its keys as it does there, but releases them and tries again after a while.
+//! The coordinator and the participants are the real ones. This file stands in for `routing/distribute.rs`.
 
 use crate::data::Said;
 use crate::routing::DEADLINE;
@@ -9,7 +8,7 @@ use crate::world::{MS, World};
 use shoal::cluster::metadata::NodeId;
 use shoal::engine::client::Client;
 use shoal::engine::place::distributed::Distributed;
-use shoal::engine::run::multi;
+use shoal::engine::run::{blocking::Vain, multi};
 use shoal::state::keyspace::partition::partition_of;
 use shoal::state::transaction::{Answer, Ask, WatchedKey};
 use shoal::transaction::coordinator::{Coordinator, Outcome};
@@ -18,8 +17,6 @@ use shoal_protocol::resp::Proto;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Delay before a blocked request checks its keys again.
-const RECHECK: Duration = Duration::from_millis(100);
 /// Delay before another attempt to reach a partition's primary.
 const AGAIN: Duration = Duration::from_millis(20);
 /// For how long a coordinator asks for an outcome at least, in ns, even if its clock is fast.
@@ -29,22 +26,12 @@ const ASKS_FOR: u64 = 9000 * MS;
 pub fn coordinate(w: &World, at: usize, request: Distributed, then: impl FnOnce(&mut World, Said) + 'static) {
     let net = w.nodes[at].executor.net();
     let run = async move {
-        let (mut client, mut has_waited) = (Client::detached(&net.worker().state), false);
-        let said = loop {
-            let outcome =
-                Coordinator::new(&net, &mut client, Proto::Resp2, None).run(&request, has_waited).await;
-            let (id, reserved) = match outcome {
-                Outcome::Answered(reply) => break Said::Reply(reply),
-                Outcome::Unserved(_) => break Said::Nobody,
-                Outcome::Unknown => break Said::Unknown,
-                Outcome::Waits { id, reserved, .. } => (id, reserved),
-            };
-            for (node, partitions) in reserved {
-                let release = ask(Rc::clone(&net), node, Ask::Release { id, partitions });
-                net.spawn(Box::pin(async { drop(release.await) }));
-            }
-            net.sleep(RECHECK).await;
-            has_waited = true;
+        let mut client = Client::detached(&net.worker().state);
+        let said = match Coordinator::new(&net, &mut client, Proto::Resp2, None).run(&request, false).await {
+            Outcome::Answered(reply) => Said::Reply(reply),
+            Outcome::Unserved(_) => Said::Nobody,
+            Outcome::Unknown => Said::Unknown,
+            Outcome::Waits { request } => Said::Reply(Vain::answer(request.as_args(), None)),
         };
         multi::end_watches(&net.worker().state, request.watching);
         said

@@ -48,7 +48,7 @@ impl Wake for Woken {
 }
 
 /// What the tasks of a process see of the world.
-struct Links {
+pub struct Links {
     at: usize,
     worker: Rc<Worker>,
     unix_ns: Cell<u64>,
@@ -70,6 +70,10 @@ impl Executor {
 
     pub fn net(&self) -> Net {
         Rc::<Links>::clone(&self.links)
+    }
+
+    pub fn links(&self) -> Rc<Links> {
+        Rc::clone(&self.links)
     }
 
     /// Runs `work`, and then passes its result on.
@@ -130,7 +134,7 @@ pub fn begin(w: &World, at: usize) {
 
 impl Links {
     /// Has `start` run in the world, and waits for what that sends back.
-    fn request<T: 'static>(
+    pub fn request<T: 'static>(
         &self,
         start: impl FnOnce(&mut World, usize, oneshot::Sender<T>) + 'static,
     ) -> Task<'_, T> {
@@ -157,6 +161,16 @@ impl Network for Links {
 
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer> {
         self.request(move |w, at, result| send(w, at, node, ask, result))
+    }
+
+    fn tell(&self, node: NodeId, ask: Ask) {
+        let at = self.at;
+        self.queued.borrow_mut().push(Box::new(move |w| {
+            let link = w.nodes[at].links.get(&(place(node), true)).copied();
+            if let Some(conn) = link.filter(|conn| w.net.is_usable(*conn)) {
+                network::request(w, conn, Body::TwoPhase(ask), Waiting::new(|_, _| {}));
+            }
+        }));
     }
 
     fn sleep(&self, duration: Duration) -> Task<'_, ()> {

@@ -7,6 +7,7 @@
 //! events before a failure. The properties that must hold are in `checks.rs`, `transfers.rs` and `lists.rs`.
 
 mod ambushes;
+mod blocking;
 mod checks;
 mod clients;
 mod clocks;

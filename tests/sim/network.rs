@@ -71,8 +71,6 @@ pub enum Answer {
     Reply(Rc<Vec<u8>>),
     /// The request was sent again, and may have run before.
     Forgotten,
-    /// The request was blocked, and must wait at the node that serves its keys now.
-    SentOn,
     /// The request has not run, and must become a distributed transaction.
     Strayed,
     TwoPhase(transaction::Answer),

@@ -3,11 +3,11 @@
 //! The commands, the queues of blocked clients, the records of answers and the refusal of late requests are the real ones.
 //! This file stands in for `server/peer.rs`, and differs from it in that:
 //!
-//! - It never notices the end of a link: what came over it may still run, and stays blocked.
+//! - It never notices the end of a link: what came over it may still run, and its guests stay in their queues.
 //! - It does not bar a client's later requests behind an answer that is too long for a record.
 //! - It gets changes that `run::sendable` would have held back (see `routing.rs`).
 
-use crate::data::{self, RESERVED, Said};
+use crate::data::{self, RESERVED};
 use crate::network::{self, Answer, ConnId, Heard, Known};
 use crate::planted::{self, Fault};
 use crate::routing::Request;
@@ -17,6 +17,7 @@ use shoal::engine::client::Client;
 use shoal::engine::context::Flow;
 use shoal::engine::place::forwarded::{Form, Target};
 use shoal::routing::dedup::{Forgotten, recall};
+use shoal::state::pubsub::tracking::Author;
 use shoal::state::replication::completions::Attempt;
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::collections::VecDeque;
@@ -32,7 +33,7 @@ pub struct Backlog {
 
 /// The result of running a request.
 pub enum Ran {
-    /// With the proxy client, which is blocked or knows what the reply waits for.
+    /// With the proxy client, which knows what the reply waits for.
     Answered(Vec<u8>, Box<Client>),
     Refused,
     /// It is refused, and must become a distributed transaction.
@@ -74,7 +75,7 @@ fn work_off(w: &mut World, at: usize, conn: ConnId, connection: u64) {
         if matches!(ran, Ran::Answered(..)) {
             checks::after_serving_late(w, at, known);
         }
-        let is_blocked = matches!(&ran, Ran::Answered(_, client) if client.request.blocked.is_some());
+        let is_blocked = request.is_attempt();
         finish(w, at, ran, move |w, heard| match heard {
             Heard::Answer(_) if faults::lose_answer(w, conn, at, is_blocked) => {}
             Heard::Answer(answer) => network::reply(w, conn, id, Some(answer)),
@@ -90,6 +91,7 @@ pub fn run(w: &mut World, at: usize, request: &Request, known: Known, over_link:
     planted::turn_records_over(w, at, known);
     let mut client = Box::new(Client::for_peer(&w.nodes[at].state));
     client.request.horizon = known.horizon;
+    client.author = Author { node: if over_link { request.node } else { 0 }, client: request.connection };
     let peer = client.peer_mut().expect("it acts for peers");
     (peer.known, peer.attempt) = (known.version, known.attempt);
     if let Target::Partitions(cover) = request.target {
@@ -100,7 +102,7 @@ pub fn run(w: &mut World, at: usize, request: &Request, known: Known, over_link:
     let mut out = Output::default();
     let recalled =
         if forgets { Ok(None) } else { recall(&w.nodes[at].state, &mut client, &mut out, known.again) };
-    if !over_link || request.form.token().is_some() && w.errs(Fault::ForgetsServedPops, 100) {
+    if !over_link || request.is_attempt() && w.errs(Fault::ForgetsServedPops, 100) {
         *attempt_of(&mut client) = Attempt::default();
     }
     let (flow, reply) = match recalled {
@@ -142,13 +144,6 @@ pub fn finish(w: &mut World, at: usize, ran: Ran, then: impl FnOnce(&mut World, 
         Ran::Refused => then(w, Heard::Refused),
         Ran::Strayed => then(w, Heard::Answer(Answer::Strayed)),
         Ran::Forgotten => then(w, Heard::Answer(Answer::Forgotten)),
-        Ran::Answered(_, client) if client.request.blocked.is_some() => {
-            data::wait(w, at, *client, move |w, said| match said {
-                Some(Said::Reply(reply)) if has_lease(w) => then(w, answer(reply)),
-                Some(_) => then(w, Heard::Unknown),
-                None => then(w, Heard::Answer(Answer::SentOn)),
-            })
-        }
         Ran::Answered(..) if !has_lease(w) => then(w, Heard::Unknown),
         Ran::Answered(reply, client) => data::confirm(w, at, client.conditions.waits, move |w, arrived| {
             then(w, if arrived { answer(reply) } else { Heard::Unknown });

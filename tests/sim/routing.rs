@@ -42,6 +42,8 @@ const TELL_AWAITED: u64 = 100 * MS;
 pub struct Request {
     /// The id of its client's connection.
     pub connection: u64,
+    /// The node of that connection, once it is sent.
+    pub node: NodeId,
     pub commands: Rc<[OwnedArgs]>,
     pub form: Form,
     pub target: Target,
@@ -54,6 +56,7 @@ impl Request {
         let Part { target, requests, form, is_repeatable, is_recorded, .. } = part;
         Request {
             connection,
+            node: 0,
             commands: requests.into_iter().collect(),
             form,
             target,
@@ -67,6 +70,11 @@ impl Request {
         let (all, row) = ((0..w.setting.partitions as u8).collect(), table::find(command.as_args()));
         let part = Part::new(Target::Partitions(all), row.expect("a command").command, command.as_args());
         Request::new(connection, Part { is_recorded: true, ..part })
+    }
+
+    /// Whether it is an attempt of a blocking request.
+    pub fn is_attempt(&self) -> bool {
+        self.commands[0].as_args()[0].starts_with(b"BL")
     }
 
     /// The partition whose primary is asked.
@@ -121,7 +129,7 @@ impl Pending {
         let (ticket, first_known) = (cluster.awaited.begin(0, 1), cluster.version());
         let mut attempt = Attempt { is_followed, ..Attempt::default() };
         if request.is_recorded || is_followed {
-            let number = ticket.number(0, request.form.token().is_some());
+            let number = ticket.number(0, false);
             attempt.request = if w.errs(Fault::TrustsTheClock, 100) { w.rng.u64(1..) } else { number };
         }
         let (is_overtaken, until) = (is_exposed && request.is_repeatable, w.now + DEADLINE);
@@ -158,9 +166,10 @@ impl Pending {
 pub fn answer(
     w: &mut World,
     at: usize,
-    requests: Vec<Request>,
+    mut requests: Vec<Request>,
     then: impl FnOnce(&mut World, Vec<Said>) + 'static,
 ) {
+    requests.iter_mut().for_each(|request| request.node = w.nodes[at].id);
     let (map, mut batch, mut nodes) = (w.nodes[at].state.cluster.map(), Batch::new(), BTreeSet::new());
     for (nth, request) in requests.iter().enumerate() {
         let node = map.primary(request.partition()).filter(|_| requests.len() > 1);
@@ -244,11 +253,6 @@ fn after(w: &mut World, at: usize, mut this: Pending, heard: Heard, done: Then<S
     match heard {
         Heard::Answer(Answer::Reply(reply)) => end(w, at, this, Said::Reply(reply.to_vec()), done),
         Heard::Answer(Answer::Forgotten) => end(w, at, this, Said::Unknown, done),
-        Heard::Answer(Answer::SentOn) => {
-            w.nodes[at].state.cluster.awaited.end(&this.ticket, 0);
-            let anew = Pending::new(w, at, this.request, &[]);
-            resolve_again(w, at, anew, done);
-        }
         Heard::Answer(Answer::Strayed) => {
             w.ways.insert(Way::Strayed);
             w.nodes[at].state.cluster.awaited.end(&this.ticket, 0);
@@ -260,10 +264,6 @@ fn after(w: &mut World, at: usize, mut this: Pending, heard: Heard, done: Then<S
             resolve_again(w, at, this, done)
         }
         Heard::Unknown if this.attempt.request != 0 => {
-            // The time for which a request has been blocked does not count.
-            if this.request.form.token().is_some() {
-                this.until = w.now + DEADLINE;
-            }
             this.attempt.before += 1;
             if let (1, Target::Partitions(all)) = (this.attempt.before, this.request.target) {
                 this.unasked = all.iter().collect();

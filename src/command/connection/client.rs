@@ -9,6 +9,7 @@ use crate::engine::client::client_filter::{self, Filter};
 use crate::engine::client::other_clients::{self, Total};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::run::blocking;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
@@ -312,7 +313,7 @@ fn kill_here(cx: &mut Cx, filter: &Filter) -> i64 {
     for client in filter.find(cx.state, crate::state::unix_ms()) {
         if client.id != cx.client.shared.id {
             other_clients::await_leaving(cx.client, &client);
-            cx.state.clients.kill(&client);
+            blocking::kill(cx.state, &client);
         } else if filter.skip_me == Some(false) {
             // The connection is closed after the reply with the number of closed connections.
             cx.client.close();

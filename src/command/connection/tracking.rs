@@ -4,12 +4,13 @@ use crate::engine::client::{Client, other_clients};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::tracking;
 use crate::engine::parse::{self, is, operand};
+use crate::engine::settle::messages::Interest;
 use crate::engine::table::command::{Cx, flag};
 use crate::ordered::ColdSort;
 use crate::state::State;
-use crate::state::clients::ClientShared;
 use crate::state::keyspace::partition::partition_of;
-use crate::state::pubsub::tracking::{Mode, Tracker};
+use crate::state::pubsub::notice::Item;
+use crate::state::pubsub::tracking::{Mode, Redirect, Tracker};
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,7 +27,7 @@ pub fn tracking(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             if redirect.is_some() {
                 return Err(CmdError::new("ERR A client can only redirect to a single other client"));
             }
-            redirect = Some(target(cx.state, parse::int(operand(&args, &mut at)?)?)?);
+            redirect = Some(target(cx, parse::int(operand(&args, &mut at)?)?)?);
         } else if is(word, "bcast") {
             broadcast = true;
         } else if is(word, "optin") {
@@ -46,7 +47,12 @@ pub fn tracking(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         stop(cx.state, cx.client);
     } else if is(&args[2], "on") {
         let mode = mode(cx.client, broadcast, opt_in, opt_out, &prefixes)?;
-        start(cx, redirect, mode, no_loop, prefixes)?;
+        let before = cx.client.tracking.as_ref().map(|tracked| Arc::clone(&tracked.tracker));
+        if let Some(Redirect::There(id, outbox)) = &start(cx, redirect, mode, no_loop, prefixes)?.redirect {
+            cx.client.conditions.waits.add_arrival(outbox, outbox.tell(Item::Redirects(*id)));
+            other_clients::check_target(cx, *id, before);
+            return Ok(());
+        }
     } else {
         return Err(error::SYNTAX);
     }
@@ -55,15 +61,18 @@ pub fn tracking(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// The connection `id`, to which invalidations are to be redirected.
-fn target(state: &State, id: i64) -> Result<Arc<ClientShared>, CmdError> {
+fn target(cx: &Cx, id: i64) -> Result<Redirect, CmdError> {
     let id = u64::try_from(id).unwrap_or(0);
-    state.clients.get(id).ok_or_else(|| {
-        CmdError::new(if other_clients::is_of_another_node(state, id) {
-            "ERR The client ID you want redirect to does not exist at this node: open both connections to the same node, or use RESP3"
-        } else {
-            "ERR The client ID you want redirect to does not exist"
-        })
-    })
+    if let Some(client) = cx.state.clients.get(id) {
+        return Ok(Redirect::Here(client));
+    }
+    let node = other_clients::node_of(cx, id).ok_or(error::NO_SUCH_TARGET)?;
+    if cx.state.cluster.peers.is_old(node) {
+        return Err(CmdError::new(
+            "ERR The client ID you want redirect to does not exist at this node: open both connections to the same node, or use RESP3",
+        ));
+    }
+    Ok(Redirect::There(id, cx.state.outbox_of(node).ok_or(error::NO_SUCH_TARGET)?))
 }
 
 /// The mode for the given options; an error if they contradict each other or the current mode.
@@ -109,11 +118,11 @@ fn mode(
 
 fn start(
     cx: &mut Cx,
-    redirect: Option<Arc<ClientShared>>,
+    redirect: Option<Redirect>,
     mode: Mode,
     no_loop: bool,
     mut prefixes: Vec<Box<[u8]>>,
-) -> Result<(), CmdError> {
+) -> Result<Arc<Tracker>, CmdError> {
     let old = cx.client.tracking.as_ref().map_or(&[][..], |tracked| &tracked.tracker.prefixes);
     // The new tracker gets a copy of the old prefixes, and other nodes are told all of them.
     let bytes: usize = old.iter().map(|prefix| prefix.len() + 2 * size_of::<Vec<u8>>()).sum();
@@ -126,10 +135,17 @@ fn start(
     prefixes.cold_sort();
     prefixes.dedup();
     let tracker = Tracker::new(Arc::clone(&cx.client.shared), redirect, mode, no_loop, prefixes);
-    cx.state.tracking.start(&tracker);
-    cx.client.tracking = Some(tracking::Tracked { tracker, caching: false });
-    cx.client.note_interest(cx.state);
-    Ok(())
+    begin(cx.state, cx.client, Arc::clone(&tracker));
+    Ok(tracker)
+}
+
+/// Makes `tracker` that of a connection.
+pub(crate) fn begin(state: &State, client: &mut Client, tracker: Arc<Tracker>) {
+    state.tracking.start(&tracker);
+    if tracker.mode == Mode::Broadcast {
+        client.note_interest(state, Interest::More);
+    }
+    client.tracking = Some(tracking::Tracked { tracker, caching: false });
 }
 
 /// The position of the first `new` prefix that overlaps with any other.
@@ -177,7 +193,7 @@ pub fn stop(state: &State, client: &mut Client) {
     if let Some(tracked) = client.tracking.take().filter(|tracked| tracked.tracker.client().is_some()) {
         state.tracking.stop(&tracked.tracker);
         if tracked.tracker.mode == Mode::Broadcast {
-            client.note_interest(state);
+            state.note_interest();
         }
     }
 }
@@ -211,7 +227,7 @@ pub fn caching(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// CLIENT GETREDIR
 pub fn getredir(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let redirect = cx.client.tracking.as_ref().map(|tracked| tracked.tracker.redirect.as_ref());
-    cx.out.int(redirect.map_or(-1, |to| to.map_or(0, |to| to.id as i64)));
+    cx.out.int(redirect.map_or(-1, |to| to.map_or(0, |to| to.id() as i64)));
     Ok(())
 }
 

@@ -277,14 +277,18 @@ fn tell_time(cx: &mut Cx, args: Args, as_asked: fn(i64, i64) -> i64) -> Result<(
 
 // Commands that also read or write values.
 
+/// Fails if there is no memory to reply with the values of `fields`.
+fn check_delivery(cx: &Cx, key: &[u8], fields: Args) -> Result<(), CmdError> {
+    let Ok(Some(hash)) = cx.keys.peek_as::<Hash>(key) else { return Ok(()) };
+    let bytes = fields.iter().filter_map(|field| hash.get(field)).map(reply::bytes_of).sum();
+    reply::Delivery::of(cx).check_ahead(cx.out, bytes)
+}
+
 /// HGETDEL key FIELDS numfields field [field ...]
 fn hgetdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let fields = only_fields(args)?;
     let key = &args[1];
-    if let Ok(Some(hash)) = cx.keys.peek_as::<Hash>(key) {
-        let bytes = fields.iter().filter_map(|field| hash.get(field)).map(reply::bytes_of).sum();
-        reply::Delivery::of(cx).check_ahead(cx.out, bytes)?;
-    }
+    check_delivery(cx, key, fields)?;
     let out = &mut *cx.out;
     out.array(fields.len());
     let changed = cx.keys.change_hash(key, |hash| {
@@ -336,6 +340,9 @@ fn hgetex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         change = Change::Set(unix_ms(cx, time, amount)?);
     }
     let is_past = matches!(change, Change::Set(at_ms) if cx.keys.is_past(at_ms));
+    if is_past {
+        check_delivery(cx, key, fields)?;
+    }
     let out = &mut *cx.out;
     out.array(fields.len());
     if !found {

@@ -6,7 +6,7 @@
 //! Requests wait in the key's queue, like BLPOP. Whatever ends a lock has that queue served; the housekeeping ends
 //! those that have run out.
 //!
-//! Invariant: a lock is granted only to a request that nobody waits in front of.
+//! Invariant: a lock is granted only to a request that nobody waits in front of, but for guests that have let their turn pass.
 
 use super::{Changes, string_extras};
 use crate::command::string::reply_text;
@@ -23,10 +23,10 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::{self, spec};
 use crate::state::acl::selector::Access;
+use crate::state::clients::guests::Standing;
 use crate::store::attachment::Lock;
 use crate::store::table::Keyed;
 use shoal_protocol::resp::Args;
-use std::sync::Arc;
 
 const CHANGE: Flags = flags([flag::WRITE, flag::BY_RESULT]);
 const FOR_ADMINISTRATORS: crate::engine::table::command::Categories = category::ADMIN.or(category::DANGEROUS);
@@ -106,8 +106,9 @@ pub(crate) fn new_lock(cx: &Cx, until_ms: i64) -> Lock {
 fn is_behind_others(cx: &mut Cx, key: &[u8]) -> bool {
     let (db, row) = (cx.keys.db, table::number_of(cx.command));
     cx.keys.with_partition(cx.keys.partition_of(key), |partition| {
-        let first = partition.waiters(db, key).find(|waiter| waiter.row == row && !waiter.is_over());
-        first.is_some_and(|first| !Arc::ptr_eq(&first.client, &cx.client.shared))
+        let all = partition.waiters(db, key).filter(|waiter| waiter.row == row && !waiter.is_over());
+        all.take_while(|waiter| waiter.author != cx.client.author)
+            .any(|waiter| waiter.standing() != Some(Standing::Passed))
     })
 }
 

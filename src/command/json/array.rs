@@ -8,6 +8,7 @@ use super::{
 };
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::is;
+use crate::engine::reply::Delivery;
 use crate::engine::table::command::{Command, Cx};
 use crate::store::types::json::{Json, Kind, Path, Style};
 use crate::store::types::string_range;
@@ -116,9 +117,12 @@ fn json_arrpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     } else if format != Format::Text && Path::is_legacy_text(path) {
         return Err(CmdError::new("Legacy paths are supported only with FORMAT STRINGS"));
     }
+    let (delivery, written, mut bytes) = (Delivery::of(cx), cx.out.len(), 0);
     let popped = Change::new(cx.keys, key, path, ARRAYS)?.sorted().apply(cx, |array| {
         let position = nearest(index, array.len());
         let element = array.item(position).map(|item| item.value.to_json());
+        bytes += element.as_ref().map_or(0, |it| it.root().text_len());
+        delivery.check_behind(written, bytes)?;
         Ok((element.is_some().then(|| array.without([position])), element))
     })?;
     if has_format {

@@ -1,12 +1,13 @@
 //! The blocking list commands. Each does the same as its counterpart in [`list`](crate::command::list), but waits if
 //! there is no element.
 
-use super::{Several, popped_one_of_several};
+use super::{Several, pop_one, popped_one_of_several};
 use crate::command::list;
 use crate::engine::client::Waiting;
 use crate::engine::encoding::list_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::reply;
+use crate::engine::run::blocking::promises::is_promised;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::table::facts::{Edit, ForFollowers};
@@ -85,16 +86,18 @@ fn brpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
     let last = args.len() - 1;
     let timeout = blocking::timeout(args, last)?;
-    let limits = list_limits(cx.state);
+    let (limits, delivery) = (list_limits(cx.state), reply::Delivery::of(cx));
     let keys = args.first(last).from(1);
     for key in keys {
+        if is_promised(cx, args, key) {
+            continue;
+        }
         let Some(list) = blocking::one_of_several::<List>(cx.keys, cx.client.request.waiting, key)? else {
             continue;
         };
         cx.out.array(2);
         cx.out.bulk(key);
-        list.pop(end, limits, |element| reply::element(cx.out, element));
-        let empty = list.is_empty();
+        let empty = pop_one(cx.out, delivery, list, end, limits)?;
         popped_one_of_several(cx, key, end, 1, empty);
         return Ok(());
     }
@@ -117,7 +120,12 @@ fn brpoplpush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn move_or_wait(cx: &mut Cx, args: Args, from: End, to: End, timeout: Timeout) -> Result<(), CmdError> {
     let (source, destination) = (&args[1], &args[2]);
-    match list::move_element(cx, source, destination, from, to) {
+    let moved = if is_promised(cx, args, source) {
+        Ok(false)
+    } else {
+        list::move_element(cx, source, destination, from, to)
+    };
+    match moved {
         Ok(true) => {}
         // If blocking is not allowed, Redis replies with a null, but after a timeout with a null array.
         Ok(false) if cx.client.request.waiting == Waiting::Denied => cx.out.null(),
@@ -138,8 +146,13 @@ fn move_or_wait(cx: &mut Cx, args: Args, from: End, to: End, timeout: Timeout) -
 fn blmpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let several = Several::parse(args, 2)?;
     let timeout = blocking::timeout(args, 1)?;
-    if !several.pop(cx)? {
-        blocking::wait(cx, args, several.keys, timeout, Nothing::Array);
+    for (at, key) in several.keys.iter().enumerate() {
+        if !is_promised(cx, args, key)
+            && (Several { keys: several.keys.from(at).first(1), ..several }).pop(cx)?
+        {
+            return Ok(());
+        }
     }
+    blocking::wait(cx, args, several.keys, timeout, Nothing::Array);
     Ok(())
 }

@@ -189,6 +189,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db) = (context.out.mark(), context.client.db);
     context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
-    let caller = Requester { client: context.client.shared.id, ..Requester::default() };
+    let holds = crate::engine::place::messages::holds_events(context, &parts);
+    let caller = Requester { client: context.client.shared.id, holds, ..Requester::default() };
     context.client.pipeline.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller))
 }

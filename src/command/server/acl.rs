@@ -337,7 +337,7 @@ fn end(cx: &mut Cx, client: &ClientShared) {
     if client.id == cx.client.shared.id {
         cx.client.close();
     } else {
-        cx.state.clients.kill(client);
+        crate::engine::run::blocking::kill(cx.state, client);
     }
 }
 

@@ -4,6 +4,7 @@ use super::members_gone;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::reply::Delivery;
+use crate::engine::run::blocking::promises::is_promised;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Edit, ForFollowers};
@@ -217,7 +218,7 @@ fn pop_one_or_wait(cx: &mut Cx, args: Args, highest: bool) -> Result<(), CmdErro
 
 fn pop_or_wait(cx: &mut Cx, args: Args, keys: Args, wanted: Pop, timeout: Timeout) -> Result<(), CmdError> {
     for key in keys {
-        if pop(cx, key, wanted)? {
+        if !is_promised(cx, args, key) && pop(cx, key, wanted)? {
             return Ok(());
         }
     }

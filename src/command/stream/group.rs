@@ -10,6 +10,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply::{Delivery, bytes_of};
+use crate::engine::run::blocking::promises::is_promised;
 use crate::engine::run::blocking::{self, Nothing};
 use crate::engine::table::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
 use crate::engine::table::facts::Fact;
@@ -26,7 +27,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 const DELIVERY_BYTES: usize = 256;
 /// About the bytes of an id in a reply, with the headers of its entry.
 const ID_BYTES: usize = 32;
-/// A read of up to so many entries is not measured before it runs.
+/// A read of up to so many entries is not measured before it runs, if they stay pending.
 const FEW_ENTRIES: usize = 10;
 
 /// The commands of this family.
@@ -339,7 +340,7 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             ]));
         };
         if arg == b">"
-            && read.count > FEW_ENTRIES
+            && (read.count > FEW_ENTRIES || read.no_ack)
             && let Some(start) = stream.groups()[group].last_id.next()
         {
             for entry in stream.range(start, StreamId::MAX).take(read.count) {
@@ -363,9 +364,14 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     for ((key, id), start) in read.keys.iter().zip(read.ids).zip(&starts) {
         let told = match start {
             Some(after) => tell_history(cx, key, group, consumer, *after, read.count)?,
+            None if read.block.is_some() && is_promised(cx, args, key) => continue,
             None => tell_new(cx, key, group, consumer, &read)?,
         };
         streams += usize::from(told);
+        // Clients of this node may have let a guest go first.
+        if told && cx.client.is_peer() {
+            cx.keys.awake(key);
+        }
         // The streams may lie in several partitions. Without this, replicas would be sent all of them.
         cx.keys.replay_as(read.alone(args, key, id).into_iter(), key);
     }

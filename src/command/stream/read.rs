@@ -10,7 +10,9 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec::{Begin, Find, KeySpec, Usage};
 use crate::ordered::CollectTree;
+use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::stream::{Stream, StreamId};
+use crate::store::value::Object;
 use shoal_protocol::resp::{Args, Deferred, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -184,6 +186,24 @@ pub(crate) fn by_partition<'a>(
     Some(requests.collect_tree())
 }
 
+/// Each stream of an XREAD or, `with_group`, XREADGROUP `request`, with the request for it alone. Empty if the request is invalid, or
+/// changes groups and never blocks: it then stays atomic.
+pub(crate) fn by_stream(request: Args<'_>, with_group: bool) -> impl Iterator<Item = (&[u8], OwnedArgs)> {
+    let may_split =
+        move |read: &ReadArgs| !with_group || (read.block.is_some() && read.ids.iter().all(|id| id == b">"));
+    ReadArgs::parse(request, with_group).into_iter().filter(may_split).flat_map(move |read| {
+        let all = read.keys.iter().zip(read.ids);
+        all.map(move |(key, id)| (key, read.alone(request, key, id).into_iter().collect()))
+    })
+}
+
+/// Whether `entry` is no stream with the group of an XREADGROUP `request`.
+pub(crate) fn lacks_group(entry: Option<&Entry>, request: Args) -> bool {
+    let Some(ValueRef::Object(Object::Stream(stream))) = entry.map(Entry::value) else { return true };
+    let group = ReadArgs::parse(request, true).ok().and_then(|read| read.group);
+    !group.is_some_and(|(group, _)| stream.groups().contains_key(group))
+}
+
 /// The id after which a request reads `stream`, how many entries at most, and for which group.
 fn extent_read<'a>(
     stream: &Stream,
@@ -214,6 +234,7 @@ fn extent_read<'a>(
 pub(super) const OF_GROUP: Inspect = Inspect {
     has_news: |stream, key, args| has_news(stream, key, args, true),
     group_read: group_reading_on,
+    group_demand: |args| Some((group_reading_on(args)?, ReadArgs::parse(args, true).ok()?.count)),
     timeout,
     ..Inspect::NONE
 };

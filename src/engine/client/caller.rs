@@ -29,10 +29,16 @@ pub struct Peer {
     pub attempt: Attempt,
     /// For a request on the whole keyspace: the partitions it covers.
     pub cover: Option<PartitionSet>,
+    /// Whether the request may block here, as in link protocol 7.
+    pub(crate) blocks: bool,
     /// Set if the request did not run, as this node does not serve its keys.
     pub refused: bool,
     /// Set if the request has run, and would have to run again if its answer were lost, although it is followed.
     pub(crate) is_unrecorded: bool,
+    /// Set with `refused` if the request calls a script by a digest that this node does not know.
+    pub(crate) lacks_script: bool,
+    /// Whether its messages wait for a release: see `settle/messages.rs`.
+    pub(crate) holds: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
     pub strayed: Option<Box<Distributed>>,
 }
@@ -45,8 +51,11 @@ impl Default for Peer {
             is_misrouted: false,
             attempt: Attempt::default(),
             cover: None,
+            blocks: false,
             refused: false,
             is_unrecorded: false,
+            lacks_script: false,
+            holds: false,
             strayed: None,
         }
     }

@@ -305,7 +305,7 @@ pub fn describe(state: &State, client: &ClientShared, now_ms: i64) -> String {
     let subscriptions = client.subscriptions.each_ref().map(|count| count.load(Relaxed));
     let redirect = state.tracking.of(client.id).map_or(-1, |tracker| {
         let target = tracker.redirect.as_ref();
-        target.map_or(0, |target| target.id as i64)
+        target.map_or(0, |target| target.id() as i64)
     });
     let output = figures.output.load(Relaxed) + client.inbox_bytes();
     let command = match client.command.load(Relaxed) {

@@ -1,4 +1,4 @@
-//! What CLIENT LIST, KILL and UNBLOCK leave to be done for the clients of other nodes.
+//! What CLIENT LIST, KILL, UNBLOCK and TRACKING leave to be done for the clients of other nodes.
 //!
 //! Such a command first deals with this node's clients, in its place in a pipeline or transaction. It writes a marker and
 //! its share of the reply. Before the connection sends or runs anything more, it asks the other nodes
@@ -12,7 +12,8 @@ use crate::engine::table::command::Cx;
 use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag, first_id};
-use shoal_protocol::resp::{Args, Proto};
+use crate::state::pubsub::tracking::Tracker;
+use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -34,6 +35,8 @@ pub(crate) struct Question {
     pub total: Total,
     /// The protocol version of the whole reply.
     pub proto: Proto,
+    /// For [`Total::Target`]: the tracker that the connection gets back after an error.
+    pub tracker: Option<Arc<Tracker>>,
 }
 
 /// How the shares of all nodes make one reply.
@@ -46,6 +49,8 @@ pub(crate) enum Total {
     Count { enough: Option<usize> },
     /// OK if any has counted a client.
     Found,
+    /// OK if any has listed the client to which invalidations are redirected.
+    Target,
 }
 
 /// A client whose request may still wait at another node, and take an element there.
@@ -77,25 +82,37 @@ pub(crate) fn await_leaving(caller: &mut Client, client: &Arc<ClientShared>) {
 /// Has the other nodes run `request`, as far as they may have clients with these `ids`, or any if there is no such limit.
 /// Returns true if there are such nodes: the command must then write its share of the reply in RESP2.
 pub(crate) fn ask(cx: &mut Cx, request: Args, ids: Option<&[u64]>, total: Total) -> bool {
-    // Cluster-aware clients ask every node themselves, and a sentinel is a server of its own.
-    if !cx.state.cluster.is_on()
-        || redirect::redirects(cx.state)
-        || cx.client.is_peer()
-        || cx.client.shared.has_flag(client_flag::SENTINEL)
-    {
-        return false;
+    let nodes = if reaches_others(cx) { nodes_with(cx.state, ids) } else { Vec::new() };
+    let asks = !nodes.is_empty();
+    if asks {
+        add_question(cx, request, nodes, total);
     }
-    let nodes = nodes_with(cx.state, ids);
-    if nodes.is_empty() {
-        return false;
-    }
+    asks
+}
+
+/// Replies to a CLIENT TRACKING that redirects to the connection `id` of [another node](node_of), and has replaced this `tracker`.
+pub(crate) fn check_target(cx: &mut Cx, id: u64, tracker: Option<Arc<Tracker>>) {
+    let request = OwnedArgs::from_iter(["CLIENT", "LIST", "ID", &id.to_string()].map(str::as_bytes));
+    add_question(cx, request.as_args(), Vec::from_iter(node_of(cx, id)), Total::Target).tracker = tracker;
+    cx.out.bulk(b"");
+}
+
+/// Whether the client's commands concern the clients of other nodes. Cluster-aware clients ask every node themselves, and a
+/// sentinel is a server of its own.
+fn reaches_others(cx: &Cx) -> bool {
+    cx.state.cluster.is_on()
+        && !redirect::redirects(cx.state)
+        && !cx.client.is_peer()
+        && !cx.client.shared.has_flag(client_flag::SENTINEL)
+}
+
+fn add_question<'c>(cx: &'c mut Cx, request: Args, nodes: Vec<NodeId>, total: Total) -> &'c mut Question {
     let marker = format!("+{:032x}\r\n", fastrand::u128(..)).into_bytes();
     cx.out.raw(&marker);
     let args = request.iter().map(<[u8]>::to_vec).collect();
-    let question = Question { marker, args, nodes, total, proto: cx.out.proto };
-    cx.client.request.other_clients.get_or_insert_default().questions.push(question);
+    let question = Question { marker, args, nodes, total, proto: cx.out.proto, tracker: None };
     cx.client.pipeline.is_barred = true;
-    true
+    cx.client.request.other_clients.get_or_insert_default().questions.push_mut(question)
 }
 
 /// The other members that may have clients with these `ids`; all of them without `ids`.
@@ -109,8 +126,10 @@ fn nodes_with(state: &State, ids: Option<&[u64]>) -> Vec<NodeId> {
     map.members.keys().copied().filter(|node| *node != me).filter(may_have).collect()
 }
 
-/// Whether `id` is one of those that another member gives out.
-pub(crate) fn is_of_another_node(state: &State, id: u64) -> bool {
-    let is_in_range = |node: NodeId| id >= first_id(node);
-    state.cluster.is_on() && nodes_with(state, Some(&[id])).into_iter().any(is_in_range)
+/// The other member that gives out this `id`, if there is one.
+pub(crate) fn node_of(cx: &Cx, id: u64) -> Option<NodeId> {
+    if !reaches_others(cx) {
+        return None;
+    }
+    nodes_with(cx.state, Some(&[id])).into_iter().find(|node| id >= first_id(*node))
 }

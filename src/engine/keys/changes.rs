@@ -59,7 +59,7 @@ impl Keys<'_> {
             self.rare().ready.push((db, key.into()));
         }
         self.note_touch(key, || Touch::of(event));
-        state.notify(class, event, db, key);
+        self.notify(class, event, db, key);
     }
 
     /// Publishes an event that is not a change of its own.
@@ -69,7 +69,7 @@ impl Keys<'_> {
             self.note_own_lifetime(key);
         }
         if !(self.is_cache() && self.note_event(event, key, false)) {
-            self.state.notify(class, event, self.db, key);
+            self.notify(class, event, self.db, key);
         }
     }
 

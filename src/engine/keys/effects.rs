@@ -185,7 +185,7 @@ impl<'a> Keys<'a> {
         for (number, partition) in &mut self.held {
             let is_covered = cover.is_none_or(|cover| cover.contains(*number));
             let Some(own) = partition.replication.as_mut().filter(|_| is_covered) else { continue };
-            let has_changed = self.dirty > 0 || !own.effects().is_empty();
+            let has_changed = self.dirty > 0 || !own.effects().is_empty() || own.notice().is_some();
             if !has_changed && (out.len() > MAX_READ_BYTES || !fits) {
                 is_recorded = !attempt.is_followed;
             } else if has_changed || attempt.is_followed {
@@ -220,7 +220,8 @@ impl<'a> Keys<'a> {
         for (number, partition) in &mut self.held {
             if let Some(replication) = &mut partition.replication {
                 replication.commit(*number);
-                let is_change = self.dirty > 0 || self.rare.as_ref().is_some_and(|rare| rare.has_debt);
+                let is_change = self.dirty > 0
+                    || self.rare.as_ref().is_some_and(|rare| rare.has_debt || rare.has_notices);
                 replication.add_waits_of(waits, at_once, is_change);
             }
         }

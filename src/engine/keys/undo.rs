@@ -14,7 +14,7 @@ use crate::engine::table::spec::Usage;
 use crate::script::stateful::Loans;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::Event;
+use crate::state::transaction::{Event, fingerprint};
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
@@ -74,14 +74,26 @@ impl Keys<'_> {
         }
         tentative.loans.keep();
         let state = self.state;
-        self.held.iter_mut().for_each(|(_, partition)| drop(partition.keep_changes(state)));
-        let mut published = 0;
-        for (before, event) in &tentative.events {
-            tentative.messages[published..*before].iter().for_each(|message| message.publish(state));
-            state.notify(event.class, &event.name, event.db, &event.key);
-            published = *before;
+        let mut changed = Vec::new();
+        for (_, partition) in &mut self.held {
+            if let Some(uncommitted) = &partition.uncommitted
+                && !tentative.messages.is_empty()
+            {
+                changed.extend(uncommitted.changed().map(|(db, key)| fingerprint(*db, key)));
+            }
+            partition.keep_changes(state);
         }
-        tentative.messages[published..].iter().for_each(|message| message.publish(state));
+        let mut messages = tentative.messages.into_iter().enumerate().peekable();
+        for (before, event) in &tentative.events {
+            while let Some((_, message)) = messages.next_if(|(at, _)| at < before) {
+                self.publish(message);
+            }
+            self.notify(event.class, &event.name, event.db, &event.key);
+        }
+        messages.for_each(|(_, message)| self.publish(message));
+        if let Some(notice) = self.notices().next() {
+            notice.keys.extend(changed);
+        }
         Ok(())
     }
 
@@ -123,11 +135,12 @@ impl Keys<'_> {
     }
 
     /// Publishes a message once the run is certain.
-    pub fn defer(&mut self, message: Message) {
-        match self.tentative_mut() {
-            Some(tentative) => tentative.messages.push(message),
-            None => message.publish(self.state),
+    pub fn defer(&mut self, mut message: Message) {
+        let Some(tentative) = self.tentative_mut() else { return self.publish(message) };
+        if let Some(remote) = &tentative.remote {
+            remote.place(&mut message);
         }
+        tentative.messages.push(message);
     }
 
     /// Whether the run holds partitions, and has to take the claim before it waits for others.
@@ -181,7 +194,7 @@ impl Keys<'_> {
                     run.events.push((run.messages.len(), event));
                 }
                 (Some(uncommitted), _) => uncommitted.events.push(event),
-                (None, _) => self.state.notify(event.class, &event.name, event.db, &event.key),
+                (None, _) => self.notify(event.class, &event.name, event.db, &event.key),
             }
         }
         result

@@ -90,8 +90,8 @@ impl Keys<'_> {
         if let Some(lock) = old.as_ref().and_then(|old| old.lock(self.now_ms)) {
             entry = entry.with_lock(Some(Lock { is_placeholder: false, ..lock }));
         }
-        self.state.notify(crate::config::notify::NEW_KEY, "new", db, entry.key());
-        partition.dbs[db].insert(entry, self.now_ms);
+        self.notify(crate::config::notify::NEW_KEY, "new", db, entry.key());
+        self.held[at].1.dbs[db].insert(entry, self.now_ms);
         if let Some(old) = old {
             self.bury_entry(at, db, old, self.lazy_server_del());
         }

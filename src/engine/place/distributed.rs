@@ -18,6 +18,8 @@ pub struct Distributed {
     pub watching: Watching,
     /// How many of the requests the monitors have been shown already.
     pub(crate) shown: usize,
+    /// Whether it is an attempt of a blocking request that has waited.
+    pub(crate) has_waited: bool,
 }
 
 /// Kinds of [`Distributed`] requests.
@@ -40,19 +42,31 @@ impl Distributed {
     /// A command or script.
     pub fn single(row: &'static Row, args: Args) -> Distributed {
         let requests = vec![(row, OwnedArgs::from(args))];
-        Distributed { kind: RequestKind::Single, requests, watching: Watching::default(), shown: 0 }
+        Distributed {
+            kind: RequestKind::Single,
+            requests,
+            watching: Watching::default(),
+            shown: 0,
+            has_waited: false,
+        }
     }
 
     /// The queued commands of a transaction.
     pub fn transaction(queue: &[(&'static Row, OwnedArgs)], watching: Watching) -> Distributed {
-        Distributed { kind: RequestKind::Transaction, requests: queue.to_vec(), watching, shown: 0 }
+        Distributed {
+            kind: RequestKind::Transaction,
+            requests: queue.to_vec(),
+            watching,
+            shown: 0,
+            has_waited: false,
+        }
     }
 
     /// WATCH.
     pub fn watch(args: Args) -> Distributed {
         let elsewhere = args.from(1).iter().map(WatchedKey::unseen).collect();
         let watching = Watching { elsewhere, ..Watching::default() };
-        Distributed { kind: RequestKind::Watch, requests: Vec::new(), watching, shown: 0 }
+        Distributed { kind: RequestKind::Watch, requests: Vec::new(), watching, shown: 0, has_waited: false }
     }
 
     /// Whether a command may change several keys at once, so that replicas must get all of its changes or

@@ -117,9 +117,6 @@ impl Pipeline {
     pub(crate) fn longest_wait(&self) -> Option<Duration> {
         let (row, args) = if let Some(proxied) = self.proxied.as_ref().filter(|proxied| proxied.may_block()) {
             (proxied.requests[0].form.row()?, proxied.args(&proxied.requests[0]))
-        } else if let Some(distributed) = &self.forwarded.last()?.distributed {
-            let (row, args) = distributed.requests.first().filter(|_| distributed.may_wait())?;
-            (*row, args.as_args())
         } else {
             let part = self.forwarded.last()?.parts.iter().find(|part| part.form.token().is_some())?;
             (table::find(part.requests[0].as_args()).ok()?, part.requests[0].as_args())
@@ -205,6 +202,8 @@ pub struct Requester {
     pub no_touch: bool,
     /// Whether it imports another server's data (CLIENT IMPORT-SOURCE).
     pub imports: bool,
+    /// Whether the messages of the request wait for a release: see `settle/messages.rs`.
+    pub(crate) holds: bool,
 }
 
 impl Requester {
@@ -217,6 +216,7 @@ impl Requester {
             tracker: tracked.map(|tracked| Arc::clone(&tracked.tracker)),
             no_touch: client.no_touch,
             imports: client.imports,
+            holds: false,
         }
     }
 }
@@ -245,7 +245,7 @@ pub struct Part {
 pub enum Form {
     /// A command.
     Single,
-    /// A command that may block, with a token that identifies it meanwhile.
+    /// A command that may block. It is not sent itself, but as attempts (`routing/blocking.rs`). The token is always 0.
     Blocking(u64),
     /// A transaction.
     Transaction,
@@ -299,6 +299,11 @@ impl Part {
         spec::own_and_common(table::find(args).map_or(&[], |row| row.command.keys), args)
     }
 
+    /// Whether it is an attempt of a request that waits if it finds nothing.
+    pub(crate) fn is_attempt(&self) -> bool {
+        self.form == Form::Single && crate::engine::run::blocking::asks_to_wait(self.requests[0].as_args())
+    }
+
     /// A part with a single request.
     pub fn new(target: Target, command: &Command, args: Args) -> Part {
         Part::of_command(target, command, copy(args, None))
@@ -311,7 +316,7 @@ impl Part {
         Part {
             target,
             requests: SmallVec::from_buf([request]),
-            form: if blocks { Form::Blocking(fastrand::u64(..)) } else { Form::Single },
+            form: if blocks { Form::Blocking(0) } else { Form::Single },
             is_repeatable: !command.may_change() || command.is(Fact::Sliced),
             is_recorded: false,
             places: Vec::new(),

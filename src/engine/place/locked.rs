@@ -115,7 +115,7 @@ pub(crate) fn admits_scripted(
     held: &Held<'_>,
 ) -> bool {
     let all = declared(state, client.db, command, args, held);
-    worst(&all, held, state.cluster.horizon(), &mut client.conditions.waits) <= Clash::Unconfirmed
+    worst_within(&all, held, &mut client.conditions.waits, || state.cluster.horizon()) <= Clash::Unconfirmed
 }
 
 /// What a blocked request in database `db` meets when one of its keys is ready. Adds what its reply would wait for.
@@ -139,8 +139,12 @@ pub(crate) fn of_waiter(
         all.len()
     };
     let (first, others) = all.split_at(deciding);
-    let clash =
-        worst(first, held, state.cluster.horizon(), waits).max(worst(others, held, Place::default(), waits));
+    let clash = worst_within(first, held, waits, || state.cluster.horizon()).max(worst(
+        others,
+        held,
+        Place::default(),
+        waits,
+    ));
     match clash {
         Clash::None | Clash::Unconfirmed => note_passed(state, &all, held),
         Clash::Locked => want(state, &all, held),
@@ -202,20 +206,14 @@ fn is_one_key(all: &[Use]) -> bool {
 fn pass(state: &State, client: &mut Client, all: &[Use], mut manner: Manner, held: &Held<'_>) -> Passage {
     let cluster = &state.cluster;
     let mut waits = Waits::default();
-    let clash = match worst(all, held, Place::LAST, &mut waits) {
-        // The horizon has a lock that all workers share, so it is read only if it matters.
-        Clash::Ordered => {
-            // An unsharded database keeps the order across keys, in MGET and in pipelines.
-            if manner == Manner::KeyByKey && state.keyspace.sharding().home(client.db).is_some() {
-                manner = Manner::Draining;
-            }
-            // With a newer map, this node may have partitions for which it was not raised.
-            client.request.horizon.take_if(|horizon| horizon.version < cluster.version());
-            let on_arrival = client.request.horizon.filter(|_| manner == Manner::KeyByKey);
-            worst(all, held, on_arrival.unwrap_or_else(|| cluster.horizon()), &mut waits)
+    let clash = worst_within(all, held, &mut waits, || {
+        // An unsharded database keeps the order across keys, in MGET and in pipelines.
+        if manner == Manner::KeyByKey && state.keyspace.sharding().home(client.db).is_some() {
+            manner = Manner::Draining;
         }
-        clash => clash,
-    };
+        client.request.horizon.iter_mut().for_each(|horizon| renew_horizon(state, horizon));
+        client.request.horizon.filter(|_| manner == Manner::KeyByKey).unwrap_or_else(|| cluster.horizon())
+    });
     match (clash, manner) {
         (Clash::None | Clash::Unconfirmed, _) => {
             if !cluster.acknowledges_at_once(client.db) {
@@ -234,6 +232,13 @@ fn pass(state: &State, client: &mut Client, all: &[Use], mut manner: Manner, hel
     }
 }
 
+/// Replaces the `horizon` at which a request has arrived if it is of an older map: this node may now have partitions for which it was not raised.
+pub(crate) fn renew_horizon(state: &State, horizon: &mut Place) {
+    if horizon.version < state.cluster.version() {
+        *horizon = state.cluster.horizon();
+    }
+}
+
 /// Keeps new transactions off `all` of these for a moment.
 fn want(state: &State, all: &[Use], held: &Held<'_>) {
     let now_ns = state.cluster.now_ns();
@@ -245,6 +250,14 @@ fn note_passed(state: &State, all: &[Use], held: &Held<'_>) {
     if with_ledgers(all, held).filter(|(lock, _, ledger)| ledger.note_passed(lock.key, lock.mode)).count() > 0
     {
         state.cluster.note_release();
+    }
+}
+
+/// [`worst`], which asks for the `horizon` only if it matters: that has a lock which all workers share.
+fn worst_within(all: &[Use], held: &Held<'_>, waits: &mut Waits, horizon: impl FnOnce() -> Place) -> Clash {
+    match worst(all, held, Place::LAST, waits) {
+        Clash::Ordered => worst(all, held, horizon(), waits),
+        clash => clash,
     }
 }
 

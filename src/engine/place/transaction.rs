@@ -5,12 +5,13 @@ use super::forwarded::{Form, Part, Target};
 use super::locked::{self, Passage};
 use super::waves::{self, Turn};
 use super::{
-    count_for_regions, distribute, is_late, is_misrouted, is_recorded, is_staged, note_written, push,
+    count_for_regions, distribute, is_late, is_misrouted, is_staged, messages, note_written, push,
     push_distributed, wanders,
 };
 use crate::engine::client::Multi;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::record;
+use crate::engine::run::blocking::promises::would_forestall;
 use crate::engine::run::script_run;
 use crate::engine::table::command::{Command, Group, Merge, flag};
 use crate::engine::table::facts::Fact;
@@ -26,12 +27,14 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         return None;
     }
     let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
+    let (state, is_peer) = (context.state, context.client.is_peer());
+    // Its messages are held until the earlier requests are answered.
+    let is_held = |row: &Row| row.command.flags.has(flag::PUBSUB) && state.orders_messages();
     if !context.client.pipeline.forwarded.is_empty()
-        && queued().any(|(row, args)| waves::turn(context, row, args, held) != Turn::Now)
+        && queued().any(|(row, args)| !is_held(row) && waves::turn(context, row, args, held) != Turn::Now)
     {
         return Some(Flow::Contended);
     }
-    let (state, is_peer) = (context.state, context.client.is_peer());
     let wandering: SmallVec<[Option<bool>; 2]> = queued()
         .filter(|(row, _)| !is_peer && runs_script(row.command))
         .map(|(row, args)| wanders(context, row, args))
@@ -77,6 +80,13 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
                 Passage::Run
             };
             match passage {
+                Passage::Run
+                    if queued().any(|(row, args)| {
+                        would_forestall(state, context.client, row.command, args, held)
+                    }) =>
+                {
+                    return Some(Flow::Reserved);
+                }
                 Passage::Run => {
                     queued()
                         .for_each(|(row, args)| count_for_regions(context, row.command, args, held, true));
@@ -108,10 +118,12 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
                 requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),
                 form: Form::Transaction,
                 is_repeatable: !multi.queue.iter().any(|(row, _)| row.command.may_change()),
-                is_recorded: held.len() == 1 && multi.queue.iter().all(|(row, _)| is_recorded(row.command)),
+                is_recorded: held.len() == 1,
                 places: Vec::new(),
             };
-            push(context, smallvec![part], Merge::Only);
+            let publishes = queued().any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
+            let holds = publishes && messages::holds_published(context);
+            push(context, smallvec![part], Merge::Only).caller.holds |= holds;
             for (row, args) in queued() {
                 record::passed_on(context, row, args);
                 context.client.pipeline.waves.note_forwarded(row, args, route);

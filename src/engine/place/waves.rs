@@ -1,6 +1,6 @@
 //! The order of a pipeline's requests to different nodes, which are otherwise all sent at once.
 //!
-//! A request that announces something (a push, a message) must not take effect before an earlier change on another
+//! A request that announces something, such as a push, must not take effect before an earlier change on another
 //! node: a client that reads "job 7 is queued" looks for the job at once. Such a request goes into a later *wave*, and a
 //! wave is sent once the one before is answered. So a pipeline that stores a thousand jobs and queues each takes two
 //! round trips. Changes by the same command count as bulk loading, which does not wait.

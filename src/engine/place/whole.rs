@@ -60,13 +60,7 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
     };
     let is_owed = context.client.pipeline.is_owed;
     let on_nodes = |merge| {
-        let mut nodes = cluster.serving_nodes();
-        let (subscribers, now_ns) = (&context.state.remote_subscribers, cluster.now_ns());
-        // A message goes only to the nodes that may have subscribers.
-        let is_message = command.flags.has(flag::SIGNAL) && !subscribers.ends_quiet(now_ns);
-        if is_message && cluster.has_lease_at(now_ns) && nodes.contains(&cluster.me()) {
-            nodes.retain(|node| !subscribers.is_unwanted(*node, &args[1], now_ns));
-        }
+        let (nodes, is_message) = (cluster.serving_nodes(), command.flags.has(flag::SIGNAL));
         // Behind earlier messages that wait to be sent, it waits with them, and does not end the batch.
         let is_alone = nodes == [cluster.me()] && !(is_message && is_owed);
         (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))

@@ -81,6 +81,8 @@ enum Event<'a> {
     Error { start: &'a [u8], is_made_up: bool },
     /// The [`counter`] with this index grew.
     Counted(usize, u64),
+    /// Notices with this hold wait for their release.
+    Held(u64),
 }
 
 /// The events of the request that a client runs for another, or waits for.
@@ -167,14 +169,22 @@ impl Report {
 
     /// Whether a script has run any command for the request.
     pub(crate) fn has_scripted_commands(&self) -> bool {
-        let mut events = &self.events[..];
-        while let Ok((event, rest)) = postcard::take_from_bytes(events) {
-            if matches!(event, Event::Scripted { .. }) {
-                return true;
-            }
-            events = rest;
-        }
-        false
+        self.events().any(|event| matches!(event, Event::Scripted { .. }))
+    }
+
+    /// Notes that notices of the request have this `hold`.
+    pub(crate) fn note_held(&mut self, hold: u64) {
+        self.add(&Event::Held(hold));
+    }
+
+    /// The holds of the request's notices.
+    pub(crate) fn held(&self) -> impl Iterator<Item = u64> {
+        self.events().filter_map(|event| if let Event::Held(hold) = event { Some(hold) } else { None })
+    }
+
+    fn events(&self) -> impl Iterator<Item = Event<'_>> {
+        let next = |bytes| postcard::take_from_bytes(bytes).ok();
+        std::iter::successors(next(&self.events), move |(_, rest)| next(rest)).map(|(event, _)| event)
     }
 
     fn add(&mut self, event: &Event) {
@@ -190,7 +200,7 @@ impl Report {
 }
 
 /// Whether the client's present command is part of a script or transaction.
-fn is_nested(client: &Client) -> bool {
+pub(crate) fn is_nested(client: &Client) -> bool {
     client.request.in_script || client.request.waiting == Waiting::Denied
 }
 
@@ -405,6 +415,7 @@ impl<'t> Tally<'t> {
             Event::ScriptedRefused(name) => {
                 table::by_name(name.as_bytes()).inspect(|row| stats.commands[row.id].rejected.add(1));
             }
+            Event::Held(_) => {}
             Event::Failed => self.has_failed = true,
             Event::Error { start, is_made_up } => state.count_error_in(stats, self.db, start, is_made_up),
             Event::Counted(index, grown) => counter(stats, index).into_iter().for_each(|own| own.add(grown)),
@@ -483,7 +494,7 @@ impl<'t> Tally<'t> {
 }
 
 /// The request that was split by its keys into `parts`.
-fn join(parts: &[Part]) -> OwnedArgs {
+pub(crate) fn join(parts: &[Part]) -> OwnedArgs {
     let mut keys: Vec<(usize, Args)> = Vec::new();
     for part in parts {
         let args = part.own_and_common().0.from(1);

@@ -4,6 +4,14 @@
 //! writes no reply. In a transaction or a script it must not wait and answers at once, as if the time were
 //! up. When another command changes one of the keys, [`serve`] immediately runs the waiting request again,
 //! under the locks it needs, and mails its reply.
+//!
+//! That is for clients of this node whose keys it serves. The request of any other is an *attempt*, which never blocks (`vain.rs`). It waits in
+//! the same queues as a guest, whom [`serve`] only wakes (`promises.rs`).
+
+pub(crate) mod promises;
+pub(crate) mod vain;
+
+pub use vain::Vain;
 
 use crate::engine::admit::permission;
 use crate::engine::client::{Blocked, Client, ReplyMode, Waiting, WouldWait};
@@ -17,8 +25,9 @@ use crate::engine::table::{self, needs};
 use crate::engine::{parse, run};
 use crate::memory;
 use crate::state::State;
+use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
-use crate::state::clients::{Mail, Unblock, client_flag};
+use crate::state::clients::{ClientShared, Mail, Unblock, client_flag};
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::replication::{Replication, Waits};
 use crate::state::stats::WorkerStats;
@@ -28,6 +37,7 @@ use crate::store::hasher::hash;
 use crate::store::value::{Object, Stored};
 use crate::text::long_double::LongDouble;
 use hashbrown::HashSet;
+use promises::Promised;
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -57,6 +67,15 @@ impl Nothing {
     fn count(self, state: &State, stats: &WorkerStats) {
         if self == Nothing::Locked {
             state.count_error(stats, error::LOCKED.text());
+        }
+    }
+
+    /// Writes the reply to a request whose wait has been ended in this way.
+    pub(crate) fn reply_unblocked(self, how: Unblock, out: &mut Output) {
+        match how {
+            Unblock::TimeUp => self.reply(out),
+            Unblock::Error => out.error(error::UNBLOCKED.text()),
+            Unblock::Demoted => out.error(error::DEMOTED.text()),
         }
     }
 
@@ -141,6 +160,18 @@ pub fn timeout_ms(args: Args, at: usize) -> Result<Timeout, CmdError> {
     Ok(Timeout { limit: limit(ms)?, again: None, at, unit: Unit::Ms })
 }
 
+/// See [`Waiter::pops`].
+pub(crate) fn pops(command: &table::command::Command) -> bool {
+    matches!(command.group, Group::List | Group::SortedSet)
+}
+
+/// Whether a request would wait for its keys if they had nothing.
+pub(crate) fn asks_to_wait(args: Args) -> bool {
+    table::find(args).is_ok_and(|row| {
+        row.command.flags.has(flag::BLOCKING) && (row.command.inspect.timeout)(args).is_some()
+    })
+}
+
 /// Blocks the connection until a change of one of `keys` lets `request` succeed, or until `timeout`.
 ///
 /// The caller holds the keys' partitions. Where waiting is not allowed, `nothing` is written at once.
@@ -164,6 +195,10 @@ pub fn wait<'k>(
         }
         Waiting::Allowed => {}
     }
+    if cx.client.peer().is_some_and(|peer| !peer.blocks) && !cx.command.keys.is_empty() {
+        keys.into_iter().for_each(|key| promises::wait_on(cx, key));
+        return cx.out.raw(&Vain::answer(request, timeout.again));
+    }
     let mut seen = HashSet::new();
     let all: Vec<Box<[u8]>> = keys.into_iter().filter(|key| seen.insert(*key)).map(Box::from).collect();
     let row = table::number_of(cx.command);
@@ -171,6 +206,7 @@ pub fn wait<'k>(
     let mut waiter = Waiter::new(&client.shared, &client.user, cx.keys.db, cx.out.proto, row, request, all);
     (waiter.attempt, waiter.author) =
         (client.peer().map(|peer| peer.attempt).unwrap_or_default(), client.author);
+    waiter.pops = pops(cx.command);
     let waiter = Arc::new(waiter);
     for key in &waiter.keys {
         cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.enqueue(&waiter, key));
@@ -194,16 +230,6 @@ fn count(state: &State, client: &Client, by: isize) {
 pub fn wait_less(client: &mut Client, by: Duration) {
     if let Some(deadline) = client.request.blocked.as_mut().and_then(|blocked| blocked.deadline.as_mut()) {
         *deadline = deadline.checked_sub(by).unwrap_or(*deadline).max(Instant::now());
-    }
-}
-
-/// Has a blocked read sent again at once if it now waits for something else than `request` says. The node of its client
-/// then knows the ids that `$` stood for, and no entry is missed if this one dies.
-pub(crate) fn pin_read(client: &Client, request: Args) {
-    let Some(Blocked { waiter, .. }) = &client.request.blocked else { return };
-    let is_read = !table::by_number(waiter.row).command.may_change();
-    if is_read && !waiter.request.as_args().iter().eq(request.iter()) {
-        waiter.send_on();
     }
 }
 
@@ -251,6 +277,7 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
         // Thousands may wait for what one of them takes, so look for one waiter at a time, after the last one
         // that has to wait on.
         let mut passed: Option<(usize, Arc<Waiter>)> = None;
+        let mut promised = Promised::default();
         loop {
             let mut partition = context.state.keyspace.enter(context.state.keyspace.partition_of(db, &key));
             // A transaction may have emptied the key, and be undone.
@@ -269,8 +296,16 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
                 context.state.cluster.note_release();
             }
             let entry = partition.dbs[db].find(hash(&key), &key);
-            let hears = |waiter: &Waiter| is_news(waiter, &key, entry, context.clock.unix_ms);
+            if entry.is_none() && !partition.has_other_waiters {
+                break;
+            }
+            let hears = |waiter: &Waiter| {
+                promised.has_all(entry) || offer(context, &mut promised, waiter, &key, entry)
+            };
             let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), hears) else { break };
+            if promised.has_all(entry) {
+                break;
+            }
             drop(partition);
             let is_served = waiter.begin() && {
                 ready.extend(serve_one(context, &waiter, &mut mailed));
@@ -283,9 +318,35 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
     }
 }
 
+/// Offers the `entry` of `key` to the next waiter of its queue. A guest is woken; true if it is a client to be served now.
+fn offer(
+    context: &RequestContext,
+    promised: &mut Promised,
+    waiter: &Waiter,
+    key: &[u8],
+    entry: Option<&Entry>,
+) -> bool {
+    let (command, args) = (table::by_number(waiter.row).command, waiter.request.as_args());
+    if waiter.standing().is_none_or(|standing| standing == Standing::Asleep) {
+        if !is_news(waiter, key, entry, context.clock.unix_ms) || promised.exhausts(entry, command, args) {
+            return false;
+        }
+        match &waiter.guest {
+            Some(guest) => {
+                guest.woken_by.store(context.client.author.client, Ordering::Relaxed);
+                guest.wake(&context.state.cluster);
+            }
+            None if promised.delays(command, args) => {}
+            None => return true,
+        }
+    }
+    promised.add(waiter);
+    false
+}
+
 /// Whether the `entry` of `key` may let the waiter's request succeed. This check is a hundred times faster
 /// than running the request.
-fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms: i64) -> bool {
+pub(crate) fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms: i64) -> bool {
     let command = table::by_number(waiter.row).command;
     let object = entry.and_then(|entry| match entry.value() {
         ValueRef::Object(object) => Some(object),
@@ -314,6 +375,16 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         return Vec::new();
     }
     let row = table::by_number(waiter.row);
+    // Its own worker may not have noticed yet. The socket stays open while the request is being served.
+    let is_gone = row.command.may_change() && waiter.client.has_hung_up();
+    if is_gone || (row.command.may_change() && context.state.import.refuses(waiter.author.client)) {
+        if is_gone {
+            waiter.client.send(Mail::Close);
+        }
+        waiter.served();
+        waiter.client.send(Mail::Unblock(if is_gone { Unblock::TimeUp } else { Unblock::Demoted }));
+        return Vec::new();
+    }
     let args = waiter.request.as_args();
     let (mut held, is_first) = loop {
         let sharding = context.state.keyspace.sharding();
@@ -504,15 +575,23 @@ pub fn answer_unblocked(
     nothing: Nothing,
     out: &mut Output,
 ) {
+    nothing.reply_unblocked(how, out);
     match how {
-        Unblock::TimeUp => {
-            nothing.reply(out);
-            nothing.count(state, stats);
-        }
-        Unblock::Error => {
-            out.error(error::UNBLOCKED.text());
-            state.count_error(stats, error::UNBLOCKED.text());
-        }
+        Unblock::TimeUp => nothing.count(state, stats),
+        Unblock::Error | Unblock::Demoted => state.count_error(stats, error::UNBLOCKED.text()),
+    }
+}
+
+/// Closes the connection of `client` at an administrator's order, without losing a job that it has taken.
+pub(crate) fn kill(state: &State, client: &ClientShared) {
+    let last = Some(client.command.load(Ordering::Relaxed)).filter(|row| *row < table::rows().len());
+    let flags = last.map(|row| table::by_number(row).command.flags);
+    if flags.is_some_and(|flags| flags.has(flag::BLOCKING) && flags.has(flag::WRITE))
+        && !state.upstreams.is_proxied(client.db.load(Ordering::Relaxed))
+    {
+        state.clients.kill_consumer(client);
+    } else {
+        state.clients.kill(client);
     }
 }
 

@@ -120,6 +120,11 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
         unlock(context, &mut keys);
         return Flow::Next;
     }
+    if keys.has_messages() {
+        queue
+            .iter()
+            .for_each(|(row, args)| keys.order_messages_by(context.client.db, row.command, args.as_args()));
+    }
     context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
     let nanos = context.clock.now_ns() - began_ns;
     let cost = Cost { nanos, reply: context.out.len_since(mark) };

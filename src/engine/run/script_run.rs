@@ -52,6 +52,9 @@ pub(crate) trait Remote {
     fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended>;
     /// How long the script has waited for other transactions, in ms.
     fn waited_ms(&self) -> i64;
+
+    /// Puts a `message` of the script behind the events of its commands so far.
+    fn place(&self, message: &mut crate::engine::pubsub::Message);
 }
 
 /// A command of a script for [`Remote::call`].

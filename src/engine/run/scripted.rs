@@ -73,7 +73,7 @@ fn run<'s>(
         return Flow::Next;
     }
     match undoably(context, keys, way, |context, keys| run_once(context, row, args, keys)) {
-        Ok(()) => {}
+        Ok(()) => keys.order_messages_by(context.client.db, row.command, args),
         Err(Stray::Partition) if is_in_cluster => place::strayed(context, Distributed::single(row, args)),
         Err(_) if is_in_cluster => return Flow::Contended,
         Err(_) => {

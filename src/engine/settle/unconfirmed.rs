@@ -40,6 +40,8 @@ pub(crate) struct Unconfirmed {
     footprints: Vec<Footprint>,
     /// Whether one of those may change something if it runs again. All later requests then have to run after it.
     is_open: bool,
+    /// How many messages its scripts and transactions have published. These count as changes: they must not be sent twice.
+    pub published: u32,
 }
 
 struct Entry {
@@ -95,7 +97,7 @@ impl Before {
             forwarded: client.pipeline.forwarded.len(),
             waits: client.conditions.waits.additions(),
             was_due: std::mem::take(&mut client.conditions.lease.is_due),
-            changes: context.stats.changes.get(),
+            changes: context.stats.changes.get() + u64::from(client.unconfirmed.published),
             caller: client.tracking.is_some().then(|| Requester::of(client)),
             transaction: None,
         }
@@ -178,7 +180,7 @@ impl Before {
     }
 
     fn has_changed(&self, context: &RequestContext) -> bool {
-        context.stats.changes.get() != self.changes
+        context.stats.changes.get() + u64::from(context.client.unconfirmed.published) != self.changes
     }
 
     /// Whether the reply to a request that has changed nothing has to be confirmed.

@@ -16,6 +16,9 @@ use std::time::Duration;
 /// The argument that is a timeout, and its unit in seconds.
 type Timeout<'a> = (&'a [u8], f64);
 
+/// The name of a group, and a number of entries.
+type Demand<'a> = (&'a [u8], usize);
+
 /// The functions of one command. For all others, the engine assumes the most expensive case.
 #[derive(Clone, Copy)]
 pub(crate) struct Inspect {
@@ -25,6 +28,8 @@ pub(crate) struct Inspect {
     pub(crate) is_ready: fn(Option<&Entry>, i64) -> bool,
     /// The only group whose state a request changes, by reading on.
     pub(crate) group_read: fn(Args<'_>) -> Option<&[u8]>,
+    /// That group, and how many of its new entries the request takes at most.
+    pub(crate) group_demand: fn(Args<'_>) -> Option<Demand<'_>>,
     /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
     /// between nodes, so the command must describe its changes with [`Keys::replay_as`](crate::engine::keys::Keys::replay_as).
     pub(crate) part_used: Option<fn(Args, usize) -> Part>,
@@ -98,6 +103,7 @@ impl Inspect {
         has_news: |_, _, _| true,
         is_ready: |entry, _| entry.is_some(),
         group_read: |_| None,
+        group_demand: |_| None,
         part_used: None,
         takes_from_first: false,
         reach: |_, _, _| Reach::Node,

@@ -28,6 +28,8 @@ pub(crate) struct LastCopies {
     /// The partitions with keys and without another copy, and the number of these keys.
     pub(crate) partitions: Vec<u8>,
     pub(crate) keys: usize,
+    /// Whether any of these partitions was too busy to have its keys counted.
+    pub(crate) has_uncounted: bool,
     /// The keys of caches with `replicated=no`, which no disk brings back either.
     pub(crate) unreplicated_keys: usize,
 }
@@ -80,6 +82,10 @@ impl Reconciler {
         let is_kept = |a: &Assignment| a.in_sync.iter().any(|node| *node != self.me && !gone.contains(node));
         for (number, assignment) in map.numbered().filter(|(_, a)| a.in_sync.contains(&self.me)) {
             let entered = state.keyspace.enter_unless_scripted(number);
+            if entered.is_none() && !is_kept(assignment) {
+                last.partitions.push(number);
+                last.has_uncounted = true;
+            }
             let Some(partition) = entered.filter(|own| !is_from_disk(own)) else { continue };
             let unreplicated = members(self.unreplicated).filter_map(|db| partition.dbs.get(db));
             let unreplicated: usize = unreplicated.map(|db| db.len()).sum();

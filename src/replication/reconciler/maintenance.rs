@@ -96,15 +96,21 @@ impl Reconciler {
         std::mem::take(&mut self.actions)
     }
 
-    /// Drops the records that nobody waits for. A partition that is being changed also does so itself.
+    /// Drops the records and notices that nobody waits for. A partition that is being changed also does so itself.
     fn tidy_completions(&mut self, state: &State, now_ns: u64) {
         if now_ns.saturating_sub(self.tidied_ns) < TIDY_INTERVAL_NS {
             return;
         }
         self.tidied_ns = now_ns;
-        for mut partition in (0..=u8::MAX).filter_map(|number| state.keyspace.try_enter(number)) {
-            if let Some(own) = partition.replication.as_mut().filter(|own| !own.completions.is_empty()) {
+        for number in 0..=u8::MAX {
+            let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
+            let is_in_use = partition.is_paused || partition.uncommitted.is_some();
+            let Some(own) = &mut partition.replication else { continue };
+            if !own.completions.is_empty() {
                 own.completions.tidy(&state.cluster.senders(), now_ns);
+            }
+            if !is_in_use {
+                own.tidy_notices(number);
             }
         }
     }

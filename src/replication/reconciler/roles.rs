@@ -153,6 +153,7 @@ impl Reconciler {
             (own.is_whole, own.stream, own.restored) = (false, 0, None);
             (own.role, own.epoch) = (Role::None, assignment.epoch);
             own.completions.restart(now_ns);
+            own.forget_notices();
             partition.empty(&state.lazyfree);
             // Quotas shrink with the number of copies.
             state.count_memory(partition);

@@ -22,7 +22,7 @@ impl Peer {
         let is_done = handle(self);
         if !self.client.request.fetches.is_empty() {
             let fetches = std::mem::take(&mut self.client.request.fetches);
-            if !is_done || self.waiting.contains_key(&asker) {
+            if !is_done || self.backlog.has(asker) {
                 self.fetches.insert(asker, fetches);
             }
         }

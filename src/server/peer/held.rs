@@ -6,13 +6,19 @@
 use crate::cluster::link::Sender;
 use crate::engine::record::report::Report;
 use crate::state::replication::Waits;
-use crate::worker::proxy::REQUEST_TIMEOUT;
+use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::tasks;
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The short answers of the present batch that cannot leave yet.
 #[derive(Default)]
-pub(super) struct Held(Vec<Group>);
+pub(super) struct Held {
+    groups: Vec<Group>,
+    /// The bytes of the answers of earlier batches that still wait.
+    bytes: Arc<AtomicUsize>,
+}
 
 /// Answers that leave together.
 #[derive(Default)]
@@ -27,15 +33,16 @@ struct Group {
 impl Held {
     /// Adds the `answer` to request `id`, which `waits`.
     pub(super) fn add(&mut self, id: u64, waits: Waits, answer: &[u8], report: &Report) {
-        let at = self.0.iter().position(|group| group.waits.has_same_parties(&waits)).unwrap_or_else(|| {
-            self.0.push(Group {
-                bytes: Vec::with_capacity(512),
-                ends: Vec::with_capacity(32),
-                ..Group::default()
+        let at =
+            self.groups.iter().position(|group| group.waits.has_same_parties(&waits)).unwrap_or_else(|| {
+                self.groups.push(Group {
+                    bytes: Vec::with_capacity(512),
+                    ends: Vec::with_capacity(32),
+                    ..Group::default()
+                });
+                self.groups.len() - 1
             });
-            self.0.len() - 1
-        });
-        let group = &mut self.0[at];
+        let group = &mut self.groups[at];
         group.waits.append(waits);
         crate::memory::aside(|| {
             group.bytes.extend_from_slice(answer);
@@ -44,17 +51,24 @@ impl Held {
         group.ends.push((id, group.bytes.len()));
     }
 
+    /// The bytes of all answers that wait.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed) + self.groups.iter().map(|group| group.bytes.len()).sum::<usize>()
+    }
+
     /// Has all answers sent once they may leave.
     pub(super) fn end(&mut self, sender: &Sender) {
-        for group in self.0.drain(..) {
-            tasks::spawn(group.send(sender.clone()));
+        for group in self.groups.drain(..) {
+            self.bytes.fetch_add(group.bytes.len(), Relaxed);
+            tasks::spawn(group.send(sender.clone(), Arc::clone(&self.bytes)));
         }
     }
 }
 
 impl Group {
-    async fn send(mut self, sender: Sender) {
+    async fn send(mut self, sender: Sender, held_bytes: Arc<AtomicUsize>) {
         let (is_confirmed, mut start) = (are_confirmed(&mut self.waits).await, 0);
+        held_bytes.fetch_sub(self.bytes.len(), Relaxed);
         for (id, end) in self.ends {
             let answer = &self.bytes[std::mem::replace(&mut start, end)..end];
             if is_confirmed { sender.reply_in_burst(id, answer) } else { sender.lose(id) }

@@ -7,6 +7,7 @@
 //! Invariant: a waiter is answered exactly once, by the thread that moves its state away from `WAITING` for
 //! good.
 
+use super::guests::{Guest, Standing};
 use super::{ClientShared, Mail};
 use crate::state::acl::User;
 use crate::state::pubsub::tracking::{Author, NOBODY};
@@ -39,6 +40,10 @@ pub struct Waiter {
     pub attempt: Attempt,
     /// Its client, who may be connected to another node.
     pub(crate) author: Author,
+    /// Set if it is only woken, as its client's node runs the request.
+    pub(crate) guest: Option<Guest>,
+    /// Whether only an element of a list or sorted set can end its wait.
+    pub(crate) pops: bool,
     state: AtomicU8,
     pushes_before: AtomicUsize,
 }
@@ -64,6 +69,8 @@ impl Waiter {
             keys,
             attempt: Attempt::default(),
             author: NOBODY,
+            guest: None,
+            pops: false,
             state: AtomicU8::new(WAITING),
             pushes_before: AtomicUsize::new(0),
         }
@@ -108,8 +115,16 @@ impl Waiter {
     /// here.
     pub fn send_on(&self) {
         if self.cancel() {
-            self.client.send(Mail::AskAgain);
+            match &self.guest {
+                Some(guest) => guest.bell.rings.increase(),
+                None => self.client.send(Mail::AskAgain),
+            }
         }
+    }
+
+    /// Where it stands, if it is a guest.
+    pub(crate) fn standing(&self) -> Option<Standing> {
+        self.guest.as_ref().map(Guest::standing)
     }
 
     /// Whether its reply is or may be on the way: the request is being served, or has been.

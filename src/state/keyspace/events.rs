@@ -1,35 +1,56 @@
 //! Keyspace events: what happens to keys is published on the channels that `notify-keyspace-events` enables.
 
 use crate::config::{id, notify};
+use crate::state::keyspace::partition::Partition;
+use crate::state::pubsub::notice::{Cause, Message};
 use crate::state::{State, pubsub, transaction};
 
 impl State {
-    /// Publishes a keyspace event, if its `class` (of `config::notify`) is enabled.
+    /// Whether keyspace events of this `class` (of `config::notify`) are enabled.
     #[inline]
-    pub fn notify(&self, class: i64, event: &str, db: usize, key: &[u8]) {
-        if self.config.int(id::NOTIFY_KEYSPACE_EVENTS) & class != 0 {
-            self.publish_event(class, event, db, key);
+    pub(crate) fn notifies(&self, class: i64) -> bool {
+        self.config.int(id::NOTIFY_KEYSPACE_EVENTS) & class != 0
+    }
+
+    /// Publishes a keyspace event, if its `class` is enabled. In a cluster it leaves with the next entry of `partition`.
+    #[inline]
+    pub fn notify(&self, partition: Option<&mut Partition>, class: i64, event: &str, db: usize, key: &[u8]) {
+        if self.notifies(class) {
+            self.publish_event(partition, class, event, db, key);
         }
     }
 
     #[cold]
-    fn publish_event(&self, class: i64, event: &str, db: usize, key: &[u8]) {
-        let elsewhere = self.remote_subscribers.want_events();
-        if SILENT.get() || record(class, event, db, key) || self.pubsub.is_empty() && !elsewhere {
+    fn publish_event(
+        &self,
+        partition: Option<&mut Partition>,
+        class: i64,
+        event: &str,
+        db: usize,
+        key: &[u8],
+    ) {
+        if SILENT.get() || record(class, event, db, key) || !self.are_events_heard() {
             return;
         }
-        let publish = |channel: &[u8], text: &[u8]| {
-            self.pubsub.publish(pubsub::Kind::Channel, channel, text);
-            if elsewhere {
-                self.remote_subscribers.tell_event(channel, text);
+        let mut replication = partition.and_then(|partition| partition.replication.as_mut());
+        let mut publish = |channel: Vec<u8>, text: &[u8]| {
+            if !self.cluster.is_on() {
+                self.pubsub.publish(pubsub::Kind::Channel, &channel, text);
+                return;
+            }
+            let cause = Cause::Event(transaction::fingerprint(db, key));
+            let message = Message { kind: pubsub::Kind::Channel, channel, text: text.to_vec(), cause };
+            match &mut replication {
+                Some(replication) => replication.add_message(self, message),
+                None => self.send_at_once(message),
             }
         };
         let wanted = self.config.int(id::NOTIFY_KEYSPACE_EVENTS);
         if wanted & notify::KEYSPACE != 0 {
-            publish(&[format!("__keyspace@{db}__:").as_bytes(), key].concat(), event.as_bytes());
+            publish([format!("__keyspace@{db}__:").as_bytes(), key].concat(), event.as_bytes());
         }
         if wanted & notify::KEYEVENT != 0 {
-            publish(format!("__keyevent@{db}__:{event}").as_bytes(), key);
+            publish(format!("__keyevent@{db}__:{event}").into_bytes(), key);
         }
     }
 }
@@ -75,6 +96,13 @@ pub fn recording<R>(work: impl FnOnce() -> R) -> (R, Vec<transaction::Event>) {
     let _recording = Recording;
     let result = work();
     (result, RECORD.take().unwrap_or_default())
+}
+
+/// Runs `work`, whose events are not recorded even if those around it are.
+pub(crate) fn unrecorded(work: impl FnOnce()) {
+    let record = RECORD.take();
+    work();
+    RECORD.set(record);
 }
 
 /// Runs `work` without publishing keyspace events.

@@ -401,6 +401,7 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     let mut notifications = growth(|| {
         state.key_changed(&mut partition, best.db, entry.key(), NOBODY);
         partition.note_eviction(state, best.db, &entry);
+        state.notify(Some(&mut partition), notify::EVICTED, "evicted", best.db, entry.key());
         partition.tell_copies(best.partition);
     });
     state.count_memory(&mut partition);
@@ -420,7 +421,6 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
             let idle_s = Recorder::of(state, best.db).idle_s(entry.clock(), now_ms) as u32;
             state.memcache.watchers.evicted(&entry, idle_s, now_ms);
         }
-        state.notify(notify::EVICTED, "evicted", best.db, entry.key());
     });
     let in_thread = state.config.flag(id::LAZYFREE_LAZY_EVICTION);
     let pending = state.lazyfree.pending_bytes();

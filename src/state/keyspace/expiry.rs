@@ -135,19 +135,31 @@ impl<'a> Expiry<'a> {
                     state.key_changed(partition, db, &key, NOBODY);
                 });
                 self.stats.expired_fields.add(count as u64);
-                state.notify(notify::HASH, "hexpired", db, &key);
+                self.announce(partition, notify::HASH, "hexpired", db, &key);
                 if let Some(entry) = emptied {
-                    state.notify(notify::GENERIC, "del", db, &key);
+                    self.announce(partition, notify::GENERIC, "del", db, &key);
                     self.dispose(entry);
                 }
             }
         }
     }
 
+    /// Publishes an event. An expiry is not undone with the script or transaction that has met it, so it does not wait for their end.
+    fn announce(&self, partition: &mut Partition, class: i64, event: &str, db: usize, key: &[u8]) {
+        let is_scratch = partition.replication.as_ref().is_some_and(|own| own.is_scratch());
+        if partition.uncommitted.is_none() || is_scratch || is_silent() {
+            return self.state.notify(Some(partition), class, event, db, key);
+        }
+        if self.state.tracking.is_active() {
+            self.state.tracking.changed(partition, key, NOBODY);
+        }
+        super::events::unrecorded(|| self.state.notify(Some(partition), class, event, db, key));
+    }
+
     /// Publishes and counts an expired key. A cache may keep its value.
     fn note_expired(&mut self, partition: &mut Partition, db: usize, entry: Entry) {
         self.stats.expired.add(1);
-        self.state.notify(notify::EXPIRED, "expired", db, entry.key());
+        self.announce(partition, notify::EXPIRED, "expired", db, entry.key());
         // Whoever follows effects is told what to keep.
         if self.state.caches.named() & bit(db) == 0 || is_silent() {
             return self.dispose(entry);

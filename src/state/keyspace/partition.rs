@@ -51,6 +51,8 @@ pub struct Partition {
     watched: HashMap<DbKey, Vec<Arc<AtomicBool>>>,
     /// Requests that wait for a key, in order of arrival.
     waiting: HashMap<DbKey, VecDeque<Arc<Waiter>>>,
+    /// False if all waiting requests [pop](Waiter::pops). Each job may empty its key, which must not be told to thousands.
+    pub(crate) has_other_waiters: bool,
     /// The clients that cache a key, whatever its database.
     tracked: HashMap<Box<[u8]>, HashSet<Reader>>,
     /// Its replication state, if the node belongs to a cluster or has had an append-only log.
@@ -77,6 +79,7 @@ impl Partition {
             dbs: Dbs::new(databases),
             watched: HashMap::new(),
             waiting: HashMap::new(),
+            has_other_waiters: false,
             tracked: HashMap::new(),
             replication: None,
             ledger: None,
@@ -275,6 +278,7 @@ impl Partition {
         let mut effects = self.ledger_effects();
         if let Some(own) = &mut self.replication {
             own.completions.write_all(&mut effects);
+            own.write_notices(&mut effects);
             if own.is_followed() {
                 Exported::Followed.write(&mut effects);
             }
@@ -397,6 +401,7 @@ impl Partition {
 
     /// Appends a waiter to the queue for `key`.
     pub fn enqueue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
+        self.has_other_waiters = !waiter.pops || (self.has_other_waiters && !self.waiting.is_empty());
         self.waiting.entry((waiter.db, key.into())).or_default().push_back(Arc::clone(waiter));
     }
 
@@ -439,7 +444,7 @@ impl Partition {
         db: usize,
         key: &[u8],
         passed: Option<&(usize, Arc<Waiter>)>,
-        wanted: impl Fn(&Waiter) -> bool,
+        mut wanted: impl FnMut(&Waiter) -> bool,
     ) -> Option<(usize, Arc<Waiter>)> {
         let queue = self.waiting.get(&(db, key.into()))?;
         // A waiter is where it was, or further ahead if others have left.

@@ -12,9 +12,10 @@
 //! In a cluster, a key may be read and changed on another node than the one its reader is connected to. The
 //! other node then records the reader's node as the reader, with a tracker of its own ([`Tracker::of_node`]),
 //! and the reader's node records the reader. A change is passed on from one to the other; a partition that
-//! moves is forgotten by both.
+//! moves is forgotten by both. The reply to the change waits until the reader's node has heard of it.
 
-use super::remote_subscribers::{Notification, RemoteSubscriber};
+use super::notice::Item;
+use super::outbox::{Arrivals, Outbox};
 use crate::cluster::metadata::NodeId;
 use crate::memory::Grant;
 use crate::state::clients::{ClientShared, Mail};
@@ -68,9 +69,25 @@ pub enum Reader {
 enum Owner {
     Client(Arc<ClientShared>),
     /// The clients of another node.
-    Node(Arc<RemoteSubscriber>),
+    Node(Arc<Outbox>),
     /// A near cache of the program that embeds this node, which reads through many connections. It has a client's id.
     Program(u64, Invalidate),
+}
+
+/// The connection that receives the invalidations of another.
+pub(crate) enum Redirect {
+    Here(Arc<ClientShared>),
+    /// Its id, and the outbox for its node.
+    There(u64, Arc<Outbox>),
+}
+
+impl Redirect {
+    pub(crate) fn id(&self) -> u64 {
+        match self {
+            Redirect::Here(client) => client.id,
+            Redirect::There(id, _) => *id,
+        }
+    }
 }
 
 /// Drops a key, or all keys, from a near cache. It is called while partitions are locked.
@@ -80,7 +97,7 @@ pub(crate) type Invalidate = Box<dyn Fn(Option<&[u8]>) + Send + Sync>;
 pub struct Tracker {
     owner: Owner,
     /// The connection that receives the invalidations instead, if there is one.
-    pub redirect: Option<Arc<ClientShared>>,
+    pub(crate) redirect: Option<Redirect>,
     /// Which reads are tracked.
     pub mode: Mode,
     /// Whether the connection's own changes are not reported.
@@ -95,9 +112,9 @@ pub struct Tracker {
 
 impl Tracker {
     /// Creates the tracker of a connection.
-    pub fn new(
+    pub(crate) fn new(
         owner: Arc<ClientShared>,
-        redirect: Option<Arc<ClientShared>>,
+        redirect: Option<Redirect>,
         mode: Mode,
         no_loop: bool,
         prefixes: Vec<Box<[u8]>>,
@@ -114,8 +131,8 @@ impl Tracker {
     }
 
     /// Creates the tracker of a node whose clients read keys here, or listen to `prefixes`.
-    pub fn of_node(subscriber: &Arc<RemoteSubscriber>, mode: Mode, prefixes: Vec<Box<[u8]>>) -> Arc<Tracker> {
-        Tracker::without_connection(Owner::Node(Arc::clone(subscriber)), mode, prefixes)
+    pub(super) fn of_node(outbox: &Arc<Outbox>, mode: Mode, prefixes: Vec<Box<[u8]>>) -> Arc<Tracker> {
+        Tracker::without_connection(Owner::Node(Arc::clone(outbox)), mode, prefixes)
     }
 
     /// Creates the tracker of a near cache, under an `id` that no connection has.
@@ -147,7 +164,7 @@ impl Tracker {
     pub fn reader(&self) -> Reader {
         match &self.owner {
             Owner::Client(client) => Reader::Client(client.id),
-            Owner::Node(subscriber) => Reader::Node(subscriber.node),
+            Owner::Node(outbox) => Reader::Node(outbox.node),
             Owner::Program(id, _) => Reader::Client(*id),
         }
     }
@@ -160,70 +177,83 @@ impl Tracker {
     /// The id of the connection `by` on the node that owns the tracker; 0 if it is not connected there.
     fn author_there(&self, by: Author) -> u64 {
         match &self.owner {
-            Owner::Node(subscriber) if subscriber.node == by.node => by.client,
+            Owner::Node(outbox) if outbox.node == by.node => by.client,
             _ => 0,
         }
     }
 
-    /// Sends an invalidation with the keys that `keys` writes, unless the receiver's protocol does not
-    /// support it.
-    fn tell(&self, keys: impl FnOnce(&mut Output)) {
+    /// Sends a connection the invalidation of these `keys`, or of all.
+    fn tell(&self, keys: Option<&[&[u8]]>) {
         let Some(owner) = self.client() else { return };
-        let target = self.redirect.as_ref().unwrap_or(owner);
-        if target.is_closed() {
-            if self.redirect.is_some() {
-                self.broken.store(true, Ordering::Relaxed);
-                tell_broken(owner, target.id);
+        match &self.redirect {
+            None => push_invalidation(owner, false, keys),
+            Some(Redirect::Here(target)) if target.is_closed() => self.note_broken(),
+            Some(Redirect::Here(target)) => push_invalidation(target, true, keys),
+            Some(Redirect::There(id, outbox)) => {
+                let keys = keys.map(|keys| keys.iter().map(|key| key.to_vec()).collect());
+                if outbox.tell(Item::Invalidate(*id, keys)) == 0 {
+                    self.note_broken();
+                }
             }
-            return;
         }
-        let resp3 = target.resp3.load(Ordering::Relaxed);
-        let mut out = Output::new(if resp3 { Proto::Resp3 } else { Proto::Resp2 });
-        if resp3 {
-            out.push(2);
-            out.bulk(b"invalidate");
-        } else if self.redirect.is_some() && target.is_subscribed() {
-            out.push(3);
-            out.bulk(b"message");
-            out.bulk(CHANNEL);
-        } else {
-            return;
-        }
-        keys(&mut out);
-        target.send(Mail::Push(out.take_bytes().into()));
     }
 
-    fn tell_keys(&self, keys: &[&[u8]]) {
-        self.tell(|out| {
-            out.array(keys.len());
-            keys.iter().for_each(|key| out.bulk(key));
-        });
+    /// Tells the owner that an invalidation could not be redirected.
+    fn note_broken(&self) {
+        self.broken.store(true, Ordering::Relaxed);
+        if let Some((owner, target)) = self.client().zip(self.redirect.as_ref())
+            && owner.resp3.load(Ordering::Relaxed)
+        {
+            let mut out = Output::new(Proto::Resp3);
+            out.push(2);
+            out.bulk(b"tracking-redir-broken");
+            out.int(target.id() as i64);
+            owner.send(Mail::Push(out.take_bytes().into()));
+        }
+    }
+
+    /// The outbox that takes its invalidations, if these are for another node.
+    fn outbox(&self) -> Option<&Arc<Outbox>> {
+        match (&self.owner, &self.redirect) {
+            (Owner::Node(outbox), _) | (_, Some(Redirect::There(_, outbox))) => Some(outbox),
+            _ => None,
+        }
+    }
+
+    /// Sends what it has for another node, and adds that to the `arrivals`.
+    pub(crate) fn flush(&self, arrivals: &mut Arrivals) {
+        if let Some(outbox) = self.outbox() {
+            self.send_pending();
+            arrivals.add(outbox, outbox.end());
+        }
     }
 
     /// Reports that the tracked key `key` has changed.
     fn tell_changed(&self, key: &[u8], by: Author) {
         match &self.owner {
             Owner::Client(_) if self.ignores(by) => {}
-            Owner::Client(_) => self.tell_keys(&[key]),
+            Owner::Client(_) => self.tell(Some(&[key])),
             Owner::Program(_, invalidate) => invalidate(Some(key)),
-            Owner::Node(subscriber) => {
-                subscriber.tell(Notification::Changed { key: key.to_vec(), by: self.author_there(by) })
+            Owner::Node(outbox) => {
+                outbox.tell(Item::Changed(key.to_vec().into(), self.author_there(by)));
             }
         }
     }
 
     /// Sends the pending invalidations of a broadcast tracker.
     fn send_pending(&self) {
-        let mut keys = std::mem::take(&mut *self.pending.lock());
+        // Locked to the end, so that whoever finds nothing here knows that it has been sent.
+        let mut pending = self.pending.lock();
+        let mut keys = std::mem::take(&mut *pending);
         if keys.is_empty() {
             return;
         }
         // Each key is sent once, in the order that Redis uses.
         keys.sort_by(|(one, _), (other, _)| one.cmp(other));
         keys.dedup_by(|(later, _), (first, _)| later == first);
-        if let Owner::Node(subscriber) = &self.owner {
-            return subscriber
-                .tell(Notification::Broadcast(keys.into_iter().map(|(key, by)| (key.into(), by)).collect()));
+        if let Owner::Node(outbox) = &self.owner {
+            outbox.tell(Item::Broadcast(keys.into_iter().map(|(key, by)| (key.into(), by)).collect()));
+            return;
         }
         // There is one message for each prefix, since prefixes never overlap.
         for prefix in &self.prefixes {
@@ -231,19 +261,43 @@ impl Tracker {
             let concerned = keys[first..].iter().map(|(key, _)| &**key);
             let concerned: Vec<&[u8]> = concerned.take_while(|key| key.starts_with(prefix)).collect();
             if !concerned.is_empty() {
-                self.tell_keys(&concerned);
+                self.tell(Some(&concerned));
             }
         }
     }
 }
 
-fn tell_broken(owner: &ClientShared, id: u64) {
-    if owner.resp3.load(Ordering::Relaxed) {
-        let mut out = Output::new(Proto::Resp3);
+/// Sends `target` the invalidation of these `keys`, or of all, unless its protocol has no way for that.
+pub(super) fn push_invalidation(target: &ClientShared, is_redirected: bool, keys: Option<&[&[u8]]>) {
+    let resp3 = target.resp3.load(Ordering::Relaxed);
+    let mut out = Output::new(if resp3 { Proto::Resp3 } else { Proto::Resp2 });
+    if resp3 {
         out.push(2);
-        out.bulk(b"tracking-redir-broken");
-        out.int(id as i64);
-        owner.send(Mail::Push(out.take_bytes().into()));
+        out.bulk(b"invalidate");
+    } else if is_redirected && target.is_subscribed() {
+        out.push(3);
+        out.bulk(b"message");
+        out.bulk(CHANNEL);
+    } else {
+        return;
+    }
+    match keys {
+        Some(keys) => {
+            out.array(keys.len());
+            keys.iter().for_each(|key| out.bulk(key));
+        }
+        None => out.null(),
+    }
+    target.send(Mail::Push(out.take_bytes().into()));
+}
+
+/// Has the reply to a change of `partition` wait for what `tracker` tells another node of it.
+fn await_told(partition: &mut Partition, tracker: &Arc<Tracker>) {
+    if tracker.outbox().is_some()
+        && partition.is_led()
+        && let Some(replication) = &mut partition.replication
+    {
+        replication.note_invalidated(tracker);
     }
 }
 
@@ -346,7 +400,7 @@ impl Tracking {
     pub fn changed(&self, partition: &mut Partition, key: &[u8], by: Author) {
         self.forget(partition, key, by);
         if self.broadcasting.load(Ordering::Relaxed) > 0 {
-            self.note_broadcast(key, by, |_| true);
+            self.note_broadcast(key, by, Some(partition));
         }
     }
 
@@ -355,8 +409,10 @@ impl Tracking {
         if let Some(readers) = partition.untrack(key) {
             self.keys.fetch_sub(1, Ordering::Relaxed);
             let all = self.all.read();
-            let trackers = readers.into_iter().filter_map(|reader| all.get(&(reader, false)));
-            trackers.for_each(|tracker| tracker.tell_changed(key, by));
+            for tracker in readers.into_iter().filter_map(|reader| all.get(&(reader, false))) {
+                tracker.tell_changed(key, by);
+                await_told(partition, tracker);
+            }
         }
     }
 
@@ -390,7 +446,7 @@ impl Tracking {
     /// Notifies this node's broadcast trackers of keys that changed on another node.
     pub fn changed_elsewhere<'k>(&self, keys: impl Iterator<Item = (&'k [u8], u64)>) {
         for (key, client) in keys {
-            self.note_broadcast(key, Author { node: 0, client }, |tracker| tracker.client().is_some());
+            self.note_broadcast(key, Author { node: 0, client }, None);
         }
         self.settle();
     }
@@ -398,15 +454,27 @@ impl Tracking {
     /// Tells this node's broadcast trackers that keys may have changed unnoticed on another node.
     pub fn missed(&self) {
         let all = self.all.read();
-        all.values().filter(|tracker| tracker.mode == Mode::Broadcast).for_each(|t| t.tell(Output::null));
+        all.values().filter(|tracker| tracker.mode == Mode::Broadcast).for_each(|t| t.tell(None));
     }
 
-    fn note_broadcast(&self, key: &[u8], by: Author, concerns: impl Fn(&Tracker) -> bool) {
+    /// Tells the clients that redirect to the connection `id` of another node that it is closed.
+    pub(super) fn note_gone(&self, id: u64) {
+        let is_concerned =
+            |tracker: &&Arc<Tracker>| tracker.redirect.as_ref().is_some_and(|target| target.id() == id);
+        self.all.read().values().filter(is_concerned).for_each(|tracker| tracker.note_broken());
+    }
+
+    /// Notes a change of `key` in this `partition`, or at another node, which tells all others itself.
+    fn note_broadcast(&self, key: &[u8], by: Author, mut partition: Option<&mut Partition>) {
         for tracker in self.all.read().values() {
             let listens = tracker.prefixes.iter().any(|prefix| key.starts_with(prefix));
-            if tracker.mode == Mode::Broadcast && listens && !tracker.ignores(by) && concerns(tracker) {
+            let is_concerned = partition.is_some() || tracker.client().is_some();
+            if tracker.mode == Mode::Broadcast && listens && !tracker.ignores(by) && is_concerned {
                 tracker.pending.lock().push((key.into(), tracker.author_there(by)));
                 self.has_pending.store(true, Ordering::Relaxed);
+                if let Some(partition) = &mut partition {
+                    await_told(partition, tracker);
+                }
             }
         }
     }
@@ -430,7 +498,7 @@ impl Tracking {
     pub fn flushed(&self, forgotten: usize) {
         self.keys.fetch_sub(forgotten, Ordering::Relaxed);
         for tracker in self.all.read().values() {
-            tracker.tell(Output::null);
+            tracker.tell(None);
         }
         self.replaced();
     }
@@ -441,7 +509,7 @@ impl Tracking {
         for tracker in self.all.read().values().filter(|tracker| tracker.mode != Mode::Broadcast) {
             match &tracker.owner {
                 Owner::Client(_) => {}
-                Owner::Node(subscriber) => subscriber.tell(Notification::Replaced),
+                Owner::Node(outbox) => _ = outbox.tell(Item::Replaced),
                 Owner::Program(_, invalidate) => invalidate(None),
             }
         }

@@ -64,6 +64,8 @@ pub mod kind {
     pub(super) const VOTE: u8 = 17;
     /// Record that the entry is the partition's part of a committed transaction.
     pub(super) const COMMIT: u8 = 18;
+    /// Keep messages until their subscribers have them, or drop them: see `notices.rs`.
+    pub(super) const NOTICES: u8 = 19;
     /// Record under which table of regions the keys are filed.
     pub(super) const FILED: u8 = 15;
     /// Set the expiry of a key and nothing else.
@@ -280,6 +282,12 @@ fn encoded(out: &mut Vec<u8>, value: &impl Serialize) {
     number(out, len as u64);
     out.reserve(len + LATER_EFFECTS_BYTES);
     postcard::to_io(value, out).expect("memory takes all bytes");
+}
+
+/// Writes the effect that tells a replica of `notices`.
+pub(super) fn write_notices(out: &mut Vec<u8>, notices: &impl Serialize) {
+    out.push(kind::NOTICES);
+    encoded(out, notices);
 }
 
 /// Writes the effect that names the `partners` of the change that has just been prepared.

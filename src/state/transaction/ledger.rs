@@ -161,7 +161,11 @@ impl Claim {
         match terms {
             Terms::Vote(vote) => {
                 effect::write_prepare(out, self.id, 0, change);
-                effect::write_vote(out, self.id, &(&self.locks, self.place, vote));
+                let terms = (&self.locks, self.place, vote);
+                match &vote.announcement {
+                    Some(announcement) => effect::write_vote(out, self.id, &(terms, announcement)),
+                    None => effect::write_vote(out, self.id, &terms),
+                }
             }
             Terms::Protocol7 { decider, partners } => {
                 effect::write_prepare(out, self.id, *decider, change);
@@ -280,7 +284,10 @@ impl Ledger {
     pub(crate) fn follow_vote(&mut self, id: TransactionId, terms: &[u8]) -> Option<()> {
         let claim = self.claims.last_mut().filter(|claim| claim.id == id)?;
         let Stage::Prepared(prepared) = &mut claim.stage else { return None };
-        let (locks, place, vote) = postcard::from_bytes(terms).ok()?;
+        let ((locks, place, mut vote), rest): ((_, _, Vote), _) = postcard::take_from_bytes(terms).ok()?;
+        if !rest.is_empty() {
+            vote.announcement = Some(postcard::from_bytes(rest).ok()?);
+        }
         claim.locks = locks;
         claim.place = place;
         prepared.terms = Terms::Vote(vote);

@@ -3,7 +3,9 @@
 //! Variants and fields keep their places, by which a link and the log tell them apart. So some are there that no
 //! node uses.
 
-use super::{Delegation, Place, Status, Step, Stepped, TransactionId, protocol7, wire};
+use super::{
+    Delegation, Place, Queued, Queueing, Status, Step, Stepped, TransactionId, WaitId, protocol7, wire,
+};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::store::partial::Part;
 use serde::{Deserialize, Serialize};
@@ -161,7 +163,7 @@ pub enum Ask {
         /// Its decider.
         decider: u8,
     },
-    /// Release locks, and report when any of the keys may have changed.
+    /// In protocol 7: release locks, and answer when a blocked request should look at these keys again.
     Await {
         /// The transaction.
         id: TransactionId,
@@ -264,6 +266,10 @@ pub enum Ask {
     Delegate(Box<Delegation>),
     /// Raise the horizon to this place, and answer [`Answer::Earlier`] for these partitions.
     Earlier(Place, PartitionSet),
+    /// Answer [`Answer::Queued`] for a blocking request; [`Answer::Aborted`] if that has left meanwhile.
+    Queue(Queueing),
+    /// Take a blocking request out of all queues.
+    Leave(WaitId),
 }
 
 /// How much of their values the copies of keys have.
@@ -366,6 +372,8 @@ pub enum Answer {
     Statuses(Vec<(u8, Status)>),
     /// All partitions of the transactions that may run no later than the place, in the partitions that were asked.
     Earlier(PartitionSet),
+    /// The request is in the queues of the keys.
+    Queued(Queued),
 }
 
 impl Answer {

@@ -7,6 +7,7 @@ use crate::ordered::VecMap;
 use crate::state::keyspace::partition::PartitionSet;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A [`super::Step`] that locks whole partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,28 +54,33 @@ impl From<Step> for super::Step {
             writes,
             work,
             end,
+            announcement: None,
         }
     }
 }
 
 /// The latest process of each node that has had a link with this one.
 #[derive(Default)]
-pub struct Peers(RwLock<VecMap<NodeId, Peer>>);
+pub struct Peers {
+    known: RwLock<VecMap<NodeId, Peer>>,
+    /// Set once all of several members have been seen to be new. None of them can go back.
+    is_upgraded: AtomicBool,
+}
 
 impl Peers {
     /// Notes the other end of a new link.
     pub fn note(&self, peer: Peer) {
-        self.0.write().insert(peer.node, peer);
+        self.known.write().insert(peer.node, peer);
     }
 
     /// Whether `node` is known to speak only protocol 7.
     pub(crate) fn is_old(&self, node: NodeId) -> bool {
-        self.0.read().get(&node).is_some_and(|peer| peer.version == 7)
+        self.known.read().get(&node).is_some_and(|peer| peer.version == 7)
     }
 
     /// Whether a member of `map` that serves, other than `me`, may speak only protocol 7.
     pub fn may_be_old(&self, map: &Metadata, me: NodeId) -> bool {
-        let peers = self.0.read();
+        let peers = self.known.read();
         let is_new = |member: &Member| {
             peers
                 .get(&member.id)
@@ -83,6 +89,13 @@ impl Peers {
         // One that is down may return at any time, and be sent copies.
         let was_old = |node| peers.get(&node).is_some_and(|peer| peer.version == 7);
         let mut others = map.members.values().filter(|member| member.id != me && !member.witness);
+        // A restart must not bring the old ways back until its first link, as they keep no order of messages.
+        if self.is_upgraded.load(Ordering::Relaxed) {
+            return others.any(|member| was_old(member.id));
+        }
+        if map.serves(me) && others.clone().next().is_some() && others.clone().all(is_new) {
+            self.is_upgraded.store(true, Ordering::Relaxed);
+        }
         others.any(|member| if map.serves(member.id) { !is_new(member) } else { was_old(member.id) })
     }
 }

@@ -2,7 +2,8 @@
 
 use super::regions::{Leaving, Position};
 use super::{
-    Ballot, CopiedKeys, Locks, PartitionChange, Place, TransactionId, Values, Wanted, WatchedKey, wire,
+    Announcement, Ballot, CopiedKeys, Locks, PartitionChange, Place, TransactionId, Values, Wanted,
+    WatchedKey, wire,
 };
 use crate::state::keyspace::partition::PartitionSet;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,8 @@ pub struct Step {
     pub work: Vec<Work>,
     /// What follows.
     pub end: End,
+    /// With a vote: what its partitions tell when they commit.
+    pub(crate) announcement: Option<Box<Announcement>>,
 }
 
 /// How long a step waits for the locks of other transactions, in ns.
@@ -78,6 +81,8 @@ pub struct Delegation {
     pub(crate) regions: u64,
     /// Whether the arguments of all commands are to be reported.
     pub(crate) reports_commands: bool,
+    /// See [`Announcement::is_held`].
+    pub(crate) is_held: bool,
 }
 
 /// What participants must know of the client of a transaction.

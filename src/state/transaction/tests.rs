@@ -168,7 +168,7 @@ fn the_status_follows_a_transaction_to_its_commit() {
     assert_eq!([ledger.status(id(0)), ledger.status(id(1))], [Status::Open, Status::Aborted]);
     let record = Record { results: vec![4], ..Record::default() };
     let ballot = Ballot { partitions: PartitionSet::ALL, decider: None, is_ordered: false };
-    ledger.claims[0].stage = voted(Vote { ballot, share: None, results: vec![4] });
+    ledger.claims[0].stage = voted(Vote { ballot, share: None, results: vec![4], announcement: None });
     assert_eq!(ledger.status(id(0)), Status::Voted(record.clone()));
     assert!(ledger.remove(id(0)).is_some());
     ledger

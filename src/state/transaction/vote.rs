@@ -2,7 +2,9 @@
 //! layout never changes.
 
 use super::{Call, Caller, PartitionChange, Place, wire};
+use crate::cluster::metadata::NodeId;
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::pubsub::notice::Message;
 use serde::{Deserialize, Serialize};
 
 /// Who takes part in a transaction, and what commits it.
@@ -31,6 +33,31 @@ pub(crate) struct Vote {
     /// The encoded results of the step that has voted, for a coordinator that misses its answer. Only the step's first partition has them.
     #[serde(with = "wire::bytes")]
     pub(crate) results: Vec<u8>,
+    /// Stored behind the vote, if there is one.
+    #[serde(skip)]
+    pub(crate) announcement: Option<Box<Announcement>>,
+}
+
+/// What the partitions of a transaction tell subscribers when they commit it. The reply to its client waits for that.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Announcement {
+    /// The connection at the coordinator.
+    pub(crate) client: u64,
+    /// Whether the notices wait for a release, under the transaction's number.
+    pub(crate) is_held: bool,
+    /// The nodes that get its messages. Each partition sends them a notice, which gives the messages their turn on its keys.
+    pub(crate) nodes: Vec<NodeId>,
+    /// Only the first partition has them.
+    pub(crate) messages: Vec<Message>,
+}
+
+impl Announcement {
+    /// The announcement for some `partitions` of a transaction with this `ballot`.
+    pub(crate) fn share(&self, ballot: &Ballot, partitions: PartitionSet) -> Box<Announcement> {
+        let has_first = ballot.partitions.iter().next().is_some_and(|first| partitions.contains(first));
+        let messages = if has_first { self.messages.clone() } else { Vec::new() };
+        Box::new(Announcement { nodes: self.nodes.clone(), messages, ..*self })
+    }
 }
 
 /// The commands that an ordered transaction runs in one partition.

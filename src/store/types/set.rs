@@ -350,38 +350,6 @@ impl Set {
         }
     }
 
-    /// Removes and returns a uniformly random member.
-    pub fn pop_random(&mut self, rng: &mut fastrand::Rng) -> Option<Vec<u8>> {
-        match &mut self.form {
-            Form::Ints(ints) if ints.is_empty() => None,
-            Form::Ints(ints) => ints.remove_at(rng.usize(..ints.len())).map(|int| Element::Int(int).to_vec()),
-            Form::Listpack(listpack) if listpack.is_empty() => None,
-            Form::Listpack(listpack) => {
-                let at = listpack.seek(rng.usize(..listpack.len()) as isize)?;
-                let member = listpack.at(at).to_vec();
-                listpack.remove(at);
-                Some(member)
-            }
-            Form::Table(members) => {
-                let member = members.table.random(rng)?.bytes().to_vec();
-                members.remove(&member);
-                Some(member)
-            }
-        }
-    }
-
-    /// Removes `count` distinct random members, or all if there are fewer, and passes each to `taken`;
-    /// returns the number removed.
-    pub fn pop_many(&mut self, count: usize, rng: &mut fastrand::Rng, mut taken: impl FnMut(&[u8])) -> usize {
-        let mut members = Vec::with_capacity(count.min(self.len()));
-        self.sample(count, rng, |member| members.push(member.to_vec()));
-        for member in &members {
-            self.remove(member);
-            taken(member);
-        }
-        members.len()
-    }
-
     // Encodings.
 
     /// Converts to a table now if `count` members that are about to be added would not fit into the current

@@ -73,6 +73,7 @@ impl Attempt {
             return Ok(self.release().await?);
         }
         let ballot = Ballot { partitions: self.locks.partitions(), decider: None, is_ordered: false };
+        self.announce(false);
         let silent = self.vote(ballot).await?;
         if !silent.is_empty() {
             Box::pin(self.recover_results(ballot, &silent)).await?;
@@ -83,7 +84,8 @@ impl Attempt {
             ballot,
             if is_alone { PartitionSet::default() } else { ballot.partitions },
             Record::default(),
-        );
+        )
+        .await;
         Ok(())
     }
 
@@ -159,16 +161,21 @@ impl Attempt {
         }
     }
 
-    /// Has the partitions that are `left` commit by this `record`, in the background, and then all forget the transaction.
-    pub(super) fn finish(&self, ballot: Ballot, left: PartitionSet, record: Record) {
+    /// Has the partitions that are `left` commit by this `record`, and then all forget the transaction. That goes on in the background,
+    /// unless they have something to announce.
+    pub(super) async fn finish(&self, ballot: Ballot, left: PartitionSet, record: Record) {
         let (net, id, running) = (Rc::clone(self.net()), self.id, self.running.clone());
+        let (done, finished) = self.messages.announcement.is_some().then(oneshot::channel::<()>).unzip();
         let finishing = async move {
             if outcome::commit(&net, id, left, &record).await.is_some() {
                 net.worker().state.cluster.coordinated.note_known(id, ballot.partitions);
             }
-            drop(running);
+            drop((running, done));
         };
         begin_now(self.net(), Box::pin(finishing));
+        if let Some(finished) = finished {
+            let _ = finished.await;
+        }
     }
 
     /// Waits until the participants have tried to pass the committed writes upstream.

@@ -268,6 +268,7 @@ impl Attempt {
                 changes.insert(number, PartitionChange { effects, keys, ..empty.clone() });
             }
         }
+        self.messages.note_events(&events);
         // A miss is an event without a change.
         for event in events {
             let number = self.sharding.partition_of(event.db, &event.key);

@@ -21,6 +21,7 @@ impl Attempt {
     /// Commits an attempt whose commands have all been deferred.
     pub(super) async fn commit_shares(&mut self) -> Result<(), Doubt> {
         let ballot = Ballot { partitions: self.locks.partitions(), decider: None, is_ordered: true };
+        self.announce(false);
         self.phase = Phase::Closed;
         let (place, shared) = self.propose(ballot).await?;
         self.note_contended(&shared);
@@ -145,6 +146,7 @@ impl Attempt {
             user: self.user_name(),
             regions: self.sharding.version,
             reports_commands: Detail::wanted(self.state()) == Detail::Commands,
+            is_held: self.messages.announcement.as_ref().is_some_and(|announcement| announcement.is_held),
         };
         self.phase = Phase::Closed;
         let statuses =
@@ -163,7 +165,7 @@ impl Attempt {
         let changes = statuses.get(&decider).and_then(Status::record).ok_or(None)?.changes.clone();
         // Only now, or pops that find nothing would keep an empty list hot.
         self.note_contended(&shared);
-        self.finish(ballot, others, Record { place: Some(place), changes, ..Record::default() });
+        self.finish(ballot, others, Record { place: Some(place), changes, ..Record::default() }).await;
         results_of(&statuses, decider)
     }
 }

@@ -55,6 +55,7 @@ pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Fa
         caller,
         user,
         tracker: None,
+        caches: false,
         changes: Default::default(),
     }));
     attempt.refiles = true;

@@ -114,6 +114,12 @@ impl Attempt {
         let (id, age, caller) = (self.id, self.origin.age, self.origin.caller);
         let (known, user) = (self.state().cluster.version(), self.user_name());
         let (regions, refiles) = (self.sharding.version, self.refiles);
+        let announcement = match (&self.messages.announcement, end) {
+            (Some(announcement), End::Vote(ballot)) => {
+                Some(announcement.share(&ballot, self.nodes[&node].partitions))
+            }
+            _ => None,
+        };
         let member = self.enlisted(node);
         if regions != 0 || refiles {
             member.work.insert(0, Work::Under { regions, refiles });
@@ -135,6 +141,7 @@ impl Attempt {
             writes: std::mem::take(&mut member.writes),
             work: std::mem::take(&mut member.work),
             end,
+            announcement,
         }
     }
 

@@ -99,6 +99,7 @@ impl Attempt {
         }
         self.track(&request);
         self.used.note(request.db, command, args);
+        self.messages.note_command(request.db, command, args);
         if shares.is_empty() {
             // The arguments are invalid, and the command says how.
             let me = self.state().cluster.me();

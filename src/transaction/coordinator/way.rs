@@ -97,6 +97,8 @@ impl Coordinator<'_> {
             in_script: false,
             expect: Expect::Reply,
         };
+        // Earlier requests of the connection have been answered.
+        attempt.announce(self.client.has_messages_on_their_way());
         let delegated = match attempt
             .delegate(decider, keys, call, source, request.may_wait().then_some(has_waited))
             .await
@@ -108,7 +110,7 @@ impl Coordinator<'_> {
         };
         self.report.read(&delegated.report);
         attempt.used.note(db, row.command, args);
-        self.messages = delegated.messages;
+        attempt.messages.keys = delegated.keys;
         self.note_committed(attempt, request);
         let done = Done::Ran {
             pending: Pending::Ready(delegated.reply),

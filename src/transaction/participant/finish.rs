@@ -15,6 +15,7 @@ use crate::state::transaction::{
     Answer, Caller, Claim, Decision, PartitionChange, Place, Prepared, Record, Stage, Status, Terms,
     TransactionId, Work, encode,
 };
+use crate::transaction::messages::Announcing;
 use crate::transaction::{Net, within};
 use std::time::Duration;
 
@@ -153,6 +154,8 @@ impl<'n> Response<'n> {
             return None;
         };
         let Prepared { change, terms: Terms::Vote(vote) } = *prepared else { return None };
+        let announcing =
+            vote.announcement.map(|announcement| Announcing::new(announcement, claim.locks.iter()));
         let mut record = Record {
             place: claim.place,
             results: vote.results,
@@ -166,6 +169,10 @@ impl<'n> Response<'n> {
                 record: Some(record),
                 since_ns: self.state().cluster.now_ns(),
             };
+            if let Some(announcing) = announcing {
+                announcing.tell(self.state(), id, &mut partition);
+                self.is_awaited = true;
+            }
             // A replica that takes over has the vote, and finds out that the transaction is committed.
             self.replicate((number, &mut partition), Haste::Along, |out| {
                 effect::write_finish(out, id, applies);
@@ -198,7 +205,7 @@ impl<'n> Response<'n> {
         }
         let (_, mut partition) = held.pop()?;
         partition.effect(|out| effect::write_finish(out, id, true));
-        self.end_turn(id, (number, &mut partition), vote.ballot.partitions, &record);
+        self.end_turn(id, (number, &mut partition), vote.ballot.partitions, &record, announcing);
         Some(record)
     }
 
@@ -244,9 +251,13 @@ impl<'n> Response<'n> {
         (number, partition): (u8, &mut Partition),
         all: PartitionSet,
         record: &Record,
+        announcing: Option<Announcing>,
     ) {
         let (state, bytes) = (self.state(), record.results.len());
         let (effects, since_ns) = (partition.keep_changes(state), state.cluster.now_ns());
+        if let Some(announcing) = announcing {
+            announcing.tell(state, id, partition);
+        }
         // Without the results, a coordinator that misses the answer says that the outcome is unknown.
         let fits = bytes <= crate::memory::SMALL_BYTES
             || crate::memory::has_room(bytes * (3 + state.copies_of_a_change()));
@@ -286,7 +297,7 @@ impl<'n> Response<'n> {
 }
 
 /// Answers [`Ask::Release`](crate::state::transaction::Ask::Release).
-pub(super) async fn release(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
+pub(crate) async fn release(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
     let (cluster, mut response) = (&net.worker().state.cluster, Response::new(net));
     // The end may arrive before the step that it is for, which must then lock nothing.
     if !partitions.is_empty() {

@@ -124,9 +124,7 @@ fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
     }
     // The coordinator tracks what its own clients read there.
     if step.caller.tracks && is_foreign {
-        // That node must have subscribed before it can be told of invalidations. It is about to.
-        let tracker =
-            state.remote_subscribers.reader(step.id.node, &state.tracking).ok_or(Answer::Elsewhere)?;
+        let tracker = state.reader_for(step.id.node).ok_or(Answer::Elsewhere)?;
         runner.client.tracking = Some(Tracked { tracker, caching: false });
     }
     Ok(runner)

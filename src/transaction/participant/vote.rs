@@ -7,9 +7,10 @@ use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Haste;
 use crate::state::transaction::{
-    Answer, Ballot, Decision, Output, Prepared, Record, Share, Stage, Step, Stepped, Terms, TransactionId,
-    Vote, encode,
+    Announcement, Answer, Ballot, Decision, Output, Prepared, Record, Share, Stage, Step, Stepped, Terms,
+    TransactionId, Vote, encode,
 };
+use crate::transaction::messages::Announcing;
 
 /// Results of more than this many bytes go to the coordinator before the vote. That takes a round trip, but spares the replicas and the log.
 const MAX_RECORDED_BYTES: usize = 16 << 10;
@@ -35,7 +36,13 @@ pub(super) fn cast(
     {
         let (state, record) = (response.state(), Some(Record { results, ..Record::default() }));
         let decision = Decision { partitions: ballot.partitions, record, since_ns: state.cluster.now_ns() };
+        let announced = step.announcement.clone().zip(partition.claim(step.id));
+        let announcing =
+            announced.map(|(announcement, claim)| Announcing::new(announcement, claim.locks.iter()));
         let effects = response.keep(step.id, (*number, partition));
+        if let Some(announcing) = announcing {
+            announcing.tell(state, step.id, partition);
+        }
         response.replicate_plainly((*number, partition), |out| {
             out.extend(effects);
             decision.write(out, step.id);
@@ -44,7 +51,12 @@ pub(super) fn cast(
         return Answer::Concluded(stepped);
     }
     for (number, partition) in held {
-        let vote = Vote { ballot, share: None, results: std::mem::take(&mut results) };
+        let vote = Vote {
+            ballot,
+            share: None,
+            results: std::mem::take(&mut results),
+            announcement: announcement_of(step, &ballot, *number),
+        };
         response.prepare(step, (*number, partition), Terms::Vote(vote));
     }
     Answer::Voted(stepped)
@@ -76,13 +88,23 @@ pub(super) fn propose(
             response.prepare(
                 step,
                 (*number, partition),
-                Terms::Vote(Vote { ballot, share, results: Vec::new() }),
+                Terms::Vote(Vote {
+                    ballot,
+                    share,
+                    results: Vec::new(),
+                    announcement: announcement_of(step, &ballot, *number),
+                }),
             );
         }
         let claim = partition.ledger_mut().claim_mut(step.id).expect("it has just been placed");
         claim.waits = Some(Box::new(std::mem::take(&mut response.waits)));
     }
     Answer::Proposed { stepped: Box::new(stepped), place, shared }
+}
+
+/// What the partition with this `number` is to tell when it commits the transaction of `step`.
+fn announcement_of(step: &Step, ballot: &Ballot, number: u8) -> Option<Box<Announcement>> {
+    step.announcement.as_ref().map(|announcement| announcement.share(ballot, [number].into_iter().collect()))
 }
 
 impl Response<'_> {

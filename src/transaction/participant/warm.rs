@@ -142,6 +142,7 @@ fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
             | Effect::Finish { .. }
             | Effect::Decide { .. }
             | Effect::Forget { .. }
+            | Effect::Notices(_)
             | Effect::Complete { .. }
             | Effect::Filed { .. }
             | Effect::Move { .. }

@@ -1,24 +1,15 @@
-//! Requests of other nodes' clients that look out for changes of keys: WATCH, and blocking commands.
+//! WATCH for the clients of other nodes.
 
 use super::{RETRY_DELAY, Response, enter, serves, warm};
-use crate::engine::client::{Blocked, Client};
-use crate::engine::run::blocking::{Nothing, Timeout};
-use crate::engine::table;
-use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
-use crate::state::transaction::{Answer, Clash, Mode, Place, Seen, TransactionId, WatchedKey, fingerprint};
+use crate::state::transaction::{Answer, Clash, Mode, Place, Seen, WatchedKey, fingerprint};
 use crate::state::unix_ms;
 use crate::store::hasher::hash;
 use crate::transaction::{Net, within};
-use shoal_protocol::resp::{OwnedArgs, Proto};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 /// How long [`look`] waits for transactions, in ns.
 const LOOK_TIMEOUT_NS: u64 = 1_000_000_000;
-/// How long a proxy client waits in the queues of keys for a request that runs on another node.
-const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers [`Ask::Look`](crate::state::transaction::Ask::Look).
 pub(super) async fn look(net: &Net, number: u8, db: usize, keys: &[Vec<u8>]) -> Answer {
@@ -102,53 +93,6 @@ fn see(
     response.ready.append(&mut expiry.ready);
     partition.tell_copies(number);
     seen
-}
-
-/// Releases the locks of `id` and, before anybody else can take them, puts a proxy client into the queues of `keys`, so that it misses no
-/// change. `None` if the locks have been lost.
-pub(crate) async fn begin_waiting(
-    net: &Net,
-    id: TransactionId,
-    partitions: &[u8],
-    db: usize,
-    keys: &[Vec<u8>],
-) -> Option<Client> {
-    let state = &*net.worker().state;
-    let mut held = enter(net, partitions.iter().copied().collect()).await;
-    let mut proxy =
-        held.iter().all(|(_, partition)| partition.is_open_to(id)).then(|| Client::for_peer(state));
-    if let Some(client) = &mut proxy {
-        // It only matters that the request runs, not what it answers.
-        let request =
-            OwnedArgs::from_iter([&b"EXISTS"[..]].into_iter().chain(keys.iter().map(Vec::as_slice)));
-        let row = table::find(request.as_args()).map_or(0, |row| row.id);
-        let named: Vec<Box<[u8]>> = keys.iter().map(|key| key.as_slice().into()).collect();
-        let waiter =
-            Arc::new(Waiter::new(&client.shared, &client.user, db, Proto::Resp2, row, request, named));
-        for key in keys {
-            let number = state.keyspace.partition_of(db, key);
-            if let Some((_, partition)) = held.iter_mut().find(|(other, _)| *other == number) {
-                partition.enqueue(&waiter, key);
-            }
-        }
-        *client.shared.waiter.lock() = Some(Arc::clone(&waiter));
-        let deadline = Some(Instant::now() + KEYS_TIMEOUT);
-        client.request.blocked = Some(Blocked {
-            waiter,
-            deadline,
-            again_at: None,
-            nothing: Nothing::Null,
-            timeout: Timeout::NEVER,
-            is_silent: false,
-        });
-    }
-    let mut response = Response::new(net);
-    for (_, mut partition) in held {
-        partition.release(id);
-        response.note_release(&mut partition);
-    }
-    response.wake();
-    proxy
 }
 
 /// What changes whenever a watch of a key in partition `number` may have missed something: its epoch, and its stamp, as a key

@@ -53,7 +53,8 @@ fn pages_overflow_and_a_node_dies_but_nobody_is_logged_out_and_no_job_is_lost() 
     cluster.settle(2);
     // A node takes what the dead one's partitions hold, up to a further quota and a margin. How much that is depends on what was evicted.
     eventually("the quota grows with the copies", || {
-        figure(&mut pages, "pages", "memory") <= 2 * MB + MB / 16
+        fill(&mut pages, "later", 2000);
+        (MB * 5 / 4..=2 * MB + MB / 16).contains(&figure(&mut pages, "pages", "memory"))
     });
     check(&mut pages, &[("CONFIG SET cluster-evict-delay 0", "+OK")]);
     eventually("each node keeps the quota, copies included", || figure(&mut pages, "pages", "memory") <= MB);

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -27,6 +28,8 @@ pub struct Node {
     lease_ms: u64,
     /// Counts when a process begins to end and when the next has started, so it is even while one runs.
     pub lives: Arc<AtomicUsize>,
+    /// When its last fault ended or paused its process.
+    pub signalled: Option<Instant>,
     server: Option<Server>,
     /// The logs of its previous processes.
     log: String,
@@ -37,7 +40,7 @@ impl Node {
         std::fs::create_dir_all(&self.place.dir).expect("a directory");
         let until = Instant::now() + HEALS;
         loop {
-            let mut command = harness::command();
+            let mut command = Command::new(harness::campaign_binary());
             command.args(["--workers", "2"]).args(&self.directives);
             command.args(["--cluster-lease-time", &self.lease_ms.to_string()]);
             self.place.tell(&mut command);
@@ -57,6 +60,7 @@ impl Node {
         let Some(mut server) = self.server.take() else { return };
         self.lives.fetch_add(1, Ordering::SeqCst);
         signal(&server, how);
+        self.signalled = Some(Instant::now());
         server.wait(PATIENCE).expect("it ends");
         self.log += &std::fs::read_to_string(server.dir().join("log")).unwrap_or_default();
     }
@@ -82,8 +86,15 @@ pub fn start(base: &Path, lease_ms: u64, speed: Option<&Speed>, directives: &[&s
             let way = SlowWay::to(place.cluster_port, speed);
             directives.extend(["--cluster-announce-bus-port".into(), way.port.to_string()]);
         }
-        let mut node =
-            Node { place, directives, lease_ms, lives: Arc::default(), server: None, log: String::new() };
+        let mut node = Node {
+            place,
+            directives,
+            lease_ms,
+            lives: Arc::default(),
+            signalled: None,
+            server: None,
+            log: String::new(),
+        };
         node.start(nodes.first().map(|first| first.place.addr));
         nodes.push(node);
     }
@@ -113,6 +124,8 @@ pub enum Fault {
     Stop,
     /// Its process stands still for a while.
     Pause,
+    /// It stands still until the others have taken over, and is then killed and restarted.
+    Hang,
     /// It is given many partitions.
     Move,
     /// It is drained, and then takes partitions again.
@@ -127,7 +140,11 @@ impl Fault {
 
     /// Has it happen to one of the `nodes`, and reverts it. Returns its description.
     pub fn cause(self, rng: &mut fastrand::Rng, nodes: &mut [Node]) -> String {
-        let victim = rng.usize(..nodes.len());
+        self.cause_at(rng.usize(..nodes.len()), rng, nodes)
+    }
+
+    /// [`Fault::cause`] for the node with the index `victim`.
+    pub fn cause_at(self, victim: usize, rng: &mut fastrand::Rng, nodes: &mut [Node]) -> String {
         let other = (victim + rng.usize(1..nodes.len())) % nodes.len();
         let id = |node: &Node| harness::text(&node.ask("CLUSTER MYID").expect("it runs"));
         match self {
@@ -144,10 +161,19 @@ impl Fault {
             Fault::Pause => {
                 let server = nodes[victim].server.as_ref().expect("it runs");
                 signal(server, "STOP");
+                let signalled = Instant::now();
                 // Mostly for longer than its lease lasts.
                 let lease_ms = nodes[victim].lease_ms;
                 std::thread::sleep(Duration::from_millis(rng.u64(lease_ms / 5..2 * lease_ms + 2000)));
                 signal(server, "CONT");
+                nodes[victim].signalled = Some(signalled);
+            }
+            Fault::Hang => {
+                signal(nodes[victim].server.as_ref().expect("it runs"), "STOP");
+                let signalled = Instant::now();
+                std::thread::sleep(Duration::from_millis(nodes[victim].lease_ms + rng.u64(500..2000)));
+                Fault::Kill.cause_at(victim, rng, nodes);
+                nodes[victim].signalled = Some(signalled);
             }
             Fault::Move => {
                 let (me, first) = (id(&nodes[victim]), rng.u32(..128) * 64);

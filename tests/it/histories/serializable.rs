@@ -92,7 +92,7 @@ enum Placement {
 }
 
 /// Has the clients stop, also if the test fails.
-struct Stop<'s>(&'s AtomicBool);
+pub struct Stop<'s>(pub &'s AtomicBool);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {

@@ -296,3 +296,34 @@ fn a_large_value_among_small_ones_does_not_keep_a_node_from_starting() {
         assert_eq!(node.connect().line("DBSIZE").unwrap(), Value::Int(64));
     }
 }
+
+#[test]
+fn a_value_that_cannot_be_returned_is_not_removed() {
+    // A script needs a copy even of a long string.
+    const SCRIPT: &str = "return redis.pcall(unpack(ARGV))";
+    let large = "x".repeat(30 << 20);
+    let kinds: [(&[&str], &[&str]); 7] = [
+        (&["RPUSH k @"], &["RPOP k", "LPOP k 1", "BRPOP k 1", "BLMPOP 1 1 k LEFT"]),
+        (&["SADD k @"], &["SPOP k", "SPOP k 1"]),
+        (&["ZADD k 1 @"], &["ZPOPMIN k", "BZPOPMAX k 1"]),
+        (&["HSET k f @"], &["HGETEX k PXAT 1 FIELDS 1 f", "HGETDEL k FIELDS 1 f"]),
+        (&["SET k @"], &["GETDEL k", "GETSET k v", "SET k v GET", "GETEX k PXAT 1"]),
+        (&["JSON.SET k $ [\"@\"]"], &["JSON.ARRPOP k"]),
+        (&["XADD k 1 f @", "XGROUP CREATE k g 0"], &["XREADGROUP GROUP g c COUNT 1 NOACK STREAMS k >"]),
+    ];
+    for (setup, takers) in kinds {
+        let node = capped(400, &[]);
+        let client = &mut node.connect();
+        for line in setup {
+            let words = Vec::from_iter(line.split(' ').map(|word| word.replace('@', &large)));
+            assert!(!client.call(&words).expect(line).is_error(), "{line}");
+        }
+        repeat_until_full(client, &["SETRANGE", "filler:#", "100000", "x"]);
+        // The second round would find nothing if the first had taken it.
+        for line in takers.repeat(2) {
+            let head: &[&str] = if setup == ["SET k @"] { &["EVAL", SCRIPT, "0"] } else { &[] };
+            let words = Vec::from_iter(head.iter().copied().chain(line.split(' ')));
+            assert_out_of_memory(&client.call(&words).expect(line), line);
+        }
+    }
+}

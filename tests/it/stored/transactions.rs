@@ -52,6 +52,12 @@ fn a_log_with_votes_and_commits() {
     open("votes", &committed);
 }
 
+/// Each transaction has also published a message for a subscriber, which is in its vote and in its notices. This log is whole.
+#[test]
+fn a_log_with_messages() {
+    open("messages", &[("left", "right", 5), ("{one}a", "{one}b", 5), ("{two}a", "{two}b", 5)]);
+}
+
 /// The sample is from version 0.2.0. It ends with:
 ///
 /// - four commits in one phase that all partners have prepared, of which one is applied in one partition;

@@ -64,8 +64,7 @@ fn lists(cluster: &Cluster) {
         assert_eq!(column(&ask(&mut client, "CLIENT LIST"), "flags"), ["N"; 4]);
         assert_eq!(ids_in(&ask(&mut client, "CLIENT LIST SKIPME yes")), sorted(&ids));
     }
-    let refusal = say(&cluster.nodes[0], &format!("CLIENT TRACKING on REDIRECT {}", ids[1]));
-    assert!(refusal.contains("does not exist at this node"), "{refusal}");
+    assert_eq!(say(&cluster.nodes[0], &format!("CLIENT TRACKING on REDIRECT {}", ids[1])), "OK");
 
     // As `nc -N` does, this client sends no more and waits for the reply.
     let mut stream = harness::raw(cluster.nodes[0].resp_addr());

@@ -107,7 +107,7 @@ fn a_full_sync_carries_votes_shares_and_decisions() {
     let ledger = partition.ledger_mut();
     let voted = |change, share: Option<Share>| {
         let ballot = Ballot { partitions: PartitionSet::ALL, decider: None, is_ordered: share.is_some() };
-        let terms = Terms::Vote(Vote { ballot, share, results: vec![4] });
+        let terms = Terms::Vote(Vote { ballot, share, results: vec![4], announcement: None });
         Stage::Prepared(Box::new(Prepared { change, terms }))
     };
     let calls =

@@ -170,6 +170,11 @@ impl Uncommitted {
         keys.into_iter().map(|(db, key)| (db, key.to_vec())).collect()
     }
 
+    /// The keys whose watchers are yet to be told.
+    pub(crate) fn changed(&self) -> impl Iterator<Item = &DbKey> {
+        self.changed.iter().map(|(key, _)| key)
+    }
+
     /// The changes that were made to a copy, for the real partition. `client` is the connection at the coordinator.
     pub(crate) fn into_change(self, client: u64) -> PartitionChange {
         let mut keys = Vec::from_iter(self.changed.into_iter().map(|((db, key), _)| (db, key.into_vec())));
@@ -327,7 +332,9 @@ impl Partition {
         removed.into_iter().for_each(|(db, h)| self.dbs[db].count_removal(h));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
         changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
-        events.iter().for_each(|event| state.notify(event.class, &event.name, event.db, &event.key));
+        events
+            .iter()
+            .for_each(|event| state.notify(Some(self), event.class, &event.name, event.db, &event.key));
         for undo in log {
             match undo {
                 Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),

@@ -56,6 +56,8 @@ pub(crate) enum Effect<'a, 'd> {
     Decide { id: TransactionId, prepared: &'a [u8] },
     /// Forget a decision that all participants know.
     Forget { id: TransactionId },
+    /// Keep messages until their subscribers have them, or drop them.
+    Notices(&'a [u8]),
     /// Record that the entry answers a request, and the answer if it is kept.
     Complete { request: u64, answer: Option<&'a [u8]> },
     /// Record under which table of regions the keys are filed.
@@ -167,6 +169,7 @@ impl<'a> Effects<'a> {
             }
             kind::DECIDE => Effect::Decide { id: self.reader.transaction()?, prepared: self.reader.bytes()? },
             kind::FORGET => Effect::Forget { id: self.reader.transaction()? },
+            kind::NOTICES => Effect::Notices(self.reader.bytes()?),
             kind::COMPLETE => {
                 let (request, answer) = self.reader.complete()?;
                 Effect::Complete { request, answer }

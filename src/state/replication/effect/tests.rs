@@ -185,6 +185,11 @@ fn samples_of_partitions() -> Vec<Sample> {
             b"\x0e\x02\x01\xc8\x01",
             |effect| matches!(effect, Effect::Partners(partners) if partners.iter().eq([1, 200])),
         ),
+        sample(
+            |out| write_notices(out, &[4_u8, 5]),
+            b"\x13\x02\x04\x05",
+            |effect| matches!(effect, Effect::Notices([4, 5])),
+        ),
         // `state/transaction/tests/formats.rs` fixes the bytes within these two.
         sample(
             |out| write_vote(out, ID, &[4_u8, 5]),

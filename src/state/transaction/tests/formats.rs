@@ -38,7 +38,7 @@ fn a_vote_keeps_its_bytes() {
     let share = Some(Share { caller: CALLER, calls: vec![call()] });
     primary.lock(id(4), 1, keys(&[(1, Read), (2, Write), (3, Ordered)]), 0);
     primary.claims[0].place = Some(place(5));
-    primary.claims[0].stage = voted(Vote { ballot, share, results: b"r".to_vec() });
+    primary.claims[0].stage = voted(Vote { ballot, share, results: b"r".to_vec(), announcement: None });
 
     let mut replica = Ledger::default();
     replica.follow_prepare(id(4), 0, PartitionChange::default(), 0);
@@ -50,6 +50,16 @@ fn a_vote_keeps_its_bytes() {
         ledger.claims[0].write(&mut written);
         assert_eq!(written, stored);
     }
+
+    // Connection 8, held, for node 9, with one message after three keys.
+    let announced = [&terms, &b"\x08\x01\x01\x09\x01\x00\x01c\x01t\x01\x03"[..]].concat();
+    let (mut replica, mut written) = (Ledger::default(), Vec::new());
+    replica.follow_prepare(id(4), 0, PartitionChange::default(), 0);
+    assert!(replica.follow_vote(id(4), &announced).is_some());
+    let told = replica.claims[0].vote().unwrap().announcement.as_ref().unwrap();
+    assert_eq!((told.client, &*told.nodes, &*told.messages[0].text), (8, &[9][..], &b"t"[..]));
+    replica.claims[0].write(&mut written);
+    assert!(written.ends_with(&announced));
 }
 
 #[test]
@@ -102,6 +112,7 @@ fn a_step_of_protocol_7_keeps_its_bytes_and_locks_whole_partitions() {
     ];
     let stored = fields.concat();
     let step = Step {
+        announcement: None,
         id: id(4),
         age: 9,
         known: u64::MAX,

@@ -147,18 +147,6 @@ fn draws_are_fair_in_every_form() {
             }
             fair(&drawn, "sample");
         }
-        let (mut one, mut many) = ([0; 40], [0; 40]);
-        for _ in 0..4_000 {
-            let mut copy = set.clone();
-            let member = copy.pop_random(&mut rng).expect("not empty");
-            one[index(Element::Str(&member))] += 1;
-            assert!(copy.len() == 39 && !copy.contains(&member));
-            let mut copy = set.clone();
-            let popped = copy.pop_many(10, &mut rng, |member| many[index(Element::Str(member))] += 1);
-            assert_eq!((popped, copy.len(), copy.encoding()), (10, 30, set.encoding()));
-        }
-        fair(&one, "pop_random");
-        fair(&many, "pop_many");
     }
 }
 
@@ -168,13 +156,16 @@ fn emptied_sets_have_nothing_to_draw() {
     for mut set in all_forms() {
         let all = texts(&set);
         let mut popped = BTreeSet::new();
-        assert_eq!(set.pop_many(99, &mut rng, |member| assert!(popped.insert(member.to_vec()))), 40);
+        set.sample(99, &mut rng, |member| assert!(popped.insert(member.to_vec())));
         assert_eq!(popped, all);
-        assert!(set.is_empty() && set.random(&mut rng).is_none() && set.pop_random(&mut rng).is_none());
+        popped.iter().for_each(|member| assert!(set.remove(member)));
+        assert!(set.is_empty() && set.random(&mut rng).is_none());
         set.random_many(3, &mut rng, |_| panic!("nothing to visit"));
         set.sample(3, &mut rng, |_| panic!("nothing to visit"));
-        assert_eq!(set.pop_many(3, &mut rng, |_| panic!("nothing to take")), 0);
-        assert!(set.add(b"7", LIMITS) && set.pop_random(&mut rng) == Some(b"7".to_vec()));
+        assert!(
+            set.add(b"7", LIMITS)
+                && set.random(&mut rng).map(|member| member.to_vec()) == Some(b"7".to_vec())
+        );
     }
 }
 
@@ -232,9 +223,9 @@ proptest! {
             match what {
                 0 | 1 => prop_assert_eq!(set.remove(&member), model.remove(&member)),
                 2 => {
-                    let popped = set.pop_random(&mut rng);
+                    let popped = set.random(&mut rng).map(|member| member.to_vec());
                     prop_assert_eq!(popped.is_some(), !model.is_empty());
-                    popped.iter().for_each(|popped| assert!(model.remove(popped)));
+                    popped.iter().for_each(|popped| assert!(model.remove(popped) && set.remove(popped)));
                 }
                 _ => {
                     // An integer and its text are the same member.

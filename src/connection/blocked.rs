@@ -1,0 +1,153 @@
+//! A connection whose request may block: it gets its pushes meanwhile, and what was taken for it before it closes.
+
+use super::awaiting::until_closed;
+use super::socket::Stream;
+use super::{Connection, note_too_much};
+use crate::config::id;
+use crate::engine::client::{Client, Ending};
+use crate::engine::run::blocking;
+use crate::engine::settle::unconfirmed::Answered;
+use crate::routing;
+use crate::state::clients::{ClientShared, client_flag, limits};
+use crate::state::unix_ms;
+use crate::worker::codec::Turn;
+use crate::worker::{Worker, mail};
+use shoal_protocol::resp::Output;
+use std::future::poll_fn;
+use std::io::ErrorKind;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+/// How long a connection that is to close waits for the answer to an attempt, which may have taken something.
+const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Connection {
+    /// [`Connection::fetch_answers`] if a request may block on keys of other nodes.
+    pub(super) async fn fetch_blocking(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
+        let Connection { worker, client, stream, input, output, flight, .. } = self;
+        let shared = Arc::clone(&client.shared);
+        // A new request is alone in its batch. A read that is sent again may have replies behind it, which must not leave yet.
+        let is_alone = matches!(&*client.pipeline.forwarded, [only] if only.is_counted);
+        let mut pushes = Output::new(output.proto);
+        let others = shared.figures.memory.load(Ordering::Relaxed).saturating_sub(input.capacity());
+        let may_go_on = |input: &Vec<u8>| {
+            shared.figures.input.store(input.len(), Ordering::Relaxed);
+            limits::account(
+                &worker.state,
+                worker.stats(),
+                &shared,
+                others + input.capacity() + shared.figures.output.load(Ordering::Relaxed),
+            );
+            let limit = worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
+            input.len() <= limit || crate::state::import::is_importer(shared.id) || {
+                note_too_much(worker, &shared);
+                false
+            }
+        };
+        let (mut ending, _waits) = (client.ending, WaitElsewhere::begin(&shared));
+        {
+            let mut answer = pin!(routing::answer(worker, client, flight.take(), answered, until));
+            let is_answered = poll_fn(|task| {
+                if answer.as_mut().poll(task).is_ready() {
+                    return Poll::Ready(true);
+                }
+                if is_alone {
+                    ending = ending.max(pass_pushes(worker, &shared, stream, (&mut pushes, output), task));
+                }
+                let is_over = ending != Ending::No
+                    || shared.is_closed()
+                    || pin!(until_closed(stream, input, may_go_on)).poll(task).is_ready();
+                if is_over { Poll::Ready(false) } else { Poll::Pending }
+            });
+            if !is_answered.await {
+                // A client that has only closed its sending direction still reads, and so does one whose node stops.
+                ending = ending.max(Ending::AfterReplies);
+                shared.set_flag(client_flag::LEAVES, true);
+                routing::abandon(worker, &shared);
+                if ending == Ending::Now || tokio::time::timeout(LAST_ATTEMPT_TIMEOUT, answer).await.is_err()
+                {
+                    return false;
+                }
+            }
+        }
+        client.ending = client.ending.max(ending);
+        if let (true, [request], [(mark, _)]) = (is_alone, &mut *answered.requests, &mut *answered.answers) {
+            self.confirmed = output.mark();
+            request.mark = self.confirmed;
+            *mark = self.confirmed;
+        }
+        output.raw(&pushes.take_bytes());
+        true
+    }
+
+    /// Ends the wait of a connection that is about to close. If it has been served at the last moment, it gets that reply.
+    pub(super) async fn end_wait(&mut self) {
+        while !blocking::cancel(&self.worker.state, &mut self.client) {
+            mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
+            tokio::task::yield_now().await;
+        }
+        if self.client.ending != Ending::Now && self.flush() == Turn::AwaitNodes {
+            self.await_nodes().await;
+        }
+    }
+}
+
+/// Sends what the socket takes of the pushes for a client; returns whether the connection has to close.
+fn pass_pushes(
+    worker: &Worker,
+    shared: &Arc<ClientShared>,
+    stream: &mut Stream,
+    (pushes, output): (&mut Output, &mut Output),
+    task: &mut Context<'_>,
+) -> Ending {
+    let (state, stats, mut ending) = (&*worker.state, worker.stats(), Ending::No);
+    if shared.has_mail() {
+        // The connection's own client is with its request.
+        let mut reader = Client::new(Arc::clone(shared), Arc::clone(state.acl.peer()));
+        mail::open(state, stats, &mut reader, pushes);
+        ending = reader.ending;
+        if limits::overflows(state, shared, output.len() + pushes.len(), unix_ms()) {
+            limits::note_overflow(stats, shared, output.len() + pushes.len());
+            return Ending::Now;
+        }
+    }
+    // An invalidation must not overtake the reply whose value it concerns.
+    if !pushes.is_empty() && !shared.has_flag(client_flag::ATTEMPTS) {
+        output.raw(&pushes.take_bytes());
+    }
+    while !output.is_empty() && stream.poll_write_ready(task).is_ready() {
+        match stream.try_write_output(output) {
+            Ok(sent @ 1..) => {
+                output.advance(sent);
+                shared.figures.net_out.fetch_add(sent as u64, Ordering::Relaxed);
+                stats.output_bytes.add(sent as u64);
+                stats.writes.add(1);
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            _ => return Ending::Now,
+        }
+    }
+    shared.figures.output.store(output.len(), Ordering::Relaxed);
+    ending
+}
+
+/// Marks a connection whose request may be blocked on a key of other nodes.
+struct WaitElsewhere<'a>(&'a ClientShared);
+
+impl WaitElsewhere<'_> {
+    fn begin(client: &ClientShared) -> WaitElsewhere<'_> {
+        // An unblock that came too late for the last request must not affect this one.
+        let _ = client.take_unblock();
+        client.set_flag(client_flag::WAITS_ELSEWHERE, true);
+        WaitElsewhere(client)
+    }
+}
+
+impl Drop for WaitElsewhere<'_> {
+    fn drop(&mut self) {
+        self.0.set_flag(client_flag::WAITS_ELSEWHERE, false);
+    }
+}

@@ -1,0 +1,54 @@
+//! What a connection's replies wait for on behalf of subscribers and caching clients: see `engine/settle/messages.rs`.
+
+use super::Connection;
+use crate::broadcast::subscriptions;
+use crate::engine::settle::messages::Interest;
+use crate::state::pubsub::outbox::Arrivals;
+use crate::worker::REQUEST_TIMEOUT;
+use crate::worker::mail;
+use std::future::poll_fn;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long the reply to UNSUBSCRIBE waits for other nodes.
+const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(200);
+
+impl Connection {
+    /// Ends a batch whose requests are all answered: has its messages and subscriptions reach the other nodes, and takes in the
+    /// invalidations that it has caused. If a node neither answers nor is marked down, the connection is closed.
+    pub(super) async fn settle_messages(&mut self) {
+        if timeout(REQUEST_TIMEOUT, self.tell_others()).await.is_err() {
+            self.kill();
+        } else if self.client.tracking.is_some() && self.client.request.blocked.is_none() {
+            // They leave with the replies, as a library looks into its cache as soon as it has these.
+            mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
+        }
+    }
+
+    async fn tell_others(&mut self) {
+        let state = &self.worker.state;
+        match self.client.conditions.messages.as_ref().and_then(|messages| messages.interest) {
+            Some(Interest::More) => {
+                subscriptions::told(state).await;
+                self.client.confirm_subscriptions();
+            }
+            Some(Interest::Less) => {
+                _ = timeout(state.cluster.stretched(UNSUBSCRIBE_TIMEOUT), subscriptions::told(state)).await
+            }
+            None => {}
+        }
+        let mut arrivals = self.release_messages();
+        if let Some(tracked) = &self.client.tracking {
+            tracked.tracker.flush(&mut arrivals);
+        }
+        poll_fn(|task| arrivals.poll(task)).await;
+    }
+
+    /// Lets the subscribers have the messages of its requests.
+    pub(super) fn release_messages(&mut self) -> Arrivals {
+        let messages = self.client.conditions.messages.take();
+        messages
+            .map(|messages| messages.release(&self.worker.state, self.client.shared.id))
+            .unwrap_or_default()
+    }
+}

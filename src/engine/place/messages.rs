@@ -1,0 +1,50 @@
+//! Where and when the commands of pub/sub run, and which forwarded requests have their messages held (`settle/messages.rs`).
+
+use super::forwarded::Part;
+use super::whole::shared;
+use crate::engine::context::RequestContext;
+use crate::engine::settle::messages::Interest;
+use crate::engine::table::command::Command;
+
+/// What becomes of a client's request of pub/sub.
+pub(super) enum Placement {
+    /// It runs on this node, now.
+    Here,
+    /// It is called again once the connection's conditions hold.
+    Later,
+    /// It is placed as any other request.
+    AsUsual,
+}
+
+/// Places a client's `command` of pub/sub.
+#[inline(never)]
+pub(super) fn place(context: &mut RequestContext, command: &Command) -> Placement {
+    let (state, client) = (context.state, &mut *context.client);
+    if shared(command).is_some() {
+        if !state.is_in_touch() {
+            client.await_interest(Interest::More);
+            return Placement::Later;
+        }
+        if state.counts_subscribers() {
+            return Placement::Here;
+        }
+    } else if !client.pipeline.forwarded.is_empty() {
+        return Placement::Later;
+    }
+    // A client hears its own messages if it was subscribed when it sent them. And a PUBLISH that goes to all nodes must not overtake them.
+    if client.has_messages_on_their_way() { Placement::Later } else { Placement::AsUsual }
+}
+
+/// Whether the keyspace events of a request with these `parts`, which is about to be forwarded, are to be held.
+#[inline]
+pub(crate) fn holds_events(context: &RequestContext, parts: &[Part]) -> bool {
+    context.state.are_events_heard()
+        && parts.iter().any(|part| !part.is_repeatable && part.form.token().is_none())
+        && (context.client.has_unheard() || parts.iter().any(|part| !part.places.is_empty()))
+        && context.state.orders_messages()
+}
+
+/// Whether the messages of a script or transaction that is about to be forwarded are to be held.
+pub(super) fn holds_published(context: &RequestContext) -> bool {
+    context.client.has_unheard() && context.state.has_subscribers() && context.state.orders_messages()
+}

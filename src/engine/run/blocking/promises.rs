@@ -1,0 +1,237 @@
+//! First come, first served, although a guest (`state/clients/guests.rs`) needs a round trip to take its element.
+//!
+//! As many guests are woken as the key has elements for. Blocking requests behind them see only the rest, and take it after them.
+//! The connection that has filled the key also waits for them before it reads or trims that, as in Redis they would have been served by then.
+//! For other commands a promise is no lock, as they could starve: another client's LPOP takes what is there.
+
+use crate::engine::client::{Client, Waiting};
+use crate::engine::table::command::{Command, Cx, Group, flag};
+use crate::engine::table::spec::Usage;
+use crate::engine::table::{self, spec};
+use crate::state::State;
+use crate::state::clients::guests::{Guest, Standing};
+use crate::state::clients::waiting::Waiter;
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::Partition;
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::hasher::hash;
+use crate::store::value::Object;
+use shoal_protocol::resp::Args;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// What requests compete for at one key: a kind of value and, for a stream, the entries of one group.
+type Pool<'a> = (Group, &'a [u8]);
+
+/// What the waiters at the front of a queue are going to take, from the first that has a promise on.
+#[derive(Default)]
+pub(crate) struct Promised(Vec<Share>);
+
+struct Share {
+    kind: Group,
+    group: Box<[u8]>,
+    count: usize,
+    /// Whether a prompt guest is among those who take it.
+    is_awaited: bool,
+}
+
+impl Promised {
+    /// What is promised in the queue of `key`, in front of the waiter that `is_own`.
+    pub(crate) fn before(
+        partition: &Partition,
+        db: usize,
+        key: &[u8],
+        is_own: impl Fn(&Waiter) -> bool,
+    ) -> Promised {
+        Promised::among(partition.waiters(db, key).take_while(|waiter| !is_own(waiter)))
+    }
+
+    /// What a request has to leave of all that is [promised before it](Promised::before). A guest on several partitions may take from another key, or have
+    /// done so, and a pop must not pass over its first key for that.
+    pub(crate) fn firmly_before(
+        partition: &Partition,
+        db: usize,
+        key: &[u8],
+        is_own: impl Fn(&Waiter) -> bool,
+    ) -> Promised {
+        let before = partition.waiters(db, key).take_while(|waiter| !is_own(waiter));
+        Promised::among(
+            before.filter(|waiter| waiter.guest.as_ref().is_none_or(|guest| guest.bell.is_prompt)),
+        )
+    }
+
+    fn among<'w>(waiters: impl Iterator<Item = &'w Arc<Waiter>>) -> Promised {
+        let mut promised = Promised::default();
+        waiters.for_each(|waiter| promised.add(waiter));
+        promised
+    }
+
+    /// Whether `entry` is a list or a sorted set whose elements are all promised.
+    pub(super) fn has_all(&self, entry: Option<&Entry>) -> bool {
+        self.0.iter().any(|share| match (share.kind, entry.map(Entry::value)) {
+            (Group::List, Some(ValueRef::Object(object @ Object::List(_))))
+            | (Group::SortedSet, Some(ValueRef::Object(object @ Object::ZSet(_)))) => {
+                object.len() <= share.count
+            }
+            _ => false,
+        })
+    }
+
+    /// Adds the next waiter of the queue.
+    pub(super) fn add(&mut self, waiter: &Waiter) {
+        let guest = match &waiter.guest {
+            Some(guest) if guest.standing() == Standing::Promised => Some(guest),
+            // A client of this node is served once the guests in front of it have been.
+            None if !self.0.is_empty() => None,
+            _ => return,
+        };
+        let Some((pool, count)) = demand(table::by_number(waiter.row).command, waiter.request.as_args())
+        else {
+            return;
+        };
+        let is_awaited = guest.is_some_and(|guest| guest.bell.is_prompt);
+        match self.0.iter_mut().find(|share| (share.kind, &*share.group) == pool) {
+            _ if waiter.is_over() => {}
+            Some(share) => {
+                share.count = share.count.saturating_add(count);
+                share.is_awaited |= is_awaited;
+            }
+            None if guest.is_some() => {
+                self.0.push(Share { kind: pool.0, group: pool.1.into(), count, is_awaited })
+            }
+            None => {}
+        }
+    }
+
+    /// Whether nothing of `entry` is left for a further request.
+    pub(crate) fn exhausts(&self, entry: Option<&Entry>, command: &Command, args: Args) -> bool {
+        self.share(command, args).is_some_and(|share| match entry.map(Entry::value) {
+            Some(ValueRef::Object(Object::Stream(stream))) => {
+                stream.groups().get(&*share.group).is_some_and(|group| {
+                    let mut unread = group
+                        .last_id
+                        .next()
+                        .into_iter()
+                        .flat_map(|start| stream.range(start, stream.last_id));
+                    share.count == usize::MAX || unread.nth(share.count).is_none()
+                })
+            }
+            Some(ValueRef::Object(object)) => object.len() <= share.count,
+            // A key has one lock.
+            _ => share.kind == Group::String,
+        })
+    }
+
+    /// Whether a further request has to let a guest take its part first.
+    pub(super) fn delays(&self, command: &Command, args: Args) -> bool {
+        self.share(command, args).is_some_and(|share| share.is_awaited)
+    }
+
+    fn share(&self, command: &Command, args: Args) -> Option<&Share> {
+        self.0.first()?;
+        let (pool, _) = demand(command, args)?;
+        self.0.iter().find(|share| (share.kind, &*share.group) == pool)
+    }
+}
+
+/// How much a request takes at most; `None` if it leaves all to others.
+fn demand<'a>(command: &Command, args: Args<'a>) -> Option<(Pool<'a>, usize)> {
+    let (group, count) = match command.inspect.part_used {
+        _ if command.group == Group::Stream => (command.inspect.group_demand)(args)?,
+        Some(part_used) => (&b""[..], part_used(args, 1).ends),
+        None => (&b""[..], 1),
+    };
+    Some(((command.group, group), count))
+}
+
+/// The `held` partition in which requests wait for `key`.
+fn queue_of<'h>(held: &'h Held<'_>, state: &State, db: usize, key: &[u8]) -> Option<&'h Partition> {
+    let number = if let [(only, _)] = &held[..] { *only } else { state.keyspace.partition_of(db, key) };
+    let (_, partition) = held.iter().find(|(other, _)| *other == number)?;
+    partition.is_awaited(db, key).then_some(&**partition)
+}
+
+/// Whether a blocking request has to treat `key` as empty, as all that it has is promised to those in front.
+pub(crate) fn is_promised(cx: &Cx, args: Args, key: &[u8]) -> bool {
+    let (db, may_wait) = (cx.keys.db, cx.client.request.waiting != Waiting::Denied);
+    may_wait
+        && cx.state.cluster.is_on()
+        && queue_of(cx.keys.held(), cx.state, db, key).is_some_and(|partition| {
+            let (entry, is_own) =
+                (partition.dbs[db].find(hash(key), key), |it: &Waiter| it.author == cx.client.author);
+            entry.is_some()
+                && Promised::firmly_before(partition, db, key, is_own).exhausts(entry, cx.command, args)
+        })
+}
+
+/// Uses up the promises to a request that is about to run; false if it has to wait for the attempt of a guest.
+#[inline]
+pub(crate) fn take_turn(
+    state: &State,
+    client: &Client,
+    command: &Command,
+    args: Args,
+    held: &Held<'_>,
+) -> bool {
+    if command.flags.has(flag::BLOCKING) {
+        return !client.is_peer() || redeem(state, client, command, args, held);
+    }
+    !would_forestall(state, client, command, args, held)
+}
+
+/// Whether a command would see or remove what its client's own push has promised to a guest.
+#[inline]
+pub(crate) fn would_forestall(
+    state: &State,
+    client: &Client,
+    command: &Command,
+    args: Args,
+    held: &Held<'_>,
+) -> bool {
+    command.group != Group::String
+        && held.iter().any(|(_, partition)| partition.awaited_len() > 0)
+        && meets_own_promise(state, client, command, args, held)
+}
+
+#[inline(never)]
+fn meets_own_promise(state: &State, client: &Client, command: &Command, args: Args, held: &Held<'_>) -> bool {
+    let is_own = |guest: &Guest| {
+        guest.standing() == Standing::Promised && guest.woken_by.load(Relaxed) == client.author.client
+    };
+    let mut meets = false;
+    spec::visit(command, args, &mut |at, usage| {
+        // A pipeline of pushes must not take a round trip for each.
+        if usage.iter().any(|usage| matches!(usage, Usage::RO | Usage::RM | Usage::OW | Usage::Delete))
+            && let Some(key) = args.get(at)
+            && let Some(partition) = queue_of(held, state, client.db, key)
+        {
+            meets |= partition.waiters(client.db, key).flat_map(|waiter| &waiter.guest).any(is_own);
+        }
+    });
+    meets
+}
+
+#[inline(never)]
+fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &Held<'_>) -> bool {
+    let is_own = |it: &Waiter| it.author == client.author && it.standing() == Some(Standing::Promised);
+    let (db, mut own, mut is_delayed) = (client.db, Vec::new(), false);
+    spec::visit(command, args, &mut |at, _| {
+        if let Some(partition) = queue_of(held, state, db, &args[at])
+            && let Some(waiter) = partition.waiters(db, &args[at]).find(|waiter| is_own(waiter))
+        {
+            is_delayed |= Promised::before(partition, db, &args[at], is_own).delays(command, args);
+            own.extend(&waiter.guest);
+        }
+    });
+    if !is_delayed && own.iter().filter(|guest| guest.pass()).count() > 0 {
+        state.cluster.note_release();
+    }
+    !is_delayed
+}
+
+/// Lets a guest whose attempt has found nothing at `key` wait on in its place.
+pub(super) fn wait_on(cx: &Cx, key: &[u8]) {
+    let queue = queue_of(cx.keys.held(), cx.state, cx.keys.db, key).into_iter();
+    let own = queue.flat_map(|it| it.waiters(cx.keys.db, key)).filter(|it| it.author == cx.client.author);
+    own.flat_map(|waiter| &waiter.guest).for_each(|guest| guest.sleep());
+}

@@ -1,0 +1,198 @@
+//! Keeps the messages of one connection in the order of its requests, although these run on several nodes at once.
+//!
+//! A request that may overtake an earlier one has its notices *held* at the subscribers' nodes. Once the whole batch is answered, the
+//! connection *releases* them, together with what it has published itself (`state/pubsub/order.rs`). So a pipeline of writes and
+//! messages takes one more round trip, however long it is.
+
+use crate::engine::client::Client;
+use crate::engine::context::RequestContext;
+use crate::engine::keys::Keys;
+use crate::engine::keys::messages::add_fingerprints;
+use crate::engine::place::forwarded::{Form, Forwarded};
+use crate::engine::record::report;
+use crate::engine::table;
+use crate::state::State;
+use crate::state::clients::client_flag;
+use crate::state::pubsub::notice::{Message, Step};
+use crate::state::pubsub::outbox::{Arrivals, Targets};
+
+/// The place of a step whose forwarded request is being answered.
+const UNPLACED: usize = usize::MAX;
+
+/// What a connection has to do for pub/sub before its replies may leave.
+#[derive(Default)]
+pub(crate) struct Messages {
+    /// The change of subscriptions that other nodes have to hear of.
+    pub interest: Option<Interest>,
+    /// The steps to release, with their places. The forwarded request with index n has place 2 n + 1.
+    steps: Vec<(usize, Step)>,
+    targets: Targets,
+}
+
+/// How subscriptions have changed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Interest {
+    /// Only counts depend on it, so a silent node is not waited for.
+    Less,
+    More,
+}
+
+impl Messages {
+    /// Releases the steps of the connection `client`.
+    pub(crate) fn release(mut self, state: &State, client: u64) -> Arrivals {
+        if self.steps.is_empty() {
+            return Arrivals::default();
+        }
+        // This node may have learned of further subscribers while it waited.
+        if self.interest == Some(Interest::More) {
+            for message in self.steps.iter().flat_map(|(_, step)| &step.messages) {
+                state.find_targets(message, &mut self.targets);
+            }
+        }
+        self.steps.sort_by_key(|(place, _)| *place);
+        state.release(client, self.steps.into_iter().map(|(_, step)| step).collect(), &self.targets)
+    }
+
+    /// Adds the `step` of a distributed transaction, whose messages are for these `targets`.
+    pub(crate) fn add_distributed(&mut self, step: Step, targets: &Targets) {
+        self.add(UNPLACED, step, targets);
+    }
+
+    fn add(&mut self, place: usize, step: Step, targets: &Targets) {
+        self.targets.extend(targets);
+        self.steps.push((place, step));
+    }
+}
+
+impl Client {
+    /// Makes replies wait until other nodes know of a `change` of its subscriptions.
+    pub(crate) fn note_interest(&mut self, state: &State, change: Interest) {
+        state.note_interest();
+        // These hear nothing of other nodes.
+        if self.shared.has_flag(client_flag::SENTINEL) || state.upstreams.is_proxied(self.db) {
+            return;
+        }
+        if !state.cluster.is_on() || !self.shared.is_subscribed() {
+            self.confirm_subscriptions();
+        }
+        if state.cluster.is_on() {
+            self.await_interest(change);
+        }
+    }
+
+    /// Makes replies wait until this node and the others know each other's subscriptions, as after such a `change`.
+    pub(crate) fn await_interest(&mut self, change: Interest) {
+        let interest = &mut self.conditions.messages.get_or_insert_default().interest;
+        *interest = (*interest).max(Some(change));
+    }
+
+    /// Notes that all nodes know its subscriptions.
+    pub(crate) fn confirm_subscriptions(&self) {
+        self.shared.set_flag(client_flag::RELIES_ON_MESSAGES, self.shared.is_subscribed());
+    }
+
+    fn has_steps(&self) -> bool {
+        self.conditions.messages.as_ref().is_some_and(|messages| !messages.steps.is_empty())
+    }
+
+    /// Whether a request that runs on this node now could be heard before an earlier one.
+    fn has_unreleased(&self) -> bool {
+        !self.pipeline.forwarded.is_empty() || self.has_steps()
+    }
+
+    /// Whether requests that have run have messages that may not have arrived.
+    pub(crate) fn has_messages_on_their_way(&self) -> bool {
+        self.has_steps() || self.conditions.waits.has_arrivals()
+    }
+
+    /// Whether a request that is forwarded now could be heard before an earlier one.
+    pub(crate) fn has_unheard(&self) -> bool {
+        !self.pipeline.forwarded.is_empty() || self.has_messages_on_their_way()
+    }
+
+    fn add_step(&mut self, step: Step, targets: &Targets) {
+        self.conditions.messages.get_or_insert_default().add(
+            2 * self.pipeline.forwarded.len(),
+            step,
+            targets,
+        );
+    }
+}
+
+/// Publishes `messages` that no partition records, after those of the client's earlier requests.
+pub(crate) fn publish(state: &State, client: &mut Client, messages: Vec<Message>) {
+    let is_first = !client.has_unreleased() && client.conditions.waits.is_empty();
+    send(state, client, messages, is_first || client.is_peer());
+}
+
+/// [`publish`] for a transaction that is about to change its own subscriptions, and so cannot wait for replicas.
+pub(crate) fn publish_now(state: &State, client: &mut Client, messages: Vec<Message>) {
+    send(state, client, messages, !client.has_unreleased());
+}
+
+fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once: bool) {
+    let mut targets = Targets::default();
+    if !state.audience.knows_members() && !messages.is_empty() && !client.is_peer() {
+        client.await_interest(Interest::More);
+        return client.add_step(Step { messages, ..Step::default() }, &targets);
+    }
+    messages.retain(|message| state.find_targets(message, &mut targets));
+    if messages.is_empty() {
+        return;
+    }
+    let step = Step { messages, ..Step::default() };
+    if at_once {
+        let arrivals = state.release(client.shared.id, vec![step], &targets);
+        client.conditions.waits.add_arrivals(&arrivals);
+    } else {
+        client.add_step(step, &targets);
+    }
+}
+
+/// Ends a request that has run with these `keys`, and [has messages](Keys::has_messages).
+#[cold]
+pub(super) fn end(context: &mut RequestContext, keys: &mut Keys) {
+    let (state, client) = (context.state, &mut *context.client);
+    let hold = match client.peer() {
+        // If its answer is lost, the record of the request is all that is left.
+        Some(peer) if peer.holds && peer.attempt.request != 0 => Some(peer.attempt.request),
+        Some(peer) => peer.holds.then(|| fastrand::u64(..)),
+        None => (client.has_unreleased() && state.orders_messages()).then(|| fastrand::u64(..)),
+    };
+    if keys.sign_notices(hold)
+        && let Some(hold) = hold
+    {
+        if client.is_peer() {
+            client.report.note_held(hold);
+        } else {
+            client.add_step(Step { holds: vec![hold], ..Step::default() }, &Targets::default());
+        }
+    }
+    publish(state, client, keys.take_unrecorded());
+}
+
+/// Notes what is to be released of the forwarded `request` with this `index`, which has been answered.
+#[inline]
+pub(crate) fn answered(client: &mut Client, request: &Forwarded, index: usize) {
+    if request.caller.holds {
+        add_reported(client, request);
+    }
+    if let Some(messages) = &mut client.conditions.messages {
+        let unplaced = messages.steps.iter_mut().rev().take_while(|(place, _)| *place == UNPLACED);
+        unplaced.for_each(|(place, _)| *place = 2 * index + 1);
+    }
+}
+
+fn add_reported(client: &mut Client, request: &Forwarded) {
+    let mut step = Step { holds: client.report.held().collect(), ..Step::default() };
+    if step.holds.is_empty() {
+        return;
+    }
+    if request.parts.first().is_some_and(|part| part.form == Form::Single && !part.places.is_empty()) {
+        let whole = report::join(&request.parts);
+        if let Ok(row) = table::find(whole.as_args()) {
+            add_fingerprints(&mut step.keys, request.db, row.command, whole.as_args());
+        }
+    }
+    client.conditions.messages.get_or_insert_default().add(UNPLACED, step, &Targets::default());
+}

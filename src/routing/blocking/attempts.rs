@@ -1,0 +1,191 @@
+//! Forwards the attempts of a blocking request, so that its connection sees one request with one answer.
+
+use super::{Asker, Ended, protocol7, shape};
+use crate::command::connection::tracking::remember_elsewhere;
+use crate::engine::admit::permission;
+use crate::engine::client::ReplyMode;
+use crate::engine::place::distributed::Distributed;
+use crate::engine::place::forwarded::{Form, Part, Parts, Target};
+use crate::engine::record::{self, report::Report};
+use crate::engine::run::blocking::{Nothing, Vain};
+use crate::engine::table::command::Group;
+use crate::engine::table::footprint::reach_of;
+use crate::engine::table::{self, Row};
+use crate::routing::{PendingRequest, Run, ask_all, network, size};
+use crate::state::clients::{Unblock, client_flag};
+use crate::state::replication::Waits;
+use crate::transaction::Task;
+use crate::worker::REQUEST_TIMEOUT;
+use shoal_protocol::resp::{Args, Output, OwnedArgs};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// How many streams are read at once at first, and at most while their answers are short.
+const FIRST_STREAMS: usize = 16;
+const MAX_STREAMS: usize = 256;
+
+struct Attempts<'a, 'p> {
+    pending: &'a mut PendingRequest<'p>,
+    row: &'static Row,
+    args: Args<'a>,
+}
+
+impl PendingRequest<'_> {
+    /// The reply to a request that may block, which is this `part`.
+    pub(in crate::routing) async fn block(&mut self, part: &Part) -> Vec<u8> {
+        let (args, db) = (part.requests[0].as_args(), self.request.db);
+        let row = table::find(args).expect("it has been placed");
+        let (net, shared) = (network::of(self.worker), Arc::clone(&self.client.shared));
+        let mut attempts = Attempts { pending: self, row, args };
+        let mut out = Output::new(attempts.pending.request.proto);
+        match super::run(&net, &mut attempts, &shared, db, row.command, args.into()).await {
+            Ended::Answered(reply) => {
+                // The entries of other streams may have taken the place of an error.
+                self.failure.take_if(|_| !reply.starts_with(b"-"));
+                return reply;
+            }
+            Ended::Unblocked(how) => {
+                let nothing =
+                    if row.command.group == Group::String { Nothing::Locked } else { Nothing::Array };
+                nothing.reply_unblocked(how, &mut out);
+                if how == Unblock::Demoted {
+                    self.client.close();
+                }
+            }
+            Ended::Gone => {
+                self.client.report.is_counted = true;
+                self.client.close();
+            }
+        }
+        out.take_bytes()
+    }
+
+    /// The answer to an attempt that its client no longer wants, and that would have to be sent again.
+    pub(in crate::routing) async fn withdraw(&mut self, part: &Part, run: Run) -> Vec<u8> {
+        let args = part.requests[0].as_args();
+        let first_key =
+            table::find(args).ok().and_then(|row| shape::of(row.command, args)?.1.into_iter().next());
+        if run.attempt.before > 0
+            && let Some(awaited) = first_key
+        {
+            // Its record is asked for with a request that takes nothing. No blocking command replies with a status, as that does.
+            let requests = [OwnedArgs::from_iter([&b"TYPE"[..], &*awaited.key])].into();
+            let answer = self.resolve_run(&Part { requests, places: Vec::new(), ..*part }, run, None).await;
+            if !answer.starts_with(b"+") {
+                return answer;
+            }
+        }
+        Vain::answer(args, None)
+    }
+}
+
+impl Asker for Attempts<'_, '_> {
+    fn attempt(&mut self, requests: Vec<OwnedArgs>, has_waited: bool) -> Task<'_, Vec<Vec<u8>>> {
+        Box::pin(async move {
+            if let Some(refusal) = self.refusal() {
+                return vec![refusal];
+            }
+            loop {
+                let client = &mut *self.pending.client;
+                // Only the last attempt counts.
+                client.report = Report::default();
+                let (earlier, lease) =
+                    (std::mem::take(&mut client.conditions.waits), client.conditions.lease);
+                // Even a client that wants no reply has to wait if the attempt is in vain.
+                let replies = std::mem::replace(&mut client.replies, ReplyMode::On);
+                client.shared.set_flag(client_flag::ATTEMPTS, true);
+                let answers = self.forward_all(&requests, has_waited).await;
+                let client = &mut *self.pending.client;
+                client.replies = replies;
+                let waits = std::mem::replace(&mut client.conditions.waits, earlier);
+                // Nobody is told of these answers, so a later failover must not put the reply in doubt.
+                if answers.iter().all(|answer| Vain::is(answer)) {
+                    client.conditions.lease = lease;
+                    client.report.is_counted = false;
+                    return answers;
+                }
+                if self.row.command.may_change() {
+                    client.conditions.waits.append(waits);
+                    return answers;
+                }
+                // The connection would repeat the read as the client has sent it, with `$`.
+                if are_confirmed(waits).await {
+                    return answers;
+                }
+                tokio::time::sleep(crate::routing::RETRY_DELAY).await;
+            }
+        })
+    }
+}
+
+impl Attempts<'_, '_> {
+    /// The error for a request whose user has lost the rights to it while it waited.
+    fn refusal(&mut self) -> Option<Vec<u8>> {
+        let PendingRequest { worker, client, .. } = &mut *self.pending;
+        if client.is_free() {
+            return None;
+        }
+        let why = permission::admit_waiting(&worker.state, client, self.row, self.args).err()?;
+        worker.with_site(client, &mut Output::default(), |context| record::refused(context, self.row, &why));
+        client.report.is_counted = true;
+        Some([b"-", why.text(), b"\r\n"].concat())
+    }
+
+    /// Each node limits its own answers, but those for many streams add up.
+    async fn forward_all(&mut self, requests: &[OwnedArgs], has_waited: bool) -> Vec<Vec<u8>> {
+        let (mut answers, mut bytes, mut at_once) = (Vec::new(), 0, FIRST_STREAMS);
+        while answers.len() < requests.len() {
+            if !crate::memory::may_copy(bytes) {
+                answers.push(size::too_large(self.pending.request));
+                break;
+            }
+            let rest = &requests[answers.len()..];
+            let more = self.forward(&rest[..at_once.min(rest.len())], has_waited).await;
+            bytes += more.iter().map(Vec::len).sum::<usize>();
+            answers.extend(more);
+            at_once = if bytes < crate::memory::SMALL_BYTES { MAX_STREAMS } else { FIRST_STREAMS };
+        }
+        answers
+    }
+
+    async fn forward(&mut self, requests: &[OwnedArgs], has_waited: bool) -> Vec<Vec<u8>> {
+        let (worker, command) = (self.pending.worker, self.row.command);
+        let (state, mut all) = (&*worker.state, self.pending.request_of(Parts::new()));
+        // The deadline limits only the time during which no node serves the keys.
+        self.pending.until = Instant::now() + REQUEST_TIMEOUT;
+        for args in requests.iter().map(OwnedArgs::as_args) {
+            if shape::is_split(state, all.db, command, args) {
+                let request = Distributed { has_waited, ..Distributed::single(self.row, args) };
+                return vec![self.pending.distribute_instead(request).await];
+            }
+            // The change that has woken the request has also ended the tracking of its key.
+            if let Some(tracker) = &all.caller.tracker {
+                remember_elsewhere(state, tracker, args);
+            }
+            let part = Part { form: Form::Single, ..Part::new(Target::Partition(0), command, args) };
+            let partition = reach_of(state, &all.sharding, all.db, &part).iter().next().unwrap_or(0);
+            if command.may_change() {
+                self.pending.client.written.insert(partition);
+            }
+            all.parts.push(Part {
+                target: Target::Partition(partition),
+                is_recorded: command.may_change(),
+                ..part
+            });
+        }
+        let (asked, mut numbers) = ask_all(worker, std::slice::from_ref(&all), state.cluster.version());
+        let (mut pending, mut answers) = (self.pending.with(&all), Vec::new());
+        for (part, asked) in all.parts.iter().zip(asked) {
+            let answer = pending.resolve(part, asked).await;
+            numbers.note_answer(&answer);
+            answers.push(protocol7::translate(part.requests[0].as_args(), answer));
+        }
+        answers
+    }
+}
+
+async fn are_confirmed(mut waits: Waits) -> bool {
+    waits.is_empty()
+        || tokio::time::timeout(REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task))).await == Ok(true)
+}

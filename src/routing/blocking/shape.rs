@@ -1,0 +1,96 @@
+//! Cuts a blocking request into one for each key that it waits for, and joins the replies.
+
+use crate::command::{list, stream};
+use crate::engine::run::blocking;
+use crate::engine::table::command::{Command, Group};
+use crate::engine::table::spec::{self, Find};
+use crate::state::State;
+use crate::state::transaction::Awaited;
+use shoal_protocol::resp::{Args, OwnedArgs};
+
+/// How a request runs if its keys lie in several partitions.
+#[derive(Clone, Copy)]
+pub(super) enum Shape {
+    /// On the first key that has an element.
+    Pop,
+    /// On each of its streams.
+    Read,
+    /// As a distributed transaction, once its source has an element.
+    Move,
+    /// As a distributed transaction, which also words the error of an invalid request.
+    Whole,
+}
+
+/// The shape of a request, and the keys that it waits for; `None` if there is no memory for these.
+pub(super) fn of(command: &Command, args: Args) -> Option<(Shape, Vec<Awaited>)> {
+    let (shape, keys) = if command.group == Group::Stream {
+        (Shape::Read, collect(stream::read::by_stream(args, command.may_change()))?)
+    } else if command.inspect.takes_from_first {
+        (Shape::Pop, by_queue(command, args)?)
+    } else {
+        let is_move = command.group == Group::List && is_valid_move(args);
+        (
+            if is_move { Shape::Move } else { Shape::Whole },
+            collect(args.get(1).map(|key| (key, OwnedArgs::from(args))))?,
+        )
+    };
+    Some((if keys.is_empty() { Shape::Whole } else { shape }, keys))
+}
+
+/// Each of the `cuts` repeats the options, so together they may be far larger than their request.
+fn collect<'a>(cuts: impl IntoIterator<Item = (&'a [u8], OwnedArgs)>) -> Option<Vec<Awaited>> {
+    let (mut keys, mut bytes) = (Vec::new(), 0);
+    for (key, request) in cuts {
+        bytes += request.memory() + key.len() + size_of::<Awaited>();
+        if !crate::memory::may_copy(bytes) {
+            return None;
+        }
+        keys.push(Awaited { nth: keys.len(), key: key.into(), request });
+    }
+    Some(keys)
+}
+
+fn by_queue(command: &Command, args: Args) -> Option<Vec<Awaited>> {
+    let (spec, mut places) = (&command.keys[0], Vec::new());
+    let is_valid = spec.visit(args, &mut |at| places.push(at));
+    let (true, Some(first), Some(last)) = (is_valid, places.first(), places.last()) else {
+        return Some(Vec::new());
+    };
+    let count = matches!(spec.find, Find::Count { .. }).then_some(&b"1"[..]);
+    let (head, tail) = (args.first(first - count.iter().len()), args.from(last + 1));
+    let keys = args.first(last + 1).from(*first).iter();
+    collect(keys.map(|key| (key, head.iter().chain(count).chain([key]).chain(tail).collect::<OwnedArgs>())))
+}
+
+fn is_valid_move(args: Args) -> bool {
+    let last = args.len() - 1;
+    blocking::timeout(args, last).is_ok() && (3..last).all(|at| list::end(&args[at]).is_ok())
+}
+
+/// Whether the keys of a request lie in several partitions.
+pub(super) fn is_split(state: &State, db: usize, command: &Command, args: Args) -> bool {
+    let (mut first, mut is_split) = (None, false);
+    spec::visit(command, args, &mut |at, _| {
+        let partition = state.keyspace.partition_of(db, &args[at]);
+        is_split |= *first.get_or_insert(partition) != partition;
+    });
+    is_split
+}
+
+/// Makes one reply of those for single streams, unless there are none.
+pub(super) fn join(command: &Command, mut replies: Vec<Vec<u8>>) -> Option<Vec<u8>> {
+    let found = Vec::from_iter(
+        replies.iter().filter_map(|reply| Some((reply.get(1..)?.strip_prefix(b"1\r\n")?, reply[0]))),
+    );
+    let error = replies.iter().position(|reply| reply.starts_with(b"-"));
+    match found.first() {
+        // What a group has delivered must reach its consumer, whose next request gets the error.
+        Some((_, kind)) if error.is_none() || command.may_change() => {
+            let mut reply = format!("{}{}\r\n", char::from(*kind), found.len()).into_bytes();
+            found.iter().for_each(|(stream, _)| reply.extend_from_slice(stream));
+            Some(reply)
+        }
+        _ if replies.is_empty() => None,
+        _ => Some(replies.swap_remove(error.unwrap_or(0))),
+    }
+}

@@ -1,0 +1,140 @@
+//! *Guests*: requests that wait in the queues of this node, but that their client's node runs (`routing/blocking.rs`).
+//!
+//! A guest is never served here, as its client may be gone. It is woken, and what it would take is *promised* to it for a short time
+//! (`engine/run/blocking/promises.rs`). A client of this node is a guest, too, if it also waits for keys of other nodes.
+
+use super::ClientShared;
+use super::waiting::Waiter;
+use crate::cluster::metadata::NodeId;
+use crate::state::cluster::Cluster;
+use crate::state::sync::event_count::EventCount;
+use crossbeam::atomic::AtomicCell;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+/// Where a guest stands in the queue of one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// The key has nothing for it.
+    Asleep,
+    /// It has been woken, and those behind it get only what it leaves.
+    Promised,
+    /// It has had its turn. It keeps its place, but is passed over until its node asks again.
+    Passed,
+}
+
+/// What the [`Waiter`] of a guest has beyond others.
+pub(crate) struct Guest {
+    pub(crate) bell: Arc<Bell>,
+    standing: AtomicCell<Standing>,
+    /// When it got its latest promise.
+    promised_ns: AtomicU64,
+    /// The connection whose change has last woken it.
+    pub(crate) woken_by: AtomicU64,
+}
+
+/// What the waiters of one guest share.
+pub(crate) struct Bell {
+    pub(crate) origin: Arc<Origin>,
+    /// Whether all its keys lie in one partition. It then answers a promise with one attempt, for which others can wait.
+    pub(crate) is_prompt: bool,
+    /// Grows whenever there is something to tell its node.
+    pub(crate) rings: EventCount,
+}
+
+/// A node that sends guests.
+pub(crate) struct Origin {
+    node: NodeId,
+    /// Stands for all its clients.
+    pub(crate) client: Arc<ClientShared>,
+    /// When it last asked anything, and the version of this node's map by then.
+    heard_ns: AtomicU64,
+    heard_under: AtomicU64,
+    is_silent: AtomicBool,
+}
+
+/// All that one guest has at this node.
+pub(crate) struct Stay {
+    pub(crate) bell: Arc<Bell>,
+    /// One for each key, by the key's place among those of the request.
+    pub(crate) waiters: RefCell<BTreeMap<usize, Arc<Waiter>>>,
+    pub(crate) has_left: Cell<bool>,
+}
+
+/// The guests that have come to one worker.
+#[derive(Default)]
+pub(crate) struct Guests {
+    pub(crate) origins: HashMap<NodeId, Arc<Origin>>,
+    pub(crate) stays: HashMap<crate::state::transaction::WaitId, Rc<Stay>>,
+}
+
+impl Guest {
+    /// A guest that has yet to look at its key.
+    pub(crate) fn new(bell: &Arc<Bell>) -> Guest {
+        let standing = AtomicCell::new(Standing::Passed);
+        Guest {
+            bell: Arc::clone(bell),
+            standing,
+            promised_ns: AtomicU64::new(0),
+            woken_by: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        self.standing.load()
+    }
+
+    /// Since when it has a promise, if it has one.
+    pub(crate) fn promised_ns(&self) -> Option<u64> {
+        (self.standing() == Standing::Promised).then(|| self.promised_ns.load(Relaxed))
+    }
+
+    /// Wakes it. Nothing is kept for the guest of a node that may hang: that has to ask again first.
+    pub(crate) fn wake(&self, cluster: &Cluster) {
+        self.promised_ns.store(cluster.now_ns(), Relaxed);
+        self.standing.store(if self.bell.origin.may_hang(cluster) {
+            Standing::Passed
+        } else {
+            Standing::Promised
+        });
+        self.bell.rings.increase();
+    }
+
+    /// Has the next change of the key wake it. The caller holds the partition.
+    pub(crate) fn sleep(&self) {
+        self.standing.store(Standing::Asleep);
+    }
+
+    /// Ends its promise; false if it had none.
+    pub(crate) fn pass(&self) -> bool {
+        self.standing.compare_exchange(Standing::Promised, Standing::Passed).is_ok()
+    }
+}
+
+impl Origin {
+    pub(crate) fn new(node: NodeId, client: Arc<ClientShared>) -> Origin {
+        let (heard_ns, heard_under, is_silent) = Default::default();
+        Origin { node, client, heard_ns, heard_under, is_silent }
+    }
+
+    pub(crate) fn note_heard(&self, cluster: &Cluster) {
+        self.heard_ns.store(cluster.now_ns(), Relaxed);
+        self.heard_under.store(cluster.version(), Relaxed);
+        self.is_silent.store(false, Relaxed);
+    }
+
+    /// Notes that it has not followed up a promise of this time. Its other guests must not hold up the queue one after the other.
+    pub(crate) fn note_lapse(&self, promised_ns: u64) {
+        self.is_silent.fetch_or(self.heard_ns.load(Relaxed) <= promised_ns, Relaxed);
+    }
+
+    fn may_hang(&self, cluster: &Cluster) -> bool {
+        // A member that loads its files counts as down, but has clients.
+        let is_down =
+            || self.heard_under.load(Relaxed) < cluster.version() && !cluster.local_map().is_up(self.node);
+        self.node != cluster.me() && (self.is_silent.load(Relaxed) || is_down())
+    }
+}

@@ -1,0 +1,302 @@
+//! The subscribers of the whole cluster, as one node knows them, and which nodes get a message.
+//!
+//! Each node tells all others its subscriptions, and confirms one when those that are up have it. It does not wait for a node that
+//! is down. So a node relies on what it knows of another only if that has answered a probe under its present lease, and
+//! otherwise sends it everything.
+
+use super::Kind;
+use super::neighbour::Neighbour;
+use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, Step};
+use super::order::Order;
+use super::outbox::{Arrivals, Outbox, Targets};
+use super::tracking::{Author, Tracker};
+use crate::cluster::metadata::NodeId;
+use crate::config::{id, notify};
+use crate::state::State;
+use crate::state::replication::Waits;
+use crate::state::sync::event_count::EventCount;
+use parking_lot::{Mutex, RwLock};
+use serde_bytes::ByteBuf;
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The first message after so many ns without any goes to all nodes. A program may just have subscribed at one of them, without
+/// waiting for the reply.
+const QUIET_NS: u64 = 1_000_000_000;
+/// About how many bytes of subscriptions make one item.
+const ITEM_BYTES: usize = 64 << 10;
+
+/// A node's part in the pub/sub of its cluster.
+#[derive(Default)]
+pub(crate) struct Audience {
+    /// The notices for this node's own subscribers.
+    pub own: Arc<Outbox>,
+    /// The other members of the map of `version`.
+    pub(super) neighbours: RwLock<Vec<Arc<Neighbour>>>,
+    pub(super) version: AtomicU64,
+    /// The prefixes that they know. Locked while they are told of subscriptions, so that an older count never follows a newer one.
+    prefixes: Mutex<Vec<Vec<u8>>>,
+    /// Grows whenever this node may have got [in touch](State::is_in_touch).
+    pub contacts: EventCount,
+    pub(super) order: Mutex<Order>,
+    /// Whether anything waits in `order`.
+    pub(super) is_holding: AtomicBool,
+    /// About when a message was last published here.
+    published_ns: AtomicU64,
+}
+
+impl Audience {
+    /// Whether it has seen any map.
+    pub(crate) fn knows_members(&self) -> bool {
+        self.version.load(Ordering::Acquire) != 0
+    }
+
+    pub(crate) fn neighbour(&self, node: NodeId) -> Option<Arc<Neighbour>> {
+        self.neighbours.read().iter().find(|other| other.outbox.node == node).cloned()
+    }
+
+    /// The other members that are up, or in touch with this one.
+    pub(crate) fn reachable(&self) -> SmallVec<[Arc<Neighbour>; 4]> {
+        self.neighbours.read().iter().filter(|node| node.outbox.is_open()).cloned().collect()
+    }
+
+    /// Whether `holds` for any of the [reachable](Audience::reachable) members.
+    fn any(&self, holds: impl Fn(&Neighbour) -> bool) -> bool {
+        self.neighbours.read().iter().any(|node| node.outbox.is_open() && holds(node))
+    }
+
+    /// Notes that a message is published; returns whether none was for [`QUIET_NS`].
+    fn ends_quiet(&self, now_ns: u64) -> bool {
+        let quiet_ns = now_ns.saturating_sub(self.published_ns.load(Ordering::Relaxed));
+        // Workers seldom write what they share.
+        if quiet_ns > QUIET_NS / 16 {
+            self.published_ns.store(now_ns, Ordering::Relaxed);
+        }
+        quiet_ns > QUIET_NS
+    }
+}
+
+impl State {
+    /// The outbox for `node`, which may be this one.
+    pub(crate) fn outbox_of(&self, node: NodeId) -> Option<Arc<Outbox>> {
+        if node == self.cluster.me() {
+            return Some(Arc::clone(&self.audience.own));
+        }
+        self.audience.neighbour(node).map(|node| Arc::clone(&node.outbox))
+    }
+
+    /// See [`Neighbour::reader`].
+    pub(crate) fn reader_for(&self, node: NodeId) -> Option<Arc<Tracker>> {
+        self.audience.neighbour(node)?.reader(self)
+    }
+
+    /// The connection of `author`, as all nodes know it.
+    pub(crate) fn publisher(&self, author: Author) -> Publisher {
+        Publisher {
+            node: if author.node == 0 { self.cluster.me() } else { author.node },
+            client: author.client,
+        }
+    }
+
+    /// Whether all members know of held and recorded notices.
+    pub(crate) fn orders_messages(&self) -> bool {
+        !self.cluster.may_have_old_nodes()
+    }
+
+    /// Whether all members that are up have told their subscriptions in this lease epoch.
+    pub(crate) fn is_in_touch(&self) -> bool {
+        let is_unheard =
+            |node: &Neighbour| !node.is_current(self) && self.cluster.local_map().is_up(node.outbox.node);
+        self.audience.knows_members() && !self.audience.any(is_unheard)
+    }
+
+    /// Whether this node has the names of all subscriptions. Otherwise PUBLISH and PUBSUB have to ask the others.
+    pub(crate) fn counts_subscribers(&self) -> bool {
+        !self.audience.any(|node| !node.subscribers.read().is_exact())
+    }
+
+    /// Whether any node may have a subscriber.
+    pub(crate) fn has_subscribers(&self) -> bool {
+        !self.pubsub.is_empty() || self.audience.any(|node| node.subscribers.read().hears_any())
+    }
+
+    /// Whether keyspace events are on, and any node may have a subscriber for them.
+    #[inline]
+    pub(crate) fn are_events_heard(&self) -> bool {
+        self.config.int(id::NOTIFY_KEYSPACE_EVENTS) & (notify::KEYSPACE | notify::KEYEVENT) != 0
+            && self.hears_events()
+    }
+
+    #[inline(never)]
+    fn hears_events(&self) -> bool {
+        let hears = |node: &Arc<Neighbour>| {
+            (!node.is_current(self) || node.subscribers.read().hears_events()) && node.outbox.takes_news()
+        };
+        self.pubsub.hears_events()
+            || (self.cluster.is_on()
+                && (!self.audience.knows_members() || self.audience.neighbours.read().iter().any(hears)))
+    }
+
+    /// Adds the nodes that are to get `message` to the `targets`; false if there are none.
+    pub(crate) fn find_targets(&self, message: &Message, targets: &mut Targets) -> bool {
+        let (Message { kind, channel, cause, .. }, now_ns) = (message, self.cluster.now_ns());
+        let is_event = matches!(cause, Cause::Event(_));
+        let is_for_all =
+            !self.cluster.has_lease_at(now_ns) || (!is_event && self.audience.ends_quiet(now_ns));
+        let mut is_heard = self.pubsub.may_hear(*kind, channel);
+        if is_heard {
+            targets.add(&self.audience.own);
+        }
+        for node in self.audience.neighbours.read().iter() {
+            let wants = is_for_all || !node.is_current(self) || {
+                let subscribers = node.subscribers.read();
+                if is_event {
+                    subscribers.wants_event(channel)
+                } else {
+                    subscribers.wants_message(*kind, channel, now_ns)
+                }
+            };
+            if wants && node.outbox.takes_news() {
+                targets.add(&node.outbox);
+                is_heard = true;
+            }
+        }
+        is_heard
+    }
+
+    /// Has all nodes deliver the `steps` of the connection `client`. Their messages are for the `targets`.
+    pub(crate) fn release(&self, client: u64, steps: Vec<Step>, targets: &Targets) -> Arrivals {
+        self.deliver_steps(Publisher { node: self.cluster.me(), client }, &steps);
+        let ends_holds = steps.iter().any(|step| !step.holds.is_empty());
+        let (parcel, mut arrivals) = (Parcel::new(Item::Release(client, steps)), Arrivals::default());
+        for node in self.audience.neighbours.read().iter() {
+            let is_target = targets.contains(&node.outbox);
+            // The node of a key may know of a subscription before this one does.
+            if is_target || (ends_holds && node.outbox.is_open()) {
+                let number = node.outbox.push(Arc::clone(&parcel), Waits::default());
+                if is_target || node.subscribers.read().hears_any() {
+                    arrivals.add(&node.outbox, number);
+                }
+            }
+        }
+        arrivals
+    }
+
+    /// Sends a message that belongs to no write, and that no reply waits for.
+    pub(crate) fn send_at_once(&self, message: Message) {
+        let mut targets = Targets::default();
+        if !self.cluster.is_on() {
+            self.pubsub.publish(message.kind, &message.channel, &message.text);
+        } else if self.find_targets(&message, &mut targets) {
+            self.release(0, vec![Step { messages: vec![message], ..Step::default() }], &targets);
+        }
+    }
+
+    /// Sends a message to the members that are `chosen`, whatever they are known to want.
+    pub(crate) fn send_to(&self, chosen: impl Fn(NodeId) -> bool, message: Message) {
+        let parcel = Parcel::new(Item::Release(0, vec![Step { messages: vec![message], ..Step::default() }]));
+        for node in self.audience.neighbours.read().iter().filter(|node| chosen(node.outbox.node)) {
+            node.outbox.push(Arc::clone(&parcel), Waits::default());
+        }
+    }
+
+    /// Tells the other nodes what has changed in the subscriptions and the prefixes of this one's clients.
+    pub(crate) fn note_interest(&self) {
+        let mut known = self.audience.prefixes.lock();
+        let (nodes, mut batch) = (self.audience.reachable(), Subscriptions::default());
+        let changed = self.pubsub.take_changed();
+        if nodes.is_empty() {
+            return;
+        }
+        for (kind, name) in changed {
+            batch.add(&nodes, kind, &name, self.pubsub.listeners(kind, &name));
+        }
+        batch.send(&nodes);
+        let prefixes = self.tracking.own_prefixes();
+        if *known != prefixes {
+            tell_interest(&nodes, Item::Prefixes(prefixes.clone()));
+            *known = prefixes;
+        }
+    }
+
+    /// Opens the outbox of `node` if it is closed, and tells it all subscriptions.
+    pub(super) fn open_to(&self, node: &Arc<Neighbour>) {
+        let mut known = self.audience.prefixes.lock();
+        if node.outbox.open() {
+            node.doubt();
+            self.list_subscriptions(node, &mut known);
+            node.probe(self);
+        }
+    }
+
+    /// Tells `node` all subscriptions again, as it has had no memory for them.
+    pub(super) fn repeat_to(&self, node: &Arc<Neighbour>) {
+        let mut known = self.audience.prefixes.lock();
+        node.outbox.tell(Item::Begin { has_missed: false });
+        self.list_subscriptions(node, &mut known);
+    }
+
+    fn list_subscriptions(&self, node: &Arc<Neighbour>, known: &mut Vec<Vec<u8>>) {
+        let (nodes, mut batch) = (std::slice::from_ref(node), Subscriptions::default());
+        self.pubsub.each(|kind, name, clients| batch.add(nodes, kind, name, self.pubsub.count_of(clients)));
+        batch.send(nodes);
+        // They may be from before this node had a cluster.
+        *known = self.tracking.own_prefixes();
+        tell_interest(&self.audience.reachable(), Item::Prefixes(known.clone()));
+    }
+
+    /// Answers a probe. That must not get between the items which list all subscriptions.
+    pub(super) fn echo(&self, outbox: &Outbox, epoch: u64) {
+        let _telling = self.audience.prefixes.lock();
+        outbox.tell(Item::Echo(epoch));
+    }
+
+    /// What has to arrive before the other nodes know all that they have been told of subscriptions. `None` until this node is in
+    /// touch with all that are up.
+    pub(crate) fn interest_on_its_way(&self) -> Option<Arrivals> {
+        let (map, mut arrivals) = (self.cluster.map(), Arrivals::default());
+        if !map.members.contains_key(&self.cluster.me())
+            || self.audience.version.load(Ordering::Acquire) != map.version
+        {
+            return None;
+        }
+        for node in self.audience.neighbours.read().iter() {
+            if map.is_up(node.outbox.node) && !(node.outbox.is_open() && node.is_current(self)) {
+                return None;
+            }
+            arrivals.add(&node.outbox, node.interest.load(Ordering::Acquire));
+        }
+        Some(arrivals)
+    }
+}
+
+/// Collects counts of subscribers into items.
+#[derive(Default)]
+struct Subscriptions {
+    counts: Vec<(Kind, ByteBuf, usize)>,
+    bytes: usize,
+}
+
+impl Subscriptions {
+    fn add(&mut self, nodes: &[Arc<Neighbour>], kind: Kind, name: &[u8], count: usize) {
+        self.counts.push((kind, ByteBuf::from(name), count));
+        self.bytes += OVERHEAD_BYTES + name.len();
+        if self.bytes > ITEM_BYTES {
+            std::mem::take(self).send(nodes);
+        }
+    }
+
+    fn send(self, nodes: &[Arc<Neighbour>]) {
+        if !self.counts.is_empty() {
+            tell_interest(nodes, Item::Subscribers(self.counts));
+        }
+    }
+}
+
+fn tell_interest(nodes: &[Arc<Neighbour>], item: Item) {
+    let parcel = Parcel::new(item);
+    for node in nodes {
+        node.interest.fetch_max(node.outbox.push(Arc::clone(&parcel), Waits::default()), Ordering::AcqRel);
+    }
+}

@@ -1,0 +1,109 @@
+//! Hands what has reached a node to its clients, and tells them if something may not have.
+//!
+//! Silence means that nothing was missed. Applications catch up when they reconnect, so a subscriber that may lack a message is
+//! closed, as Redis closes one that reads too slowly. A caching client is told to drop what it may not have heard of.
+
+use super::notice::{Item, Message, Notice, Publisher, Step};
+use super::order::{Deliver, Order};
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::state::clients::{Mail, client_flag};
+use crate::state::keyspace::partition::PartitionSet;
+use std::sync::atomic::Ordering;
+
+impl State {
+    /// Takes in an item of this node's own outbox.
+    pub(crate) fn deliver_own(&self, item: &Item) {
+        match item {
+            Item::Notice(notice) => self.deliver_notice(notice),
+            Item::Begin { has_missed: true } => self.close_subscribers(),
+            _ => {}
+        }
+    }
+
+    pub(super) fn deliver_notice(&self, notice: &Notice) {
+        let is_gone =
+            |publisher: Publisher| self.outbox_of(publisher.node).is_none_or(|outbox| !outbox.is_open());
+        let orphaned = notice.publisher.filter(|publisher| notice.hold.is_some() && is_gone(*publisher));
+        self.with_order(|order, deliver| {
+            if order.is_new(notice) && !self.pubsub.is_empty() {
+                order.take(notice, self.cluster.now_ns(), deliver);
+            }
+            if let Some(publisher) = orphaned {
+                order.release(publisher, &[], deliver);
+            }
+        });
+    }
+
+    /// Delivers the `steps` of `publisher` in their turn.
+    pub(crate) fn deliver_steps(&self, publisher: Publisher, steps: &[Step]) {
+        if self.audience.is_holding.load(Ordering::Acquire) {
+            self.with_order(|order, deliver| order.release(publisher, steps, deliver));
+        } else {
+            steps.iter().flat_map(|step| &step.messages).for_each(|message| self.deliver(message));
+        }
+    }
+
+    /// See [`Order::release_overdue`].
+    pub(super) fn release_overdue(&self, is_overdue: impl Fn(Publisher, u64) -> bool) {
+        self.with_order(|order, deliver| order.release_overdue(is_overdue, deliver));
+    }
+
+    fn with_order(&self, work: impl FnOnce(&mut Order, Deliver)) {
+        let mut order = self.audience.order.lock();
+        work(&mut order, &mut |message| self.deliver(message));
+        // Other nodes go on sending while a release is late.
+        if order.bytes() > crate::memory::ALWAYS_ALLOWED.max(crate::memory::room_for_work() / 4) {
+            self.close_subscribers();
+            order.clear();
+        }
+        self.audience.is_holding.store(!order.is_empty(), Ordering::Release);
+    }
+
+    fn deliver(&self, message: &Message) {
+        self.pubsub.publish(message.kind, &message.channel, &message.text);
+    }
+
+    /// Closes the clients that were told that they are subscribed.
+    pub(super) fn close_subscribers(&self) {
+        let mut clients = self.clients.all();
+        clients.retain(|client| client.has_flag(client_flag::RELIES_ON_MESSAGES));
+        for client in &clients {
+            client.set_flag(client_flag::RELIES_ON_MESSAGES, false);
+            client.send(Mail::Close);
+        }
+        if !clients.is_empty() {
+            tracing::warn!(
+                "closing {} subscribers, which may have missed messages of other nodes",
+                clients.len()
+            );
+        }
+    }
+
+    /// Invalidates all that clients have read of the partitions that `node` serves.
+    pub(super) fn invalidate_keys_of(&self, node: NodeId) {
+        let map = self.cluster.map();
+        self.invalidate(
+            PartitionSet::ALL.iter().filter(|partition| map.primary(*partition) == Some(node)).collect(),
+        );
+    }
+
+    /// Invalidates all that clients have read of these `partitions`.
+    pub(super) fn invalidate(&self, mut partitions: PartitionSet) {
+        if !self.tracking.is_active() {
+            return;
+        }
+        // What is read of other nodes is recorded by its slot, also if it belongs to a region.
+        if self
+            .keyspace
+            .sharding()
+            .homes(self.keyspace.databases())
+            .any(|(home, ..)| partitions.contains(home))
+        {
+            partitions = PartitionSet::ALL;
+        }
+        for number in partitions.iter() {
+            self.tracking.forget_all(&mut self.keyspace.enter(number));
+        }
+    }
+}

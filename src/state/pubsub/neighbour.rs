@@ -1,0 +1,279 @@
+//! Another member, as pub/sub and client-side caching see it: what it is told, and what it tells.
+
+use super::notice::{Item, Publisher};
+use super::outbox::Outbox;
+use super::remote_subscribers::{RemoteSubscribers, Summary};
+use super::tracking::{self, Mode, Tracker};
+use crate::cluster::link::Sender;
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::state::keyspace::partition::partition_of;
+use crate::state::sync::event_count::EventCount;
+use hashbrown::HashSet;
+use parking_lot::{Mutex, RwLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// In place of a lease epoch: none, and all of them.
+const NEVER: u64 = u64::MAX;
+const ALWAYS: u64 = u64::MAX - 1;
+
+/// Another member.
+pub(crate) struct Neighbour {
+    pub outbox: Arc<Outbox>,
+    pub(super) subscribers: RwLock<RemoteSubscribers>,
+    /// The number of the last item about this node's subscriptions.
+    pub(super) interest: AtomicU64,
+    /// The lease epochs of the last probe, and of the last one that it has answered.
+    probed: AtomicU64,
+    echoed: AtomicU64,
+    /// The links with it, by [`Opener`]. A node that is down has only those that it has opened.
+    links: Mutex<[Option<Sender>; 2]>,
+    /// Counts the changes of `links`.
+    pub linked: EventCount,
+    /// Locked while its items are taken in, which may come by two links at once.
+    inbox: Mutex<Inbox>,
+    /// Tracks the keys that its clients have read here; made for the first of them.
+    reader: RwLock<Option<Arc<Tracker>>>,
+}
+
+/// The node that has opened a link.
+#[derive(Clone, Copy)]
+pub(crate) enum Opener {
+    This,
+    Neighbour,
+}
+
+#[derive(Default)]
+struct Inbox {
+    /// The number of the last item of its present process.
+    received: u64,
+    /// Tracks the prefixes of its clients.
+    listener: Option<Arc<Tracker>>,
+    /// The connections of this node to which its clients redirect their invalidations.
+    redirected: HashSet<u64>,
+}
+
+impl Neighbour {
+    pub(super) fn new(node: NodeId) -> Neighbour {
+        Neighbour {
+            outbox: Arc::new(Outbox::new(node)),
+            subscribers: RwLock::default(),
+            interest: AtomicU64::new(0),
+            probed: AtomicU64::new(NEVER),
+            echoed: AtomicU64::new(NEVER),
+            links: Mutex::default(),
+            linked: EventCount::default(),
+            inbox: Mutex::default(),
+            reader: RwLock::default(),
+        }
+    }
+
+    /// Whether it has answered a probe in this lease epoch. If not, it is sent one.
+    pub(super) fn is_current(&self, state: &State) -> bool {
+        let epoch = state.cluster.lease_epoch();
+        let is_current = [epoch, ALWAYS].contains(&self.echoed.load(Ordering::Acquire));
+        if !is_current && self.probed.load(Ordering::Acquire) != epoch {
+            self.probe(state);
+        }
+        is_current
+    }
+
+    /// Notes that it may have subscriptions that this node does not know, or the other way round.
+    pub(super) fn doubt(&self) {
+        // A node of 0.2.0 would never end that doubt.
+        let _ = self
+            .echoed
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |epoch| (epoch != ALWAYS).then_some(NEVER));
+    }
+
+    pub(super) fn probe(&self, state: &State) {
+        let epoch = state.cluster.lease_epoch();
+        self.probed.store(epoch, Ordering::Release);
+        self.outbox.tell(Item::Probe(epoch));
+    }
+
+    /// The open link of this `opener`.
+    pub(crate) fn link_of(&self, opener: Opener) -> Option<Sender> {
+        self.links.lock()[opener as usize].clone().filter(|sender| sender.closed().is_none())
+    }
+
+    /// Any open link.
+    pub(crate) fn link(&self) -> Option<Sender> {
+        self.link_of(Opener::This).or_else(|| self.link_of(Opener::Neighbour))
+    }
+
+    /// Notes a sign of life on the link of `sender`. False if that is with a process which the map does not know yet, or no longer.
+    pub(crate) fn attach(self: &Arc<Self>, state: &State, sender: &Sender, opener: Opener) -> bool {
+        if !self.links.lock()[opener as usize].as_ref().is_some_and(|known| known.is_same(sender)) {
+            let (map, peer) = (state.cluster.map(), sender.peer());
+            if sender.closed().is_some() || (map.is_up(peer.node) && !map.runs(peer.node, peer.incarnation)) {
+                return false;
+            }
+            self.note_process(state, peer.incarnation);
+            if let Some(replaced) = self.links.lock()[opener as usize].replace(sender.clone()) {
+                replaced.close();
+            }
+            self.linked.increase();
+        }
+        if !self.outbox.is_open() {
+            state.open_to(self);
+        }
+        true
+    }
+
+    /// Notes its present `process`, or 0 if it is no member any more, and forgets all about an earlier one.
+    pub(super) fn note_process(&self, state: &State, process: u64) {
+        if self.outbox.process() == process {
+            return;
+        }
+        let mut inbox = self.inbox.lock();
+        if [0, process].contains(&self.outbox.process.swap(process, Ordering::AcqRel)) {
+            return;
+        }
+        self.echoed.store(NEVER, Ordering::Release);
+        *self.subscribers.write() = RemoteSubscribers::default();
+        let reader = self.reader.write().take();
+        reader.iter().chain(&inbox.listener).for_each(|tracker| state.tracking.stop(tracker));
+        self.end_contact(state, &inbox);
+        *inbox = Inbox::default();
+    }
+
+    /// Stops waiting for it, as it is down and silent.
+    pub(super) fn give_up(&self, state: &State) {
+        self.end_contact(state, &self.inbox.lock());
+    }
+
+    fn end_contact(&self, state: &State, inbox: &Inbox) {
+        let was_open = self.outbox.is_open();
+        self.outbox.close();
+        std::mem::take(&mut *self.links.lock()).iter().flatten().for_each(Sender::close);
+        state.release_overdue(|publisher, _| publisher.node == self.outbox.node);
+        self.invalidate(state, inbox);
+        // It has not waited for a node that is down, and can no longer say what that has missed. And no successor sends the notices of
+        // a partition without another copy, whose writes may come back from its disk.
+        let (map, node) = (state.cluster.map(), self.outbox.node);
+        let is_last_copy = |holders: &[NodeId]| {
+            holders.contains(&node) && holders.iter().all(|other| *other == node || !map.is_up(*other))
+        };
+        if was_open
+            && (!state.is_up() || map.partitions.iter().any(|assignment| is_last_copy(&assignment.in_sync)))
+        {
+            state.close_subscribers();
+        }
+    }
+
+    /// Invalidates all that may have changed at this neighbour without a word.
+    pub(crate) fn invalidate_all(&self, state: &State) {
+        self.invalidate(state, &self.inbox.lock());
+    }
+
+    fn invalidate(&self, state: &State, inbox: &Inbox) {
+        state.invalidate_keys_of(self.outbox.node);
+        state.tracking.missed();
+        for client in inbox.redirected.iter().filter_map(|id| state.clients.get(*id)) {
+            tracking::push_invalidation(&client, true, None);
+        }
+    }
+
+    /// The tracker for the keys that are read here for its clients; `None` if it could not be told of their changes.
+    pub(crate) fn reader(&self, state: &State) -> Option<Arc<Tracker>> {
+        if !self.outbox.is_open() {
+            return None;
+        }
+        let known = self.reader.read().clone();
+        let begin = || {
+            let reader = Tracker::of_node(&self.outbox, Mode::All, Vec::new());
+            state.tracking.start(&reader);
+            reader
+        };
+        known.or_else(|| Some(Arc::clone(self.reader.write().get_or_insert_with(begin))))
+    }
+
+    /// Notes the `summary` of a node that runs 0.2.0, and answers no probes.
+    pub(crate) fn sum_up(&self, summary: Summary) {
+        *self.subscribers.write() = RemoteSubscribers::summed_up(summary);
+        self.echoed.store(ALWAYS, Ordering::Release);
+    }
+
+    /// Takes in the `items` of its `process`, apart from those whose numbers have come before.
+    pub(crate) fn receive(
+        self: &Arc<Self>,
+        state: &State,
+        process: u64,
+        items: impl Iterator<Item = (Option<u64>, Item)>,
+    ) {
+        let mut inbox = self.inbox.lock();
+        if process != self.outbox.process() {
+            return;
+        }
+        for (number, item) in items {
+            if number.is_none_or(|number| number > inbox.received) {
+                inbox.received = number.unwrap_or_default();
+                self.take_in(state, &mut inbox, item);
+            }
+        }
+    }
+
+    fn take_in(self: &Arc<Self>, state: &State, inbox: &mut Inbox, item: Item) {
+        let node = self.outbox.node;
+        match item {
+            Item::Begin { has_missed } => {
+                self.doubt();
+                *self.subscribers.write() = RemoteSubscribers::default();
+                self.probe(state);
+                if has_missed {
+                    state.close_subscribers();
+                    self.invalidate(state, inbox);
+                }
+            }
+            Item::Subscribers(counts) => {
+                let (mut subscribers, now_ns) = (self.subscribers.write(), state.cluster.now_ns());
+                counts.iter().for_each(|(kind, name, count)| subscribers.set(*kind, name, *count, now_ns));
+            }
+            Item::Prefixes(prefixes) => self.track_prefixes(state, inbox, prefixes),
+            Item::Probe(epoch) => state.echo(&self.outbox, epoch),
+            Item::Echo(epoch) => {
+                self.echoed.store(epoch, Ordering::Release);
+                state.audience.contacts.increase();
+            }
+            Item::MarkedDown => state.close_subscribers(),
+            Item::Repeat => state.repeat_to(self),
+            Item::Notice(notice) => state.deliver_notice(&notice),
+            Item::Release(client, steps) => state.deliver_steps(Publisher { node, client }, &steps),
+            Item::Changed(key, by) => {
+                state.tracking.changed_there(&mut state.keyspace.enter(partition_of(&key)), &key, by)
+            }
+            Item::Broadcast(keys) => {
+                state.tracking.changed_elsewhere(keys.iter().map(|(key, by)| (&**key, *by)))
+            }
+            Item::Replaced => state.invalidate_keys_of(node),
+            Item::Redirects(id) => {
+                if inbox.redirected.len() > 2 * state.clients.len() {
+                    inbox.redirected.retain(|id| state.clients.get(*id).is_some());
+                }
+                inbox.redirected.insert(id);
+            }
+            Item::Invalidate(id, keys) => match state.clients.get(id) {
+                Some(client) => {
+                    let keys = keys.as_ref().map(|keys| Vec::from_iter(keys.iter().map(Vec::as_slice)));
+                    tracking::push_invalidation(&client, true, keys.as_deref());
+                }
+                None => _ = self.outbox.tell(Item::Gone(id)),
+            },
+            Item::Gone(id) => state.tracking.note_gone(id),
+        }
+    }
+
+    fn track_prefixes(&self, state: &State, inbox: &mut Inbox, prefixes: Vec<Vec<u8>>) {
+        let prefixes = Vec::from_iter(prefixes.into_iter().map(Vec::into_boxed_slice));
+        let listener =
+            (!prefixes.is_empty()).then(|| Tracker::of_node(&self.outbox, Mode::Broadcast, prefixes));
+        if let Some(listener) = &listener {
+            state.tracking.start(listener);
+        }
+        if let Some(before) = std::mem::replace(&mut inbox.listener, listener) {
+            state.tracking.stop(&before);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! What nodes tell each other for their subscribers and caching clients.
+
+use super::Kind;
+use crate::cluster::metadata::NodeId;
+use crate::memory::Aside;
+use crate::state::replication::recent::EntryId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use std::sync::Arc;
+
+/// About what a name, a key or a message takes in memory beyond its bytes.
+pub(super) const OVERHEAD_BYTES: usize = 96;
+
+/// A published message, or a keyspace event on one of its channels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    pub(crate) kind: Kind,
+    #[serde(with = "serde_bytes")]
+    pub(crate) channel: Vec<u8>,
+    #[serde(with = "serde_bytes")]
+    pub(crate) text: Vec<u8>,
+    pub(crate) cause: Cause,
+}
+
+/// Why a message is sent. That gives it its place among those of a request on several partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Cause {
+    /// An event of the key with this fingerprint.
+    Event(u64),
+    /// PUBLISH, once the request had used so many of the [keys of its step](Step::keys).
+    Publish(usize),
+}
+
+impl Message {
+    /// The message of a PUBLISH or SPUBLISH.
+    pub(crate) fn published(kind: Kind, channel: &[u8], text: &[u8]) -> Message {
+        Message { kind, channel: channel.to_vec(), text: text.to_vec(), cause: Cause::Publish(usize::MAX) }
+    }
+
+    /// About how much memory it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        OVERHEAD_BYTES + self.channel.len() + self.text.len()
+    }
+}
+
+/// A connection at any node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Publisher {
+    pub node: NodeId,
+    pub client: u64,
+}
+
+/// The messages that one request has caused in one partition.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Notice {
+    /// The partition and the entry that record it, if any. Such a notice is sent again after a failover.
+    pub entry: Option<(u8, EntryId)>,
+    /// `None` for expiry and eviction.
+    pub publisher: Option<Publisher>,
+    /// If it has to wait for a [`Item::Release`]: the number by which that names it.
+    pub hold: Option<u64>,
+    /// The fingerprints of its keys, each once. Notices with a common key keep their order.
+    pub keys: Vec<u64>,
+    pub messages: Vec<Message>,
+}
+
+/// One request of an [`Item::Release`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Step {
+    /// The [holds](Notice::hold) of its notices.
+    pub holds: Vec<u64>,
+    /// If it is split or distributed: the fingerprints of its keys, in the order in which it has used them.
+    pub keys: Vec<u64>,
+    /// Its messages, if no partition has them.
+    pub messages: Vec<Message>,
+}
+
+/// What one node tells another, in order.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Item {
+    /// The sender begins anew, and all its subscriptions follow.
+    Begin {
+        /// Whether it has dropped anything that the receiver's clients should have heard.
+        has_missed: bool,
+    },
+    /// The receiver is down by the sender's map, so it may lack what other nodes have sent before the next items.
+    MarkedDown,
+    /// Asks for another [`Item::Begin`].
+    Repeat,
+    /// How many of the sender's clients have these subscriptions now.
+    Subscribers(Vec<(Kind, ByteBuf, usize)>),
+    /// The prefixes that they track in broadcast mode.
+    Prefixes(Vec<Vec<u8>>),
+    /// Asks for an [`Item::Echo`] of this lease epoch, which shows that the sender knows all subscriptions.
+    Probe(u64),
+    Echo(u64),
+    Notice(Notice),
+    /// A connection of the sender has got the replies to these requests. Their notices have arrived, and are due in this order.
+    Release(u64, Vec<Step>),
+    /// A key has changed that was read for the receiver's clients, by this connection there or by none of them (0).
+    Changed(ByteBuf, u64),
+    /// One command has changed keys with the receiver's prefixes. The connections are as for [`Item::Changed`].
+    Broadcast(Vec<(Vec<u8>, u64)>),
+    /// A database was flushed or swapped: any key that was read for the receiver's clients may have changed.
+    Replaced,
+    /// A client of the sender redirects its invalidations to this connection of the receiver.
+    Redirects(u64),
+    /// An invalidation for such a connection: of these keys, or of all.
+    Invalidate(u64, Option<Vec<Vec<u8>>>),
+    /// Answers an [`Item::Invalidate`] for this connection, which is closed.
+    Gone(u64),
+}
+
+impl Item {
+    /// Whether the receiver's clients miss anything if it is dropped, and an [`Item::Begin`] follows.
+    pub(super) fn is_news(&self) -> bool {
+        match self {
+            Item::Begin { has_missed } => *has_missed,
+            Item::Release(_, steps) => steps.iter().any(|step| !step.messages.is_empty()),
+            Item::Notice(_)
+            | Item::Changed(..)
+            | Item::Broadcast(_)
+            | Item::Replaced
+            | Item::Invalidate(..) => true,
+            Item::Subscribers(_)
+            | Item::Prefixes(_)
+            | Item::MarkedDown
+            | Item::Repeat
+            | Item::Probe(_)
+            | Item::Echo(_)
+            | Item::Redirects(_)
+            | Item::Gone(_) => false,
+        }
+    }
+
+    /// About how much memory it takes.
+    fn bytes(&self) -> usize {
+        let of_name = |name: &[u8]| OVERHEAD_BYTES + name.len();
+        let of_step = |step: &Step| OVERHEAD_BYTES + size_of_val(&*step.keys) + bytes_of(&step.messages);
+        let content = match self {
+            Item::Subscribers(all) => all.iter().map(|(_, name, _)| of_name(name)).sum(),
+            Item::Prefixes(all) | Item::Invalidate(_, Some(all)) => {
+                all.iter().map(|name| of_name(name)).sum()
+            }
+            Item::Notice(notice) => size_of_val(&*notice.keys) + bytes_of(&notice.messages),
+            Item::Release(_, steps) => steps.iter().map(of_step).sum(),
+            Item::Changed(key, _) => key.len(),
+            Item::Broadcast(keys) => keys.iter().map(|(key, _)| of_name(key)).sum(),
+            _ => 0,
+        };
+        size_of::<Parcel>() + OVERHEAD_BYTES + content
+    }
+}
+
+/// About how much memory these `messages` take.
+pub(crate) fn bytes_of(messages: &[Message]) -> usize {
+    messages.iter().map(Message::bytes).sum()
+}
+
+/// An item on its way to any number of nodes.
+pub(crate) struct Parcel {
+    pub item: Item,
+    pub bytes: usize,
+    /// The event of an eviction must not cause the next one.
+    _aside: Mutex<Aside>,
+}
+
+impl Parcel {
+    pub(crate) fn new(item: Item) -> Arc<Parcel> {
+        let (bytes, aside) = (item.bytes(), Aside::default());
+        aside.set(bytes);
+        Arc::new(Parcel { item, bytes, _aside: Mutex::new(aside) })
+    }
+}

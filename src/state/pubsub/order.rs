@@ -1,0 +1,308 @@
+//! Puts the notices that reach a node into the order in which its subscribers get them.
+//!
+//! Notices with a common key arrive in the order of their writes. But the requests of a pipeline run on several nodes at once, and
+//! so do the parts of a transaction. Their notices are *held* until the client's node has all replies, and *releases* them in the
+//! order of the requests. A request's messages are due once nothing is left before it, of its connection or on one of its keys.
+//!
+//! Two pipelines may have changed two keys in opposite orders. Then no order fits both rules, and that of the keys wins: a
+//! subscriber must hear a key's last change last.
+
+use super::notice::{Cause, Message, Notice, Publisher, Step, bytes_of};
+use crate::memory::Aside;
+use crate::state::replication::recent::EntryId;
+use hashbrown::{HashMap, HashSet};
+use std::collections::VecDeque;
+
+/// Hands a message to the subscribers.
+pub(super) type Deliver<'d> = &'d mut dyn FnMut(&Message);
+
+/// The notices that are not due yet. Each is known by the number of its arrival.
+#[derive(Default)]
+pub(super) struct Order {
+    /// The last entry of each partition whose notice has arrived.
+    last: HashMap<u8, EntryId>,
+    arrivals: u64,
+    notices: HashMap<u64, Waiting>,
+    by_key: HashMap<u64, VecDeque<u64>>,
+    lines: HashMap<Publisher, Line>,
+    /// The memory of all messages. Evicting keys would free none of it.
+    memory: Aside,
+}
+
+struct Waiting {
+    notice: Notice,
+    line: Publisher,
+    /// The [number](Request::number) of its request; `None` while it is held.
+    request: Option<u64>,
+}
+
+/// What waits of one connection.
+#[derive(Default)]
+struct Line {
+    held: Vec<u64>,
+    held_since_ns: u64,
+    released: VecDeque<Request>,
+    /// The connection whose release its first request waits for, and those that wait for this one's.
+    waits_for: Option<Publisher>,
+    awaited_by: Vec<Publisher>,
+}
+
+/// A released request.
+struct Request {
+    /// Grows with each one.
+    number: u64,
+    notices: Vec<u64>,
+    step: Step,
+}
+
+impl Order {
+    /// Whether nothing waits.
+    pub(super) fn is_empty(&self) -> bool {
+        self.lines.is_empty()
+    }
+
+    /// About how much memory the waiting messages take.
+    pub(super) fn bytes(&self) -> usize {
+        self.memory.bytes()
+    }
+
+    /// Whether `notice` arrives for the first time. A new primary sends those again that its predecessor may have sent.
+    pub(super) fn is_new(&mut self, notice: &Notice) -> bool {
+        notice.entry.is_none_or(|(partition, entry)| {
+            let last = self.last.entry(partition).or_default();
+            std::mem::replace(last, entry.max(*last)) < entry
+        })
+    }
+
+    /// Forgets which entries have arrived, as their numbers begin anew.
+    pub(super) fn forget_entries(&mut self) {
+        self.last.clear();
+    }
+
+    /// Takes a `notice` that arrives at `now_ns`.
+    pub(super) fn take(&mut self, notice: &Notice, now_ns: u64, deliver: Deliver) {
+        let is_behind = notice.publisher.is_some_and(|publisher| self.lines.contains_key(&publisher))
+            || notice.keys.iter().any(|key| self.by_key.contains_key(key));
+        if notice.hold.is_none() && !is_behind {
+            return notice.messages.iter().for_each(deliver);
+        }
+        self.arrivals += 1;
+        self.memory.set(self.bytes() + bytes_of(&notice.messages));
+        let arrival = self.arrivals;
+        let publisher = notice.publisher.unwrap_or(Publisher { node: 0, client: arrival });
+        notice.keys.iter().for_each(|key| self.by_key.entry(*key).or_default().push_back(arrival));
+        self.notices.insert(arrival, Waiting { notice: notice.clone(), line: publisher, request: None });
+        let line = self.lines.entry(publisher).or_default();
+        if notice.hold.is_none() {
+            self.line_up(publisher, vec![arrival], Step::default());
+            return self.advance(publisher, deliver);
+        }
+        if line.held.is_empty() {
+            line.held_since_ns = now_ns;
+        }
+        line.held.push(arrival);
+    }
+
+    /// Releases the `steps` of `publisher` in their order, and then its other notices as they have come. Mere messages release no
+    /// others, as they may have left before the end of their pipeline.
+    pub(super) fn release(&mut self, publisher: Publisher, steps: &[Step], deliver: Deliver) {
+        let Some(line) = self.lines.get_mut(&publisher) else {
+            return steps.iter().flat_map(|step| &step.messages).for_each(deliver);
+        };
+        let is_early = !steps.is_empty() && steps.iter().all(|step| step.holds.is_empty());
+        let (held, waiting) = if is_early {
+            Default::default()
+        } else {
+            (std::mem::take(&mut line.held), std::mem::take(&mut line.awaited_by))
+        };
+        let holds = Vec::from_iter(held.iter().filter_map(|arrival| self.notices[arrival].notice.hold));
+        let mut by_hold: HashMap<u64, Vec<u64>> = HashMap::new();
+        holds.iter().zip(held).for_each(|(hold, arrival)| by_hold.entry(*hold).or_default().push(arrival));
+        for step in steps {
+            let notices = step.holds.iter().filter_map(|hold| by_hold.remove(hold)).flatten().collect();
+            self.line_up(publisher, notices, step.clone());
+        }
+        for notices in holds.iter().filter_map(|hold| by_hold.remove(hold)) {
+            self.line_up(publisher, notices, Step::default());
+        }
+        for other in &waiting {
+            self.lines.entry(*other).and_modify(|line| line.waits_for = None);
+        }
+        [publisher].into_iter().chain(waiting).for_each(|line| self.advance(line, deliver));
+    }
+
+    /// Releases the notices of the connections for which `is_overdue` says so, given since when they are held.
+    pub(super) fn release_overdue(&mut self, is_overdue: impl Fn(Publisher, u64) -> bool, deliver: Deliver) {
+        let holding = self.lines.iter().filter(|(_, line)| !line.held.is_empty());
+        let overdue = holding.filter(|(publisher, line)| is_overdue(**publisher, line.held_since_ns));
+        for publisher in Vec::from_iter(overdue.map(|(publisher, _)| *publisher)) {
+            self.release(publisher, &[], deliver);
+        }
+        if self.is_empty() {
+            self.clear();
+        }
+    }
+
+    /// Drops all that waits, and frees its memory.
+    pub(super) fn clear(&mut self) {
+        *self = Order { last: std::mem::take(&mut self.last), ..Order::default() };
+    }
+
+    fn line_up(&mut self, publisher: Publisher, notices: Vec<u64>, step: Step) {
+        self.arrivals += 1;
+        self.memory.set(self.bytes() + bytes_of(&step.messages));
+        let number = self.arrivals;
+        for arrival in &notices {
+            self.notices.entry(*arrival).and_modify(|waiting| waiting.request = Some(number));
+        }
+        self.lines.entry(publisher).or_default().released.push_back(Request { number, notices, step });
+    }
+
+    /// Delivers the released requests of the line `first`, and those of others that have to precede them.
+    fn advance(&mut self, first: Publisher, deliver: Deliver) {
+        // The first request of each of these lines waits for the next line.
+        let mut path = vec![first];
+        let mut on_path: HashSet<Publisher> = HashSet::from_iter([first]);
+        let holder = loop {
+            let Some(&publisher) = path.last() else { return };
+            let Some(line) = self.lines.get(&publisher) else { return };
+            if let Some(holder) = line.waits_for {
+                break holder;
+            }
+            let Some(request) = line.released.front() else { return self.tidy(publisher) };
+            let Some(before) = self.predecessor(request) else {
+                self.deliver_request(publisher, request.number, deliver);
+                // The line before may have waited for no more than this.
+                if path.len() > 1 {
+                    path.pop();
+                    on_path.remove(&publisher);
+                }
+                continue;
+            };
+            let Some(before) = self.break_cycle(before, &on_path, deliver) else {
+                path.drain(1..).for_each(|line| _ = on_path.remove(&line));
+                continue;
+            };
+            let Waiting { line: other, request, .. } = self.notices[&before];
+            if request.is_none() {
+                break other;
+            }
+            on_path.insert(other);
+            path.push(other);
+        };
+        path.retain(|publisher| {
+            self.lines.get_mut(publisher).is_some_and(|line| line.waits_for.replace(holder).is_none())
+        });
+        self.lines.entry(holder).or_default().awaited_by.extend(path);
+    }
+
+    /// A notice of another request that has to precede `request`, as they have a common key.
+    fn predecessor(&self, request: &Request) -> Option<u64> {
+        let is_foreign = |other: &u64| self.notices[other].request != Some(request.number);
+        request.notices.iter().find_map(|arrival| self.earlier(*arrival).find(is_foreign))
+    }
+
+    /// The notices that have come before that of `arrival` on any of its keys.
+    fn earlier(&self, arrival: u64) -> impl Iterator<Item = u64> {
+        let of_key = move |key| {
+            self.by_key.get(key).into_iter().flatten().copied().take_while(move |other| *other < arrival)
+        };
+        self.notices[&arrival].notice.keys.iter().flat_map(of_key)
+    }
+
+    /// If the notice `arrival` stands in one of the `lines` that wait for it, delivers its request ahead of that line, or else one
+    /// that it waits for by its keys. Returns the first such notice that is held or stands in another line, if it meets one.
+    fn break_cycle(&mut self, mut arrival: u64, lines: &HashSet<Publisher>, deliver: Deliver) -> Option<u64> {
+        let mut seen = HashSet::new();
+        loop {
+            let Waiting { line: publisher, request, .. } = self.notices[&arrival];
+            let (Some(number), true) = (request, lines.contains(&publisher)) else { return Some(arrival) };
+            let at = self.lines[&publisher].position(number);
+            // Requests that are not atomic, such as MSET, may have changed their keys in opposite orders. They are split.
+            let is_split = !seen.insert(number);
+            let before = if is_split {
+                self.earlier(arrival).next()
+            } else {
+                self.predecessor(&self.lines[&publisher].released[at])
+            };
+            match before {
+                Some(before) => arrival = before,
+                None if is_split => {
+                    self.lines.entry(publisher).or_default().released[at]
+                        .notices
+                        .retain(|other| *other != arrival);
+                    self.remove(arrival).iter().for_each(deliver);
+                    return None;
+                }
+                None => {
+                    self.deliver_request(publisher, number, deliver);
+                    return None;
+                }
+            }
+        }
+    }
+
+    fn deliver_request(&mut self, publisher: Publisher, number: u64, deliver: Deliver) {
+        let line = self.lines.entry(publisher).or_default();
+        let Request { mut notices, step, .. } =
+            line.released.remove(line.position(number)).expect("it is in line");
+        self.memory.set(self.bytes() - bytes_of(&step.messages));
+        notices.sort_unstable();
+        let parts = notices.into_iter().map(|arrival| self.remove(arrival)).chain([step.messages]);
+        merge(parts, &step.keys).iter().for_each(|(_, message)| deliver(message));
+        self.tidy(publisher);
+    }
+
+    /// Removes a notice that is the first on all its keys, and returns its messages.
+    fn remove(&mut self, arrival: u64) -> Vec<Message> {
+        let notice = self.notices.remove(&arrival).expect("it is delivered once").notice;
+        for key in &notice.keys {
+            let queue = self.by_key.get_mut(key).expect("it is queued");
+            let first = queue.pop_front();
+            debug_assert_eq!(first, Some(arrival));
+            if queue.is_empty() {
+                self.by_key.remove(key);
+            }
+        }
+        self.memory.set(self.bytes() - bytes_of(&notice.messages));
+        notice.messages
+    }
+
+    fn tidy(&mut self, publisher: Publisher) {
+        if self.lines.get(&publisher).is_some_and(|line| line.held.is_empty() && line.released.is_empty()) {
+            self.lines.remove(&publisher);
+        }
+    }
+}
+
+impl Line {
+    fn position(&self, number: u64) -> usize {
+        self.released.partition_point(|request| request.number < number)
+    }
+}
+
+/// Merges the `parts` of a request by the first use of its `keys`. The events of each part keep their order.
+fn merge(parts: impl Iterator<Item = Vec<Message>>, keys: &[u64]) -> Vec<((usize, bool), Message)> {
+    let first_use: HashMap<u64, usize> = keys.iter().enumerate().rev().map(|(at, key)| (*key, at)).collect();
+    let mut all = Vec::new();
+    for part in parts {
+        let mut latest = 0;
+        for message in part {
+            let rank = match message.cause {
+                Cause::Publish(used) => (used, false),
+                Cause::Event(key) => {
+                    latest = latest.max(first_use.get(&key).copied().unwrap_or(0));
+                    (latest, true)
+                }
+            };
+            all.push((rank, message));
+        }
+    }
+    if !keys.is_empty() {
+        all.sort_by_key(|(rank, _)| *rank);
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests;

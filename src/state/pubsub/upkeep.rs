@@ -1,0 +1,134 @@
+//! Keeps a node's neighbours in step with the map, and decides how long they are waited for.
+//!
+//! A member that is up is always waited for. One that is down may be loading its files, and serve clients meanwhile, so it is given up
+//! only if it is silent as well. It cannot count on hearing of that, so a node that is marked down closes its subscribers.
+
+use super::neighbour::Neighbour;
+use super::notice::Item;
+use crate::cluster::metadata::{Metadata, NodeId};
+use crate::ordered::VecMap;
+use crate::state::State;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// How long a member that is down may take to acknowledge an item, in ns.
+const SILENCE_NS: u64 = 300_000_000;
+/// How long a notice waits for its release, in ns: longer than a failover takes.
+const HOLD_NS: u64 = 3_000_000_000;
+
+/// How often members are asked for subscriptions that have not fitted, in ns.
+const REPEAT_NS: u64 = 10_000_000_000;
+
+/// What was seen at the last look.
+#[derive(Default)]
+pub(crate) struct Upkeep {
+    was_up: bool,
+    /// The processes of the members that were up.
+    running: VecMap<NodeId, u64>,
+    asked_ns: u64,
+    /// The epochs of all partitions.
+    epochs: Vec<u64>,
+    /// The oldest unacknowledged item of each member that has one, and since when it is known.
+    unacknowledged: VecMap<NodeId, (u64, u64)>,
+}
+
+impl State {
+    /// Whether the map has this process as up.
+    pub(super) fn is_up(&self) -> bool {
+        self.cluster.incarnation().is_some_and(|process| self.cluster.map().runs(self.cluster.me(), process))
+    }
+}
+
+impl Upkeep {
+    /// Call this with each new `map`, and several times a second. Returns all neighbours.
+    pub(crate) fn look(&mut self, state: &State, map: &Metadata) -> Vec<Arc<Neighbour>> {
+        let (audience, now_ns) = (&state.audience, state.cluster.now_ns());
+        audience.own.process.store(state.cluster.incarnation().unwrap_or(0), Ordering::Release);
+        audience.own.open();
+        if audience.version.load(Ordering::Acquire) != map.version {
+            self.follow(state, map);
+        }
+        let neighbours = audience.neighbours.read().clone();
+        for node in &neighbours {
+            let (id, silent_ns) = (node.outbox.node, self.silence_ns(node, now_ns));
+            if map.is_up(id) {
+                node.note_process(state, map.members[&id].incarnation);
+                state.open_to(node);
+                node.is_current(state);
+            } else if node.outbox.is_open()
+                && (node.link().is_none() || silent_ns > state.cluster.stretched_ns(SILENCE_NS))
+            {
+                node.give_up(state);
+            }
+        }
+        audience.version.store(map.version, Ordering::Release);
+        audience.contacts.increase();
+        self.ask_for_lists(state, now_ns);
+        state.release_overdue(|_, since_ns| {
+            now_ns.saturating_sub(since_ns) > state.cluster.stretched_ns(HOLD_NS)
+        });
+        neighbours
+    }
+
+    fn follow(&mut self, state: &State, map: &Metadata) {
+        let mut neighbours = state.audience.neighbours.write();
+        let gone =
+            Vec::from_iter(neighbours.extract_if(.., |node| !map.members.contains_key(&node.outbox.node)));
+        for id in map.members.keys().filter(|id| **id != state.cluster.me()) {
+            if neighbours.iter().all(|node| node.outbox.node != *id) {
+                neighbours.push(Arc::new(Neighbour::new(*id)));
+            }
+        }
+        drop(neighbours);
+        for node in gone {
+            node.note_process(state, 0);
+            self.unacknowledged.remove(&node.outbox.node);
+        }
+        for node in state.audience.reachable() {
+            if self.running.get(&node.outbox.node) == Some(&node.outbox.process())
+                && !map.is_up(node.outbox.node)
+            {
+                node.outbox.tell(Item::MarkedDown);
+            }
+        }
+        self.running =
+            map.members.values().filter(|it| map.is_up(it.id)).map(|it| (it.id, it.incarnation)).collect();
+        let is_up = state.is_up();
+        if std::mem::replace(&mut self.was_up, is_up) && !is_up {
+            state.close_subscribers();
+            state.tracking.missed();
+        }
+        let epochs =
+            || map.numbered().zip(&self.epochs).map(|((number, now), before)| (number, now.epoch, *before));
+        // A new primary does not know who has read its keys.
+        state.invalidate(
+            epochs().filter(|(_, now, before)| now != before).map(|(number, ..)| number).collect(),
+        );
+        // As when the survivors of a lost majority go on from an older map.
+        if epochs().any(|(_, now, before)| now < before) {
+            state.audience.order.lock().forget_entries();
+        }
+        self.epochs = map.partitions.iter().map(|assignment| assignment.epoch).collect();
+    }
+
+    /// Asks again for the subscriptions for which there was no memory.
+    fn ask_for_lists(&mut self, state: &State, now_ns: u64) {
+        if now_ns - self.asked_ns > REPEAT_NS && !crate::memory::is_short() {
+            self.asked_ns = now_ns;
+            for node in state.audience.reachable().iter().filter(|node| !node.subscribers.read().is_exact()) {
+                node.outbox.tell(Item::Repeat);
+            }
+        }
+    }
+
+    /// For how long `node` has acknowledged nothing, although it had items to.
+    fn silence_ns(&mut self, node: &Neighbour, now_ns: u64) -> u64 {
+        let (id, next) = (node.outbox.node, node.outbox.done() + 1);
+        let before = self.unacknowledged.remove(&id).filter(|(number, _)| *number == next);
+        let since_ns = before.map_or(now_ns, |(_, since_ns)| since_ns);
+        if node.outbox.awaits_answer() {
+            self.unacknowledged.insert(id, (next, since_ns));
+        }
+        now_ns - since_ns
+    }
+}

@@ -1,0 +1,151 @@
+//! The messages and keyspace events of a distributed transaction.
+//!
+//! Its messages are a part of a vote, so they are sent once if it is committed, whoever dies. Each partition sends its notice as it
+//! commits, and the subscribers' nodes hold them all until the coordinator's connection releases them (`engine/settle/messages.rs`).
+
+use super::attempt::{Abort, Attempt, Way};
+use crate::engine::client::Client;
+use crate::engine::keys::messages::add_fingerprints;
+use crate::engine::table::command::Command;
+use crate::state::State;
+use crate::state::keyspace::partition::Partition;
+use crate::state::pubsub::notice::{Cause, Message, Publisher, Step, bytes_of};
+use crate::state::pubsub::outbox::Targets;
+use crate::state::transaction::{Announcement, Event, Mode, TransactionId, fingerprint};
+use shoal_protocol::resp::Args;
+
+/// The events of further keys come in any order.
+const MAX_ORDERED_KEYS: usize = 1 << 16;
+/// How often a message of a vote is copied on one node at most.
+const COPIES: usize = 10;
+
+/// What an attempt has for subscribers, at its coordinator.
+#[derive(Default)]
+pub(super) struct Messages {
+    /// See [`Step::keys`]; `None` if no events are heard.
+    pub keys: Option<Vec<u64>>,
+    /// How many of them came before the last command.
+    earlier: usize,
+    published: Vec<Message>,
+    targets: Targets,
+    /// Whether this node has known all subscriptions when the attempt began.
+    is_informed: bool,
+    /// What goes with its votes.
+    pub announcement: Option<Box<Announcement>>,
+}
+
+impl Messages {
+    pub(super) fn new(state: &State) -> Messages {
+        Messages {
+            keys: state.are_events_heard().then(Vec::new),
+            is_informed: state.is_in_touch(),
+            ..Messages::default()
+        }
+    }
+
+    /// Notes that a `command` runs in database `db`.
+    pub(super) fn note_command(&mut self, db: usize, command: &Command, args: Args) {
+        self.earlier = self.keys.as_ref().map_or(0, Vec::len);
+        if let Some(keys) = &mut self.keys
+            && keys.len() < MAX_ORDERED_KEYS
+            && command.may_change()
+        {
+            add_fingerprints(keys, db, command, args);
+        }
+    }
+
+    /// Notes the `events` of the last command, which has run on copies. LMOVE, for one, tells of its second key first.
+    pub(super) fn note_events(&mut self, events: &[Event]) {
+        if let Some(keys) = self.keys.as_mut().filter(|keys| keys.len() < MAX_ORDERED_KEYS) {
+            keys.truncate(self.earlier);
+            keys.extend(events.iter().map(|event| fingerprint(event.db, &event.key)));
+        }
+    }
+
+    /// Puts `message` behind the events of the commands so far.
+    pub(super) fn place(&self, message: &mut Message) {
+        message.cause = Cause::Publish(self.keys.as_ref().map_or(usize::MAX, Vec::len));
+    }
+
+    /// Adds those of the `messages` that anybody may hear. A node that has just started has to learn that first.
+    pub(super) fn publish(&mut self, state: &State, mut messages: Vec<Message>) -> Result<(), Abort> {
+        if !messages.is_empty() && !self.is_informed {
+            return Err(Abort::Unserved);
+        }
+        messages.retain(|message| state.find_targets(message, &mut self.targets));
+        self.published.append(&mut messages);
+        Ok(())
+    }
+
+    /// Moves the messages into an announcement for the connection `client`.
+    pub(super) fn announce(&mut self, state: &State, client: u64, is_held: bool) -> Box<Announcement> {
+        let nodes = self.targets.iter().map(|outbox| outbox.node_or(state.cluster.me())).collect();
+        Box::new(Announcement { client, is_held, nodes, messages: std::mem::take(&mut self.published) })
+    }
+}
+
+impl Attempt {
+    /// Says what its partitions are to tell, as they are about to vote. A decider `may_publish` what is not known yet.
+    pub(super) fn announce(&mut self, may_publish: bool) {
+        let (state, messages) = (&*self.origin.net.worker().state, &mut self.messages);
+        let is_held = messages.keys.is_some() || !messages.published.is_empty() || may_publish;
+        if self.way == Way::Protocol7 || !(is_held || self.origin.caches) {
+            return;
+        }
+        let mut announcement = messages.announce(state, self.origin.caller.client, is_held);
+        let bytes = bytes_of(&announcement.messages);
+        if !crate::memory::has_room(COPIES * bytes) || !state.fits_at_other_nodes(3 * bytes) {
+            // They leave with the release.
+            messages.published = std::mem::take(&mut announcement.messages);
+        }
+        messages.announcement = Some(announcement);
+    }
+
+    /// Has `client` release what the attempt has for subscribers, once it is committed.
+    pub(super) fn release_messages(&mut self, client: &mut Client) {
+        let Messages { keys, published, targets, announcement, .. } = std::mem::take(&mut self.messages);
+        let holds = Vec::from_iter(announcement.is_some_and(|told| told.is_held).then_some(self.id.number));
+        if holds.is_empty() && published.is_empty() {
+            return;
+        }
+        let keys = keys.unwrap_or_default();
+        client
+            .conditions
+            .messages
+            .get_or_insert_default()
+            .add_distributed(Step { holds, keys, messages: published }, &targets);
+    }
+}
+
+/// An announcement at a partition that commits its transaction.
+pub(super) struct Announcing {
+    announcement: Box<Announcement>,
+    /// The fingerprints of the keys on which it has its turn.
+    keys: Vec<u64>,
+}
+
+impl Announcing {
+    /// The `announcement` of a transaction that has these `locks`.
+    pub(super) fn new(
+        announcement: Box<Announcement>,
+        locks: impl Iterator<Item = (Option<u64>, Mode)>,
+    ) -> Announcing {
+        let written = locks.filter(|(_, mode)| matches!(mode, Mode::Write | Mode::Ordered));
+        Announcing { announcement, keys: written.filter_map(|(key, _)| key).collect() }
+    }
+
+    /// Completes the notice of `partition`, which has the events of transaction `id` and is about to send its entry.
+    pub(super) fn tell(self, state: &State, id: TransactionId, partition: &mut Partition) {
+        let Announcement { client, is_held, nodes, messages } = *self.announcement;
+        let Some(replication) = &mut partition.replication else { return };
+        for outbox in nodes.into_iter().filter_map(|node| state.outbox_of(node)) {
+            replication.draft(state).targets.add(&outbox);
+        }
+        if let Some(notice) = replication.notice() {
+            notice.publisher = Some(Publisher { node: id.node, client });
+            notice.hold = is_held.then_some(id.number);
+            notice.keys.extend(self.keys);
+            notice.messages.extend(messages);
+        }
+    }
+}

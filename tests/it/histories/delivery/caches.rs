@@ -1,0 +1,148 @@
+//! Clients that cache counters and increment them. They read a counter only if they do not hold it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::Scope;
+use std::time::Duration;
+
+use fastrand::Rng;
+use shoal_testkit::Value;
+
+use super::checker::caches::{Cache, Held, Mode, Step};
+use super::stage::{Connection, NODES, Stage, repeat, rest};
+use crate::harness::text;
+use crate::messages::ask;
+use crate::messages::shapes::Shape;
+
+const PREFIX: &str = "counter:";
+
+pub fn start<'s>(scope: &'s Scope<'s, '_>, stage: &'s Stage, rng: &mut Rng) {
+    for node in 0..NODES {
+        for mode in [Mode::Default, Mode::Broadcast, Mode::Redirect] {
+            let rng = rng.fork();
+            scope.spawn(move || {
+                repeat(&stage.stop_listening, rng, |rng| {
+                    let mut session = Session::open(stage, node, mode, rng)?;
+                    let end = session.run(rng);
+                    session.record(Step::Emptied);
+                    end
+                })
+            });
+        }
+    }
+}
+
+/// The counters in use. Each soon has its last write, so that no later invalidation makes up for a missed one.
+fn in_use(stage: &Stage) -> Range<u64> {
+    let oldest = stage.now_us() / 100_000;
+    oldest..oldest + 10
+}
+
+fn count(reply: &Value) -> u64 {
+    if reply.text().is_none() { 0 } else { text(reply).parse().expect("a number") }
+}
+
+pub fn read_counters(stage: &Stage) -> BTreeMap<u64, u64> {
+    let keys: Vec<String> = (0..in_use(stage).end).map(|key| format!("{PREFIX}{key}")).collect();
+    let values = ask(&mut stage.observer(), &format!("MGET {}", keys.join(" ")));
+    (0..).zip(values.items().iter().map(count)).collect()
+}
+
+struct Session<'s> {
+    stage: &'s Stage,
+    /// Its place among the caches of the history.
+    index: usize,
+    connection: Connection<'s>,
+    /// The connection at another node to which invalidations are redirected.
+    target: Option<Connection<'s>>,
+    held: Held,
+}
+
+impl<'s> Session<'s> {
+    fn open(stage: &'s Stage, node: usize, mode: Mode, rng: &mut Rng) -> Option<Session<'s>> {
+        let mut connection = stage.connect_listener(node)?;
+        connection.ask("HELLO 3")?;
+        let mut target = None;
+        let options = match mode {
+            Mode::Default => String::new(),
+            Mode::Broadcast => format!("BCAST PREFIX {PREFIX}"),
+            Mode::Redirect => {
+                let other = (node + rng.usize(1..NODES)) % NODES;
+                let target = target.insert(stage.connect_listener(other)?);
+                let id = target.ask("CLIENT ID")?.int().expect("a number");
+                target.ask("SUBSCRIBE __redis__:invalidate")?;
+                connection.depend_on(other);
+                target.depend_on(node);
+                format!("REDIRECT {id}")
+            }
+        };
+        connection.ask(&format!("CLIENT TRACKING ON {options}"))?;
+        let caches = &mut stage.history().caches;
+        caches.push(Cache { node, mode, steps: Vec::new() });
+        Some(Session { stage, index: caches.len() - 1, connection, target, held: Held::new() })
+    }
+
+    fn run(&mut self, rng: &mut Rng) -> Option<()> {
+        while !self.stage.stop_listening.load(Relaxed) {
+            rest(rng, 30);
+            self.take_pushes(Duration::from_millis(1))?;
+            let key = rng.u64(in_use(self.stage));
+            let name = format!("{PREFIX}{key}");
+            if !self.held.contains_key(&key) {
+                let value = count(&self.exchange(&[format!("GET {name}")])?);
+                self.record(Step::Read { key, value });
+            } else if rng.bool() && !self.stage.stop_writing.load(Relaxed) {
+                let shape = rng.choice(Shape::ALL).expect("there are some");
+                self.exchange(&shape.lines(&[&name], &[format!("INCR {name}")]))?;
+                // Redis puts the invalidation behind the reply, in the same packet.
+                self.take_pushes(Duration::ZERO)?;
+                self.record(Step::Wrote(key));
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the reply to the last of the `lines`.
+    fn exchange(&mut self, lines: &[String]) -> Option<Value> {
+        self.connection.send(lines)?;
+        let mut replies = Vec::new();
+        while replies.len() < lines.len() {
+            match self.connection.receive()? {
+                push @ Value::Push(_) => self.obey(&push)?,
+                reply => replies.push(reply),
+            }
+        }
+        replies.pop()
+    }
+
+    fn take_pushes(&mut self, time: Duration) -> Option<()> {
+        while let Some(push) = self.connection.poll(time)? {
+            self.obey(&push)?;
+        }
+        while let Some(target) = &mut self.target {
+            let Some(message) = target.poll(time)? else { break };
+            self.obey(&message)?;
+        }
+        Some(())
+    }
+
+    fn obey(&mut self, push: &Value) -> Option<()> {
+        match push.items() {
+            [kind, _] if text(kind) == "tracking-redir-broken" => return None,
+            [.., Value::Array(keys)] => {
+                for key in keys {
+                    self.record(Step::Invalidated(text(key)[PREFIX.len()..].parse().expect("a counter")));
+                }
+            }
+            [.., Value::Null | Value::NullArray | Value::NullBulk] => self.record(Step::Emptied),
+            _ => panic!("{push} is no invalidation"),
+        }
+        Some(())
+    }
+
+    fn record(&mut self, step: Step) {
+        step.apply(&mut self.held);
+        self.stage.history().caches[self.index].steps.push(step);
+    }
+}
