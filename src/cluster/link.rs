@@ -46,6 +46,7 @@ pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
+pub(crate) use queue::Veto;
 pub use queue::{CallError, Limits, Reply, Sender};
 pub use route::{Route, Steering};
 pub(crate) use turn::WorkerTurn;
@@ -434,11 +435,21 @@ impl Link {
     #[inline]
     fn next_request(&mut self) -> Result<Option<Frame>, TooLarge> {
         while let Some(mut frame) = frame::take(&mut self.input)? {
-            if frame.kind == frame::PART {
-                let Some(whole) = self.incoming.take(&frame)? else { continue };
-                frame = whole;
-            }
             let shared = self.sender.shared();
+            if frame.kind == frame::PART {
+                let Some(whole) = self.incoming.take(&frame, |id, length| shared.admits(id, length))? else {
+                    continue;
+                };
+                frame = whole;
+            } else if crate::memory::is_short() && frame.kind == frame::REPLY {
+                if !shared.admits(frame.id, frame.payload.len()) {
+                    continue;
+                }
+                if frame.payload.len() < READ {
+                    // It would keep the whole buffer, which a vetoed answer may have made large.
+                    frame.payload = crate::memory::aside(|| frame.payload.to_vec()).into();
+                }
+            }
             match frame.kind {
                 frame::REPLY => shared.complete(frame.id, Ok(frame.payload)),
                 frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),

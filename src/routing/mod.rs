@@ -420,16 +420,14 @@ fn send(
         blocking::protocol7::send(sender, size, &with_header)?
     } else if header.fits_bundle() {
         let (shared, own) = header.split();
-        sender.try_request_bundled([&shared, header.user], size, |out| {
+        sender.try_request_bundled([&shared, header.user], size, size::veto(part), |out| {
             out.extend_from_slice(&own);
             write(out);
         })?
     } else {
-        sender.try_request_with(
-            kind::FORWARD,
-            8 + RequestHeader::LEN + header.user.len() + size,
-            with_header,
-        )?
+        sender
+            .try_request_with(kind::FORWARD, 8 + RequestHeader::LEN + header.user.len() + size, with_header)?
+            .with_veto(size::veto(part))
     };
     Ok(Asked::new(sender, reply, run))
 }

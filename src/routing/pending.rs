@@ -5,6 +5,7 @@ use super::here::{Patience, run_here};
 use super::merge::{is_unserved, merge};
 use super::outcome::{Failure, old_node_lacks_script};
 use super::run::Numbers;
+use super::size;
 use super::{
     Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, UNKNOWN, into_vec, is_overdue, large, multiget, node_of,
     own_script, proto, send, unserved_error, without_report,
@@ -13,6 +14,7 @@ use crate::cluster::link::{CallError, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::command::script;
 use crate::engine::client::{Client, Ending, Watching};
+use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::place::merge::{Scanned, take_error};
@@ -235,7 +237,10 @@ impl PendingRequest<'_> {
                             Vec::new()
                         };
                         match run_here(worker, self.client, self.request, part, run, Patience::Waits).await {
-                            Ok(answer) => return answer,
+                            Ok(answer) => match size::veto(part).and_then(|veto| veto(answer.len())) {
+                                Some(error) => Err(error),
+                                None => return answer,
+                            },
                             Err(error) => Err(error),
                         }
                     }
@@ -257,6 +262,9 @@ impl PendingRequest<'_> {
                 && let Some(digest) = script::digest(part.requests[0].as_args())
             {
                 return Box::pin(self.send_source(part, digest)).await;
+            }
+            if refusal == Some(Refusal::NoRoom) {
+                return self.fail(part, &[b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat());
             }
             has_not_run = refusal == Some(Refusal::Misrouted);
             match self.after(part, run, &error, refusal) {
@@ -338,7 +346,7 @@ impl PendingRequest<'_> {
         let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
         let asked = if large::is_large(part) {
             let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
-            Asked::new(&sender, reply, run)
+            Asked::new(&sender, reply.with_veto(size::veto(part)), run)
         } else {
             send(self.worker, &sender, self.request, part, run, false)?
         };

@@ -1,11 +1,13 @@
 //! Keeps the answers of other nodes within the memory that a request may take. Each node limits its own answer, but
 //! many answers add up.
 
+use crate::cluster::link::{CallError, Veto};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
-use crate::engine::place::forwarded::{Form, Forwarded};
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::table::command::Merge;
 use crate::memory;
+use crate::transport::data::NO_ROOM;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use bytes::Bytes;
@@ -21,6 +23,21 @@ pub(super) fn too_large(request: &Forwarded) -> Vec<u8> {
 
 fn is_memcached(request: &Forwarded) -> bool {
     request.parts.first().is_some_and(|part| part.form == Form::Memcached)
+}
+
+/// What keeps the answer to `part` out of a full node. While one node is slow, the answers of the others pile up for all clients, and
+/// each of them is within its request's limit.
+#[inline]
+pub(super) fn veto(part: &Part) -> Option<Veto> {
+    // What a pop has taken is only in its answer. A question to a node, as for a script's source, is not a client's read.
+    (part.is_repeatable && !matches!(part.target, Target::Node(_))).then_some(refuse_if_full)
+}
+
+fn refuse_if_full(bytes: usize) -> Option<CallError> {
+    // A node that is full of data alone goes on answering.
+    let adds_to_pile = bytes > MAX_SHORT_BYTES && memory::bytes_aside() > memory::ALWAYS_ALLOWED;
+    // An answer is copied once more.
+    (adds_to_pile && bytes > memory::room_before(bytes) / 2).then(|| CallError::Refused(NO_ROOM.into()))
 }
 
 /// Returns `answer` and adds it to the bytes `held` for the batch, or an error if these would be too many.

@@ -103,6 +103,9 @@ pub(crate) const MISROUTED: &str = "other regions";
 /// The reason a node gives for refusing to call a script whose digest it does not know.
 pub(crate) const LACKS_SCRIPT: &str = "a script that is missing";
 
+/// Takes the place of the answer to a read, if the asking node has no memory for it. No node sends this.
+pub(crate) const NO_ROOM: &str = "no room for the answer";
+
 /// The reason for which a node has refused a request, decoded from the texts above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
@@ -112,6 +115,7 @@ pub(crate) enum Refusal {
     Strays,
     Misrouted,
     LacksScript,
+    NoRoom,
     /// Any other reason, such as that its keys have moved.
     Other,
 }
@@ -127,6 +131,7 @@ impl Refusal {
             Ok(STRAYS) => Refusal::Strays,
             Ok(MISROUTED) => Refusal::Misrouted,
             Ok(LACKS_SCRIPT) => Refusal::LacksScript,
+            Ok(NO_ROOM) => Refusal::NoRoom,
             _ => Refusal::Other,
         })
     }

@@ -75,46 +75,62 @@ pub(super) struct Incoming(HashMap<u64, Partial>);
 
 struct Partial {
     length: usize,
+    arrived: usize,
     kind: u8,
     id: u64,
-    payload: Vec<u8>,
+    /// `None` for an answer that is passed over.
+    payload: Option<Vec<u8>>,
 }
 
 impl Incoming {
     /// Takes a part; returns the frame that it completes. Fails if that is larger than it may be, than it was announced,
-    /// or than memory allows.
-    pub(super) fn take(&mut self, part: &Frame) -> Result<Option<Frame>, TooLarge> {
+    /// or than memory allows. An answer is passed over unless the caller `admits` its id and length.
+    pub(super) fn take(
+        &mut self,
+        part: &Frame,
+        admits: impl FnOnce(u64, usize) -> bool,
+    ) -> Result<Option<Frame>, TooLarge> {
         let (mut bytes, has_room) = (&part.payload[..], self.0.len() < AT_ONCE);
         let mut partial = match self.0.entry(part.id) {
             Entry::Occupied(partial) => partial,
             Entry::Vacant(place) => {
                 let header = frame::header(bytes).filter(|_| has_room);
                 let (length, kind, id) = header.ok_or(TooLarge { kind: PART, length: bytes.len() })?;
-                let mut payload = Vec::new();
-                // A refusal ends the link, so a message may use most of the reserve.
-                let most = crate::memory::room_for_replay().max(crate::memory::ALWAYS_ALLOWED);
-                // A request may become a value, but an answer is passed on.
-                let mut reserve = || length <= most && payload.try_reserve_exact(length).is_ok();
-                if length > frame::limit(kind)
-                    || !(if kind == frame::REPLY { aside(reserve) } else { reserve() })
-                {
-                    return Err(TooLarge { kind, length });
-                }
+                let payload = match kind {
+                    frame::REPLY if !admits(id, length) => None,
+                    // A request may become a value, but an answer is passed on.
+                    frame::REPLY => Some(aside(|| allocate(kind, length))?),
+                    _ => Some(allocate(kind, length)?),
+                };
                 bytes.advance(HEADER);
-                place.insert_entry(Partial { length, kind, id, payload })
+                place.insert_entry(Partial { length, arrived: 0, kind, id, payload })
             }
         };
-        let Partial { length, kind, payload, .. } = partial.get_mut();
-        if payload.len() + bytes.len() > *length {
-            return Err(TooLarge { kind: *kind, length: payload.len() + bytes.len() });
+        let Partial { length, arrived, kind, payload, .. } = partial.get_mut();
+        *arrived += bytes.len();
+        if *arrived > *length {
+            return Err(TooLarge { kind: *kind, length: *arrived });
         }
-        payload.extend_from_slice(bytes);
-        if payload.len() < *length {
+        if let Some(payload) = payload {
+            payload.extend_from_slice(bytes);
+        }
+        if *arrived < *length {
             return Ok(None);
         }
         let Partial { kind, id, payload, .. } = partial.remove();
-        Ok(Some(Frame { kind, id, payload: payload.into() }))
+        Ok(payload.map(|payload| Frame { kind, id, payload: payload.into() }))
     }
+}
+
+/// Room for the payload of a frame.
+fn allocate(kind: u8, length: usize) -> Result<Vec<u8>, TooLarge> {
+    // A refusal ends the link, so a message may use most of the reserve.
+    let most = crate::memory::room_for_replay().max(crate::memory::ALWAYS_ALLOWED).min(frame::limit(kind));
+    let mut payload = Vec::new();
+    if length > most || payload.try_reserve_exact(length).is_err() {
+        return Err(TooLarge { kind, length });
+    }
+    Ok(payload)
 }
 
 #[cfg(test)]
@@ -136,12 +152,27 @@ mod tests {
             let completed = outgoing.append_part(&mut out);
             assert!(out.len() <= PART_BYTES + 2 * HEADER);
             let part = frame::take(&mut BytesMut::from(&out[..])).unwrap().unwrap();
-            let whole = incoming.take(&part).unwrap();
+            let whole = incoming.take(&part, |_, _| true).unwrap();
             assert_eq!(completed, whole.as_ref().map(|whole| (whole.kind, whole.id)));
             arrived.extend(whole);
         }
         assert_eq!((arrived.len(), arrived[19].id), (20, 0));
         assert!(arrived.iter().all(|whole| *whole == frame(whole.id)));
+    }
+
+    #[test]
+    fn answers_that_are_passed_over_make_way_for_the_next() {
+        let (mut outgoing, mut incoming, mut arrived) =
+            (Outgoing::default(), Incoming::default(), Vec::new());
+        let payload = Bytes::from(vec![7; 3 * PART_BYTES]);
+        (0..20).for_each(|id| outgoing.push(frame::REPLY, id, Box::new(payload.clone())));
+        while !outgoing.is_empty() {
+            let mut out = Vec::new();
+            outgoing.append_part(&mut out);
+            let part = frame::take(&mut BytesMut::from(&out[..])).unwrap().unwrap();
+            arrived.extend(incoming.take(&part, |id, _| id == 17).unwrap());
+        }
+        assert!(arrived == [Frame { kind: frame::REPLY, id: 17, payload }] && incoming.0.is_empty());
     }
 
     #[test]
@@ -156,10 +187,11 @@ mod tests {
         for wrong in
             [cut_off, part(3, 200, 4), part(frame::CONTROL_LIMIT + 1, 1, 0), part(usize::MAX, 200, 0)]
         {
-            assert!(Incoming::default().take(&wrong).is_err(), "{wrong:?}");
+            assert!(Incoming::default().take(&wrong, |_, _| true).is_err(), "{wrong:?}");
         }
         let mut incoming = Incoming::default();
-        let begun = (0..100).take_while(|id| incoming.take(&Frame { id: *id, ..part(2, 200, 1) }).is_ok());
+        let begun = (0..100)
+            .take_while(|id| incoming.take(&Frame { id: *id, ..part(2, 200, 1) }, |_, _| true).is_ok());
         assert_eq!(begun.count(), AT_ONCE);
     }
 }

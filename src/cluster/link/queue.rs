@@ -86,6 +86,9 @@ impl std::fmt::Display for CallError {
 
 impl std::error::Error for CallError {}
 
+/// Given the length of an answer that arrives, returns the error that takes its place if it is not to be kept.
+pub(crate) type Veto = fn(usize) -> Option<CallError>;
+
 /// The sending side of a link. Cheap to clone; usable from any task and any thread.
 #[derive(Clone)]
 pub struct Sender {
@@ -129,6 +132,7 @@ struct Slot {
     generation: u32,
     /// The position in the stream at which its request ends; the greatest number while parts of it are missing there.
     end: u64,
+    veto: Option<Veto>,
     answer: Answer,
 }
 
@@ -191,7 +195,9 @@ impl Sender {
         size: usize,
         fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Reply, CallError> {
-        self.begin_request(kind, Some(size), |state, id| Ok((state.append(kind, id, fill)?, state.appended)))
+        self.begin_request(kind, Some(size), None, |state, id| {
+            Ok((state.append(kind, id, fill)?, state.appended))
+        })
     }
 
     /// Queues a request like [`Sender::try_request_with`], in one bundle with those before it that have the same `head`. The
@@ -201,9 +207,10 @@ impl Sender {
         &self,
         head: [&[u8]; 2],
         size: usize,
+        veto: Option<Veto>,
         fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Reply, CallError> {
-        self.begin_request(0, Some(size), |state, id| {
+        self.begin_request(0, Some(size), veto, |state, id| {
             let before = state.out.len();
             state.bundle.append(&mut state.out.tail, head, id, fill);
             state.appended += (state.out.len() - before) as u64;
@@ -217,14 +224,14 @@ impl Sender {
         if payload.len() < LARGE_BYTES || payload.len() > frame::limit(kind) {
             return self.try_request(kind, &payload);
         }
-        self.begin_request(kind, Some(0), |state, id| Ok(state.append_in_parts(kind, id, payload)))
+        self.begin_request(kind, Some(0), None, |state, id| Ok(state.append_in_parts(kind, id, payload)))
     }
 
     /// Queues a bulk request without copying it, even if the queue is full: see [`Sender::has_room`]. If it is sent
     /// `in_parts`, later frames may overtake it.
     pub(crate) fn force_request(&self, kind: u8, payload: Bytes, in_parts: bool) -> Result<Reply, CallError> {
         debug_assert!(kind >= frame::FIRST_BULK_KIND, "kind {kind} may be too large");
-        self.begin_request(kind, None, |state, id| {
+        self.begin_request(kind, None, None, |state, id| {
             if in_parts {
                 return Ok(state.append_in_parts(kind, id, payload));
             }
@@ -248,6 +255,7 @@ impl Sender {
         &self,
         kind: u8,
         size: Option<usize>,
+        veto: Option<Veto>,
         append: impl FnOnce(&mut State, u64) -> Result<(Option<Waker>, u64), CallError>,
     ) -> Result<Reply, CallError> {
         debug_assert!(kind < FIRST_OWN_KIND, "kind {kind} belongs to the link");
@@ -262,7 +270,7 @@ impl Sender {
         let id = u64::from(generation) << 32 | (u64::from(slot) + 1);
         let (wake, end) = append(&mut state, id)?;
         state.requests += 1;
-        let taken = Slot { generation, end, answer: Answer::Awaited(None) };
+        let taken = Slot { generation, end, veto, answer: Answer::Awaited(None) };
         match state.free.pop() {
             Some(_) => state.slots[slot as usize] = taken,
             None => state.slots.push(taken),
@@ -585,6 +593,15 @@ impl Shared {
         (state.answers - state.answers_written) as usize + state.large_answers * PART_BYTES
     }
 
+    /// Whether an answer of `length` bytes to request `id` is to be kept. One that is [vetoed](Veto) fails its request.
+    #[cold]
+    pub(super) fn admits(&self, id: u64, length: usize) -> bool {
+        let Some(veto) = self.state.lock().awaiting(id).map(|slot| slot.veto) else { return false };
+        let Some(error) = veto.and_then(|veto| veto(length)) else { return true };
+        self.complete(id, Err(error));
+        false
+    }
+
     /// Delivers an answer to the task that awaits it.
     #[inline]
     pub(super) fn complete(&self, id: u64, answer: Result<Bytes, CallError>) {
@@ -648,6 +665,14 @@ pub(super) struct Fetched {
 }
 
 impl Reply {
+    /// Has `veto` judge the answer.
+    pub(crate) fn with_veto(self, veto: Option<Veto>) -> Reply {
+        if let Some(slot) = self.slot {
+            self.shared.state.lock().slots[slot as usize].veto = veto;
+        }
+        self
+    }
+
     /// Ready with the answer, which stays here.
     #[inline]
     pub(crate) fn poll_ref(&mut self, cx: &mut Context<'_>) -> Poll<&Result<Bytes, CallError>> {

@@ -162,8 +162,8 @@ fn bundled_requests_are_all_answered_although_their_answers_fill_the_queue() {
         let ask = |n: usize| match n % 100 {
             99 => (sender.try_request(ECHO, b"between"), "between".to_string()),
             _ => {
-                let reply =
-                    sender.try_request_bundled([b"he", b"ad"], 8, |out| out.extend(n.to_string().bytes()));
+                let reply = sender
+                    .try_request_bundled([b"he", b"ad"], 8, None, |out| out.extend(n.to_string().bytes()));
                 (reply, format!("head{n}").repeat(1000))
             }
         };

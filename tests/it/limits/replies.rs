@@ -1,7 +1,7 @@
 //! Short requests that read or take much, at nodes with little free memory.
 
 use super::{LONG, assert_out_of_memory, capped, capped_cluster, figure};
-use crate::harness::cluster::key_at;
+use crate::harness::cluster::{key_at, signal};
 use crate::harness::{eventually, patiently, raw, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
@@ -19,6 +19,47 @@ fn repeat(client: &mut Client, count: usize, statement: &str) {
 fn fill(client: &mut Client) {
     let is_refused = |key| client.line(&format!("SETRANGE filler:{key} 100000 x")).unwrap().is_error();
     assert!((0..5000).any(is_refused));
+}
+
+/// Each answer was within the limit of its request, and together they ended the node.
+#[test]
+fn answers_that_wait_for_a_slow_node_end_no_node() {
+    let cluster =
+        capped_cluster(&[300, 2000, 2000], &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+    let [small, quick, slow] = [0, 1, 2].map(|at| &cluster.nodes[at]);
+    let (large, late) = (key_at(quick, "large"), key_at(slow, "late"));
+    // Answers of the first size come in parts.
+    for (bytes, count) in [(3_000_000, 120), (800_000, 450)] {
+        patiently(&mut quick.connect(), &format!("DEL {large}"));
+        assert!(!patiently(&mut quick.connect(), &format!("SETRANGE {large} {bytes} x")).is_error());
+        let mut readers = Vec::from_iter((0..count).map(|_| small.connect()));
+        let last = [(); 4].map(|()| small.connect());
+        signal(slow, "STOP");
+        for reader in &mut readers {
+            reader.send(&["MGET", &late, &large]).unwrap();
+        }
+        // Their answers come behind the others.
+        for mut client in last {
+            client.send(&["GET", &large]).unwrap();
+            let _ = client.recv_within(LONG);
+        }
+        signal(slow, "CONT");
+        let mut refused = 0;
+        // A full node may also close those with unread replies.
+        for reply in readers.into_iter().filter_map(|mut reader| reader.recv_within(LONG).ok()) {
+            let reply = reply.expect("a reply");
+            if reply.is_error() {
+                assert_out_of_memory(&reply, "MGET");
+                refused += 1;
+            } else {
+                assert_eq!(text(&reply.items()[1]).len(), bytes + 1);
+            }
+        }
+        assert!(refused > 0, "the answers of {bytes} bytes have not filled the node");
+        eventually("it reads again", || {
+            text(&patiently(&mut small.connect(), &format!("GET {large}"))).len() > bytes
+        });
+    }
 }
 
 #[test]
