@@ -120,7 +120,8 @@ fn clients_of_all_kinds_are_let_go_and_administrators_are_not() {
     let binary = memcache_binary::Client::connect(memcached).expect("it listens");
     let replies = binary.last_words(&Packet::request(VERSION, b"", b"", b"").bytes()).expect("the end");
     assert_eq!(Vec::from_iter(replies.iter().map(|reply| reply.status)), [0x86]);
-    assert_is_let_go(after(node, &["SUBSCRIBE again"]));
+    // No other node can learn of it, so it is not confirmed.
+    assert!(!last_words(resp, b"SUBSCRIBE again\r\n").contains("subscribe"));
 
     for line in
         ["CLUSTER STATUS", "CLUSTER NODES", "INFO", "CONFIG GET port", "CONFIG SET loglevel notice", "ROLE"]

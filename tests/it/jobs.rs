@@ -140,9 +140,13 @@ fn consumers_that_hang_up_during_a_failover_get_no_job() {
     for [prepare, _, give] in &all {
         prepare.lines().chain([&**give]).for_each(|line| drop(ask(node, line)));
     }
+    let mut gone = Vec::from_iter(all.iter().map(|_| sent(node, "CLIENT ID")));
+    let ids = Vec::from_iter(gone.iter_mut().map(|client| reply(client).int().expect("an id").to_string()));
+    // A list of all clients would wait for the stopped node, until the failover has served them.
+    let list = format!("CLIENT LIST ID {}", ids.join(" "));
     signal(dying, "STOP");
-    let gone = Vec::from_iter(all.iter().map(|[_, take, _]| sent(node, take)));
-    let waiting = || text(&ask(node, "CLIENT LIST")).matches("flags=b").count();
+    gone.iter_mut().zip(&all).for_each(|(client, [_, take, _])| send(client, take));
+    let waiting = || text(&ask(node, &list)).matches("flags=b").count();
     cluster.await_that("they are on their way", || waiting() == all.len());
     drop(gone);
     signal(dying, "KILL");
