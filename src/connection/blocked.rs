@@ -10,6 +10,7 @@ use crate::engine::settle::unconfirmed::Answered;
 use crate::routing;
 use crate::state::clients::{ClientShared, client_flag, limits};
 use crate::state::unix_ms;
+use crate::transaction::Task;
 use crate::worker::codec::Turn;
 use crate::worker::{Worker, mail};
 use shoal_protocol::resp::Output;
@@ -31,7 +32,7 @@ impl Connection {
         let shared = Arc::clone(&client.shared);
         // A new request is alone in its batch. A read that is sent again may have replies behind it, which must not leave yet.
         let is_alone = matches!(&*client.pipeline.forwarded, [only] if only.is_counted);
-        let mut pushes = Output::new(output.proto);
+        let mut pushes = Pushes { held: Output::new(output.proto), gap_check: None };
         let others = shared.figures.memory.load(Ordering::Relaxed).saturating_sub(input.capacity());
         let may_go_on = |input: &Vec<u8>| {
             shared.figures.input.store(input.len(), Ordering::Relaxed);
@@ -79,7 +80,10 @@ impl Connection {
             request.mark = self.confirmed;
             *mark = self.confirmed;
         }
-        output.raw(&pushes.take_bytes());
+        if !pushes.held.is_empty() {
+            output.raw(&pushes.held.take_bytes());
+            client.check_for_gap(&worker.state);
+        }
         true
     }
 
@@ -95,12 +99,19 @@ impl Connection {
     }
 }
 
+/// The pushes for a blocked client that may not be sent yet.
+struct Pushes<'a> {
+    held: Output,
+    /// Ready with whether no message before them is missing, if that is in doubt.
+    gap_check: Option<Task<'a, bool>>,
+}
+
 /// Sends what the socket takes of the pushes for a client; returns whether the connection has to close.
-fn pass_pushes(
-    worker: &Worker,
-    shared: &Arc<ClientShared>,
+fn pass_pushes<'a>(
+    worker: &'a Worker,
+    shared: &'a Arc<ClientShared>,
     stream: &mut Stream,
-    (pushes, output): (&mut Output, &mut Output),
+    (Pushes { held: pushes, gap_check }, output): (&mut Pushes<'a>, &mut Output),
     task: &mut Context<'_>,
 ) -> Ending {
     let (state, stats, mut ending) = (&*worker.state, worker.stats(), Ending::No);
@@ -113,9 +124,17 @@ fn pass_pushes(
             limits::note_overflow(stats, shared, output.len() + pushes.len());
             return Ending::Now;
         }
+        if state.may_have_gap(shared) {
+            *gap_check = Some(Box::pin(state.rules_out_gap(shared)));
+        }
+    }
+    match gap_check.as_mut().map(|check| check.as_mut().poll(task)) {
+        Some(Poll::Ready(true)) => *gap_check = None,
+        Some(Poll::Ready(false)) => return Ending::Now,
+        Some(Poll::Pending) | None => {}
     }
     // An invalidation must not overtake the reply whose value it concerns.
-    if !pushes.is_empty() && !shared.has_flag(client_flag::ATTEMPTS) {
+    if !pushes.is_empty() && gap_check.is_none() && !shared.has_flag(client_flag::ATTEMPTS) {
         output.raw(&pushes.take_bytes());
     }
     while !output.is_empty() && stream.poll_write_ready(task).is_ready() {

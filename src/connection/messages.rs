@@ -17,7 +17,12 @@ impl Connection {
     /// Ends a batch whose requests are all answered: has its messages and subscriptions reach the other nodes, and takes in the
     /// invalidations that it has caused. If a node neither answers nor is marked down, the connection is closed.
     pub(super) async fn settle_messages(&mut self) {
-        if timeout(REQUEST_TIMEOUT, self.tell_others()).await.is_err() {
+        let may_have_gap = self.client.conditions.messages.as_ref().is_some_and(|it| it.may_have_gap);
+        let is_settled = async {
+            self.tell_others().await;
+            !may_have_gap || self.worker.state.rules_out_gap(&self.client.shared).await
+        };
+        if timeout(REQUEST_TIMEOUT, is_settled).await != Ok(true) {
             self.kill();
         } else if self.client.tracking.is_some() && self.client.request.blocked.is_none() {
             // They leave with the replies, as a library looks into its cache as soon as it has these.

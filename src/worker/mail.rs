@@ -20,6 +20,7 @@ use std::time::Duration;
 pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out: &mut Output) {
     // Pushes caused by serving a blocked request follow its reply; earlier ones precede it.
     let mut held: Vec<(usize, Arc<[u8]>)> = Vec::new();
+    let received = client.shared.pushes_received();
     loop {
         while let Some(mail) = client.shared.receive() {
             match mail {
@@ -86,6 +87,9 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
         std::thread::yield_now();
     }
     held.into_iter().for_each(|(_, bytes)| push(out, bytes));
+    if client.shared.pushes_received() != received {
+        client.check_for_gap(state);
+    }
     if state.upstreams.is_on() {
         upstream::relay_subscriptions(state, client);
     }

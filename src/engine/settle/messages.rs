@@ -24,6 +24,8 @@ const UNPLACED: usize = usize::MAX;
 pub(crate) struct Messages {
     /// The change of subscriptions that other nodes have to hear of.
     pub interest: Option<Interest>,
+    /// Whether its output has messages that [may follow a gap](State::may_have_gap).
+    pub may_have_gap: bool,
     /// The steps to release, with their places. The forwarded request with index n has place 2 n + 1.
     steps: Vec<(usize, Step)>,
     targets: Targets,
@@ -84,6 +86,14 @@ impl Client {
     pub(crate) fn await_interest(&mut self, change: Interest) {
         let interest = &mut self.conditions.messages.get_or_insert_default().interest;
         *interest = (*interest).max(Some(change));
+    }
+
+    /// Makes its output wait if it [may lack a message](State::may_have_gap). Call this after pushes were added.
+    #[inline]
+    pub(crate) fn check_for_gap(&mut self, state: &State) {
+        if state.may_have_gap(&self.shared) {
+            self.conditions.messages.get_or_insert_default().may_have_gap = true;
+        }
     }
 
     /// Notes that all nodes know its subscriptions.

@@ -39,6 +39,8 @@ pub(crate) struct Audience {
     prefixes: Mutex<Vec<Vec<u8>>>,
     /// Grows whenever this node may have got [in touch](State::is_in_touch).
     pub contacts: EventCount,
+    /// The last lease epoch in which this node has been in touch.
+    pub(super) checked_epoch: AtomicU64,
     pub(super) order: Mutex<Order>,
     /// Whether anything waits in `order`.
     pub(super) is_holding: AtomicBool,

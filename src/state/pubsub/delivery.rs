@@ -7,7 +7,7 @@ use super::notice::{Item, Message, Notice, Publisher, Step};
 use super::order::{Deliver, Order};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::clients::{Mail, client_flag};
+use crate::state::clients::{ClientShared, client_flag};
 use crate::state::keyspace::partition::PartitionSet;
 use std::sync::atomic::Ordering;
 
@@ -64,14 +64,45 @@ impl State {
         self.pubsub.publish(message.kind, &message.channel, &message.text);
     }
 
+    /// Whether `client` may lack a message that came before those which it has taken from its inbox. These must not be sent yet.
+    #[inline]
+    pub(crate) fn may_have_gap(&self, client: &ClientShared) -> bool {
+        // In this order: a node closes its subscribers before its doubt ends.
+        client.has_flag(client_flag::RELIES_ON_MESSAGES)
+            && self.cluster.is_on()
+            && (self.may_be_given_up() || client.is_closed())
+    }
+
+    /// Waits until that is known; returns whether `client` has all messages.
+    pub(crate) async fn rules_out_gap(&self, client: &ClientShared) -> bool {
+        self.audience.contacts.wait_for(|_| client.is_closed() || !self.may_be_given_up()).await;
+        !client.is_closed()
+    }
+
+    /// Whether others may have dropped messages for this node, and not said so yet. They do that only once its lease has ended, and say
+    /// so before they answer its next probe.
+    fn may_be_given_up(&self) -> bool {
+        let (cluster, audience) = (&self.cluster, &self.audience);
+        if cluster.has_lease_since(audience.checked_epoch.load(Ordering::Acquire)) {
+            return false;
+        }
+        let (epoch, is_up) = (cluster.lease_epoch(), self.is_up());
+        if audience.version.load(Ordering::Acquire) != cluster.map().version {
+            return true;
+        }
+        let is_checked = is_up && self.is_in_touch() && cluster.has_lease_since(epoch);
+        if is_checked {
+            audience.checked_epoch.store(epoch, Ordering::Release);
+        }
+        // A node that knows that it is down has closed those who had subscribed before.
+        is_up && !is_checked
+    }
+
     /// Closes the clients that were told that they are subscribed.
     pub(super) fn close_subscribers(&self) {
         let mut clients = self.clients.all();
         clients.retain(|client| client.has_flag(client_flag::RELIES_ON_MESSAGES));
-        for client in &clients {
-            client.set_flag(client_flag::RELIES_ON_MESSAGES, false);
-            client.send(Mail::Close);
-        }
+        clients.iter().for_each(|client| self.clients.kill(client));
         if !clients.is_empty() {
             tracing::warn!(
                 "closing {} subscribers, which may have missed messages of other nodes",

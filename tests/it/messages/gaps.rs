@@ -87,6 +87,30 @@ fn clients_of_a_paused_node_get_everything_or_are_closed() {
     }
 }
 
+/// It passed on what its own clients had published meanwhile, before it learned that it had missed earlier messages.
+#[test]
+fn a_node_that_wakes_up_delivers_nothing_behind_a_gap() {
+    let cluster = Cluster::start_with(3, &FAILING);
+    let Site { nodes: [first, second, paused], keys } = Site::of(&cluster);
+    let mut subscribers = vec![after(paused, &["SUBSCRIBE news"])];
+    for key in &keys {
+        let mut blocked = after(paused, &["HELLO 3", "SUBSCRIBE news"]);
+        blocked.send(&["BLPOP", key, "0"]).expect("it is sent");
+        subscribers.push(blocked);
+    }
+    let mut neighbour = after(paused, &["PING"]);
+    signal(paused, "STOP");
+    cluster.await_that("it is marked down", || cluster.status().contains("DOWN"));
+    ask(&mut first.connect(), "PUBLISH news missed");
+    neighbour.send(&["PUBLISH", "news", "later"]).expect("it is sent");
+    // Nobody tells it anything.
+    [first, second].into_iter().for_each(|node| signal(node, "STOP"));
+    signal(paused, "CONT");
+    for mut subscriber in subscribers {
+        assert_no_gap(&mut subscriber, &["missed".into()]);
+    }
+}
+
 /// The node confirmed a subscription before the others knew of it, and their scripts sent it nothing.
 #[test]
 fn a_subscription_that_a_restarted_node_has_confirmed_misses_nothing() {
