@@ -67,6 +67,13 @@ impl CmdError {
     pub fn text(&self) -> &[u8] {
         &self.text
     }
+
+    /// The reply in RESP.
+    pub(crate) fn to_reply(&self) -> Vec<u8> {
+        let mut out = shoal_protocol::resp::Output::default();
+        out.error(&self.text);
+        out.take_bytes()
+    }
 }
 
 impl fmt::Display for CmdError {

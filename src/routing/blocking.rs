@@ -265,7 +265,7 @@ impl Tries<'_> {
 }
 
 fn out_of_memory() -> Ended {
-    Ended::Answered([b"-", error::PROCESS_IS_FULL.text(), b"\r\n"].concat())
+    Ended::Answered(error::PROCESS_IS_FULL.to_reply())
 }
 
 /// How others have ended the wait of `client`, if they have.

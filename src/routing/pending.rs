@@ -138,18 +138,18 @@ impl PendingRequest<'_> {
         if let Target::Partitions(partitions) = part.target {
             return Box::pin(self.resolve_shares(part, partitions, answer)).await;
         }
-        match script::digest(part.requests[0].as_args()) {
-            Some(digest) if old_node_lacks_script(&self.worker.state, &answer, &self.client.report) => {
-                self.send_source(part, digest).await
-            }
-            _ => answer,
+        if old_node_lacks_script(&self.worker.state, &answer, &self.client.report)
+            && let Some(digest) = script::digest(part.requests[0].as_args())
+        {
+            return self.send_source(part, digest).await;
         }
+        answer
     }
 
     /// Gets the answer to a part whose node lacks the script with this `digest`.
     async fn send_source(&mut self, part: &Part, digest: &[u8]) -> Vec<u8> {
         let Some(source) = self.find_script(digest).await else {
-            return [b"-", script::NO_SCRIPT.text(), b"\r\n"].concat();
+            return script::NO_SCRIPT.to_reply();
         };
         let requests = smallvec![script::with_source(part.requests[0].as_args(), &source)];
         let part = Part { requests, places: Vec::new(), ..*part };
@@ -264,7 +264,7 @@ impl PendingRequest<'_> {
                 return Box::pin(self.send_source(part, digest)).await;
             }
             if refusal == Some(Refusal::NoRoom) {
-                return self.fail(part, &[b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat());
+                return self.fail(part, &REPLY_TOO_LARGE.to_reply());
             }
             has_not_run = refusal == Some(Refusal::Misrouted);
             match self.after(part, run, &error, refusal) {

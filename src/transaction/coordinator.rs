@@ -470,7 +470,7 @@ impl<'a> Coordinator<'a> {
             _ => (exec().0, error::exec_refused(why)),
         };
         self.with_site(|context| record::refused(context, row, &why));
-        Outcome::Answered([b"-", why.text(), b"\r\n"].concat())
+        Outcome::Answered(why.to_reply())
     }
 
     fn with_site<R>(&mut self, work: impl FnOnce(&mut RequestContext) -> R) -> R {

@@ -45,7 +45,7 @@ impl HeldReplies {
             self.0 = all;
             return true;
         }
-        *reply = [b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat();
+        *reply = REPLY_TOO_LARGE.to_reply();
         !command.may_change()
     }
 }

@@ -224,7 +224,7 @@ impl Remote for Scripted {
                 Err(Abort::NoMemory) if queues => Err(Abort::Unforeseen),
                 Err(Abort::NoMemory) => {
                     let error = error::out_of_memory(&attempt.origin.net.worker().state, db);
-                    Ok(Some(([b"-", error.text(), b"\r\n"].concat(), 0)))
+                    Ok(Some((error.to_reply(), 0)))
                 }
                 other => other.map(|reply| reply.map(|reply| (reply.bytes, reply.nanos))),
             }

@@ -27,7 +27,7 @@ pub(crate) fn take_error(answers: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 pub(crate) fn merge(how: Merge, parts: &[&[usize]], proto: Proto, answers: Vec<Vec<u8>>) -> Vec<u8> {
     let bytes = answers.iter().map(Vec::len).sum();
     if answers.len() > 1 && !memory::may_copy(bytes) {
-        return [b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat();
+        return REPLY_TOO_LARGE.to_reply();
     }
     // For the elements that are decoded, which are mostly too small to be set aside one by one.
     let elements = memory::Aside::default();

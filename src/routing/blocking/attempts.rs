@@ -129,7 +129,7 @@ impl Attempts<'_, '_> {
         let why = permission::admit_waiting(&worker.state, client, self.row, self.args).err()?;
         worker.with_site(client, &mut Output::default(), |context| record::refused(context, self.row, &why));
         client.report.is_counted = true;
-        Some([b"-", why.text(), b"\r\n"].concat())
+        Some(why.to_reply())
     }
 
     /// Each node limits its own answers, but those for many streams add up.
