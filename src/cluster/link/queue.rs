@@ -1,19 +1,17 @@
-//! The outgoing queue of a link, and its pending requests.
+//! The outgoing queue of a link.
 //!
-//! Each link has one buffer and one table of requests, behind one lock that is held for nanoseconds. A
+//! Each link has one buffer and one table of requests (`pending.rs`), behind one lock that is held for nanoseconds. A
 //! [`Sender`] fills them from any task, and the link's own task empties them. Everything appended before that
 //! task runs is sent in one write. A request needs no allocation, task or timer.
 //!
 //! The position of every frame in the stream is known, and so is how much of the stream the kernel has
 //! accepted. So when the link ends, a request has either certainly not been sent ([`CallError::NotSent`]), or
 //! its outcome is unknown.
-//!
-//! Invariant: exactly one [`Reply`] owns a slot, and returns it once it has the answer or is dropped; an id is never reused, so a
-//! late answer is ignored.
 
 use super::bundle;
 use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
 use super::parts::{LARGE_BYTES, Outgoing, PART_BYTES};
+use super::pending::{Pending, Veto};
 use super::pieces::Pieces;
 use super::{LinkError, Peer};
 use bytes::{Buf, BufMut, Bytes};
@@ -86,9 +84,6 @@ impl std::fmt::Display for CallError {
 
 impl std::error::Error for CallError {}
 
-/// Given the length of an answer that arrives, returns the error that takes its place if it is not to be kept.
-pub(crate) type Veto = fn(usize) -> Option<CallError>;
-
 /// The sending side of a link. Cheap to clone; usable from any task and any thread.
 #[derive(Clone)]
 pub struct Sender {
@@ -119,27 +114,11 @@ struct State {
     answers_written: u64,
     /// The number of requests so far.
     requests: u64,
-    slots: Vec<Slot>,
-    free: Vec<u32>,
+    pending: Pending,
     /// Whether a task waits for space in the queue.
     starved: bool,
     closed: Option<Arc<LinkError>>,
     task: Option<Waker>,
-}
-
-struct Slot {
-    /// The upper half of the ids of its requests.
-    generation: u32,
-    /// The position in the stream at which its request ends; the greatest number while parts of it are missing there.
-    end: u64,
-    veto: Option<Veto>,
-    answer: Answer,
-}
-
-enum Answer {
-    Free,
-    Awaited(Option<Waker>),
-    Here(Result<Bytes, CallError>),
 }
 
 /// The answer to a request. Dropping it discards the answer, but the request is still carried out.
@@ -162,8 +141,7 @@ impl Sender {
             answers: 0,
             answers_written: 0,
             requests: 0,
-            slots: Vec::new(),
-            free: Vec::new(),
+            pending: Pending::default(),
             starved: false,
             closed: None,
             task: None,
@@ -264,17 +242,10 @@ impl Sender {
             Some(size) => self.shared.check_room(&state, size, true)?,
             None => state.check_open()?,
         }
-        let slot = state.free.last().copied().unwrap_or(state.slots.len() as u32);
-        let generation = state.slots.get(slot as usize).map_or(0, |slot| slot.generation);
-        // Never 0, which means that no answer is wanted.
-        let id = u64::from(generation) << 32 | (u64::from(slot) + 1);
+        let id = state.pending.next_id();
         let (wake, end) = append(&mut state, id)?;
         state.requests += 1;
-        let taken = Slot { generation, end, veto, answer: Answer::Awaited(None) };
-        match state.free.pop() {
-            Some(_) => state.slots[slot as usize] = taken,
-            None => state.slots.push(taken),
-        }
+        let slot = state.pending.add(id, end, veto);
         drop(state);
         wake_up(wake);
         Ok(Reply { shared: Arc::clone(&self.shared), slot: Some(slot), answer: None })
@@ -429,8 +400,7 @@ impl Sender {
 
     /// The number of pending requests.
     pub fn in_flight(&self) -> usize {
-        let state = self.shared.state.lock();
-        state.slots.len() - state.free.len()
+        self.shared.state.lock().pending.len()
     }
 
     /// The number of bytes that wait to be sent.
@@ -481,7 +451,7 @@ impl State {
         let end = self.appended;
         match completed {
             Some((REPLY, _)) => self.large_answers -= 1,
-            Some((_, id)) => self.awaiting(id).into_iter().for_each(|slot| slot.end = end),
+            Some((_, id)) => self.pending.awaiting(id).into_iter().for_each(|slot| slot.end = end),
             None => {}
         }
     }
@@ -504,13 +474,6 @@ impl State {
         self.large.push(kind, id, Box::new(payload));
         (self.task.take(), u64::MAX)
     }
-
-    /// The slot that awaits the answer to `id`.
-    fn awaiting(&mut self, id: u64) -> Option<&mut Slot> {
-        let slot = self.slots.get_mut((id as u32).checked_sub(1)? as usize)?;
-        let awaits = slot.generation == (id >> 32) as u32 && matches!(slot.answer, Answer::Awaited(_));
-        awaits.then_some(slot)
-    }
 }
 
 impl Shared {
@@ -520,24 +483,21 @@ impl Shared {
         let backlog = state.own_backlog();
         // A large frame waits for other large frames, not for a ping.
         let full = backlog > self.limits.queue / 2 && backlog + size > self.limits.queue;
-        let taken = state.slots.len() - state.free.len();
+        let taken = state.pending.len();
         if full || (request && taken >= self.limits.in_flight) { Err(CallError::Full) } else { Ok(()) }
     }
 
     /// Frees a slot, and returns its answer if that has come.
     #[inline]
     fn give_back(&self, mut state: MutexGuard<'_, State>, number: u32) -> Option<Result<Bytes, CallError>> {
-        let slot = &mut state.slots[number as usize];
-        slot.generation = slot.generation.wrapping_add(1);
-        let answer = std::mem::replace(&mut slot.answer, Answer::Free);
-        state.free.push(number);
+        let answer = state.pending.remove(number);
         let call = state.starved && state.own_backlog() <= self.limits.queue / 2;
         state.starved &= !call;
         drop(state);
         if call {
             self.room.notify_waiters();
         }
-        if let Answer::Here(answer) = answer { Some(answer) } else { None }
+        answer
     }
 
     pub(super) fn limits(&self) -> &Limits {
@@ -596,7 +556,7 @@ impl Shared {
     /// Whether an answer of `length` bytes to request `id` is to be kept. One that is [vetoed](Veto) fails its request.
     #[cold]
     pub(super) fn admits(&self, id: u64, length: usize) -> bool {
-        let Some(veto) = self.state.lock().awaiting(id).map(|slot| slot.veto) else { return false };
+        let Some(veto) = self.state.lock().pending.awaiting(id).map(|slot| slot.veto) else { return false };
         let Some(error) = veto.and_then(|veto| veto(length)) else { return true };
         self.complete(id, Err(error));
         false
@@ -606,12 +566,10 @@ impl Shared {
     #[inline]
     pub(super) fn complete(&self, id: u64, answer: Result<Bytes, CallError>) {
         let mut state = self.state.lock();
-        let Some(slot) = state.awaiting(id) else { return };
-        let before = std::mem::replace(&mut slot.answer, Answer::Here(answer));
+        let Some(slot) = state.pending.awaiting(id) else { return };
+        let wake = slot.complete(answer);
         drop(state);
-        if let Answer::Awaited(waker) = before {
-            wake_up(waker);
-        }
+        wake_up(wake);
     }
 
     /// The number of requests so far.
@@ -638,20 +596,10 @@ impl Shared {
         state.closed = Some(Arc::clone(&why));
         (state.out, state.bundle, state.large) = Default::default();
         let written = state.written;
-        let mut wakers = Vec::from_iter(state.task.take());
-        for slot in &mut state.slots {
-            if let Answer::Awaited(waker) = &mut slot.answer {
-                wakers.extend(waker.take());
-                let why = Arc::clone(&why);
-                // An incomplete request counts as not sent: the peer waits for the rest of it.
-                let left = slot.end <= written;
-                slot.answer =
-                    Answer::Here(Err(if left { CallError::Unknown(why) } else { CallError::NotSent(why) }));
-            }
-        }
+        let wakers = state.task.take().into_iter().chain(state.pending.fail_all(&why, written));
         drop(state);
         self.room.notify_waiters();
-        wakers.into_iter().for_each(Waker::wake);
+        wakers.for_each(Waker::wake);
     }
 }
 
@@ -668,7 +616,7 @@ impl Reply {
     /// Has `veto` judge the answer.
     pub(crate) fn with_veto(self, veto: Option<Veto>) -> Reply {
         if let Some(slot) = self.slot {
-            self.shared.state.lock().slots[slot as usize].veto = veto;
+            self.shared.state.lock().pending.slot(slot).veto = veto;
         }
         self
     }
@@ -678,12 +626,7 @@ impl Reply {
     pub(crate) fn poll_ref(&mut self, cx: &mut Context<'_>) -> Poll<&Result<Bytes, CallError>> {
         if let Some(slot) = self.slot {
             let mut state = self.shared.state.lock();
-            if let Answer::Awaited(waker) = &mut state.slots[slot as usize].answer {
-                if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-                    *waker = Some(cx.waker().clone());
-                }
-                return Poll::Pending;
-            }
+            std::task::ready!(state.pending.slot(slot).poll(cx));
             (self.slot, self.answer) = (None, self.shared.give_back(state, slot));
         }
         Poll::Ready(self.answer.as_ref().expect("a reply is not polled once its answer was taken"))
