@@ -264,6 +264,10 @@ impl PendingRequest<'_> {
                 return Box::pin(self.send_source(part, digest)).await;
             }
             if refusal == Some(Refusal::NoRoom) {
+                if self.request.caller.holds {
+                    // The report of its notices was dropped with the answer.
+                    self.client.report.note_held(0);
+                }
                 return self.fail(part, &REPLY_TOO_LARGE.to_reply());
             }
             has_not_run = refusal == Some(Refusal::Misrouted);

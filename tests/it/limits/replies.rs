@@ -24,10 +24,27 @@ fn fill(client: &mut Client) {
 /// Each answer was within the limit of its request, and together they ended the node.
 #[test]
 fn answers_that_wait_for_a_slow_node_end_no_node() {
+    pile_up("MGET <late> <large>");
+}
+
+#[test]
+fn answers_to_scripts_that_wait_for_a_slow_node_end_no_node() {
+    pile_up("GET <late>\r\nEVAL \"return {0, redis.call('GET', KEYS[1])}\" 1 <large>");
+}
+
+/// Has many clients of a small node send these `requests`, the last of which gets a large value as its second item.
+fn pile_up(requests: &str) {
     let cluster =
         capped_cluster(&[300, 2000, 2000], &["--cluster-lease-time", "5000", "--region-auto", "no"]);
     let [small, quick, slow] = [0, 1, 2].map(|at| &cluster.nodes[at]);
     let (large, late) = (key_at(quick, "large"), key_at(slow, "late"));
+    let requests = requests.replace("<late>", &late).replace("<large>", &large) + "\r\n";
+    let last_reply =
+        |mut reader: Client| requests.lines().try_fold(None, |_, _| reader.recv_within(LONG)).ok();
+    // A script that is new to the node would wait for the requests before it.
+    let mut first = small.connect();
+    first.send_raw(requests.as_bytes()).unwrap();
+    assert!(last_reply(first).is_some());
     // Answers of the first size come in parts.
     for (bytes, count) in [(3_000_000, 120), (800_000, 450)] {
         patiently(&mut quick.connect(), &format!("DEL {large}"));
@@ -36,7 +53,7 @@ fn answers_that_wait_for_a_slow_node_end_no_node() {
         let last = [(); 4].map(|()| small.connect());
         signal(slow, "STOP");
         for reader in &mut readers {
-            reader.send(&["MGET", &late, &large]).unwrap();
+            reader.send_raw(requests.as_bytes()).unwrap();
         }
         // Their answers come behind the others.
         for mut client in last {
@@ -46,10 +63,10 @@ fn answers_that_wait_for_a_slow_node_end_no_node() {
         signal(slow, "CONT");
         let mut refused = 0;
         // A full node may also close those with unread replies.
-        for reply in readers.into_iter().filter_map(|mut reader| reader.recv_within(LONG).ok()) {
+        for reply in readers.into_iter().filter_map(last_reply) {
             let reply = reply.expect("a reply");
             if reply.is_error() {
-                assert_out_of_memory(&reply, "MGET");
+                assert_out_of_memory(&reply, &requests);
                 refused += 1;
             } else {
                 assert_eq!(text(&reply.items()[1]).len(), bytes + 1);
