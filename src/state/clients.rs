@@ -485,10 +485,10 @@ impl Clients {
         }
     }
 
-    /// Ends all waits for keys, as another server decides about the keys from now on.
+    /// Ends all waits for keys and for replicas, as another server decides about the keys from now on.
     pub(crate) fn demote(&self) {
         for client in self.all() {
-            if client.waiter.lock().as_ref().is_none_or(|waiter| !waiter.keys.is_empty()) {
+            if client.waiter.lock().as_ref().is_none_or(|waiter| waiter.awaits_others) {
                 client.unblock(Unblock::Demoted, false);
             }
         }

@@ -269,11 +269,33 @@ fn no_job_is_lost_when_consumers_time_out_are_unblocked_or_killed_or_their_node_
 }
 
 #[test]
+fn a_reader_of_the_last_entry_gets_only_that() {
+    let cluster = Cluster::start_with(3, &CALM);
+    let node = &cluster.nodes[0];
+    for (nth, key) in keys(&cluster, "s").iter().enumerate() {
+        if nth == 1 {
+            ask(node, &format!("XGROUP CREATE {key} g $ MKSTREAM"));
+        }
+        let readers = [format!("{key} +"), format!("{key} other + +")]
+            .map(|streams| blocked(node, &format!("XREAD BLOCK 0 STREAMS {streams}")));
+        let _writer = sent(node, &format!("MULTI\r\nXADD {key} 1 n 1\r\nXADD {key} 2 n 2\r\nEXEC"));
+        for mut reader in readers {
+            assert_eq!(reply(&mut reader).to_string(), format!(r#"[["{key}" [["2-0" ["n" "2"]]]]]"#));
+        }
+    }
+}
+
+#[test]
 fn replicaof_ends_all_waits() {
     let (source, lone, cluster) = (node(&[]), [node(&[])], Cluster::start_with(3, &CALM));
     let [a, b, c] = keys(&cluster, "q");
-    let lines =
-        [format!("BLPOP {a} 0"), format!("BZPOPMIN {b} {c} 0"), format!("XREAD BLOCK 0 STREAMS {c} $")];
+    let lines = [
+        format!("BLPOP {a} 0"),
+        format!("BZPOPMIN {b} {c} 0"),
+        format!("XREAD BLOCK 0 STREAMS {c} $"),
+        "WAIT 5 0".into(),
+        "WAITAOF 0 5 0".into(),
+    ];
     for nodes in [&lone[..], &cluster.nodes] {
         let clients =
             Vec::from_iter(nodes.iter().flat_map(|node| lines.iter().map(|line| blocked(node, line))));

@@ -248,7 +248,10 @@ fn has_news(stream: &Stream, key: &[u8], request: Args, with_group: bool) -> boo
         let has_more = stream.groups().get(group).is_none_or(|group| group.last_id < stream.last_id);
         return has_more || read.claim.is_some();
     }
-    let is_behind = |id: &[u8]| StreamId::parse(id, 0).is_none_or(|id| id < stream.last_id);
+    let is_behind = |id: &[u8]| match id {
+        b"+" => !stream.is_empty(),
+        id => StreamId::parse(id, 0).is_none_or(|id| id < stream.last_id),
+    };
     read.keys.iter().zip(read.ids).any(|(other, id)| other == key && is_behind(id))
 }
 
@@ -316,7 +319,11 @@ fn xread(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     match read.block {
         None => cx.out.null_array(),
         Some(timeout) => {
-            let ids: Vec<Vec<u8>> = after.iter().map(|id| id.to_string().into_bytes()).collect();
+            // `+` stands for the entry that is last when the wait ends.
+            let pin = |(arg, id): (&[u8], &StreamId)| {
+                if arg == b"+" { arg.to_vec() } else { id.to_string().into_bytes() }
+            };
+            let ids = Vec::from_iter(read.ids.iter().zip(&after).map(pin));
             let request = read.definite(args, &ids);
             blocking::wait(cx, request.as_args(), read.keys.iter(), timeout, Nothing::Array);
         }

@@ -207,6 +207,7 @@ pub fn wait<'k>(
     (waiter.attempt, waiter.author) =
         (client.peer().map(|peer| peer.attempt).unwrap_or_default(), client.author);
     waiter.pops = pops(cx.command);
+    waiter.awaits_others = !waiter.keys.is_empty() || cx.command.flags.has(flag::BLOCKING);
     let waiter = Arc::new(waiter);
     for key in &waiter.keys {
         cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.enqueue(&waiter, key));

@@ -44,6 +44,8 @@ pub struct Waiter {
     pub(crate) guest: Option<Guest>,
     /// Whether only an element of a list or sorted set can end its wait.
     pub(crate) pops: bool,
+    /// Whether it waits for keys or replicas, and not for work of its own, as SAVE does.
+    pub(crate) awaits_others: bool,
     state: AtomicU8,
     pushes_before: AtomicUsize,
 }
@@ -71,6 +73,7 @@ impl Waiter {
             author: NOBODY,
             guest: None,
             pops: false,
+            awaits_others: false,
             state: AtomicU8::new(WAITING),
             pushes_before: AtomicUsize::new(0),
         }
