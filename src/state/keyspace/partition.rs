@@ -15,7 +15,7 @@ use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::prefetch::prefetch;
 use crate::store::table::Keyed;
-use hashbrown::{HashMap, HashSet};
+use hashbrown::{Equivalent, HashMap, HashSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +43,16 @@ pub(crate) use uncommitted::Uncommitted;
 /// A key of one of the databases.
 pub type DbKey = (usize, Box<[u8]>);
 
+/// Looks a [`DbKey`] up without a copy of the key.
+#[derive(Hash)]
+struct DbKeyRef<'a>(usize, &'a [u8]);
+
+impl Equivalent<DbKey> for DbKeyRef<'_> {
+    fn equivalent(&self, (db, key): &DbKey) -> bool {
+        self.0 == *db && self.1 == &**key
+    }
+}
+
 /// The data of one partition.
 pub struct Partition {
     /// Its share of each database.
@@ -53,6 +63,8 @@ pub struct Partition {
     waiting: HashMap<DbKey, VecDeque<Arc<Waiter>>>,
     /// False if all waiting requests [pop](Waiter::pops). Each job may empty its key, which must not be told to thousands.
     pub(crate) has_other_waiters: bool,
+    /// False if no waiting request is a prompt guest. Each job would otherwise look at all its queue's waiters for their promises.
+    pub(crate) has_prompt_guests: bool,
     /// The clients that cache a key, whatever its database.
     tracked: HashMap<Box<[u8]>, HashSet<Reader>>,
     /// Its replication state, if the node belongs to a cluster or has had an append-only log.
@@ -80,6 +92,7 @@ impl Partition {
             watched: HashMap::new(),
             waiting: HashMap::new(),
             has_other_waiters: false,
+            has_prompt_guests: false,
             tracked: HashMap::new(),
             replication: None,
             ledger: None,
@@ -402,12 +415,14 @@ impl Partition {
     /// Appends a waiter to the queue for `key`.
     pub fn enqueue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
         self.has_other_waiters = !waiter.pops || (self.has_other_waiters && !self.waiting.is_empty());
+        self.has_prompt_guests = waiter.guest.as_ref().is_some_and(|guest| guest.bell.is_prompt)
+            || (self.has_prompt_guests && !self.waiting.is_empty());
         self.waiting.entry((waiter.db, key.into())).or_default().push_back(Arc::clone(waiter));
     }
 
     /// Removes a waiter from the queue for `key`.
     pub fn dequeue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
-        let id = (waiter.db, key.into());
+        let id = DbKeyRef(waiter.db, key);
         if let Some(queue) = self.waiting.get_mut(&id) {
             // Most waiters are served in order of arrival.
             if let Some(at) = queue.iter().position(|other| Arc::ptr_eq(other, waiter)) {
@@ -427,7 +442,7 @@ impl Partition {
 
     #[cold]
     fn has_waiters(&self, db: usize, key: &[u8]) -> bool {
-        self.waiting.contains_key(&(db, key.into()))
+        self.waiting.contains_key(&DbKeyRef(db, key))
     }
 
     /// Makes all waiting requests start over, wherever their keys are served now.
@@ -446,7 +461,7 @@ impl Partition {
         passed: Option<&(usize, Arc<Waiter>)>,
         mut wanted: impl FnMut(&Waiter) -> bool,
     ) -> Option<(usize, Arc<Waiter>)> {
-        let queue = self.waiting.get(&(db, key.into()))?;
+        let queue = self.waiting.get(&DbKeyRef(db, key))?;
         // A waiter is where it was, or further ahead if others have left.
         let place = passed.and_then(|(at, passed)| {
             (0..queue.len().min(at + 1)).rev().find(|at| Arc::ptr_eq(&queue[*at], passed))
@@ -457,7 +472,7 @@ impl Partition {
 
     /// The requests that wait for `key`, in order of arrival.
     pub(crate) fn waiters(&self, db: usize, key: &[u8]) -> impl Iterator<Item = &Arc<Waiter>> + use<'_> {
-        let queue = if self.waiting.is_empty() { None } else { self.waiting.get(&(db, key.into())) };
+        let queue = if self.waiting.is_empty() { None } else { self.waiting.get(&DbKeyRef(db, key)) };
         queue.into_iter().flatten()
     }
 

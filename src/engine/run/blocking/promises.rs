@@ -54,6 +54,9 @@ impl Promised {
         key: &[u8],
         is_own: impl Fn(&Waiter) -> bool,
     ) -> Promised {
+        if !partition.has_prompt_guests {
+            return Promised::default();
+        }
         let before = partition.waiters(db, key).take_while(|waiter| !is_own(waiter));
         Promised::among(
             before.filter(|waiter| waiter.guest.as_ref().is_none_or(|guest| guest.bell.is_prompt)),
