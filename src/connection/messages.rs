@@ -17,17 +17,26 @@ impl Connection {
     /// Ends a batch whose requests are all answered: has its messages and subscriptions reach the other nodes, and takes in the
     /// invalidations that it has caused. If a node neither answers nor is marked down, the connection is closed.
     pub(super) async fn settle_messages(&mut self) {
-        let may_have_gap = self.client.conditions.messages.as_ref().is_some_and(|it| it.may_have_gap);
-        let is_settled = async {
-            self.tell_others().await;
-            !may_have_gap || self.worker.state.rules_out_gap(&self.client.shared).await
-        };
-        if timeout(REQUEST_TIMEOUT, is_settled).await != Ok(true) {
+        if timeout(REQUEST_TIMEOUT, self.try_settle_messages()).await != Ok(true) {
             self.kill();
-        } else if self.client.tracking.is_some() && self.client.request.blocked.is_none() {
-            // They leave with the replies, as a library looks into its cache as soon as it has these.
-            mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
         }
+    }
+
+    /// False if the client may lack a message.
+    async fn try_settle_messages(&mut self) -> bool {
+        let mut may_have_gap = self.client.conditions.messages.as_ref().is_some_and(|it| it.may_have_gap);
+        self.tell_others().await;
+        let (state, client) = (&self.worker.state, &mut self.client);
+        if client.tracking.is_some() && client.request.blocked.is_none() {
+            // They leave with the replies, as a library looks into its cache as soon as it has these.
+            mail::open(state, self.worker.stats(), client, &mut self.output);
+            may_have_gap |= client.conditions.messages.take().is_some_and(|it| it.may_have_gap);
+        }
+        let has_all = !may_have_gap || state.rules_out_gap(&client.shared).await;
+        if !client.shared.is_subscribed() {
+            client.confirm_subscriptions();
+        }
+        has_all
     }
 
     async fn tell_others(&mut self) {

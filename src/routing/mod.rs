@@ -26,7 +26,7 @@ mod size;
 
 pub(crate) use pending::PendingRequest;
 
-use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
+use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, Veto};
 use crate::cluster::metadata::NodeId;
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
@@ -259,7 +259,8 @@ fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (A
             let sender = link.filter(|_| !large::is_large(part) && part.form.token().is_none());
             let sent = sender.and_then(|sender| {
                 let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                send(worker, sender, request, part, run, known.is_some()).ok()
+                let veto = if count > 1 { size::veto_in_batch(part) } else { size::veto(part) };
+                send(worker, sender, request, part, run, known.is_some(), veto).ok()
             });
             *link = sender.filter(|_| sent.is_some());
             asked.push(sent);
@@ -405,6 +406,7 @@ fn send(
     part: &Part,
     run: Run,
     follows: bool,
+    veto: Option<Veto>,
 ) -> Result<Asked, CallError> {
     let header = header(worker, request, part, run, if follows { FOLLOWS } else { 0 })?;
     let size = part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
@@ -420,14 +422,14 @@ fn send(
         blocking::protocol7::send(sender, size, &with_header)?
     } else if header.fits_bundle() {
         let (shared, own) = header.split();
-        sender.try_request_bundled([&shared, header.user], size, size::veto(part), |out| {
+        sender.try_request_bundled([&shared, header.user], size, veto, |out| {
             out.extend_from_slice(&own);
             write(out);
         })?
     } else {
         sender
             .try_request_with(kind::FORWARD, 8 + RequestHeader::LEN + header.user.len() + size, with_header)?
-            .with_veto(size::veto(part))
+            .with_veto(veto)
     };
     Ok(Asked::new(sender, reply, run))
 }

@@ -266,7 +266,7 @@ impl PendingRequest<'_> {
             if refusal == Some(Refusal::NoRoom) {
                 if self.request.caller.holds {
                     // The report of its notices was dropped with the answer.
-                    self.client.report.note_held(0);
+                    self.client.report.note_held(run.attempt.request);
                 }
                 return self.fail(part, &REPLY_TOO_LARGE.to_reply());
             }
@@ -352,7 +352,7 @@ impl PendingRequest<'_> {
             let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
             Asked::new(&sender, reply.with_veto(size::veto(part)), run)
         } else {
-            send(self.worker, &sender, self.request, part, run, false)?
+            send(self.worker, &sender, self.request, part, run, false, size::veto(part))?
         };
         await_reply(self.worker, part, asked, seen, &mut self.client.report).await
     }

@@ -29,21 +29,23 @@ fn is_memcached(request: &Forwarded) -> bool {
 /// each of them is within its request's limit.
 #[inline]
 pub(super) fn veto(part: &Part) -> Option<Veto> {
-    match part.target {
-        // A question to a node, as for a script's source, is not a client's request.
-        Target::Node(_) => None,
-        // An answer is copied once more.
-        _ if part.is_repeatable => Some(|bytes| refuse_if_full(bytes, 2)),
-        // What a pop has taken is only in its answer, so that is dropped last.
-        _ => Some(|bytes| refuse_if_full(bytes, 1)),
-    }
+    // A question to a node, as for a script's source, is not a client's read.
+    let is_read = part.is_repeatable && !matches!(part.target, Target::Node(_));
+    // An answer is copied once more.
+    is_read.then_some(|bytes| refuse_beyond(bytes, || memory::room_before(bytes) / 2))
 }
 
-/// Refuses an answer of so many `bytes` unless there is room for these `copies` of it.
-fn refuse_if_full(bytes: usize, copies: usize) -> Option<CallError> {
+/// [`veto`] for a part whose answer will wait for those of others. What a pop has taken is only in its answer, so that is dropped
+/// only if the node would end otherwise.
+#[inline]
+pub(super) fn veto_in_batch(part: &Part) -> Option<Veto> {
+    if part.is_repeatable { veto(part) } else { Some(|bytes| refuse_beyond(bytes, memory::room_for_replay)) }
+}
+
+fn refuse_beyond(bytes: usize, room: impl FnOnce() -> usize) -> Option<CallError> {
     // A node that is full of data alone goes on answering.
     let adds_to_pile = bytes > MAX_SHORT_BYTES && memory::bytes_aside() > memory::ALWAYS_ALLOWED;
-    (adds_to_pile && bytes * copies > memory::room_before(bytes)).then(|| CallError::Refused(NO_ROOM.into()))
+    (adds_to_pile && bytes > room()).then(|| CallError::Refused(NO_ROOM.into()))
 }
 
 /// Returns `answer` and adds it to the bytes `held` for the batch, or an error if these would be too many.

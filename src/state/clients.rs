@@ -122,6 +122,8 @@ pub mod client_flag {
     pub(crate) const STACKEXCHANGE: u32 = 1 << 22;
     /// Has been told that it is subscribed, and must be closed if it misses a message of another node.
     pub(crate) const RELIES_ON_MESSAGES: u32 = 1 << 30;
+    /// It may lack a message, and is being closed.
+    pub(crate) const HAS_GAP: u32 = 1 << 29;
     /// Has sent PSYNC.
     pub(crate) const FOLLOWER: u32 = 1 << 25;
     /// Used by the typed API of the program that embeds the node, or for the State Server. What is configured for clients from outside does not

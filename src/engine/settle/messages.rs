@@ -74,7 +74,7 @@ impl Client {
         if self.shared.has_flag(client_flag::SENTINEL) || state.upstreams.is_proxied(self.db) {
             return;
         }
-        if !state.cluster.is_on() || !self.shared.is_subscribed() {
+        if !state.cluster.is_on() || !(self.shared.is_subscribed() || state.may_have_gap(&self.shared)) {
             self.confirm_subscriptions();
         }
         if state.cluster.is_on() {

@@ -7,7 +7,7 @@ use super::notice::{Item, Message, Notice, Publisher, Step};
 use super::order::{Deliver, Order};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::clients::{ClientShared, client_flag};
+use crate::state::clients::{ClientShared, Mail, client_flag};
 use crate::state::keyspace::partition::PartitionSet;
 use std::sync::atomic::Ordering;
 
@@ -70,18 +70,19 @@ impl State {
         // In this order: a node closes its subscribers before its doubt ends.
         client.has_flag(client_flag::RELIES_ON_MESSAGES)
             && self.cluster.is_on()
-            && (self.may_be_given_up() || client.is_closed())
+            && (self.may_be_given_up() || client.has_flag(client_flag::HAS_GAP))
     }
 
     /// Waits until that is known; returns whether `client` has all messages.
     pub(crate) async fn rules_out_gap(&self, client: &ClientShared) -> bool {
-        self.audience.contacts.wait_for(|_| client.is_closed() || !self.may_be_given_up()).await;
-        !client.is_closed()
+        let is_over = || client.is_closed() || client.has_flag(client_flag::HAS_GAP) || self.is_stopping();
+        self.audience.contacts.wait_for(|_| !self.may_be_given_up() || is_over()).await;
+        !is_over()
     }
 
     /// Whether others may have dropped messages for this node, and not said so yet. They do that only once its lease has ended, and say
     /// so before they answer its next probe.
-    fn may_be_given_up(&self) -> bool {
+    pub(super) fn may_be_given_up(&self) -> bool {
         let (cluster, audience) = (&self.cluster, &self.audience);
         if cluster.has_lease_since(audience.checked_epoch.load(Ordering::Acquire)) {
             return false;
@@ -101,8 +102,13 @@ impl State {
     /// Closes the clients that were told that they are subscribed.
     pub(super) fn close_subscribers(&self) {
         let mut clients = self.clients.all();
-        clients.retain(|client| client.has_flag(client_flag::RELIES_ON_MESSAGES));
-        clients.iter().for_each(|client| self.clients.kill(client));
+        clients.retain(|client| {
+            client.has_flag(client_flag::RELIES_ON_MESSAGES) && !client.has_flag(client_flag::HAS_GAP)
+        });
+        for client in &clients {
+            client.set_flag(client_flag::HAS_GAP, true);
+            client.send(Mail::Close);
+        }
         if !clients.is_empty() {
             tracing::warn!(
                 "closing {} subscribers, which may have missed messages of other nodes",
