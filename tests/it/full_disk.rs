@@ -34,7 +34,7 @@ impl Disk {
         let port = free_port().expect("a free port");
         let directory = std::env::temp_dir().join(format!("shoal-disk-{}-{port}", std::process::id()));
         let script = format!(
-            "mkdir {0} && mount -t tmpfs -o size={kib}k tmpfs {0} && echo ready && cat",
+            "mkdir -p {0} && mount -t tmpfs -o size={kib}k tmpfs {0} && echo ready && cat",
             directory.display()
         );
         let mut command = Command::new("unshare");

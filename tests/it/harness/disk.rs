@@ -72,6 +72,8 @@ fn library() -> Option<&'static Path> {
 
 /// A node's directory and ports, and its process while there is one.
 pub struct Host {
+    /// Dropped first: a running node would write into `dir` while that is being removed.
+    server: Option<Server>,
     /// The node's `dir`.
     pub dir: TempDir,
     /// Its ports.
@@ -82,7 +84,6 @@ pub struct Host {
     pub binary: PathBuf,
     /// The machine that it runs on, if its clock is to be set.
     pub machine: Option<Machine>,
-    server: Option<Server>,
 }
 
 impl Host {
@@ -95,7 +96,7 @@ impl Host {
         let dir = TempDir::new().expect("a directory");
         let place = Place::new(dir.to_path_buf()).expect("free ports");
         let args = args.iter().map(|arg| arg.to_string()).collect();
-        Some(Host { dir, place, args, binary: BINARY.into(), machine: None, server: None })
+        Some(Host { server: None, dir, place, args, binary: BINARY.into(), machine: None })
     }
 
     fn command(&self) -> Command {
