@@ -15,6 +15,7 @@ mod configure;
 mod connections;
 mod containers;
 mod contention;
+mod costs;
 mod cut_off;
 mod cuts;
 mod distributed;
