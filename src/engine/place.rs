@@ -18,7 +18,7 @@ pub mod redirect;
 pub(crate) mod rounds;
 mod transaction;
 pub(crate) mod upstream;
-mod waves;
+pub(crate) mod waves;
 mod whole;
 
 pub use transaction::forward_transaction;
@@ -77,7 +77,10 @@ fn forward_in_turn(
         }
     }
     let asked = context.client.pipeline.forwarded.len();
-    match if asked > 0 { waves::turn(context, row, args, held) } else { Turn::Now } {
+    if asked > 0 && held.is_empty() && waves::is_inert(row.command) {
+        return None;
+    }
+    match if asked > 0 { waves::turn(context, &[(row, args)], held) } else { Turn::Now } {
         Turn::Now => {}
         Turn::InWave(wave) => {
             defer(context, row, args, held, wave);
@@ -95,6 +98,7 @@ fn forward_in_turn(
     let flow = decide(context, row, args, held);
     // A distributed request runs here and is shown to this node's monitors then.
     if context.client.pipeline.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
+        context.client.pipeline.waves.has_wide |= held.len() > 1;
         record::passed_on(context, row, args);
     }
     if flow.is_none() && context.client.would_overtake(context.state) {
@@ -104,16 +108,18 @@ fn forward_in_turn(
     flow
 }
 
-/// Forwards a request for one partition in a later `wave`, even if this node serves it.
+/// Forwards a request in this `wave`, even if this node serves it.
 fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>, wave: u16) {
-    let (command, partition, was_owed) = (row.command, held[0].0, context.client.pipeline.is_owed);
+    let (command, was_owed) = (row.command, context.client.pipeline.is_owed);
     note_written(context, command, held);
-    let mut part = Part::new(Target::Partition(partition), command, args);
-    part.is_recorded = command.may_change();
-    push(context, smallvec![part], Merge::Only).wave = wave;
-    // Only later requests for the same partition have to wait for it.
-    context.client.pipeline.is_owed = was_owed;
-    context.client.pipeline.waves.note_deferred(partition, wave);
+    if let [(partition, _)] = **held {
+        let mut part = Part::new(Target::Partition(partition), command, args);
+        part.is_recorded = command.may_change();
+        push(context, smallvec![part], Merge::Only);
+    } else {
+        scatter(context, command, args);
+    }
+    context.client.pipeline.defer_last(wave, was_owed);
     record::passed_on(context, row, args);
 }
 
@@ -194,7 +200,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             part.is_recorded = true;
             let holds = runs_script(command) && messages::holds_published(context);
             push(context, smallvec![part], Merge::Only).caller.holds |= holds;
-            context.client.pipeline.waves.note_forwarded(row, args, route);
+            context.client.pipeline.waves.note_forwarded(context.client.db, row, args, route);
         }
         // Each partition sends its own events, and only those of a forwarded request are put in order.
         Route::Here if held.len() > 1 && has_split_events(context, command, args, held) => {
@@ -260,7 +266,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             forwarded.untried = untried;
             forwarded.caller.holds |= holds;
             context.client.pipeline.is_barred |= untried.is_some();
-            context.client.pipeline.waves.note_forwarded(row, args, route);
+            context.client.pipeline.waves.note_forwarded(context.client.db, row, args, route);
         }
         Route::Scattered if is_spread(command, args) => scatter(context, command, args),
         Route::Scattered => push_distributed(context, Distributed::single(row, args)),

@@ -209,7 +209,7 @@ pub(crate) async fn answer(
     {
         track(&worker.state, &forwarded[write + 1..]);
     }
-    note_sizes(client, bytes, inserts.len());
+    client.pipeline.note_sizes(bytes, inserts.len());
     if has_failed {
         cut_off::let_go(&worker.state, client);
     }
@@ -297,11 +297,6 @@ fn count_error(worker: &Worker, request: &Forwarded, error: &[u8]) {
     if !memcached_errors::count(&worker.state, worker.stats(), request.db, error) {
         record::if_error(&worker.state, worker.stats(), request.db, error);
     }
-}
-
-/// Notes that `count` answers had so many `bytes`, as the next ones are likely to be as long.
-fn note_sizes(client: &mut Client, bytes: usize, count: usize) {
-    client.pipeline.answer_bytes = (bytes / count.max(1)).max(client.pipeline.answer_bytes / 2).max(64);
 }
 
 /// Appends what a distributed transaction may change.

@@ -1,11 +1,11 @@
 //! The attempts to have a part run, and which parts of a batch get a record (`state/replication/completions.rs`).
 
 use super::dedup::Again;
-use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
-use crate::engine::table;
-use crate::engine::table::footprint::{self, Footprint, Footprints, part_changes, partitions_of};
+use crate::engine::place::forwarded::{Forwarded, Part, Target};
+use crate::engine::table::footprint::{
+    self, Footprint, Footprints, is_recordable, is_unrecordable_read, part_changes, partitions_of,
+};
 use crate::state::State;
-use crate::state::caches::bit;
 use crate::state::cluster::awaited::Ticket;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
@@ -89,7 +89,7 @@ impl Drop for Numbers {
 }
 
 /// How many of `requests` may be on their way at once. A change waits for the answers to earlier reads of its keys that no
-/// record can hold: if these were sent again, they would see it.
+/// record can hold: if these were sent again, they would see it. Most such changes are in a later wave already.
 pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
     if requests.len() < 2 || !requests.iter().flat_map(|request| &request.parts).any(part_changes) {
         return requests.len();
@@ -111,10 +111,7 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
                 if unrecorded.meet(&footprints) {
                     return at;
                 }
-            // A cache without replicas would pay for this with every pipeline, and loses its keys with its node anyway.
-            } else if is_replicated(state, db)
-                && !is_recordable(state, db, part, partitions_of(state, db, part))
-            {
+            } else if is_unrecordable_read(state, db, part) {
                 match state.keyspace.sharding().home(db) {
                     Some(_) => footprints.push(Footprint::All),
                     None => footprint::of_part(state, part, &mut footprints),
@@ -153,34 +150,13 @@ pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
     followed
 }
 
-/// Whether one record can have the whole answer to a part that reads these `partitions`.
-fn is_recordable(state: &State, db: usize, part: &Part, partitions: PartitionSet) -> bool {
-    // The items of a `get`, and the partitions of a command on all keys, are locked one by one.
-    let is_read_at_once = || {
-        if part.form == Form::Single
-            && table::find(part.requests[0].as_args()).is_ok_and(|row| row.only_key > 0)
-        {
-            return true;
-        }
-        let mut footprints = Vec::new();
-        footprint::of_part(state, part, &mut footprints);
-        !footprints.contains(&Footprint::All) && (footprints.len() == 1 || part.form != Form::Memcached)
-    };
-    matches!(part.target, Target::Partition(only) if partitions == PartitionSet::from_iter([only]))
-        // The values of a cache without replicas go to no other node, nor to the log.
-        && is_replicated(state, db)
-        && (part.is_recorded || is_read_at_once())
-}
-
-fn is_replicated(state: &State, db: usize) -> bool {
-    state.caches.unreplicated() & bit(db) == 0
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::engine::table;
     use crate::engine::table::command::Merge;
+    use crate::state::caches::bit;
     use crate::state::keyspace::partition::{Unsharded, partition_of};
     use shoal_protocol::resp::{Mark, OwnedArgs, Proto};
     use smallvec::smallvec;

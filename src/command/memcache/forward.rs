@@ -8,7 +8,7 @@ use crate::cluster::metadata::NodeId;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::part;
 use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, by_primary};
-use crate::engine::place::owes;
+use crate::engine::place::{owes, waves};
 use crate::engine::table::command::Merge;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::memcache::Count;
@@ -85,9 +85,10 @@ fn note_too_large(context: &RequestContext) {
     [Count::Requests, Count::StoreTooLarge].into_iter().for_each(|count| context.stats.memcache.add(count));
 }
 
-/// Whether this node currently serves the partition.
+/// Whether this node currently serves the partition, and no forwarded request has to run here first.
 fn is_served(context: &RequestContext, partition: u8) -> bool {
     context.state.cluster.leads(partition)
+        && !context.client.pipeline.queues_own()
         // A locked partition may be served here; this is checked again when it is entered.
         && context.state.keyspace.try_enter(partition).is_none_or(|guard| guard.is_led() && !context.state.cluster.is_stuck(&guard))
         && context.state.cluster.has_lease()
@@ -163,6 +164,7 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
         .collect();
     let merge = if is_one { Merge::Only } else { Merge::Items };
     push(context, parts, merge);
+    context.client.pipeline.waves.has_wide = true;
     true
 }
 
@@ -172,6 +174,9 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
 pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], noreply: bool) -> Option<Flow> {
     if !context.state.cluster.is_on() || context.client.is_peer() {
         return None;
+    }
+    if context.client.pipeline.waves.last > 0 {
+        return Some(Flow::Contended);
     }
     let Some(flush) = context.state.regions.flushes.begin() else { return Some(Flow::Reserved) };
     let parts = if super::admin::flush_ms(delay, context.clock.unix_ms).is_none() {
@@ -191,5 +196,9 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
     context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
     let holds = crate::engine::place::messages::holds_events(context, &parts);
     let caller = Requester { client: context.client.shared.id, holds, ..Requester::default() };
-    context.client.pipeline.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller))
+    let wave = waves::of_items(context, &parts);
+    context
+        .client
+        .pipeline
+        .push(Forwarded { wave, ..Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller) })
 }

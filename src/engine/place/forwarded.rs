@@ -22,6 +22,9 @@ use std::time::Duration;
 /// How many bytes of answers a connection may wait for at once, judging by earlier ones.
 const MAX_ASKED_BYTES: usize = 16 << 20;
 
+/// From this mean size on, the answers of a batch are [long](Pipeline::has_long_answers).
+const LONG_ANSWER_BYTES: usize = 16 << 10;
+
 /// How many copies of requests a thread keeps the memory of, and up to which size.
 const MAX_SPARES: usize = 1024;
 const MAX_SPARE_BYTES: usize = 2 << 10;
@@ -77,6 +80,8 @@ pub struct Pipeline {
     pub(crate) proxied: Option<Box<Proxied>>,
     /// The mean size of the answers to earlier ones, in bytes.
     pub answer_bytes: usize,
+    /// Whether the answers of the last batch were so long that their records cost more than a round trip.
+    pub(crate) has_long_answers: bool,
 }
 
 impl Default for Pipeline {
@@ -91,6 +96,7 @@ impl Default for Pipeline {
             is_barred,
             proxied,
             answer_bytes: 1 << 20,
+            has_long_answers: false,
         }
     }
 }
@@ -111,6 +117,28 @@ impl Pipeline {
             request.sharding = self.sharding.clone();
         }
         request
+    }
+
+    /// Puts the last request into this `wave`. Later requests wait for it only as far as `waves.rs` says, so the pipeline
+    /// stays as it `was_owed` before.
+    pub(super) fn defer_last(&mut self, wave: u16, was_owed: bool) {
+        debug_assert!(wave > 0 || was_owed, "lanes do not cover the first wave");
+        self.forwarded.last_mut().expect("it has been pushed").wave = wave;
+        self.is_owed = was_owed;
+    }
+
+    /// Whether requests for this node are forwarded too, behind its part of an MGET or the like. Waiting for that part
+    /// would take a round trip each time.
+    pub(crate) fn queues_own(&self) -> bool {
+        self.is_owed && self.waves.has_wide
+    }
+
+    /// Notes that `count` answers had so many `bytes`, as the next ones are likely to be as long.
+    pub(crate) fn note_sizes(&mut self, bytes: usize, count: usize) {
+        let mean = bytes / count.max(1);
+        // Many short answers say more than a few.
+        let earlier = if count < 16 { self.answer_bytes / 2 } else { self.answer_bytes / 8 };
+        (self.answer_bytes, self.has_long_answers) = (mean.max(earlier).max(64), mean >= LONG_ANSWER_BYTES);
     }
 
     /// For how long the client has asked to be blocked elsewhere, if it has. No request follows such a one.

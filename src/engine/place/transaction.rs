@@ -28,13 +28,11 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     }
     let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
     let (state, is_peer) = (context.state, context.client.is_peer());
-    // Its messages are held until the earlier requests are answered.
-    let is_held = |row: &Row| row.command.flags.has(flag::PUBSUB) && state.orders_messages();
-    if !context.client.pipeline.forwarded.is_empty()
-        && queued().any(|(row, args)| !is_held(row) && waves::turn(context, row, args, held) != Turn::Now)
-    {
-        return Some(Flow::Contended);
-    }
+    let wave = match turn(context, multi, held) {
+        Turn::Now => None,
+        Turn::InWave(wave) => Some(wave),
+        Turn::Afterwards => return Some(Flow::Contended),
+    };
     let wandering: SmallVec<[Option<bool>; 2]> = queued()
         .filter(|(row, _)| !is_peer && runs_script(row.command))
         .map(|(row, args)| wanders(context, row, args))
@@ -71,7 +69,10 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
     let stages =
         sent && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
+    // In its wave, it goes to whichever node serves it by then.
+    let route = if wave.is_some() { Route::Nowhere } else { route };
     match route {
+        _ if wave.is_some() && !sent => return Some(Flow::Contended),
         Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !stages => {
             let passage = if locked::may_be_locked(held) {
@@ -123,10 +124,14 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
             };
             let publishes = queued().any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
             let holds = publishes && messages::holds_published(context);
+            let was_owed = context.client.pipeline.is_owed;
             push(context, smallvec![part], Merge::Only).caller.holds |= holds;
+            if let Some(wave) = wave {
+                context.client.pipeline.defer_last(wave, was_owed);
+            }
             for (row, args) in queued() {
                 record::passed_on(context, row, args);
-                context.client.pipeline.waves.note_forwarded(row, args, route);
+                context.client.pipeline.waves.note_forwarded(context.client.db, row, args, route);
             }
         }
         _ => {
@@ -135,6 +140,27 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         }
     }
     Some(Flow::Next)
+}
+
+/// When a transaction may run, given the requests that its batch has forwarded.
+fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
+    if context.client.pipeline.forwarded.is_empty() {
+        return Turn::Now;
+    }
+    let mut commands: SmallVec<[_; 4]> =
+        multi.queue.iter().map(|(row, args)| (*row, args.as_args())).collect();
+    // Its messages are held until the earlier requests are answered, unless a node cannot do that.
+    commands.retain(|(row, _)| !row.command.flags.has(flag::PUBSUB));
+    let would_be_heard = commands.len() < multi.queue.len() && !context.state.orders_messages();
+    // The waves know nothing of watched keys.
+    let watches = !context.client.watching.keys.is_empty() || !context.client.watching.elsewhere.is_empty();
+    if would_be_heard || watches && context.client.pipeline.waves.last > 0 {
+        return Turn::Afterwards;
+    }
+    match waves::turn(context, &commands, held) {
+        Turn::InWave(_) if held.len() != 1 => Turn::Afterwards,
+        turn => turn,
+    }
 }
 
 /// Whether a request is about its own connection or node. If it were forwarded in a transaction, it would

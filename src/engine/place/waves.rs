@@ -1,49 +1,93 @@
 //! The order of a pipeline's requests to different nodes, which are otherwise all sent at once.
 //!
-//! A request that announces something, such as a push, must not take effect before an earlier change on another
-//! node: a client that reads "job 7 is queued" looks for the job at once. Such a request goes into a later *wave*, and a
-//! wave is sent once the one before is answered. So a pipeline that stores a thousand jobs and queues each takes two
-//! round trips. Changes by the same command count as bulk loading, which does not wait.
+//! A request that must not overtake an earlier one goes into a later *wave*, and a wave is sent once the one before is
+//! answered. Unrelated requests stay in the first, so the number of waves follows the shape of a pipeline, not its length.
 //!
-//! A script may turn out to use any key. What follows a forwarded one waits for it, unless it goes to the same node,
-//! which keeps the order, or is the same script again.
+//! - A *signal*, such as a push, comes after earlier changes: a client that reads "job 7 is queued" looks for the job at once.
+//!   [`Kind`] has the exceptions.
+//! - A change comes after those reads of its key that no record is to hold (`routing/run.rs`).
+//! - A script may turn out to use any key. What follows a forwarded one waits for it, unless it goes to the same node,
+//!   which keeps the order, is the same script again, or only uses the key of the latest call.
 //!
-//! Invariant: the requests for one partition never go into an earlier wave than one before them.
+//! Invariant: a request never goes into an earlier wave than one before it in the same [`lane`].
 
 use super::distributed::{Distributed, runs_script};
-use super::forwarded::{Forwarded, Target};
-use super::redirect;
+use super::forwarded::{Form, Forwarded, Part, Target};
+use super::{is_spread, redirect};
 use crate::cluster::metadata::NodeId;
 use crate::engine::context::RequestContext;
-use crate::engine::table::command::{Spread, flag};
+use crate::engine::memcache;
+use crate::engine::table::command::{Command, Databases, Group, Spread, flag};
 use crate::engine::table::facts::Fact;
-use crate::engine::table::{self, Row};
+use crate::engine::table::footprint::is_unrecordable_read;
+use crate::engine::table::{self, Row, spec};
+use crate::state::State;
 use crate::state::cluster::Route;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::partition::{Sharding, hash_tag};
 use hashbrown::HashMap;
 use shoal_protocol::resp::Args;
+use smallvec::SmallVec;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Up to this wave, a signal also waits for those of a later [`Kind`].
+const LAST_STRICT_WAVE: u16 = 3;
 
 /// What the forwarded requests of a batch mean for those that follow.
 #[derive(Default)]
-pub(crate) struct Waves(Option<Box<Order>>);
+pub(crate) struct Waves {
+    /// Whether one of them is for several partitions.
+    pub(crate) has_wide: bool,
+    /// No request is in a later wave.
+    pub(crate) last: u16,
+    order: Option<Box<Order>>,
+}
 
 #[derive(Default)]
 struct Order {
-    /// The latest wave of each partition that has requests beyond the first.
-    deferred: HashMap<u8, u16>,
-    /// The changes among the first `seen` requests, by the number of their command.
-    changes: HashMap<usize, Changes>,
+    /// How many of the forwarded requests the next three fields cover.
     seen: usize,
+    /// The latest wave of each lane that has requests beyond the first.
+    lanes: HashMap<u64, u16>,
+    /// By [`fingerprint`].
+    keys: HashMap<u64, Key>,
+    changes: BTreeMap<Kind, Changes>,
     /// What all forwarded scripts have in common, if there are any: their fingerprint, their node.
     scripts: Option<(Option<u64>, Option<NodeId>)>,
+    /// The only key of the latest script.
+    scripted: Option<u64>,
 }
 
-/// The forwarded changes of one command.
 #[derive(Default)]
+struct Key {
+    /// The kind of its latest signal. Its further changes, such as a trim or an expiry, count as part of that.
+    kind: Kind,
+    /// The first wave in which it may change.
+    free_from: u16,
+}
+
+/// What a change is to later signals. These always wait for earlier kinds. If they waited for all, a loop with two kinds
+/// would take two waves for each turn. Signals by one command count as bulk loading, and do not wait for each other.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    #[default]
+    Plain,
+    /// A transaction with a signal, on several keys.
+    Mixed,
+    SortedSet,
+    Stream,
+    /// With the number of its command. RPUSH, which builds lists, comes before LPUSH.
+    List(Reverse<usize>),
+    Message,
+}
+
+/// The forwarded changes of one kind.
 struct Changes {
     last_wave: u16,
-    partitions: PartitionSet,
+    /// The partition of those in that wave, if they have only one.
+    partition: Option<u8>,
 }
 
 /// When a request may run.
@@ -51,88 +95,243 @@ struct Changes {
 pub(super) enum Turn {
     /// At once.
     Now,
-    /// As a forwarded request of this wave.
+    /// As a forwarded request of this wave, even if this node serves it.
     InWave(u16),
     /// Once all earlier requests are answered.
     Afterwards,
 }
 
-impl Waves {
-    /// Records that a request was forwarded in a later `wave` than the first.
-    pub(super) fn note_deferred(&mut self, partition: u8, wave: u16) {
-        self.0.get_or_insert_default().deferred.insert(partition, wave);
-    }
+/// A command, or those of a transaction.
+type Commands<'a> = [(&'static Row, Args<'a>)];
 
-    /// Records that a request, which may be a script, was forwarded by this `route`.
-    pub(super) fn note_forwarded(&mut self, row: &Row, args: Args, route: Route) {
+impl Waves {
+    /// Records that a request, which may be a script, was forwarded by this `route` for database `db`.
+    pub(super) fn note_forwarded(&mut self, db: usize, row: &'static Row, args: Args, route: Route) {
         let Some(called) = Distributed::called(row, args) else { return };
         let node = if let Route::At(node) = route { Some(node) } else { None };
-        let common = self.0.get_or_insert_default().scripts.get_or_insert((Some(called), node));
+        let order = self.order.get_or_insert_default();
+        let common = order.scripts.get_or_insert((Some(called), node));
         *common = (common.0.filter(|other| *other == called), common.1.filter(|other| Some(*other) == node));
+        order.scripted = only_key(db, &[(row, args)]);
     }
 }
 
-impl Order {
-    /// The first wave in which a request that announces something comes after the `forwarded` changes.
-    fn wave_of_signal(&mut self, forwarded: &[Forwarded], row: &Row, held: &Held) -> u16 {
-        for request in &forwarded[std::mem::replace(&mut self.seen, forwarded.len())..] {
-            for part in request.parts.iter().filter(|part| !part.is_repeatable) {
-                for other in part.requests.iter().filter_map(|args| table::find(args.as_args()).ok()) {
-                    let changes = self.changes.entry(other.id).or_default();
-                    changes.last_wave = changes.last_wave.max(request.wave);
-                    match part.target {
-                        Target::Partition(partition) => changes.partitions.insert(partition),
-                        Target::Partitions(_) | Target::Node(_) => changes.partitions = PartitionSet::ALL,
-                    }
-                }
-            }
-        }
-        // A partition takes its requests in order.
-        let own: PartitionSet = held.iter().map(|(number, _)| *number).filter(|_| held.len() == 1).collect();
-        let before = self.changes.iter().filter(|(id, changes)| **id != row.id && changes.partitions != own);
-        before.map(|(_, changes)| changes.last_wave.saturating_add(1)).max().unwrap_or(0)
-    }
+/// Whether a command need not wait for any request before it, as PING and MULTI.
+pub(super) fn is_inert(command: &Command) -> bool {
+    command.is(Fact::Anywhere) || command.group == Group::Transactions && command.keys.is_empty()
 }
 
 /// When a request for the `held` partitions may run, if earlier ones of its batch were forwarded.
-pub(super) fn turn(context: &mut RequestContext, row: &Row, args: Args, held: &Held) -> Turn {
-    let (command, client) = (row.command, &mut *context.client);
-    let is_signal = command.flags.has(flag::SIGNAL);
-    if client.pipeline.waves.0.is_none() && !is_signal {
+#[inline]
+pub(super) fn turn(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
+    let pipeline = &context.client.pipeline;
+    let is_free = pipeline.waves.order.is_none() && !pipeline.waves.has_wide && !pipeline.has_long_answers;
+    if is_free && !commands.iter().any(|(row, _)| row.command.flags.has(flag::SIGNAL)) {
         return Turn::Now;
     }
-    // The waves are by partition.
-    if !context.state.keyspace.is_sharded_as(&client.pipeline.sharding) {
+    plan(context, commands, held)
+}
+
+#[inline(never)]
+fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
+    // Lanes and partitions depend on the sharding.
+    if !context.state.keyspace.is_sharded_as(&context.client.pipeline.sharding)
+        || waits_for_script(context, commands, held)
+    {
         return Turn::Afterwards;
     }
-    let is_redirected = redirect::is_redirected(context.state, client);
-    let order = client.pipeline.waves.0.get_or_insert_default();
-    if let Some((called, node)) =
-        order.scripts.filter(|_| !held.is_empty() || table::is_whole(command) || runs_script(command))
-    {
-        let is_same = called.is_some() && called == Distributed::called(row, args);
-        if !is_same
-            && node.is_none_or(|node| held.is_empty() || context.state.cluster.route(held) != Route::At(node))
-        {
-            return Turn::Afterwards;
+    let (db, last) = (context.client.db, context.client.pipeline.waves.last);
+    let changes = commands.iter().any(|(row, _)| row.command.may_change());
+    let (mut signal, mut wave) = (0, 0);
+    if changes || last > 0 {
+        let (order, sharding) = current_order(context);
+        let partition = if let [(only, _)] = **held { Some(only) } else { None };
+        signal = Kind::of_signal(db, commands).map_or(0, |kind| order.wave_of_signal(kind, partition));
+        each_key(commands, |key| wave = wave.max(order.wave_of_key(sharding, db, key, changes)));
+    }
+    let may_defer = commands.iter().all(|(row, args)| is_plain(row.command, *args) || is_inert(row.command))
+        && (held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args)))
+        && !redirect::is_redirected(context.state, context.client);
+    let pipeline = &mut context.client.pipeline;
+    match wave.max(signal) {
+        _ if !may_defer && signal == 0 && last == 0 => Turn::Now,
+        wave if !may_defer || wave == u16::MAX => Turn::Afterwards,
+        0 if !pipeline.queues_own() => Turn::Now,
+        wave => {
+            pipeline.waves.last = last.max(wave);
+            Turn::InWave(wave)
         }
     }
-    let signal = if is_signal { order.wave_of_signal(&client.pipeline.forwarded, row, held) } else { 0 };
-    if signal == 0 && order.deferred.is_empty() {
-        return Turn::Now;
+}
+
+/// The wave of a memcached request that is about to be forwarded in these `parts`.
+pub(crate) fn of_items(context: &mut RequestContext, parts: &[Part]) -> u16 {
+    let (state, db, mut wave) = (context.state, context.client.db, 0);
+    let (waves, changes) = (&context.client.pipeline.waves, parts.iter().any(|part| !part.is_repeatable));
+    if !waves.has_wide || !changes && waves.last == 0 {
+        return 0;
     }
-    let is_plain = !command.flags.any(flag::SCRIPT.or(flag::BLOCKING))
+    let (order, sharding) = current_order(context);
+    for part in parts {
+        memcache::each_key(state, &part.requests[0].as_args()[0], |key| {
+            wave = wave.max(order.wave_of_key(sharding, db, key, changes));
+        });
+    }
+    context.client.pipeline.waves.last = context.client.pipeline.waves.last.max(wave);
+    wave
+}
+
+fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &Held) -> bool {
+    let db = context.client.db;
+    let Some(order) = &mut context.client.pipeline.waves.order else { return false };
+    let Some((called, node)) = order.scripts else { return false };
+    let is_at_same_node =
+        node.is_some_and(|node| !held.is_empty() && context.state.cluster.route(held) == Route::At(node));
+    commands.iter().any(|&(row, args)| {
+        let key = only_key(db, &[(row, args)]);
+        let may_go = if runs_script(row.command) {
+            order.scripted = key;
+            called.is_some() && called == Distributed::called(row, args)
+        } else {
+            held.is_empty() && !table::is_whole(row.command)
+                || is_plain(row.command, args) && key.is_some() && key == order.scripted
+        };
+        !may_go && !is_at_same_node
+    })
+}
+
+/// Whether a command uses only the keys that it names, and may run later as a forwarded request.
+fn is_plain(command: &Command, args: Args) -> bool {
+    !command.flags.any(flag::SCRIPT.or(flag::BLOCKING))
         && matches!(command.spread, Spread::Apart | Spread::Together | Spread::Keys(..))
+        && command.databases == Databases::None
+        && !command.keys.is_empty()
+        && !command.keys.iter().any(|spec| spec.is_open(args))
         && ![Fact::Watches, Fact::Transfers, Fact::Subscribes].into_iter().any(|fact| command.is(fact))
-        && !is_redirected;
-    match **held {
-        [(partition, _)] if is_plain => {
-            match signal.max(order.deferred.get(&partition).copied().unwrap_or(0)) {
-                0 => Turn::Now,
-                u16::MAX => Turn::Afterwards,
-                wave => Turn::InWave(wave),
+}
+
+/// The order of all that the client has forwarded. Most pipelines never ask, so it is worked out only now.
+fn current_order<'c>(context: &'c mut RequestContext) -> (&'c Order, &'c Sharding) {
+    let pipeline = &mut context.client.pipeline;
+    let order = &mut **pipeline.waves.order.get_or_insert_default();
+    for request in &pipeline.forwarded[std::mem::replace(&mut order.seen, pipeline.forwarded.len())..] {
+        request
+            .parts
+            .iter()
+            .for_each(|part| order.add(context.state, request, part, pipeline.has_long_answers));
+    }
+    (order, &pipeline.sharding)
+}
+
+impl Order {
+    fn add(&mut self, state: &State, request: &Forwarded, part: &Part, has_long_answers: bool) {
+        let Forwarded { db, wave, ref sharding, .. } = *request;
+        let all = part.requests.iter().map(|args| args.as_args()).filter(|_| part.form != Form::Memcached);
+        let commands: SmallVec<[_; 2]> =
+            all.filter_map(|args| Some((table::find(args).ok()?, args))).collect();
+        // A record only names a long string, but would take a whole collection to the replicas.
+        let is_long_read = has_long_answers
+            && part.is_repeatable
+            && commands.iter().any(|(row, _)| row.command.group != Group::String);
+        let holds_keys = is_long_read || is_unrecordable_read(state, db, part);
+        let note = |key: &[u8]| {
+            if wave > 0 {
+                self.lanes.insert(lane(sharding, db, key), wave);
+            }
+            if holds_keys {
+                self.keys.entry(fingerprint(db, key)).or_default().free_from = wave.saturating_add(1);
+            }
+        };
+        if part.form == Form::Memcached {
+            return memcache::each_key(state, &part.requests[0].as_args()[0], note);
+        }
+        each_key(&commands, note);
+        if !part.is_repeatable {
+            let partition = match part.target {
+                Target::Partition(only) if part.is_recorded && part.places.len() <= 1 => Some(only),
+                _ => None,
+            };
+            let (kind, own) = (self.note_kind(db, &commands), || Changes { last_wave: wave, partition });
+            let changes = self.changes.entry(kind).or_insert_with(own);
+            if wave > changes.last_wave {
+                *changes = own();
+            } else if wave == changes.last_wave && partition != changes.partition {
+                changes.partition = None;
             }
         }
-        _ => Turn::Afterwards,
+    }
+
+    /// The kind of a change. That of a signal is kept for its key.
+    fn note_kind(&mut self, db: usize, commands: &Commands) -> Kind {
+        match (Kind::of_signal(db, commands), only_key(db, commands)) {
+            _ if commands.iter().any(|(row, _)| runs_script(row.command)) => Kind::Plain,
+            (Some(kind), Some(key)) => {
+                self.keys.entry(key).or_default().kind = kind;
+                kind
+            }
+            (None, Some(key)) => self.keys.get(&key).map_or(Kind::Plain, |key| key.kind),
+            (kind, None) => kind.unwrap_or_default(),
+        }
+    }
+
+    /// The first wave in which a signal of this `kind` comes after the changes that it waits for.
+    fn wave_of_signal(&self, kind: Kind, partition: Option<u8>) -> u16 {
+        let after = |(other, changes): (&Kind, &Changes)| {
+            // A partition takes its requests in order.
+            let is_apart = partition.is_none() || changes.partition != partition;
+            let wave = changes.last_wave.saturating_add(is_apart.into());
+            if *other < kind { wave } else { wave.min(LAST_STRICT_WAVE) }
+        };
+        let awaited = self.changes.iter().filter(|(other, _)| **other != kind || kind == Kind::Mixed);
+        awaited.map(after).max().unwrap_or(0)
+    }
+
+    /// The first wave for a request that reads or `changes` this `key`.
+    fn wave_of_key(&self, sharding: &Sharding, db: usize, key: &[u8], changes: bool) -> u16 {
+        let free_from = self.keys.get(&fingerprint(db, key)).filter(|_| changes).map(|key| key.free_from);
+        self.lanes.get(&lane(sharding, db, key)).copied().max(free_from).unwrap_or(0)
+    }
+}
+
+impl Kind {
+    /// `None` if there is no signal among the `commands`.
+    fn of_signal(db: usize, commands: &Commands) -> Option<Kind> {
+        let (row, _) = commands.iter().find(|(row, _)| {
+            // A transaction that writes and publishes is a plain change to later pushes.
+            row.command.flags.has(flag::SIGNAL) && (commands.len() == 1 || row.command.group != Group::PubSub)
+        })?;
+        Some(match row.command.group {
+            _ if commands.len() > 1 && only_key(db, commands).is_none() => Kind::Mixed,
+            Group::SortedSet => Kind::SortedSet,
+            Group::Stream => Kind::Stream,
+            Group::List => Kind::List(Reverse(row.id)),
+            _ => Kind::Message,
+        })
+    }
+}
+
+/// What keeps its order: the keys of an unsharded database, of a region or with one hash tag, or else a single key. Lanes
+/// by partition would be too few: unrelated keys would meet in them, and push each other into ever later waves.
+fn lane(sharding: &Sharding, db: usize, key: &[u8]) -> u64 {
+    sharding.home_of(db, key).map_or_else(|| fingerprint(0, hash_tag(key)), u64::from)
+}
+
+fn fingerprint(db: usize, key: &[u8]) -> u64 {
+    xxh3_64_with_seed(key, db as u64)
+}
+
+/// The fingerprint of the key of these `commands`, if they name exactly one.
+fn only_key(db: usize, commands: &Commands) -> Option<u64> {
+    let (mut first, mut is_only) = (None, true);
+    each_key(commands, |key| {
+        let key = fingerprint(db, key);
+        is_only &= *first.get_or_insert(key) == key;
+    });
+    first.filter(|_| is_only)
+}
+
+fn each_key(commands: &Commands, mut visit: impl FnMut(&[u8])) {
+    for (row, args) in commands {
+        spec::visit(row.command, *args, &mut |at, _| args.get(at).into_iter().for_each(&mut visit));
     }
 }

@@ -10,6 +10,7 @@ use crate::engine::keys::Located;
 use crate::engine::place::forwarded::{Form, Part, Target};
 use crate::engine::{memcache, table};
 use crate::state::State;
+use crate::state::caches::bit;
 use crate::state::keyspace::partition::{PartitionSet, Sharding, partition_of};
 use hashbrown::HashSet;
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -131,6 +132,37 @@ pub(crate) fn part_changes(part: &Part) -> bool {
     };
     !part_only_reads(part)
         || matches!(part.target, Target::Partitions(_)) && part.form == Form::Single && is_sliced()
+}
+
+/// Whether a part is a read that later changes of its keys have to wait for, as no record can hold its answer.
+pub(crate) fn is_unrecordable_read(state: &State, db: usize, part: &Part) -> bool {
+    // A cache without replicas would pay for this with every pipeline, and loses its keys with its node anyway.
+    !part_changes(part)
+        && is_replicated(state, db)
+        && !is_recordable(state, db, part, partitions_of(state, db, part))
+}
+
+/// Whether one record can have the whole answer to a part that reads these `partitions`.
+pub(crate) fn is_recordable(state: &State, db: usize, part: &Part, partitions: PartitionSet) -> bool {
+    // The items of a `get`, and the partitions of a command on all keys, are locked one by one.
+    let is_read_at_once = || {
+        if part.form == Form::Single
+            && table::find(part.requests[0].as_args()).is_ok_and(|row| row.only_key > 0)
+        {
+            return true;
+        }
+        let mut footprints = Vec::new();
+        of_part(state, part, &mut footprints);
+        !footprints.contains(&Footprint::All) && (footprints.len() == 1 || part.form != Form::Memcached)
+    };
+    matches!(part.target, Target::Partition(only) if partitions == PartitionSet::from_iter([only]))
+        // The values of a cache without replicas go to no other node, nor to the log.
+        && is_replicated(state, db)
+        && (part.is_recorded || is_read_at_once())
+}
+
+fn is_replicated(state: &State, db: usize) -> bool {
+    state.caches.unreplicated() & bit(db) == 0
 }
 
 /// The footprints of several requests.

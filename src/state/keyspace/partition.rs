@@ -36,8 +36,8 @@ pub(crate) use cached::Timed;
 pub use dbs::Dbs;
 pub(crate) use filing::{Requests, UNFILED};
 pub(crate) use sharding::{Sharding, Unsharded};
-pub(crate) use slots::has_hash_tag;
 pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};
+pub(crate) use slots::{has_hash_tag, hash_tag};
 pub(crate) use uncommitted::Uncommitted;
 
 /// A key of one of the databases.

@@ -1,1 +1,119 @@
-//! Costs.
+//! A pipeline takes a few round trips between nodes, and keeps the order that clients rely on.
+
+use super::traffic;
+use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::{eventually, node};
+use crate::once::{FOR_EVER, PRIMARY, Roles};
+use crate::scripts::pipeline;
+
+const TURNS: usize = 250;
+
+/// The requests of a loop, with its counter in place of `#`.
+fn turns(shape: &str) -> Vec<String> {
+    (0..TURNS).flat_map(|n| shape.split("; ").map(move |line| line.replace('#', &n.to_string()))).collect()
+}
+
+/// A round trip for each turn takes about three messages. Idle nodes talk too, so a slow run gets further tries.
+fn assert_in_bulk(cluster: &Cluster, shape: &str, mut run: impl FnMut()) {
+    let mut counts = Vec::new();
+    while counts.last().is_none_or(|last| *last >= TURNS as u64) {
+        assert!(counts.len() < 10, "{shape}: {counts:?} messages");
+        counts.push(traffic(cluster, &mut run).messages);
+    }
+}
+
+#[test]
+fn loops_over_many_keys_travel_in_bulk() {
+    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let lone = node(&[]);
+    let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
+    for shape in [
+        "LPUSH feed# post; LTRIM feed# 0 9",
+        "ZREMRANGEBYSCORE rate# 0 1; ZADD rate# # a; ZCARD rate#; EXPIRE rate# 600",
+        "XADD events# 1-* a b; EXPIRE events# 600",
+        "SET job# body; LPUSH queue# job#; EXPIRE queue# 600",
+        "LPUSH feed# post; ZADD active # user#; XADD audit 1-* a b",
+        "MULTI; LPUSH feed# post; LTRIM feed# 0 9; EXEC",
+        "SET job# body; MULTI; RPUSH queue job#; EXEC",
+        "MULTI; INCR {#}count; LPUSH {#}feed post; EXEC",
+        "EVAL \"return redis.call('INCR', KEYS[1])\" 1 hits#; EXPIRE hits# 600",
+        "INCR a#; MGET a# b# c# d#; INCR b#; PING",
+        "MSET a# 1 b# 2; LPUSH queue a#; DEL c# d#; GET a#",
+    ] {
+        let lines = turns(shape);
+        assert_in_bulk(&cluster, shape, || {
+            assert_eq!(pipeline(&mut client, &lines), pipeline(&mut oracle, &lines), "{shape}");
+        });
+    }
+    let (mut client, mut oracle) = (cluster.nodes[0].connect_memcached(), lone.connect_memcached());
+    let shape = "incr a# 1; get a# b# hits#; incr b# 1; get b#";
+    let lines = turns(shape).join("\r\n");
+    assert_in_bulk(&cluster, shape, || {
+        assert_eq!(client.line(&lines).expect("replies"), oracle.line(&lines).expect("replies"));
+    });
+}
+
+#[test]
+fn waves_change_no_reply() {
+    const STEPS: &[&str] = &[
+        "INCR n#",
+        "GET n#",
+        "MGET n# n# n# n#",
+        "MSET n# 1 n# 2",
+        "DEL n# list# set#",
+        "EXISTS n# list# set#",
+        "LPUSH list# #",
+        "RPUSH list# #",
+        "LPOP list#",
+        "ZADD set# 1 #",
+        "ZPOPMIN set#",
+        "INCR {list#}count",
+        "MULTI; LPUSH list# a; PING; EXEC",
+        "MULTI; INCR {list1}count; RPUSH list1 #; EXEC",
+        "MULTI; MGET n# n#; EXEC",
+        "WATCH list#; MULTI; INCR n#; EXEC",
+        "EVAL \"return redis.call('LLEN', KEYS[1])\" 1 list#",
+    ];
+    let (cluster, lone, mut random) = (Cluster::start(3), node(&[]), fastrand::Rng::with_seed(1));
+    for (node, kinds) in cluster.nodes.iter().zip([12, 14, STEPS.len()]) {
+        let steps = Vec::from_iter((0..800).map(|_| STEPS[random.usize(..kinds)])).join("; ");
+        let steps = String::from_iter(steps.chars().map(|it| if it == '#' { random.digit(10) } else { it }));
+        let [got, expected] = [node, &lone].map(|node| pipeline(&mut node.connect(), steps.split("; ")));
+        assert_eq!(got, expected);
+    }
+}
+
+/// The body of each job is held up on its way, and is stored only after a failover.
+#[test]
+fn a_push_waits_for_its_job_through_a_failover() {
+    let roles = Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[]);
+    let [primary, replica, other] = roles.nodes();
+    roles.trap(PRIMARY, "withheld", FOR_EVER);
+    let shapes = [
+        "SET {a}# withheld; LPUSH # job; LTRIM # 0 9",
+        "HSET {a}# body withheld; MULTI; RPUSH # job; EXPIRE # 600; EXEC",
+        "ZADD {a}# 1 withheld; EXPIRE {a}# 600; LPUSH # job",
+        "RPUSH {a}# withheld; ZADD # 1 job",
+        "LPUSH {a}log withheld; SET {a}# body; LPUSH # job",
+    ];
+    let (mut observer, mut producers) = (replica.connect(), Vec::new());
+    for (nth, shape) in shapes.into_iter().enumerate() {
+        let (queue, sent) =
+            (key_at(replica, &format!("queue{nth}-")), key_at(replica, &format!("sent{nth}-")));
+        let (mut producer, lines) =
+            (other.connect(), format!("{}; INCR {sent}; ", shape.replace('#', &queue)));
+        producer.send_raw(lines.replace("; ", "\r\n").as_bytes()).expect("sent");
+        eventually("the first wave has arrived", || {
+            pipeline(&mut observer, [format!("EXISTS {sent}")]) == [":1"]
+        });
+        let seen = [queue.clone(), format!("{{a}}{queue}")]
+            .map(|key| pipeline(&mut observer, [format!("EXISTS {key}")]));
+        assert!(seen[0] <= seen[1], "{shape}");
+        producers.push((producer, lines.matches("; ").count(), queue));
+    }
+    signal(primary, "KILL");
+    for (mut producer, count, queue) in producers {
+        assert!((0..count).all(|_| !producer.recv().expect("a reply").is_error()), "{queue}");
+        assert_eq!(pipeline(&mut producer, [format!("EXISTS {queue} {{a}}{queue}")]), [":2"]);
+    }
+}

@@ -123,6 +123,12 @@ impl Sharding {
         self.unsharded.home(db).or_else(listed).unwrap_or(by_slot)
     }
 
+    /// The home of the region or unsharded database that has `key`, if any.
+    pub(crate) fn home_of(&self, db: usize, key: &[u8]) -> Option<u8> {
+        let listed = || self.regions.as_ref()?.home_of(db, key, partition_of(key), || has_hash_tag(key));
+        self.unsharded.home(db).or_else(listed)
+    }
+
     /// The partitions that may hold keys of database `db`.
     pub(crate) fn partitions(&self, db: usize) -> RangeInclusive<u8> {
         self.home(db).map_or(0..=u8::MAX, |home| home..=home)

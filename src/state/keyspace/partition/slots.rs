@@ -52,8 +52,9 @@ pub(crate) fn has_hash_tag(key: &[u8]) -> bool {
     hash_tag(key).len() < key.len()
 }
 
+/// The part of `key` that decides its slot.
 #[inline]
-fn hash_tag(key: &[u8]) -> &[u8] {
+pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = position_of_open(key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(len) if len > 0 => &key[open + 1..open + 1 + len],
