@@ -42,7 +42,7 @@ pub use item::limits;
 use item::{Outcome, Storing, Value, Version};
 use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens, WireKey, write};
-use shoal_protocol::resp::Output;
+use shoal_protocol::resp::{Args, Output};
 use stats::Form;
 
 /// The memcached version whose behaviour clients may expect.
@@ -313,6 +313,9 @@ fn on_key<'s>(
     }
     work(&mut keys, context.out);
     keys.note_states();
+    if context.client.is_peer() && context.out.len() > Output::SHARE_MIN {
+        keys.note_read(context.client, key, Args::new(&[], &[]));
+    }
     settle::unlock(context, &mut keys);
     Flow::Next
 }

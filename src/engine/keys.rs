@@ -20,6 +20,7 @@ pub(crate) mod grants;
 mod hooks;
 mod long;
 pub(crate) mod messages;
+mod quotes;
 mod restored;
 mod scripted;
 mod text;
@@ -45,6 +46,7 @@ use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet, partitio
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::Waits;
+use crate::state::replication::quotes::Source;
 use crate::state::stats::WorkerStats;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::hasher::hash;
@@ -187,6 +189,8 @@ struct Rare {
     shares: Option<BTreeMap<u8, i64>>,
     /// What the rules of named caches have yet to do.
     pending: cached::Pending,
+    /// The long values that the answer to a forwarded request may have.
+    read: Vec<Source>,
 }
 
 impl Rare {

@@ -4,7 +4,7 @@
 use super::client::{Client, Waiting};
 use super::clock::Clock;
 use super::encoding;
-use super::keys::{Keys, Routed};
+use super::keys::{Keys, Routed, edit};
 use super::table::command::{Command, Cx, flag};
 use super::table::{self, needs};
 use crate::state::State;
@@ -16,6 +16,7 @@ use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::effect::{self, Attach, Effect, Effects, Put};
 use crate::state::replication::exported::Exported;
+use crate::state::replication::quotes::Quoting;
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::{Decision, PartitionChange};
@@ -262,6 +263,17 @@ impl Replayer {
                         own.completions.add(request, answer);
                     }
                 }
+                Effect::Quoting { request, answer } => {
+                    let answer: Quoting = postcard::from_bytes(answer).ok()?;
+                    let answer = answer.resolve(&held[0].1.dbs, state.keyspace.max_databases());
+                    if let Some(own) = &mut held[0].1.replication {
+                        own.completions.add_quoted(request, answer);
+                    }
+                }
+                Effect::Amend { in_front, put } => {
+                    state.versions.observe(held[0].0, put.extras.cas);
+                    amend(state, &mut held[0].1, &put, in_front, clock.unix_ms);
+                }
                 // Another copy has sent those of a log, or else their subscribers were closed.
                 Effect::Notices(_) if state.snapshots.is_loading() => {}
                 Effect::Notices(effect) => {
@@ -377,6 +389,24 @@ fn attach(partition: &mut Partition, Attach { db, key, cas, attachment }: Attach
     let extras = Extras { cas, ..entry.extras() };
     table.set_extras(h, key, extras, now_ms);
     table.set_attachment(h, key, attachment, now_ms);
+}
+
+/// Applies an [`Effect::Amend`]. No transaction has one, so it is never undone.
+fn amend(state: &State, partition: &mut Partition, put: &Put<'_>, in_front: bool, now_ms: i64) {
+    let (table, h) = (&mut partition.dbs[put.db], hash(put.key));
+    table.set_extras(h, put.key, put.extras, now_ms);
+    let Some(entry) = table.find_mut(h, put.key) else { return };
+    // An edit copies a string that a record shares.
+    if !put.value.is_empty() {
+        // It was a string at the primary.
+        let _ = edit(entry, put.value.len(), |text| {
+            let at = if in_front { 0 } else { text.len() };
+            text.splice(at..at, put.value.iter().copied());
+        });
+    }
+    entry.set_marks(put.marks);
+    entry.set_clock(put.clock);
+    Recorder::of(state, put.db).adopt(entry, now_ms);
 }
 
 /// The entry that `put` sets; `None` if its value is damaged.

@@ -26,6 +26,7 @@ use super::table::{self, Row};
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::{Held, Keyspace};
+use crate::store::entry::INLINE_MAX;
 use shoal_protocol::resp::Args;
 
 /// Locks the partitions of a request for `keys`, which must have none yet; `None` if it has them now.
@@ -113,6 +114,9 @@ pub fn command<'s>(context: &mut RequestContext<'s, '_>, row: &'static Row, args
     // Commands run by a script have read the clock in the meantime.
     context.clock.lap();
     let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: context.out.len_since(mark) };
+    if cost.reply > INLINE_MAX && context.client.is_peer() {
+        keys.note_long_reply(context.client, row.command, args);
+    }
     strain::note(context.state, context.client, row, keys.held().len(), cost.nanos);
     record::count(context, row, cost);
     record::ran(context, row, args, cost);

@@ -88,7 +88,10 @@ impl<'a> Meaning<'a> {
                 Effect::Filed { .. } => self.changes.push(Change::Filed),
                 Effect::Exported(exported) => self.exported(exported)?,
                 Effect::Staged(effect) => self.staged(effect)?,
-                Effect::Complete { request, .. } => self.completed.push(request),
+                Effect::Complete { request, .. } | Effect::Quoting { request, .. } => {
+                    self.completed.push(request)
+                }
+                Effect::Amend { .. } => return None,
                 Effect::Prepare { id, change, .. } => {
                     let own = self.changes.len();
                     self.read(change.effects()?)?;

@@ -19,6 +19,7 @@ pub mod hints;
 mod link;
 pub(crate) mod logged;
 mod notices;
+pub(crate) mod quotes;
 pub mod recent;
 mod record;
 pub mod restored;

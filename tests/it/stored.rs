@@ -3,6 +3,7 @@
 mod regions;
 mod transactions;
 
+use crate::harness::disk::Host;
 use crate::harness::{eventually, node, text};
 use crate::scripts::pipeline;
 use shoal_testkit::TempDir;
@@ -55,4 +56,15 @@ fn cluster_metadata_of_record_format_2() {
     let replies = [":42", r#"["maxmemory-policy" "allkeys-lfu"]"#, r#"["sharded" "yes"]"#, "+OK", r#""1""#];
     assert_eq!(pipeline(&mut client, lines), replies);
     assert!(client.line("GET other").expect("a reply").to_string().starts_with("-NOPERM"));
+}
+
+/// The sample is from one of two members. A client of the other has renewed a string and a hash, and changed an item.
+#[test]
+fn a_log_with_quotes_and_amended_items() {
+    let Some(mut host) = Host::new(regions::LOGGED) else { return };
+    host.restore_log("log-1-quotes");
+    let mut client = host.start();
+    regions::await_that(&host, || pipeline(&mut client, ["DBSIZE"]) == [":2"]);
+    let replies = [format!("\"<{}>\"", "x".repeat(5000)), ":5000".into()];
+    assert_eq!(pipeline(&mut client, ["GET {a}item", "HSTRLEN {a}hash data"]), replies);
 }

@@ -354,7 +354,9 @@ fn attach(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, Faul
     }
     let event = if storing.verb == Verb::Prepend { "prepend" } else { "append" };
     keys.modified(notify::STRING, event, key);
-    Ok(Stored { outcome: Outcome::Stored, version: give_version(keys, key, storing.version), len })
+    let version = give_version(keys, key, storing.version);
+    keys.amend(key, storing.data, storing.verb == Verb::Prepend);
+    Ok(Stored { outcome: Outcome::Stored, version, len })
 }
 
 /// Assigns a CAS version to a changed value and returns it; 0 if it does not get one yet.

@@ -266,6 +266,7 @@ fn delete_here(keys: &mut Keys, key: &[u8], meta: &Meta) -> Code {
     if let Some(expires_at) = exptime {
         item::expire(keys, key, expires_at);
     }
+    keys.amend(key, &[], false);
     Code::Hd
 }
 

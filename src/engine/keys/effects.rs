@@ -8,9 +8,9 @@ use crate::engine::table::command::{Command, Databases};
 use crate::memory;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
-use crate::state::replication::Waits;
 use crate::state::replication::completions::Attempt;
-use crate::state::replication::{exported, logged};
+use crate::state::replication::staging::is_worth_staging;
+use crate::state::replication::{Replication, Waits, effect, exported, logged};
 use crate::store::entry::{Entry, Mark, ValueRef};
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::borrow::Cow;
@@ -87,6 +87,9 @@ impl<'a> Keys<'a> {
     pub(crate) fn announce_expiry(&mut self, key: &[u8], expires_at: Option<i64>) {
         let is_only_change = self.state.writes_effects() && !self.has_changed();
         self.announce(notify::GENERIC, if expires_at.is_some() { "expire" } else { "persist" }, key);
+        if is_only_change && self.amend(key, &[], false) {
+            return;
+        }
         // A command would not tell that a client has won the right to refresh the value.
         let keeps_mark = |entry: &Entry| entry.is_marked(Mark::Won) && self.may_resend(key);
         let is_long = |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_)) && !keeps_mark(entry);
@@ -99,6 +102,25 @@ impl<'a> Keys<'a> {
         }
         let db = self.db;
         self.enter(key).0.note_attachment(db, key);
+    }
+
+    /// Tells replicas of a memcached request that has left a long string as it was, but for the bytes `added` `in_front` or
+    /// at its end. No command of Redis would give it its marks and its version. False if they have to be told otherwise.
+    pub(crate) fn amend(&mut self, key: &[u8], added: &[u8], in_front: bool) -> bool {
+        let (state, db) = (self.state, self.db);
+        let (partition, h) = self.enter(key);
+        let is_understood = !partition.is_followed() && !partition.may_replicas_lack_keys();
+        let Some(own) = partition.replication.as_mut().filter(|own| is_understood && own.noted() == 1) else {
+            return false;
+        };
+        let is_long = |entry: &&Entry| matches!(entry.value(), ValueRef::Shared(_));
+        let Some(entry) = partition.dbs[db].find(h, key).filter(is_long) else { return false };
+        if is_worth_staging(added.len()) || state.cluster.is_on() && state.cluster.may_have_old_nodes() {
+            return false;
+        }
+        own.retract();
+        effect::write_amend(own.effects(), db, entry, added, in_front);
+        true
     }
 
     fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
@@ -177,15 +199,23 @@ impl<'a> Keys<'a> {
     /// and its answer is too long for a record.
     pub fn record(&mut self, attempt: Attempt, out: &Output) -> bool {
         let (cover, mut is_recorded) = (self.rare.as_ref().and_then(|rare| rare.cover), true);
-        let shares = self.rare.as_ref().and_then(|rare| rare.shares.as_ref());
         let is_one = self.held.len() == 1;
         // An answer is joined and kept, and travels like a change. Without its record, a retry gets UNKNOWN.
         let fits = out.len() < Output::SHARE_MIN
             || memory::has_room(out.len() * (3 + self.state.copies_of_a_change()));
+        if out.len() > Output::SHARE_MIN && fits && is_one && cover.is_none() {
+            let has_changed =
+                self.dirty > 0 || self.held[0].1.replication.as_deref_mut().is_some_and(has_news);
+            let is_wanted = has_changed || attempt.is_followed && out.len() <= MAX_READ_BYTES;
+            if is_wanted && self.record_quoting(attempt.request, out).is_some() {
+                return true;
+            }
+        }
+        let shares = self.rare.as_ref().and_then(|rare| rare.shares.as_ref());
         for (number, partition) in &mut self.held {
             let is_covered = cover.is_none_or(|cover| cover.contains(*number));
             let Some(own) = partition.replication.as_mut().filter(|_| is_covered) else { continue };
-            let has_changed = self.dirty > 0 || !own.effects().is_empty() || own.notice().is_some();
+            let has_changed = self.dirty > 0 || has_news(own);
             if !has_changed && (out.len() > MAX_READ_BYTES || !fits) {
                 is_recorded = !attempt.is_followed;
             } else if has_changed || attempt.is_followed {
@@ -245,6 +275,12 @@ impl<'a> Keys<'a> {
     pub(crate) fn take_woken(&mut self) -> Vec<DbKey> {
         self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.ready))
     }
+}
+
+/// Whether the running request has effects or messages in a partition.
+#[inline]
+fn has_news(own: &mut Replication) -> bool {
+    !own.effects().is_empty() || own.notice().is_some()
 }
 
 /// The keys of a command on database `db`; `None` if it does not name them all.

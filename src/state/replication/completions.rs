@@ -13,8 +13,10 @@
 //! in link protocol 7. They are kept for some seconds, and their senders tell how old a request is.
 
 use super::effect::{self, first_completion};
+use super::quotes::Quoted;
 use crate::state::cluster::awaited::{Senders, Status};
 use hashbrown::HashMap;
+use std::collections::BTreeMap;
 
 /// By how much records may grow before the needless ones are dropped, in bytes, besides as much again as was kept.
 const SLACK_BYTES: usize = 4 << 10;
@@ -110,7 +112,10 @@ impl Records {
 #[derive(Default)]
 pub struct Completions {
     records: Records,
-    /// The length that `records` had after the last [`Completions::tidy`].
+    /// The records that share long values with the keys, and the length of their answers.
+    quoted: BTreeMap<u64, Quoted>,
+    quoted_bytes: usize,
+    /// The length that both kinds had after the last [`Completions::tidy`].
     kept_bytes: usize,
     /// No record is missing of a request that was first sent under this version of the map or a later one. `None` while the
     /// copy is not in sync, if it has come without its records.
@@ -141,6 +146,13 @@ impl Completions {
         }
     }
 
+    /// [`Completions::add`] for an answer with quotes.
+    pub(crate) fn add_quoted(&mut self, request: u64, answer: Option<Quoted>) {
+        let Some(answer) = answer else { return self.add(request, None) };
+        self.quoted_bytes += answer.bytes();
+        self.quoted.insert(request, answer);
+    }
+
     /// Removes all records, as the copy they belong to is replaced.
     pub fn restart(&mut self, now_ns: u64) {
         *self = Completions { turned_ns: now_ns, foreign_since_ns: [now_ns; 2], ..Completions::default() };
@@ -159,18 +171,23 @@ impl Completions {
             for records in self.foreign.iter().chain([&self.records]) {
                 effects.extend_from_slice(&records.bytes);
             }
+            for (request, answer) in &self.quoted {
+                effect::write_complete(effects, *request, Some(&answer.join()));
+            }
         }
     }
 
     /// Whether there is nothing that [`Completions::tidy`] could drop.
     pub(crate) fn is_empty(&self) -> bool {
-        self.repeated.is_empty() && self.foreign.iter().chain([&self.records]).all(|all| all.bytes.is_empty())
+        self.repeated.is_empty()
+            && self.quoted.is_empty()
+            && self.foreign.iter().chain([&self.records]).all(|all| all.bytes.is_empty())
     }
 
     /// Whether the records have grown enough for [`Completions::tidy`] to be worth its time.
     #[inline]
     pub(crate) fn has_grown(&self) -> bool {
-        self.records.bytes.len() > 2 * self.kept_bytes + SLACK_BYTES
+        self.records.bytes.len() + self.quoted_bytes > 2 * self.kept_bytes + SLACK_BYTES
     }
 
     /// Drops the records that nobody waits for. `senders` must be no older than at the last call.
@@ -183,6 +200,14 @@ impl Completions {
             }
             status => status == Status::Awaited,
         });
+        self.quoted.retain(|request, answer| {
+            let status = senders.status(*request);
+            if status == Status::Foreign {
+                newer.push(*request, Some(&answer.join()));
+            }
+            status == Status::Awaited
+        });
+        self.quoted_bytes = self.quoted.values().map(Quoted::bytes).sum();
         if now_ns.saturating_sub(self.turned_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
             std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
                 match senders.status(request) {
@@ -194,8 +219,8 @@ impl Completions {
             });
             self.turned_ns = now_ns;
         }
-        self.kept_bytes = records.bytes.len();
-        crate::memory::aside(|| records.bytes.shrink_to(4 * (self.kept_bytes + SLACK_BYTES)));
+        self.kept_bytes = records.bytes.len() + self.quoted_bytes;
+        crate::memory::aside(|| records.bytes.shrink_to(4 * (records.bytes.len() + SLACK_BYTES)));
         if !self.repeated.is_empty() {
             self.repeated.retain(|request, (_, at_ns)| match senders.status(*request) {
                 Status::Foreign => now_ns.saturating_sub(*at_ns) < LATE_NS,
@@ -216,6 +241,9 @@ impl Completions {
     /// [late](Completions::is_late).
     pub fn find(&mut self, attempt: Attempt, began: Began, now_ns: u64) -> Found {
         self.bar_earlier(attempt, now_ns);
+        if let Some(answer) = self.quoted.get(&attempt.request) {
+            return Found::Answer(answer.join());
+        }
         let [older, newer] = &mut self.foreign;
         let found = [&mut self.records, newer, older].into_iter().find_map(|all| all.find(attempt.request));
         let is_complete = match began.version {

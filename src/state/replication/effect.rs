@@ -82,6 +82,10 @@ pub mod kind {
     pub(super) const UPSTREAM_OWED: u8 = 25;
     /// Drop such a record.
     pub(super) const UPSTREAM_PAID: u8 = 26;
+    /// [`COMPLETE`] with an answer that names its long values: see `quotes.rs`.
+    pub(super) const QUOTING: u8 = 27;
+    /// Add bytes to a string, and set all else of its entry but the attachment.
+    pub(super) const AMEND: u8 = 28;
     /// Nothing, for a replica: see `exported.rs`.
     pub(super) const EXPORTED: u8 = 16;
     /// Set the version, the tags and the lock of a key, if it is there.
@@ -330,6 +334,19 @@ pub fn write_complete(out: &mut Vec<u8>, request: u64, answer: Option<&[u8]>) {
     out.extend_from_slice(&request.to_le_bytes());
     out.push(answer.is_some().into());
     bytes(out, answer.unwrap_or_default());
+}
+
+/// [`write_complete`] for an `answer` with quotes.
+pub(crate) fn write_quoting(out: &mut Vec<u8>, request: u64, answer: &impl Serialize) {
+    out.push(kind::QUOTING);
+    number(out, request);
+    encoded(out, answer);
+}
+
+/// Writes the effect that turns a string into that of `entry`, which has got the bytes `added` `in_front` or at its end.
+pub(crate) fn write_amend(out: &mut Vec<u8>, db: usize, entry: &Entry, added: &[u8], in_front: bool) {
+    out.extend([kind::AMEND, in_front.into()]);
+    write_put_by(out, db, entry, |out| bytes(out, added));
 }
 
 /// Writes the effect that `begins` or ends a move of the keys without replicas.

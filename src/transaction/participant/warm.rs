@@ -144,6 +144,8 @@ fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
             | Effect::Forget { .. }
             | Effect::Notices(_)
             | Effect::Complete { .. }
+            | Effect::Quoting { .. }
+            | Effect::Amend { .. }
             | Effect::Filed { .. }
             | Effect::Move { .. }
             | Effect::Upstream { .. }

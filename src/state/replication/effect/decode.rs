@@ -60,6 +60,10 @@ pub(crate) enum Effect<'a, 'd> {
     Notices(&'a [u8]),
     /// Record that the entry answers a request, and the answer if it is kept.
     Complete { request: u64, answer: Option<&'a [u8]> },
+    /// The same with an encoded answer that names its long values.
+    Quoting { request: u64, answer: &'a [u8] },
+    /// Add the value of `put` to a string, and give that its expiry, flags, version and marks.
+    Amend { in_front: bool, put: Put<'a> },
     /// Record under which table of regions the keys are filed.
     Filed { stamp: u64 },
     /// Begin or end to keep the keys of caches without replicas.
@@ -174,6 +178,11 @@ impl<'a> Effects<'a> {
                 let (request, answer) = self.reader.complete()?;
                 Effect::Complete { request, answer }
             }
+            kind::QUOTING => Effect::Quoting { request: self.reader.number()?, answer: self.reader.bytes()? },
+            kind::AMEND => {
+                let (in_front, kind) = (self.reader.byte()? == 1, self.reader.byte()?);
+                Effect::Amend { in_front, put: self.put(kind)? }
+            }
             kind::FILED => Effect::Filed { stamp: self.reader.number()? },
             kind::MOVE => Effect::Move { begins: self.reader.byte()? == 1 },
             kind::UPSTREAM_OWED | kind::UPSTREAM_PAID => Effect::Upstream {
@@ -256,7 +265,7 @@ pub(crate) struct Put<'a> {
     pub(crate) db: usize,
     pub(crate) key: &'a [u8],
     pub(crate) extras: Extras,
-    clock: u32,
+    pub(crate) clock: u32,
     pub(crate) marks: Marks,
     pub(crate) value: &'a [u8],
 }

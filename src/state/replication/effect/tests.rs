@@ -58,6 +58,11 @@ fn samples_of_keys() -> Vec<Sample> {
     let list_value = written(|out| rdb::append_value(list.value(), false, out));
     vec![
         sample(
+            |out| write_amend(out, 2, &raw, b"w", true),
+            b"\x1c\x01\x02\x02\x01k\x05\x06\x08\x03\x00\x01w",
+            |effect| matches!(effect, Effect::Amend { in_front: true, put } if put.value == b"w"),
+        ),
+        sample(
             |out| write_command(out, 2, 300, [&b"incr"[..], b"", b"k"].into_iter()),
             b"\x00\x02\xac\x02\x03\x04incr\x00\x01k",
             |effect| {
@@ -179,6 +184,11 @@ fn samples_of_partitions() -> Vec<Sample> {
             |out| write_complete(out, 258, None),
             b"\x0c\x02\x01\0\0\0\0\0\0\x00\x00",
             |effect| matches!(effect, Effect::Complete { request: 258, answer: None }),
+        ),
+        sample(
+            |out| write_quoting(out, 258, &[4_u8, 5]),
+            b"\x1b\x82\x02\x02\x04\x05",
+            |effect| matches!(effect, Effect::Quoting { request: 258, answer: [4, 5] }),
         ),
         sample(
             |out| write_partners(out, &[1, 200]),
