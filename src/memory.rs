@@ -44,6 +44,7 @@ const QUIET: u32 = 10;
 
 static IS_DEDICATED: AtomicBool = AtomicBool::new(false);
 static USED: AtomicI64 = AtomicI64::new(0);
+static ALLOCATED: AtomicU64 = AtomicU64::new(0);
 /// Returns the calling thread's free memory to the system.
 static COLLECT: OnceLock<fn()> = OnceLock::new();
 /// How often all threads were asked to do so.
@@ -81,6 +82,11 @@ pub fn used() -> usize {
     usize::try_from(USED.load(Ordering::Relaxed)).unwrap_or(0)
 }
 
+/// The sum of all rises of [`used`]. It shows each copy of a large value, but no small block that is freed at once.
+pub(crate) fn allocated() -> u64 {
+    ALLOCATED.load(Ordering::Relaxed)
+}
+
 /// Bytes that count against `maxmemory`: those in use that are not [set aside](aside()).
 #[inline]
 pub(crate) fn counted() -> usize {
@@ -105,6 +111,9 @@ pub fn report() {
 #[inline(never)]
 fn add(bytes: i64) {
     let before = USED.fetch_add(bytes, Ordering::Relaxed);
+    if bytes > 0 {
+        ALLOCATED.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
     reserve::note_used(usize::try_from(before + bytes).unwrap_or(0));
     let _ = REPORTED.try_with(|reported| reported.set(reported.get().wrapping_add(bytes)));
 }

@@ -37,6 +37,7 @@ mod resume;
 mod route;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod turn;
 mod wire;
 
@@ -50,6 +51,7 @@ pub(crate) use parts::LARGE_BYTES;
 pub(crate) use pending::Veto;
 pub use queue::{CallError, Limits, Reply, Sender};
 pub use route::{Route, Steering};
+pub(crate) use traffic::Traffic;
 pub(crate) use turn::WorkerTurn;
 pub use wire::{Tls, Wire};
 
@@ -386,7 +388,7 @@ impl Link {
         };
         self.resume.note_read(count);
         self.note_heard();
-        self.sender.shared().awake();
+        self.sender.shared().note_read();
         handler.begin(frame::peek(&self.input));
         self.handle_all(handler).map(|()| true)
     }

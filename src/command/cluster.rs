@@ -335,16 +335,20 @@ fn info(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let serving =
         view.places.iter().filter(|place| view.ranges.iter().any(|r| r.holders.first() == Some(&place.id)));
     let epoch = view.ranges.iter().map(|range| range.epoch).max().unwrap_or(0);
+    let mut traffic = cx.state.cluster.control_traffic.lock().sum();
+    traffic += cx.state.cluster.data_traffic.lock().sum();
     let text = format!(
         "cluster_state:{}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{}\r\n\
          cluster_slots_pfail:{doubted}\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\n\
-         cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{epoch}\r\ncluster_stats_messages_sent:0\r\n\
-         cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n",
+         cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{epoch}\r\ncluster_stats_messages_sent:{}\r\n\
+         cluster_stats_messages_received:{}\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n",
         if is_well { "ok" } else { "fail" },
         served - doubted,
         u32::from(SLOTS) - served,
         view.places.len(),
         serving.count(),
+        traffic.sent,
+        traffic.received,
     );
     cx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())

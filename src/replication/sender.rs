@@ -225,7 +225,8 @@ impl Sending {
     }
 
     fn send_hint(&self, hint: &Hint) -> Option<Reply> {
-        open_link(&self.worker, hint.to).and_then(|sender| sender.try_request(kind::HINT, &hint.message).ok())
+        let sender = open_link(&self.worker, hint.to)?;
+        sender.as_chatter(|| sender.try_request(kind::HINT, &hint.message).ok())
     }
 }
 

@@ -120,7 +120,7 @@ impl Handler for Receiver {
                 spawn_local(monitor::asked(Arc::clone(&self.worker.state), sender.clone(), frame));
             }
             kind::MAP => crate::broadcast::map::lend(&self.worker.state, sender, &frame),
-            kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
+            kind::HINT => sender.as_chatter(|| keep(&self.worker.state, self.node, sender, &frame)),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
                 spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));

@@ -20,6 +20,7 @@ mod map;
 mod proposals;
 pub(crate) mod protection;
 pub(crate) mod sealed;
+mod traffic;
 pub(crate) mod unknown;
 
 pub use lease::LeaseCheck;
@@ -80,6 +81,9 @@ pub struct Cluster {
     tls: RwLock<Option<Tls>>,
     /// Its links, and what protects them.
     pub(crate) protection: protection::Protection,
+    /// What its control links and its data links have carried.
+    pub(crate) control_traffic: Mutex<traffic::Totals>,
+    pub(crate) data_traffic: Mutex<traffic::Totals>,
     /// The number of workers: replication streams have a lane for each.
     pub workers: usize,
     /// The links to which other nodes may open further connections, by node and name.

@@ -235,6 +235,10 @@ pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) ->
     let (node, name, is_ours) = (connection.peer.node, connection.name, connection.is_ours);
     state.cluster.peers.note(connection.peer);
     let link = Link::new(connection, purpose.limits(state));
+    match purpose {
+        Purpose::Control => state.cluster.control_traffic.lock().add(link.sender()),
+        Purpose::Data => state.cluster.data_traffic.lock().add(link.sender()),
+    }
     state.cluster.protection.add(OpenLink {
         name,
         is_ours,

@@ -7,33 +7,91 @@ mod renewals;
 mod sweep;
 mod undo;
 
-use std::process::Command;
+use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
 
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::text;
 
-/// What the nodes of a cluster have sent each other.
+/// What some work has cost all nodes together. Leases, pings, statistics and hints are not in it.
 #[derive(Clone, Copy, Debug)]
 struct Traffic {
+    /// Writes to other nodes. A busy machine may split the same bytes into a few more.
     messages: u64,
     bytes: u64,
+    /// The messages with requests, of the node that has sent the most.
+    round_trips: u64,
+    /// Bytes, in steps of 8 KB. This one also has the buffers that nodes renew from time to time.
+    allocated: u64,
 }
 
-/// The traffic during `work`. It includes what idle nodes send.
+/// The traffic during `work`.
 fn traffic(cluster: &Cluster, work: impl FnOnce()) -> Traffic {
-    let nodes = text(&cluster.nodes[0].connect().line("CLUSTER NODES").expect("a reply"));
-    let ports = nodes.split('@').skip(1).filter_map(|rest| rest.split([' ', ',']).next());
-    let filter = Vec::from_iter(ports.map(|port| format!("sport = :{port} or dport = :{port}"))).join(" or ");
-    let look = || {
-        let sockets = Command::new("ss").args(["-tinH", &filter]).output().expect("ss runs").stdout;
-        let sockets = String::from_utf8_lossy(&sockets);
-        ["data_segs_out:", "bytes_sent:"].map(|name| {
-            let values = sockets.split_whitespace().filter_map(|word| word.strip_prefix(name));
-            values.map(|value| value.parse::<u64>().expect("a number")).sum::<u64>()
-        })
+    Meter::new(&cluster.nodes).during(work)
+}
+
+/// Reads DEBUG COSTS of each node.
+struct Meter(Vec<Client>);
+
+impl Meter {
+    fn new(nodes: &[Server]) -> Meter {
+        Meter(nodes.iter().map(Server::connect).collect())
+    }
+
+    fn during(&mut self, work: impl FnOnce()) -> Traffic {
+        let before = self.at_rest();
+        work();
+        let after = self.at_rest();
+        let each = |at: usize| after.iter().zip(&before).map(move |(after, before)| after[at] - before[at]);
+        Traffic {
+            messages: each(0).sum(),
+            bytes: each(1).sum(),
+            round_trips: each(2).max().expect("a node"),
+            allocated: each(3).sum(),
+        }
+    }
+
+    /// Reads until no further message was sent, as a commit goes on after its reply. Beside a busy client, it gives up.
+    fn at_rest(&mut self) -> Vec<[u64; 4]> {
+        let mut last = self.read();
+        for _ in 0..100 {
+            let before = std::mem::replace(&mut last, self.read());
+            if before.iter().zip(&last).all(|(before, now)| before[0] == now[0]) {
+                break;
+            }
+        }
+        last
+    }
+
+    fn read(&mut self) -> Vec<[u64; 4]> {
+        self.0.iter_mut().for_each(|node| node.send(&["DEBUG", "COSTS"]).expect("it runs"));
+        let replies = self.0.iter_mut().map(|node| node.recv().expect("a reply"));
+        replies.map(|map| [1, 3, 5, 7].map(|at| map.items()[at].int().expect("a count") as u64)).collect()
+    }
+}
+
+#[test]
+fn the_counts_have_requests_and_nothing_that_idle_nodes_send() {
+    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let (mut client, key) = (cluster.nodes[0].connect(), key_at(&cluster.nodes[1], "page"));
+    let set = traffic(&cluster, || drop(client.call(&["SET", &key, &"x".repeat(100_000)]).unwrap()));
+    assert!((200_000..210_000).contains(&set.bytes) && set.allocated >= 200_000, "{set:?}");
+
+    let mut all_messages = |way: &str| {
+        let info = text(&client.line("CLUSTER INFO").unwrap());
+        let count =
+            info.lines().find_map(|line| line.strip_prefix(&format!("cluster_stats_messages_{way}:")));
+        count.unwrap().parse::<u64>().unwrap()
     };
-    let before = look();
-    work();
-    let after = look();
-    Traffic { messages: after[0].saturating_sub(before[0]), bytes: after[1].saturating_sub(before[1]) }
+    // New members go on exchanging their subscriptions for a moment.
+    cluster.await_that("a read takes two messages", || {
+        let read = traffic(&cluster, || {
+            assert_eq!(cluster.nodes[0].connect().call(&["STRLEN", &key]).unwrap().int(), Some(100_000));
+            for way in ["sent", "received"] {
+                let before = all_messages(way);
+                cluster.await_that("idle nodes talk", || all_messages(way) > before + 10);
+            }
+        });
+        (read.messages, read.round_trips) == (2, 1)
+    });
 }

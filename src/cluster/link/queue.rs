@@ -13,6 +13,7 @@ use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
 use super::parts::{LARGE_BYTES, Outgoing, PART_BYTES};
 use super::pending::{Pending, Veto};
 use super::pieces::Pieces;
+use super::traffic::{Meter, Traffic};
 use super::{LinkError, Peer};
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::{Mutex, MutexGuard};
@@ -114,6 +115,7 @@ struct State {
     answers_written: u64,
     /// The number of requests so far.
     requests: u64,
+    meter: Meter,
     pending: Pending,
     /// Whether a task waits for space in the queue.
     starved: bool,
@@ -141,6 +143,7 @@ impl Sender {
             answers: 0,
             answers_written: 0,
             requests: 0,
+            meter: Meter::default(),
             pending: Pending::default(),
             starved: false,
             closed: None,
@@ -268,6 +271,7 @@ impl Sender {
         let mut state = self.shared.state.lock();
         self.shared.check_room(&state, payload.len(), false)?;
         let wake = state.append(kind, 0, |out| out.extend_from_slice(payload))?;
+        state.meter.chatter_bytes += (frame::HEADER + payload.len()) as u64;
         drop(state);
         wake_up(wake);
         Ok(())
@@ -408,6 +412,22 @@ impl Sender {
         self.shared.state.lock().backlog()
     }
 
+    /// What the link has carried.
+    pub(crate) fn traffic(&self) -> Traffic {
+        self.shared.state.lock().meter.traffic
+    }
+
+    /// Counts the requests and answers that `send` queues as [chatter](super::traffic). For the thread of the link's task.
+    pub(crate) fn as_chatter<T>(&self, send: impl FnOnce() -> T) -> T {
+        let position = |state: &State| (state.appended, state.requests);
+        let (bytes, requests) = position(&self.shared.state.lock());
+        let sent = send();
+        let state = &mut *self.shared.state.lock();
+        state.meter.chatter_bytes += state.appended - bytes;
+        state.meter.chatter_requests += state.requests - requests;
+        sent
+    }
+
     async fn room(&self, size: usize, request: bool) {
         let notified = self.shared.room.notified();
         let mut notified = pin!(notified);
@@ -504,9 +524,11 @@ impl Shared {
         &self.limits
     }
 
-    /// Records that the link's task is running: it need not be woken until it has fetched everything.
-    pub(super) fn awake(&self) {
-        self.state.lock().task = None;
+    /// Records that the link's task has read data. It need not be woken until it has fetched everything.
+    pub(super) fn note_read(&self) {
+        let mut state = self.state.lock();
+        state.task = None;
+        state.meter.traffic.received += 1;
     }
 
     /// Swaps the emptied buffer `sent` for the queued frames. If there are none, `waker` is called once there
@@ -522,7 +544,10 @@ impl Shared {
             state.append_part();
         }
         std::mem::swap(&mut state.out, sent);
-        if sent.is_empty() && !state.task.as_ref().is_some_and(|task| task.will_wake(waker)) {
+        if !sent.is_empty() {
+            let (bytes, requests) = (state.appended, state.requests);
+            state.meter.note_batch(bytes, requests);
+        } else if !state.task.as_ref().is_some_and(|task| task.will_wake(waker)) {
             state.task = Some(waker.clone());
         }
         Ok(Fetched { answers: state.answers, has_part })
@@ -583,6 +608,7 @@ impl Shared {
         let task = state.task.take();
         // A frame without payload is never too large.
         let _ = state.append(kind, id, |_| {});
+        state.meter.chatter_bytes += frame::HEADER as u64;
         state.task = task;
     }
 

@@ -69,6 +69,7 @@ fn debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
     match (&*name, args.len()) {
+        ("costs", 2) => return costs(cx),
         ("digest", 2) => return digest(cx),
         ("digest-value", _) => return digest_value(cx, args),
         ("error", 3) => return Err(CmdError::with(String::from_utf8_lossy(&args[2]).into_owned())),
@@ -123,6 +124,23 @@ fn sleep(seconds: &[u8]) {
     if let Ok(duration) = Duration::try_from_secs_f64(parse_f64(seconds).unwrap_or(0.0)) {
         std::thread::sleep(duration);
     }
+}
+
+/// DEBUG COSTS
+fn costs(cx: &mut Cx) -> Result<(), CmdError> {
+    let traffic = cx.state.cluster.data_traffic.lock().sum();
+    let counts = [
+        ("messages", traffic.work_messages),
+        ("bytes", traffic.work_bytes),
+        ("round-trips", traffic.round_trips),
+        ("allocated", memory::allocated()),
+    ];
+    cx.out.map(counts.len());
+    for (name, count) in counts {
+        cx.out.bulk(name.as_bytes());
+        cx.out.int(count as i64);
+    }
+    Ok(())
 }
 
 /// DEBUG LOADAOF
@@ -470,6 +488,8 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
             "    Show the memory of each connection, largest first (maxmemory-clients).",
             "CONFIG-REWRITE-FORCE-ALL",
             "    Like CONFIG REWRITE.",
+            "COSTS",
+            "    Count what this node has sent to others for requests, and has allocated.",
             "DIGEST",
             "    Output a hex signature representing the current content of all databases.",
             "DIGEST-VALUE <key> [<key> ...]",
