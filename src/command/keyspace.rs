@@ -14,17 +14,24 @@ use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
 };
 use crate::engine::table::facts::{Fact, ForFollowers};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::db::Ready;
+use crate::store::partial::{Extent, Part};
 use shoal_protocol::resp::Args;
 
 const READ: Flags = flags([flag::READONLY, flag::FAST]);
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 const SUMMED: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 
+/// Without REPLACE, COPY needs its source only if the destination is missing.
+const COPIES: Inspect = Inspect::using(|args, _| {
+    Part::of(if parse::has_option(args.from(3), &["replace"]) { Extent::Whole } else { Extent::Undecided })
+});
+
 /// The family's rows.
 pub const COMMANDS: &[Command] = &[
-    row("copy", -3, copy).fact(Fact::Moves)
+    row("copy", -3, copy).inspect(&COPIES).fact(Fact::Moves)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::COPY)
         .databases(Databases::Behind("db", 4))
@@ -49,7 +56,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .history(&[("3.0.3", "Accepts multiple `key` arguments.")])
         .doc("1.0.0", "key [key ...]", "Determines whether one or more keys exist."),
-    row("move", 3, move_).fact(Fact::Moves).spread(Spread::Together).flags(WRITE).keys(spec::ACCESS_UPDATE).databases(Databases::At(&[2])).doc(
+    row("move", 3, move_).inspect(&Inspect::ASKING).fact(Fact::Moves).spread(Spread::Together).flags(WRITE).keys(spec::ACCESS_UPDATE).databases(Databases::At(&[2])).doc(
         "1.0.0",
         "key db",
         "Moves a key to another database.",
@@ -59,7 +66,7 @@ pub const COMMANDS: &[Command] = &[
         "key newkey",
         "Renames a key and overwrites the destination.",
     ),
-    row("renamenx", 3, renamenx).fact(Fact::Moves).exports(ForFollowers::Rename)
+    row("renamenx", 3, renamenx).inspect(&Inspect::ASKING).fact(Fact::Moves).exports(ForFollowers::Rename)
         .spread(Spread::Together)
         .flags(WRITE)
         .keys(spec::RENAME_IF_ABSENT)
@@ -162,6 +169,7 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
     if from == to || (only_new && cx.keys.exists(to)) {
         return Ok(false);
     }
+    cx.keys.need_whole(from)?;
     let _memory = cx.keys.grant_for_moving(from, false)?;
     let ready = cx.keys.take_ready(from);
     if let Some(entry) = cx.keys.take_with(from, ready.copy) {
@@ -194,6 +202,7 @@ fn copy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let free = cx.keys.read(from).is_some() && (in_db(cx, db, |cx| !cx.keys.exists(to)) || replace);
     if free && let Some(entry) = cx.keys.peek(from) {
+        cx.keys.need_whole(from)?;
         let _memory = cx.keys.grant_for_moving(from, true)?;
         let ready = cx.keys.take_ready(from);
         let mut copy = entry.copy_with(to, ready.copy).with_lock(None);
@@ -216,6 +225,9 @@ fn move_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::SAME_OBJECT);
     }
     let free = cx.keys.exists(key) && in_db(cx, db, |cx| !cx.keys.exists(key));
+    if free {
+        cx.keys.need_whole(key)?;
+    }
     let _memory = free.then(|| cx.keys.grant_for_moving(key, false)).transpose()?;
     let ready = if free { cx.keys.take_ready(key) } else { Ready::default() };
     if free && let Some(entry) = cx.keys.take_with(key, ready.copy) {

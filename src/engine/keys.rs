@@ -30,6 +30,7 @@ mod whole;
 mod write;
 
 pub(crate) use cached::Purpose;
+pub(crate) use copied::Lacking;
 pub use copied::{Fetched, Needed, matches};
 pub use long::Longs;
 pub use text::{Text, edit, text};

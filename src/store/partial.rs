@@ -1,9 +1,13 @@
-//! Excerpts of lists, sets and sorted sets. A command on keys of several nodes runs on copies, and a pop or a move
-//! needs only a few elements of a queue of any length.
+//! Excerpts of values. A command on keys of several nodes runs on copies, and mostly needs little of a large value: the end of a queue, some
+//! members, a range, or only that it exists.
 //!
-//! Invariant: an excerpt has an element besides the part that was asked for, so it becomes empty no sooner than its value.
+//! Invariant: an excerpt is never empty. That for a pop or move has an element besides the part that was asked for, so it becomes empty no
+//! sooner than its value.
 
+use super::entry::{Entry, Payload, ValueRef};
 use super::types::Limits;
+use super::types::hash::Hash;
+use super::types::json::{self, Json};
 use super::types::list::{End, List};
 use super::types::listpack::Element;
 use super::types::set::Set;
@@ -12,76 +16,290 @@ use super::value::Object;
 use crate::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// A value of up to so many bytes costs no more than an excerpt.
+const TINY_BYTES: usize = 512;
+/// Copying a value of so many bytes takes about the CPU time of another round trip.
+pub(crate) const SMALL_BYTES: usize = 8 << 10;
+/// About the memory of a member or field, besides its text.
+pub(crate) const NAME_BYTES: usize = 32;
 
 /// The part of a value that a command uses, besides its type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// How many elements at the `side` of a list or sorted set. Invariant: at least 1.
+    /// How many elements at an end of a list or sorted set. Invariant: at least 1.
     pub ends: usize,
-    /// Members of a set.
+    /// Members or fields.
     pub names: BTreeSet<Vec<u8>>,
-    side: Side,
+    pub(crate) extent: Extent,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Side {
-    Neither,
+/// The kinds of [`Part`]. Link protocol 7 has only the first three.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Extent {
+    /// Enough to add an element, or to move the named members of a set.
+    NoEnd,
+    /// Enough to pop at the front.
     Front,
+    /// Enough to pop at the back.
     Back,
+    /// Nothing: the command replaces the value, or only asks whether there is one.
+    Presence,
+    /// All of a small value. Of a large one the size, until the command has seen its other keys and asks for more.
+    Undecided,
+    /// The named members or fields, to read them. All of a string.
+    Named,
+    /// What this request selects, which only the value's node can tell.
+    Selected(Vec<Vec<u8>>),
+    /// All of it.
+    Whole,
+}
+
+/// Positions in a list or sorted set. For a JSON document, the positions in a request of the paths that change it.
+pub(crate) type Selection = Vec<Range<usize>>;
+
+/// What a command is told about a value of which it has an excerpt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outline {
+    /// The number of elements of the value.
+    pub(crate) len: usize,
+    /// About the memory of the value.
+    pub(crate) bytes: usize,
+    pub(crate) contents: Contents,
+}
+
+/// What an excerpt has of its value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Contents {
+    /// Only the type.
+    Nothing,
+    /// Those of the wanted names that the value has.
+    Named,
+    /// These elements. If there are none, it has another.
+    Selected(Selection),
 }
 
 impl Default for Part {
     /// No element: enough to add one.
     fn default() -> Part {
-        Part { ends: 1, names: BTreeSet::new(), side: Side::Neither }
+        Part::of(Extent::NoEnd)
     }
 }
 
 impl Part {
+    pub(crate) fn of(extent: Extent) -> Part {
+        Part { ends: 1, names: BTreeSet::new(), extent }
+    }
+
     /// `count` elements at this `end`. The front of a sorted set has the lowest scores.
     pub(crate) fn at(end: End, count: usize) -> Part {
-        let side = if end == End::Front { Side::Front } else { Side::Back };
-        Part { ends: count.max(1), side, ..Part::default() }
+        Part { ends: count.max(1), ..Part::of(if end == End::Front { Extent::Front } else { Extent::Back }) }
     }
 
     /// One member of a set, which it may lack.
     pub(crate) fn member(name: &[u8]) -> Part {
         Part { names: [name.to_vec()].into_iter().collect_tree(), ..Part::default() }
     }
+
+    /// The members or fields with these `names`, which are only read.
+    pub(crate) fn named(names: impl Iterator<Item = Vec<u8>>) -> Part {
+        Part { names: names.collect_tree(), ..Part::of(Extent::Named) }
+    }
+
+    /// What `request` selects.
+    pub(crate) fn selected_by<'a>(request: impl IntoIterator<Item = &'a [u8]>) -> Part {
+        Part::of(Extent::Selected(request.into_iter().map(<[u8]>::to_vec).collect()))
+    }
+
+    /// Whether it is for a pop or move, whose [`excerpt`] comes without an [`Outline`].
+    pub(crate) fn is_for_moving(&self) -> bool {
+        matches!(self.extent, Extent::NoEnd | Extent::Front | Extent::Back)
+    }
+
+    /// About the memory that its names or its request take.
+    pub(crate) fn weight(&self) -> usize {
+        let request = if let Extent::Selected(request) = &self.extent { &request[..] } else { &[] };
+        self.names.iter().chain(request).map(|word| NAME_BYTES + word.len()).sum()
+    }
+
+    /// Whether `entry` travels as an excerpt with an [`Outline`].
+    pub(crate) fn outlines(&self, entry: &Entry) -> bool {
+        match self.extent {
+            Extent::NoEnd | Extent::Front | Extent::Back | Extent::Whole => false,
+            Extent::Presence => entry.weight() > TINY_BYTES,
+            Extent::Named => entry.weight() > TINY_BYTES && matches!(entry.value(), ValueRef::Object(_)),
+            Extent::Undecided | Extent::Selected(_) => entry.weight() > SMALL_BYTES,
+        }
+    }
 }
 
-/// A value that a command which uses only `part` cannot tell from `object`; `None` if it needs all of that.
+impl Outline {
+    /// The outline for a `part` that [outlines](Part::outlines) `entry`. `select` says what a request selects.
+    pub(crate) fn of(
+        entry: &Entry,
+        part: &Part,
+        select: impl FnOnce(&[Vec<u8>], &Object) -> Option<Selection>,
+    ) -> Outline {
+        let ValueRef::Object(object) = entry.value() else {
+            return Outline { len: 0, bytes: entry.weight(), contents: Contents::Nothing };
+        };
+        // For most of a value, the command asks for all: that is encoded while other requests go on.
+        let is_worth_it =
+            |selection: &Selection| matches!(object, Object::Json(_)) || count(selection) <= object.len() / 2;
+        let contents = match &part.extent {
+            Extent::Named => Contents::Named,
+            Extent::Selected(request) => {
+                select(request, object).filter(is_worth_it).map_or(Contents::Nothing, Contents::Selected)
+            }
+            _ => Contents::Nothing,
+        };
+        Outline { len: object.len(), bytes: entry.weight(), contents }
+    }
+
+    /// About the memory of [`Outline::excerpt`].
+    pub(crate) fn weight_of_excerpt(&self, entry: &Entry, part: &Part) -> usize {
+        match (&self.contents, entry.value()) {
+            (Contents::Named, ValueRef::Object(Object::Hash(hash))) => {
+                part.weight() + part.names.iter().map(|name| hash.value_len(name)).sum::<usize>()
+            }
+            (Contents::Named, _) => part.weight(),
+            (Contents::Selected(all), ValueRef::Object(Object::ZSet(zset))) => {
+                ZSet::weight_of(members_at(zset, all).map(|(member, _)| member))
+            }
+            (Contents::Selected(all), ValueRef::Object(Object::List(list))) => {
+                let mut bytes = 0;
+                for range in all {
+                    list.visit(range.clone(), |element| bytes += element.text_len() + 2);
+                }
+                bytes
+            }
+            (Contents::Selected(_) | Contents::Nothing, _) => 0,
+        }
+    }
+
+    /// The value that stands for that of `entry`, at the Unix time `now_ms`.
+    pub(crate) fn excerpt(
+        &self,
+        entry: &Entry,
+        part: &Part,
+        now_ms: i64,
+        limits: &Limits,
+    ) -> Payload<'static> {
+        let ValueRef::Object(object) = entry.value() else { return Payload::Inline(b"") };
+        let selection = if let Contents::Selected(all) = &self.contents { &all[..] } else { &[] };
+        let names = part.names.iter().map(Vec::as_slice);
+        Payload::Object(match object {
+            Object::List(list) => {
+                let mut excerpt = list_of(list, selection, limits);
+                if excerpt.is_empty() {
+                    excerpt.push(End::Back, [&b""[..]], limits.list);
+                }
+                Object::List(excerpt)
+            }
+            Object::Set(_) if self.contents == Contents::Nothing => set_of([Element::Int(0)], limits),
+            Object::Set(set) => {
+                let found = names.map(Element::from).filter(|name| set.contains(*name));
+                set_of(or_first(found, set.iter()), limits)
+            }
+            Object::ZSet(_) if self.contents == Contents::Nothing => {
+                zset_of([(Element::Int(0), 0.0)], limits)
+            }
+            Object::ZSet(zset) => {
+                let found = names.filter_map(|name| Some((Element::from(name), zset.score(name)?)));
+                zset_of(or_first(found.chain(members_at(zset, selection)), zset.iter()), limits)
+            }
+            Object::Hash(hash) => Object::Hash(fields_of(hash, part, now_ms, limits)),
+            Object::Json(_) => Object::Json(Json::empty(json::Kind::Object)),
+            // Both are the wrong type for all commands that get outlines.
+            Object::Stream(_) | Object::Bloom(_) => Object::Stream(Box::default()),
+        })
+    }
+}
+
+/// The number of positions in a `selection`.
+pub(crate) fn count(selection: &[Range<usize>]) -> usize {
+    selection.iter().map(ExactSizeIterator::len).sum()
+}
+
+/// A value that a pop or move which uses only `part` cannot tell from `object`; `None` if it needs all of that.
 pub fn excerpt(object: &Object, part: &Part, limits: &Limits) -> Option<Object> {
-    let count = if part.side == Side::Neither { 0 } else { part.ends };
+    let count = match part.extent {
+        Extent::NoEnd => 0,
+        Extent::Front | Extent::Back => part.ends,
+        _ => return None,
+    };
     let rest = object.len().checked_sub(count).filter(|rest| *rest > part.names.len())?;
-    let (is_back, mut buffer) = (part.side == Side::Back, itoa::Buffer::new());
+    let (is_back, mut buffer) = (part.extent == Extent::Back, itoa::Buffer::new());
     match object {
         Object::List(list) => {
-            let mut excerpt = List::new();
-            list.visit(if is_back { rest..list.len() } else { 0..count }, |element| {
-                excerpt.push(End::Back, [element.as_bytes(&mut buffer)], limits.list);
-            });
+            let mut excerpt = list_of(list, &[if is_back { rest..list.len() } else { 0..count }], limits);
             // An empty string stands for the rest, whose elements may be large.
             excerpt.push(if is_back { End::Front } else { End::Back }, [&b""[..]], limits.list);
             Some(Object::List(excerpt))
         }
         Object::Set(set) => {
-            let mut excerpt = Set::new();
             let other = set.iter().find(|member| !part.names.contains(member.as_bytes(&mut buffer)));
             let named = part.names.iter().map(|name| Element::from(&name[..]));
-            for member in named.filter(|name| set.contains(*name)).chain(other) {
-                excerpt.add(member, limits.set);
-            }
-            Some(Object::Set(excerpt))
+            Some(set_of(named.filter(|name| set.contains(*name)).chain(other), limits))
         }
         Object::ZSet(zset) => {
-            let mut excerpt = ZSet::new();
             let ranks = if is_back { rest - 1..zset.len() } else { 0..count + 1 };
-            for (member, score) in zset.iter_ranks(ranks, false) {
-                excerpt.add(member.as_bytes(&mut buffer), score, AddOptions::default(), limits.zset);
-            }
-            Some(Object::ZSet(excerpt))
+            Some(zset_of(zset.iter_ranks(ranks, false), limits))
         }
         Object::Hash(_) | Object::Stream(_) | Object::Bloom(_) | Object::Json(_) => None,
     }
+}
+
+/// The elements that were `found`; if there are none, the first of `all`.
+fn or_first<T>(
+    mut found: impl Iterator<Item = T>,
+    mut all: impl Iterator<Item = T>,
+) -> impl Iterator<Item = T> {
+    found.next().or_else(|| all.next()).into_iter().chain(found)
+}
+
+fn members_at<'a>(zset: &'a ZSet, ranks: &'a [Range<usize>]) -> impl Iterator<Item = (Element<'a>, f64)> {
+    ranks.iter().flat_map(move |ranks| zset.iter_ranks(ranks.clone(), false))
+}
+
+fn list_of(list: &List, ranges: &[Range<usize>], limits: &Limits) -> List {
+    let (mut excerpt, mut buffer) = (List::new(), itoa::Buffer::new());
+    for range in ranges {
+        list.visit(range.clone(), |element| {
+            excerpt.push(End::Back, [element.as_bytes(&mut buffer)], limits.list);
+        });
+    }
+    excerpt
+}
+
+fn set_of<'a>(members: impl IntoIterator<Item = Element<'a>>, limits: &Limits) -> Object {
+    let mut set = Set::new();
+    for member in members {
+        set.add(member, limits.set);
+    }
+    Object::Set(set)
+}
+
+fn zset_of<'a>(members: impl IntoIterator<Item = (Element<'a>, f64)>, limits: &Limits) -> Object {
+    let (mut zset, mut buffer) = (ZSet::new(), itoa::Buffer::new());
+    for (member, score) in members {
+        zset.add(member.as_bytes(&mut buffer), score, AddOptions::default(), limits.zset);
+    }
+    Object::ZSet(zset)
+}
+
+/// The named fields that are alive at `now_ms`. They get no expiries: only the whole hash can tell what these remove.
+fn fields_of(hash: &Hash, part: &Part, now_ms: i64, limits: &Limits) -> Hash {
+    let (mut excerpt, mut buffer) = (Hash::new(), itoa::Buffer::new());
+    // No pattern of SORT names the empty field.
+    excerpt.set(b"", b"", limits.hash);
+    for name in &part.names {
+        if let Some(value) = hash.get(name)
+            && hash.expiry(name).flatten().is_none_or(|at_ms| at_ms as i64 > now_ms)
+        {
+            excerpt.set(name, value.as_bytes(&mut buffer), limits.hash);
+        }
+    }
+    excerpt
 }

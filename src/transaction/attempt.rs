@@ -10,6 +10,7 @@ mod commit;
 mod copies;
 mod fetched;
 mod mirror;
+mod operands;
 mod ordered;
 mod refile;
 mod steps;

@@ -11,16 +11,26 @@ use crate::engine::keys::grants::Grants;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
+use crate::store::partial::Selection;
 use crate::store::types::geohash::{Point, Search, Shape, Unit};
 use crate::store::types::listpack::Element;
 use crate::store::types::zset::{AddOptions, ScoreRange, ZSet, ZSetLimits};
+use crate::store::value::{Object, Stored};
 use shoal_protocol::resp::Args;
 use std::cmp::Ordering;
 
 const READ: Flags = flag::READONLY;
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
+
+const BY_POINT: Inspect = Inspect::selecting(|args, source| ranks_used(args, Asked::Point, source));
+const BY_MEMBER: Inspect = Inspect::selecting(|args, source| ranks_used(args, Asked::Member, source));
+const BY_WORDS: Inspect = Inspect::selecting(|args, source| ranks_used(args, Asked::Words, source));
+
+/// The most results that are picked one by one for another node. For more, it gets all members of the cells that are searched.
+const MAX_PICKED: usize = 2048;
 
 const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Geo, run)
@@ -28,7 +38,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("georadius", -6, georadius).in_resp3(&ReplyShape::PLACES)
+    row("georadius", -6, georadius).inspect(&BY_POINT).in_resp3(&ReplyShape::PLACES)
         .flags(WRITE)
         .keys(spec::GEO_STORE_BY_POINT)
         .complexity("O(N+log(M))")
@@ -56,7 +66,7 @@ pub const COMMANDS: &[Command] = &[
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
             "Returns members from a geospatial index that are within a distance from a coordinate.",
         ),
-    row("georadiusbymember", -5, georadiusbymember).in_resp3(&ReplyShape::PLACES)
+    row("georadiusbymember", -5, georadiusbymember).inspect(&BY_MEMBER).in_resp3(&ReplyShape::PLACES)
         .flags(WRITE)
         .keys(spec::GEO_STORE_BY_MEMBER)
         .complexity("O(N+log(M))")
@@ -97,7 +107,7 @@ pub const COMMANDS: &[Command] = &[
             "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
             "Queries a geospatial index for members inside an area of a box, circle, or a polygon.",
         ),
-    row("geosearchstore", -8, geosearchstore)
+    row("geosearchstore", -8, geosearchstore).inspect(&BY_WORDS)
         .flags(WRITE)
         .keys(spec::STORE_ONE)
         .complexity("O(N+log(M))")
@@ -206,7 +216,9 @@ fn run(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     let source = if kind == (Kind { asked: Asked::Words, stores: true }) { 2 } else { 1 };
     let grants = cx.keys.grants();
     // The source is read first, because members named as the centre are looked up while parsing.
-    let zset = cx.keys.read_as::<ZSet>(&args[source])?;
+    cx.keys.read_as::<ZSet>(&args[source])?;
+    cx.keys.need_selection(&args[source])?;
+    let zset = cx.keys.peek_as::<ZSet>(&args[source])?;
     let query = Query::parse(args, kind, zset)?;
     if let Some(destination) = query.destination
         && !names(cx.command, args, destination.key)
@@ -241,6 +253,23 @@ fn run(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
         }
     }
     Ok(())
+}
+
+/// The ranks of the members of `source` that a request uses. It finds the same in any part that includes them.
+fn ranks_used(args: Args, asked: Asked, source: &Object) -> Option<Selection> {
+    let zset = ZSet::of(source)?;
+    let rank_of = |member: &[u8]| zset.rank(member, false).map(|(rank, _)| rank..rank + 1);
+    // The centre may be a member, on which it also depends whether the request is valid.
+    let mut ranks = Vec::from_iter(args.from(2).iter().filter_map(rank_of));
+    if let Ok(query) = Query::parse(args, Kind { asked, stores: true }, Some(zset)) {
+        match query.find_few(zset) {
+            Some(found) => ranks.extend(
+                found.iter().filter_map(|one| rank_of(one.member.as_bytes(&mut itoa::Buffer::new()))),
+            ),
+            None => ranks.extend(query.cells().map(|cell| zset.score_ranks(&cell))),
+        }
+    }
+    Some(ranks)
 }
 
 /// Whether the key specifications of the command include `key`.
@@ -437,19 +466,30 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// The results in the requested order.
-    fn find<'z>(&self, zset: &'z ZSet, grants: Grants) -> Result<Vec<Found<'z>>, CmdError> {
+    /// The scores that are searched.
+    fn cells(&self) -> impl Iterator<Item = ScoreRange> {
+        self.search.ranges().map(|(min, max)| ScoreRange {
+            min,
+            max,
+            min_exclusive: false,
+            max_exclusive: true,
+        })
+    }
+
+    /// The members in the area, as far as they are looked for.
+    fn matches<'z>(&self, zset: &'z ZSet) -> impl Iterator<Item = Found<'z>> {
         let enough = if self.any { self.count } else { usize::MAX };
-        let inside = |(min, max): (f64, f64)| {
-            let range = ScoreRange { min, max, min_exclusive: false, max_exclusive: true };
-            zset.range_by_score(&range, false)
-        };
-        let measured = |(member, score): (Element<'z>, f64)| {
+        let measured = move |(member, score): (Element<'z>, f64)| {
             let (distance_m, point) = self.search.measure(score)?;
             Some(Found { member, score, distance_m, point })
         };
+        self.cells().flat_map(move |cell| zset.range_by_score(&cell, false)).filter_map(measured).take(enough)
+    }
+
+    /// The results in the requested order.
+    fn find<'z>(&self, zset: &'z ZSet, grants: Grants) -> Result<Vec<Found<'z>>, CmdError> {
         let mut found = Vec::new();
-        for one in self.search.ranges().flat_map(inside).filter_map(measured).take(enough) {
+        for one in self.matches(zset) {
             if found.len() == found.capacity() {
                 // The list doubles, and sorting it takes half as much again.
                 let _memory = grants.for_work(3 * size_of_val(&found[..]))?;
@@ -457,6 +497,28 @@ impl<'a> Query<'a> {
             }
             found.push(one);
         }
+        self.keep_best(&mut found);
+        Ok(found)
+    }
+
+    /// The results, found with too little memory to need a grant; `None` if there are too many for that.
+    fn find_few<'z>(&self, zset: &'z ZSet) -> Option<Vec<Found<'z>>> {
+        let mut found = Vec::new();
+        for one in self.matches(zset) {
+            if found.len() == 2 * MAX_PICKED {
+                if !(1..=MAX_PICKED).contains(&self.count) {
+                    return None;
+                }
+                self.keep_best(&mut found);
+            }
+            found.push(one);
+        }
+        self.keep_best(&mut found);
+        Some(found)
+    }
+
+    /// Applies the order and COUNT.
+    fn keep_best(&self, found: &mut Vec<Found<'_>>) {
         let nearest =
             |a: &Found, b: &Found| a.distance_m.partial_cmp(&b.distance_m).unwrap_or(Ordering::Equal);
         if self.sort != Sort::None {
@@ -466,7 +528,6 @@ impl<'a> Query<'a> {
         if self.count > 0 {
             found.truncate(self.count);
         }
-        Ok(found)
     }
 
     /// Builds a sorted set of the results.

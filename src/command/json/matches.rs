@@ -65,6 +65,11 @@ impl Room {
         Room { has_any_memory: true, budget: Budget::unlimited() }
     }
 
+    /// For a write that has not run anywhere yet.
+    pub fn of_client() -> Room {
+        Room { has_any_memory: false, budget: Budget::of_write() }
+    }
+
     pub fn of(keys: &Keys) -> Room {
         let has_run = keys.is_replaying() || keys.is_importing();
         let budget = if has_run { Budget::unlimited() } else { Budget::of_write() };

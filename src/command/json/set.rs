@@ -12,8 +12,9 @@ use crate::engine::table::command::{Command, Cx, Spread};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::ordered::ColdSort;
+use crate::store::partial::{Contents, Part, Selection};
 use crate::store::types::json::{Draft, Forecast, Json, Kind, Number, Path, Precision};
-use crate::store::value::Stored;
+use crate::store::value::{Object, Stored};
 use shoal_protocol::resp::Args;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -22,6 +23,9 @@ use std::slice;
 const NOT_AT_ROOT: CmdError = CmdError::new("ERR new objects must be created at the root");
 const PRECISIONS: [(&str, Precision); 4] =
     [("bf16", Precision::Bf16), ("fp16", Precision::F16), ("fp32", Precision::F32), ("fp64", Precision::F64)];
+
+const SETS_SEVERAL: Inspect =
+    Inspect { part_used: Inspect::ASKING.part_used, select: paths_changing, ..WRITES };
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -38,11 +42,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Applies a merge patch to the values at a path.",
     ),
     // Unlike MSET it can fail for one key, so nodes cannot each do their share alone.
-    growing("json.mset", -4, json_mset).keys(spec::CHANGE_TRIPLES).spread(Spread::Together).doc(
-        "2.6.0",
-        "key path value [key path value ...]",
-        "Atomically sets values in one or more documents.",
-    ),
+    growing("json.mset", -4, json_mset)
+        .inspect(&SETS_SEVERAL)
+        .keys(spec::CHANGE_TRIPLES)
+        .spread(Spread::Together)
+        .doc(
+            "2.6.0",
+            "key path value [key path value ...]",
+            "Atomically sets values in one or more documents.",
+        ),
     growing("json.set", -4, json_set)
         .inspect(&Inspect { is_conditional: |args| has_option(args.from(4), &["nx"]), ..WRITES })
         .doc(
@@ -181,13 +189,17 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (mut trial, mut values, mut copied) = (HashMap::new(), Vec::new(), 0);
     let (room, mut forecast) = (&mut Room::of(keys), Forecast::default());
     check_parsing(keys, args)?;
-    for ((key, path, text), left) in triples().zip(repeats(args.len() / 3, |nth| &args[1 + 3 * nth])) {
+    let tried = tried_elsewhere(keys, args)?;
+    for (nth, ((key, path, text), left)) in
+        triples().zip(repeats(args.len() / 3, |nth| &args[1 + 3 * nth])).enumerate()
+    {
         forecast.check(&room.budget, left)?;
         let stored = current(keys, key)?;
         let within = if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, room.parse(path)?)) };
         let value = value(text, None)?;
         room.budget.add_value(&value);
         let new = match within {
+            Some(_) if tried.contains_key(&nth) => None,
             Some((stored, path)) => {
                 let old: &Json = trial.entry(key).or_insert_with(|| {
                     room.budget.add(&stored);
@@ -205,9 +217,14 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         values.push(value);
     }
     drop(trial);
-    for ((key, path, text), value) in triples().zip(values) {
+    for (nth, ((key, path, text), value)) in triples().zip(values).enumerate() {
         if is_root(path) {
             replace(keys, key, value, cx.command.name);
+        } else if let Some(&changes) = tried.get(&nth) {
+            if !changes {
+                continue;
+            }
+            keys.modified(notify::MODULE, cx.command.name, key);
         } else {
             let document = current(keys, key)?.ok_or(NOT_AT_ROOT)?;
             let room = &mut Room::any();
@@ -222,6 +239,61 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.ok();
     Ok(())
+}
+
+/// Has the paths of JSON.MSET into large documents of other nodes tried there. Returns for each of them, by its position, whether it
+/// changes anything.
+fn tried_elsewhere(keys: &Keys, args: Args) -> Result<HashMap<usize, bool>, CmdError> {
+    let triple = |nth: usize| args.from(1 + 3 * nth).first(3);
+    let mut by_key: HashMap<&[u8], Vec<usize>> = HashMap::new();
+    for (nth, key) in args.from(1).iter().step_by(3).enumerate() {
+        if keys.outline(key).is_some() && keys.peek_as::<Json>(key).is_ok() {
+            by_key.entry(key).or_default().push(nth);
+        }
+    }
+    // Nothing is needed of a document that is replaced first.
+    by_key.retain(|_, positions| !is_root(&triple(positions[0])[1]));
+    let mut tried = HashMap::new();
+    for (key, positions) in by_key {
+        if let Some(Contents::Selected(changing)) = keys.outline(key).map(|outline| &outline.contents) {
+            tried.extend(positions.iter().map(|nth| (*nth, false)));
+            tried.extend(
+                changing.iter().cloned().flatten().filter_map(|at| Some((*positions.get(at)?, true))),
+            );
+        } else {
+            let triples = positions.into_iter().flat_map(triple);
+            keys.ask_for(key, Part::selected_by(args.first(1).iter().chain(triples)));
+        }
+    }
+    keys.check_fetched().map(|()| tried)
+}
+
+/// The positions of the paths that change `stored`, in a JSON.MSET on that document alone; `None` if the request fails.
+fn paths_changing(args: Args, stored: &Object) -> Option<Selection> {
+    let (mut document, mut room) = (Json::of(stored)?.clone(), Room::of_client());
+    let (mut changing, mut forecast, count) = (Vec::new(), Forecast::default(), args.len() / 3);
+    let given_bytes = document.text_len() + args.extent();
+    room.budget.add(&document);
+    if !crate::memory::has_room(args.iter().map(Json::parsing_bytes).sum()) {
+        return None;
+    }
+    for nth in 0..count {
+        forecast.check(&room.budget, count - nth - 1).ok()?;
+        let (path, value) = (args.get(2 + 3 * nth)?, value(args.get(3 + 3 * nth)?, None).ok()?);
+        room.budget.add_value(&value);
+        let new = if is_root(path) {
+            Some(value)
+        } else {
+            let path = room.parse(path).ok()?;
+            put(&mut room, document.clone(), path, &value, Mode::Set).ok()?
+        };
+        if let Some(new) = new {
+            room.check(new.text_len().saturating_sub(given_bytes)).ok()?;
+            document = new;
+            changing.push(nth..nth + 1);
+        }
+    }
+    Some(changing)
 }
 
 /// JSON.DEL key [path]

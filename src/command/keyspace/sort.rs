@@ -9,9 +9,11 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::{self, spec};
 use crate::memory::Growth;
 use crate::store::entry::{Entry, ValueRef};
+use crate::store::partial::{self, Contents, Extent, Part, Selection};
 use crate::store::types::list::{End, List};
 use crate::store::value::{Object, Stored};
 use crate::text::number::parse_f64;
@@ -21,9 +23,12 @@ use std::ops::Range;
 const COLLECTIONS: crate::engine::table::command::Categories =
     category::SET.or(category::SORTED_SET).or(category::LIST).or(category::DANGEROUS);
 
+const SORTS: Inspect = Inspect { select: positions_used, ..Inspect::using(part_used) };
+
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("sort", -2, Group::Generic, sort)
+        .inspect(&SORTS)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::SORT)
         .categories(COLLECTIONS)
@@ -35,6 +40,7 @@ pub const COMMANDS: &[Command] = &[
             "Sorts the elements in a list, a set, or a sorted set, optionally storing the result.",
         ),
     command("sort_ro", -2, Group::Generic, sort)
+        .inspect(&SORTS)
         .flags(flag::READONLY)
         .keys(spec::SORT_RO)
         .categories(COLLECTIONS)
@@ -118,6 +124,33 @@ impl<'a> Options<'a> {
         let end = usize::try_from(self.count).map_or(len, |count| start.saturating_add(count).min(len));
         start..end
     }
+
+    /// [`Options::range`] counted from the front, in either direction.
+    fn positions(&self, len: usize) -> Range<usize> {
+        let Range { start, end } = self.range(len);
+        if self.descending { len - end..len - start } else { start..end }
+    }
+}
+
+/// The part that a request uses of its source or, `at` 0, of the keys that its patterns name.
+fn part_used(args: Args, at: usize) -> Part {
+    let Ok(options) = Options::parse(args, true, true) else { return Part::of(Extent::Undecided) };
+    if at == 0 {
+        Part::named(options.by.iter().chain(&options.gets).filter_map(|pattern| match pattern {
+            Pattern::Key { field, .. } => field.map(<[u8]>::to_vec),
+            Pattern::Element | Pattern::Nothing => None,
+        }))
+    } else if options.unsorted && (options.count >= 0 || options.offset > 0) {
+        Part::selected_by(args)
+    } else {
+        Part::of(Extent::Whole)
+    }
+}
+
+/// The positions that a request which does not sort takes from its `source`.
+fn positions_used(args: Args, source: &Object) -> Option<Selection> {
+    let options = Options::parse(args, true, true).ok()?;
+    matches!(source, Object::List(_) | Object::ZSet(_)).then(|| vec![options.positions(source.len())])
 }
 
 /// The source of the value that belongs to an element.
@@ -152,6 +185,10 @@ impl<'a> Pattern<'a> {
             Pattern::Key { before, after, field } => (before, after, field),
         };
         let key = [before, element, after].concat();
+        // A pattern may name the destination.
+        if keys.outline(&key).is_some_and(|outline| outline.contents == Contents::Nothing) {
+            keys.ask_for(&key, Part::of(Extent::Whole));
+        }
         match field {
             None => match keys.read_text(&key) {
                 Ok(Some(mut text)) => take(Some(text.bytes())),
@@ -211,10 +248,7 @@ impl Elements {
                 iter.take(range.len()).for_each(|element| self.push(element));
             }
             Object::ZSet(zset) if options.unsorted => {
-                let Range { start, end } = options.range(zset.len());
-                // Ranks count from the lowest score, in either direction.
-                let ranks =
-                    if options.descending { zset.len() - end..zset.len() - start } else { start..end };
+                let ranks = options.positions(zset.len());
                 zset.iter_ranks(ranks, options.descending).for_each(|(member, _)| self.push(member));
             }
             Object::List(list) => list.iter().for_each(|element| self.push(element)),
@@ -298,6 +332,11 @@ fn sort(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut elements = Elements::default();
     let (script, mut ranged) = (cx.client.request.in_script, false);
     let grants = cx.keys.grants();
+    if let Some(selection) = cx.keys.need_selection(&args[1])? {
+        // The source's node has applied LIMIT.
+        options.offset = 0;
+        options.count = partial::count(selection) as i64;
+    }
     if let Some(entry) = cx.keys.read(&args[1]) {
         if matches!(entry.value(), ValueRef::Object(Object::Set(_))) {
             if options.unsorted && (options.store.is_some() || script) {
@@ -315,6 +354,10 @@ fn sort(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     if !options.unsorted {
         elements.weigh(cx.keys, &options)?;
+        // Without the weights, GET would fetch the keys of other elements.
+        if options.range(elements.items.len()).len() < elements.items.len() {
+            cx.keys.check_fetched()?;
+        }
         elements.sort(&options);
     }
     let len = elements.items.len();

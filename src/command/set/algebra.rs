@@ -12,9 +12,12 @@ use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::memory::Grant;
+use crate::store::partial::{Extent, Part};
 use crate::store::types::listpack::Element;
 use crate::store::types::set::{Set, SetLimits};
 use crate::store::value::Stored;
@@ -26,9 +29,14 @@ const STORE: crate::engine::table::command::Flags = flags([flag::WRITE, flag::DE
 
 const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 
+/// SINTERSTORE only replaces its destination, although its specification says otherwise. So it also saves that itself for undoing.
+const STORES_COMMON: Inspect =
+    Inspect::using(|_, at| Part::of(if at == 1 { Extent::Presence } else { Extent::Undecided }));
+
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("sdiff", -2, Group::Set, sdiff)
+        .inspect(&Inspect::ASKING)
         .in_resp3(&ReplyShape::Set)
         .flags(flag::READONLY)
         .keys(spec::READ_ALL)
@@ -36,11 +44,13 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Returns the difference of multiple sets."),
     command("sdiffstore", -3, Group::Set, sdiffstore)
+        .inspect(&Inspect::ASKING)
         .flags(STORE)
         .keys(spec::STORE_ALL)
         .complexity("O(N)")
         .doc("1.0.0", "destination key [key ...]", "Stores the difference of multiple sets in a key."),
     command("sinter", -2, Group::Set, sinter)
+        .inspect(&Inspect::ASKING)
         .in_resp3(&ReplyShape::Set)
         .flags(flag::READONLY)
         .keys(spec::READ_ALL)
@@ -48,6 +58,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N*M)")
         .doc("1.0.0", "key [key ...]", "Returns the intersect of multiple sets."),
     command("sintercard", -3, Group::Set, sintercard)
+        .inspect(&Inspect::ASKING)
         .flags(flags([flag::READONLY, flag::MOVABLE_KEYS]))
         .keys(spec::READ_COUNTED)
         .complexity("O(N*M)")
@@ -57,6 +68,8 @@ pub const COMMANDS: &[Command] = &[
             "Returns the number of members of the intersect of multiple sets.",
         ),
     command("sinterstore", -3, Group::Set, sinterstore)
+        .inspect(&STORES_COMMON)
+        .edits(Edit::Drawn)
         .flags(STORE)
         .keys(spec::UPDATE_STORE_ALL)
         .complexity("O(N*M)")
@@ -81,8 +94,17 @@ const FEW_SOURCES: usize = 4;
 /// The source sets; `None` for a missing key.
 type Sources<'a> = SmallVec<[Option<&'a Set>; 4]>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    Union,
+    Intersection,
+    Difference,
+}
+
 /// The sets of `names`, each counted as a read; an error if one of the keys is not a set.
-fn sources<'k>(keys: &'k mut Keys<'_>, names: Args) -> Result<Sources<'k>, CmdError> {
+/// Those of an intersection are in ascending order of size: the smallest set requires the fewest lookups, and the next smallest is the
+/// most likely to lack a member.
+fn sources<'k>(keys: &'k mut Keys<'_>, names: Args, operation: Operation) -> Result<Sources<'k>, CmdError> {
     for name in names {
         keys.read_as::<Set>(name)?;
     }
@@ -90,7 +112,18 @@ fn sources<'k>(keys: &'k mut Keys<'_>, names: Args) -> Result<Sources<'k>, CmdEr
     // A repeated key changes nothing, except that the first may be subtracted from itself.
     let mut seen: HashSet<&[u8], ahash::RandomState> = HashSet::default();
     let needed = names.iter().enumerate().filter(|&(at, name)| at < FEW_SOURCES || seen.insert(name));
-    needed.map(|(_, name)| keys.peek_as(name)).collect()
+    let mut all = SmallVec::<[(usize, &[u8], Option<&Set>); 4]>::new();
+    for (_, name) in needed {
+        let set = keys.peek_as::<Set>(name)?;
+        all.push((keys.outline(name).map_or(set.map_or(0, Set::len), |outline| outline.len), name, set));
+    }
+    if operation == Operation::Intersection {
+        all.sort_by_key(|(len, ..)| *len);
+    }
+    if operation != Operation::Union {
+        keys.need_members_of(all[0].1, names)?;
+    }
+    Ok(all.into_iter().map(|(.., set)| set).collect())
 }
 
 /// The memory of a copy of each source, whose members may no longer be packed.
@@ -114,10 +147,7 @@ fn store(cx: &mut Cx, destination: &[u8], set: Set, event: &'static str) {
 
 /// Visits the members common to all `sources` until `visit` returns false.
 fn intersect(sources: Sources<'_>, mut visit: impl FnMut(Element<'_>) -> bool) {
-    let Some(mut sets) = sources.into_iter().collect::<Option<SmallVec<[&Set; 4]>>>() else { return };
-    // In ascending order of size: the smallest set requires the fewest lookups, and the next smallest is the
-    // most likely to lack a member.
-    sets.sort_by_key(|set| set.len());
+    let Some(sets) = sources.into_iter().collect::<Option<SmallVec<[&Set; 4]>>>() else { return };
     let Some((smallest, others)) = sets.split_first() else { return };
     for member in smallest.iter() {
         if others.iter().all(|set| set.contains(member)) && !visit(member) {
@@ -128,7 +158,7 @@ fn intersect(sources: Sources<'_>, mut visit: impl FnMut(Element<'_>) -> bool) {
 
 /// SINTER key [key ...]
 fn sinter(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let sources = sources(cx.keys, args.from(1))?;
+    let sources = sources(cx.keys, args.from(1), Operation::Intersection)?;
     let out = &mut *cx.out;
     let (reply, mut len) = (out.deferred_set(), 0);
     intersect(sources, |member| {
@@ -145,7 +175,7 @@ fn sinterstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
     let mut result = None;
     let grants = cx.keys.grants();
-    let sources = sources(cx.keys, args.from(2))?;
+    let sources = sources(cx.keys, args.from(2), Operation::Intersection)?;
     let _memory = grants.for_value(weights(&sources).min().unwrap_or(0))?;
     intersect(sources, |member| {
         add(&mut result, member, limits);
@@ -179,7 +209,7 @@ fn sintercard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         at += 1;
     }
     let mut len = 0;
-    intersect(sources(cx.keys, args.from(2).first(number))?, |_| {
+    intersect(sources(cx.keys, args.from(2).first(number), Operation::Intersection)?, |_| {
         len += 1;
         len != limit
     });
@@ -201,7 +231,7 @@ fn union(sources: &Sources<'_>, limits: SetLimits) -> Set {
 fn sunion(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
     let grants = cx.keys.grants();
-    let sources = sources(cx.keys, args.from(1))?;
+    let sources = sources(cx.keys, args.from(1), Operation::Union)?;
     match *sources {
         [Some(only)] => reply_all(cx.out, only),
         _ => {
@@ -216,7 +246,7 @@ fn sunion(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn sunionstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
     let grants = cx.keys.grants();
-    let sources = sources(cx.keys, args.from(2))?;
+    let sources = sources(cx.keys, args.from(2), Operation::Union)?;
     let _memory = grants.for_value(weights(&sources).sum())?;
     let result = union(&sources, limits);
     drop(sources);
@@ -251,7 +281,7 @@ fn subtract<'a>(sources: &Sources<'a>, visit: impl FnMut(Element<'a>)) {
 
 /// SDIFF key [key ...]
 fn sdiff(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let sources = sources(cx.keys, args.from(1))?;
+    let sources = sources(cx.keys, args.from(1), Operation::Difference)?;
     let out = &mut *cx.out;
     let (reply, mut len) = (out.deferred_set(), 0);
     subtract(&sources, |member| {
@@ -267,7 +297,7 @@ fn sdiffstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
     let mut result = Set::new();
     let grants = cx.keys.grants();
-    let sources = sources(cx.keys, args.from(2))?;
+    let sources = sources(cx.keys, args.from(2), Operation::Difference)?;
     let _memory = grants.for_value(weights(&sources).next().unwrap_or(0))?;
     subtract(&sources, |member| {
         result.add(member, limits);

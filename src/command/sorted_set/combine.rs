@@ -9,6 +9,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::entry::ValueRef;
@@ -29,12 +30,12 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("zdiff", -3, zdiff).in_resp3(&ReplyShape::WITH_SCORES).flags(READ).keys(spec::READ_COUNTED).complexity("O(L+(N-K)*log(N))").doc(
+    row("zdiff", -3, zdiff).inspect(&Inspect::ASKING).in_resp3(&ReplyShape::WITH_SCORES).flags(READ).keys(spec::READ_COUNTED).complexity("O(L+(N-K)*log(N))").doc(
         "6.2.0",
         "numkeys key [key ...] [WITHSCORES]",
         "Returns the difference between multiple sorted sets.",
     ),
-    row("zdiffstore", -4, zdiffstore)
+    row("zdiffstore", -4, zdiffstore).inspect(&Inspect::ASKING)
         .flags(STORE)
         .keys(spec::STORE_COUNTED)
         .complexity("O(L+(N-K)*log(N))")
@@ -43,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
             "destination numkeys key [key ...]",
             "Stores the difference of multiple sorted sets in a key.",
         ),
-    row("zinter", -3, zinter).in_resp3(&ReplyShape::WITH_SCORES)
+    row("zinter", -3, zinter).inspect(&Inspect::ASKING).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(READ)
         .keys(spec::READ_COUNTED)
         .complexity("O(N*K)+O(M*log(M))")
@@ -53,12 +54,12 @@ pub const COMMANDS: &[Command] = &[
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             "Returns the intersect of multiple sorted sets.",
         ),
-    row("zintercard", -3, zintercard).flags(READ).keys(spec::READ_COUNTED).complexity("O(N*K)").doc(
+    row("zintercard", -3, zintercard).inspect(&Inspect::ASKING).flags(READ).keys(spec::READ_COUNTED).complexity("O(N*K)").doc(
         "7.0.0",
         "numkeys key [key ...] [LIMIT limit]",
         "Returns the number of members of the intersect of multiple sorted sets.",
     ),
-    row("zinterstore", -4, zinterstore)
+    row("zinterstore", -4, zinterstore).inspect(&Inspect::ASKING)
         .flags(STORE)
         .keys(spec::STORE_COUNTED)
         .complexity("O(N*K)+O(M*log(M))")
@@ -164,10 +165,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The sources of a request in order.
-///
-/// Each key is looked up twice: first to count it as a read, then to borrow all values together.
-fn sources<'k>(keys: &'k mut Keys, names: Args) -> Result<Vec<Source<'k>>, CmdError> {
+/// Counts each source as a read, and checks its type.
+fn read_sources(keys: &mut Keys, names: Args) -> Result<(), CmdError> {
     for key in names {
         if let Some(entry) = keys.read(key)
             && !matches!(entry.value(), ValueRef::Object(Object::Set(_) | Object::ZSet(_)))
@@ -175,13 +174,17 @@ fn sources<'k>(keys: &'k mut Keys, names: Args) -> Result<Vec<Source<'k>>, CmdEr
             return Err(error::WRONG_TYPE);
         }
     }
-    let keys = &*keys;
+    Ok(())
+}
+
+/// The sources of a request in order, which are borrowed together once they have been read.
+fn sources<'k>(keys: &'k Keys, names: Args) -> Vec<Source<'k>> {
     let source = |key| match keys.peek(key).map(|entry| entry.value()) {
         Some(ValueRef::Object(Object::Set(set))) => Source::Set(set),
         Some(ValueRef::Object(Object::ZSet(zset))) => Source::ZSet(zset),
         _ => Source::Nothing,
     };
-    Ok(names.iter().map(source).collect())
+    names.iter().map(source).collect()
 }
 
 /// The options after the keys.
@@ -297,7 +300,10 @@ fn run(cx: &mut Cx, args: Args, operation: Operation, kind: Kind) -> Result<(), 
     let count = count.ok_or(error::SYNTAX)?;
     // Redis checks the types of the sources before the options.
     let grants = cx.keys.grants();
-    let mut sources = sources(cx.keys, args.from(first).first(count))?;
+    let names = args.from(first).first(count);
+    read_sources(cx.keys, names)?;
+    let keys = &*cx.keys;
+    let mut sources = sources(keys, names);
     let options = Options::parse(args, first + count, count, operation, kind)?;
     let mut order: Vec<usize> = (0..count).collect();
     let is_scored = operation != Operation::Difference && kind != Kind::Count;
@@ -307,7 +313,10 @@ fn run(cx: &mut Cx, args: Args, operation: Operation, kind: Kind) -> Result<(), 
         order.retain(|&at| at < 2 || seen.insert((&args[first + at], options.weights[at].to_bits())));
     }
     if operation != Operation::Difference {
-        order.sort_by_key(|&at| sources[at].len());
+        order.sort_by_key(|&at| keys.outline(&names[at]).map_or(sources[at].len(), |outline| outline.len));
+    }
+    if operation != Operation::Union {
+        keys.need_members_of(&names[order[0]], names)?;
     }
     sources = order.iter().map(|&at| sources[at]).collect();
     let weights: Vec<f64> = order.iter().map(|&at| options.weights[at]).collect();

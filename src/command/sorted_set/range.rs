@@ -8,9 +8,12 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Edit, Fact};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
+use crate::store::partial::{self, Selection};
 use crate::store::types::zset::{AddOptions, Iter, LexRange, ScoreRange, ZSet};
+use crate::store::value::{Object, Stored};
 use shoal_protocol::resp::Args;
 use std::ops::Range;
 
@@ -65,7 +68,7 @@ pub const COMMANDS: &[Command] = &[
             "key min max [WITHSCORES] [LIMIT offset count]",
             "Returns members in a sorted set within a range of scores.",
         ),
-    row("zrangestore", -5, zrangestore)
+    row("zrangestore", -5, zrangestore).inspect(&Inspect::selecting(ranks_stored))
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::STORE_ONE)
         .complexity("O(log(N)+M)")
@@ -180,6 +183,9 @@ struct Shape {
     scores: bool,
 }
 
+/// The shape of ZRANGESTORE.
+const STORING: Shape = Shape { by: None, reverse: None, source: 2, scores: false };
+
 /// The range specified by a request.
 struct Query<'a> {
     bounds: Bounds<'a>,
@@ -234,12 +240,15 @@ impl<'a> Query<'a> {
 
     /// The selected members in the requested direction.
     fn select<'z>(&self, zset: &'z ZSet) -> Iter<'z> {
+        zset.iter_ranks(self.ranks(zset), self.reverse)
+    }
+
+    fn ranks(&self, zset: &ZSet) -> Range<usize> {
         let ranks = self.bounds.ranks(zset, self.reverse);
-        let ranks = match self.bounds {
+        match self.bounds {
             Bounds::Rank { .. } => ranks,
             _ => window(ranks, self.reverse, self.offset, self.count),
-        };
-        zset.iter_ranks(ranks, self.reverse)
+        }
     }
 }
 
@@ -303,13 +312,17 @@ fn range(cx: &mut Cx, args: Args, by: Option<By>, reverse: Option<bool>) -> Resu
 
 /// ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
 fn zrangestore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let query = Query::parse(args, Shape { by: None, reverse: None, source: 2, scores: false })?;
+    let query = Query::parse(args, STORING)?;
     let limits = sorted_set_limits(cx.state);
     let mut result = ZSet::new();
     let grants = cx.keys.grants();
-    if let Some(zset) = cx.keys.read_as::<ZSet>(&args[2])? {
-        let _memory = grants.for_value(ZSet::weight_of(query.select(zset).map(|(member, _)| member)))?;
-        let members = query.select(zset);
+    cx.keys.read_as::<ZSet>(&args[2])?;
+    if let Some(zset) = cx.keys.peek_as::<ZSet>(&args[2])? {
+        let members = match cx.keys.need_selection(&args[2])? {
+            Some(selection) => zset.iter_ranks(0..partial::count(selection), query.reverse),
+            None => query.select(zset),
+        };
+        let _memory = grants.for_value(ZSet::weight_of(members.clone().map(|(member, _)| member)))?;
         result.expect_members(members.len(), 0, limits);
         let mut buffer = itoa::Buffer::new();
         for (member, score) in members {
@@ -318,6 +331,11 @@ fn zrangestore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     store(cx, &args[1], result, "zrangestore");
     Ok(())
+}
+
+/// The ranks that ZRANGESTORE takes from its `source`.
+fn ranks_stored(args: Args, source: &Object) -> Option<Selection> {
+    Some(vec![Query::parse(args, STORING).ok()?.ranks(ZSet::of(source)?)])
 }
 
 /// ZCOUNT key min max

@@ -157,12 +157,19 @@ fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
 /// The part of `stream`, stored at `key`, that an XREAD or XREADGROUP request reads; `None` if it may need
 /// everything, or there is no request.
 pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
+    if let Some((group, ids)) = history_read(stream, key, request) {
+        return stream.excerpt_pending(group, ids);
+    }
     let (after, count, group) = extent_read(stream, key, request)?;
     Some(stream.excerpt(after, count, group))
 }
 
 /// The number of entries in that part.
 pub(crate) fn entries_read(stream: &Stream, key: &[u8], request: Args) -> Option<usize> {
+    if let Some((_, ids)) = history_read(stream, key, request) {
+        // Each may bring a node of its own.
+        return Some(ids.count() * (stream.len() as usize).div_ceil(stream.node_count().max(1)));
+    }
     let (after, count, _) = extent_read(stream, key, request)?;
     Some(after.next().map_or(0, |start| stream.range(start, StreamId::MAX).take(count).count()))
 }
@@ -204,6 +211,20 @@ pub(crate) fn lacks_group(entry: Option<&Entry>, request: Args) -> bool {
     !group.is_some_and(|(group, _)| stream.groups().contains_key(group))
 }
 
+/// The group and the pending ids that an XREADGROUP request reads again, if that is all it does with `stream`.
+fn history_read<'a>(
+    stream: &'a Stream,
+    key: &[u8],
+    request: Args<'a>,
+) -> Option<(&'a [u8], impl Iterator<Item = StreamId> + use<'a>)> {
+    let read = ReadArgs::parse(request, true).ok()?;
+    let (group, consumer) = read.group?;
+    let mut reads = read.keys.iter().zip(read.ids).filter(|(other, _)| *other == key);
+    let (Some((_, id)), None) = (reads.next(), reads.next()) else { return None };
+    let start = StreamId::parse(id, 0)?.next()?;
+    Some((group, stream.groups().get(group)?.pending_of(consumer, start).take(read.count).copied()))
+}
+
 /// The id after which a request reads `stream`, how many entries at most, and for which group.
 fn extent_read<'a>(
     stream: &Stream,
@@ -225,7 +246,9 @@ fn extent_read<'a>(
             _ if with_group => return None,
             id => StreamId::parse(id, 0)?,
         };
-        (least, count) = (least.min(after), count.saturating_add(read.count));
+        // Two reads of one stream may lie far apart.
+        count = if count > 0 && after != least { usize::MAX } else { count.saturating_add(read.count) };
+        least = least.min(after);
     }
     Some((least, count, group))
 }

@@ -2,12 +2,21 @@
 //! values of several nodes, such as SUNIONSTORE.
 //!
 //! An access to any other key is recorded, so that the command can run again with that key: only SORT does that.
+//! In the same way, a command that has an excerpt of a value says what it needs of it. On real keys, these calls do nothing.
 
 use super::Keys;
+use crate::engine::error::CmdError;
 use crate::state::keyspace::Held;
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::partial::{Contents, Extent, NAME_BYTES, Outline, Part, Selection};
+use crate::store::value::Object;
 use crate::text::glob::glob_match;
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
+use shoal_protocol::resp::Args;
 use std::cell::RefCell;
+
+/// Ends a run that is discarded, so no client gets it.
+const LACKS_PART: CmdError = CmdError::new("ERR a part of a value has not been fetched");
 
 /// What a run on scratch copies needs: single keys, and all keys that match some patterns.
 #[derive(Clone, Default)]
@@ -34,13 +43,29 @@ impl Needed {
     }
 }
 
+/// What a run has used and not had. Unless that is nothing, its result must be discarded.
+#[derive(Default)]
+pub(crate) struct Lacking {
+    pub keys: Vec<Box<[u8]>>,
+    /// What it needs of values of which it has had too little.
+    pub parts: HashMap<Box<[u8]>, Part>,
+}
+
+impl Lacking {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.parts.is_empty()
+    }
+}
+
 /// The keys that scratch copies contain, and those that a run has missed.
 #[derive(Default)]
 pub struct Fetched {
     known: HashSet<Box<[u8]>>,
     /// All keys that match one of these are present, too.
     patterns: Vec<Box<[u8]>>,
-    missed: RefCell<Vec<Box<[u8]>>>,
+    /// The keys of the request's database that have excerpts as their values.
+    pub(crate) outlines: HashMap<Vec<u8>, Outline>,
+    lacking: RefCell<Lacking>,
 }
 
 impl Fetched {
@@ -50,14 +75,13 @@ impl Fetched {
         Fetched { known, patterns: needed.patterns.clone(), ..Fetched::default() }
     }
 
-    /// What was used but not present. Unless that is nothing, the result of the run must be discarded.
-    pub(crate) fn into_missed(self) -> Needed {
-        Needed { keys: self.missed.into_inner(), patterns: Vec::new() }
+    pub(crate) fn into_lacking(self) -> Lacking {
+        self.lacking.into_inner()
     }
 
     pub(super) fn note(&self, key: &[u8]) {
         if !self.known.contains(key) && !self.patterns.iter().any(|pattern| matches(pattern, key)) {
-            self.missed.borrow_mut().push(key.into());
+            self.lacking.borrow_mut().keys.push(key.into());
         }
     }
 }
@@ -88,8 +112,83 @@ impl<'a> Keys<'a> {
         self.fetched().is_some()
     }
 
+    /// The outline of the value of `key`, if that is alive and the command has only an excerpt.
+    #[inline]
+    pub(crate) fn outline(&self, key: &[u8]) -> Option<&Outline> {
+        let outline = self.fetched()?.outlines.get(key)?;
+        self.peek(key).and(Some(outline))
+    }
+
+    /// Has the command run again with this `part` of `key`, which has an outline. If it has asked before, it gets the whole value.
+    pub(crate) fn ask_for(&self, key: &[u8], part: Part) {
+        if let Some(fetched) = self.fetched() {
+            fetched.lacking.borrow_mut().parts.insert(key.into(), part);
+        }
+    }
+
+    /// Fails if the command will run again.
+    pub(crate) fn check_fetched(&self) -> Result<(), CmdError> {
+        let lacks = self.fetched().is_some_and(|fetched| !fetched.lacking.borrow().is_empty());
+        if lacks { Err(LACKS_PART) } else { Ok(()) }
+    }
+
+    /// Fails unless the command has all of the value of `key`.
+    pub(crate) fn need_whole(&self, key: &[u8]) -> Result<(), CmdError> {
+        if self.outline(key).is_some() {
+            self.ask_for(key, Part::of(Extent::Whole));
+        }
+        self.check_fetched()
+    }
+
+    /// Fails unless the command has what it selects of `key`. Returns where that lay in the value; `None` if it has all of it.
+    pub(crate) fn need_selection(&self, key: &[u8]) -> Result<Option<&Selection>, CmdError> {
+        match self.outline(key) {
+            Some(Outline { contents: Contents::Selected(selection), .. }) => Ok(Some(selection)),
+            _ => self.need_whole(key).map(|()| None),
+        }
+    }
+
+    /// Fails unless the command can go through the set or sorted set at `first`, and look up its members in all `sources`.
+    pub(crate) fn need_members_of(&self, first: &[u8], sources: Args) -> Result<(), CmdError> {
+        if !self.is_copy() {
+            return Ok(());
+        }
+        let Some(entry) = self.peek(first) else { return Ok(()) };
+        let outline = self.outline(first);
+        let bytes = match (outline, entry.value()) {
+            (Some(outline), _) => outline.bytes + NAME_BYTES * outline.len,
+            (None, ValueRef::Object(object)) => entry.weight() + NAME_BYTES * object.len(),
+            (None, _) => entry.weight(),
+        };
+        let (mut seen, mut memory) = (HashSet::<&[u8]>::default(), 0);
+        for key in sources {
+            let Some(other) = self.outline(key) else { continue };
+            if other.contents == Contents::Named || !seen.insert(key) {
+                continue;
+            }
+            // The names travel there, and many of them may come back.
+            if other.bytes <= 2 * bytes {
+                self.ask_for(key, Part::of(Extent::Whole));
+            } else if outline.is_none() {
+                memory += bytes;
+                let _memory = self.grants().for_work(memory)?;
+                self.ask_for(key, members_of(entry));
+            }
+        }
+        self.need_whole(first)
+    }
+
     /// Returns the scratch copies and their contents.
     pub fn into_copies(self) -> (Held<'a>, Fetched) {
         (self.held, self.rare.and_then(|rare| rare.fetched).unwrap_or_default())
+    }
+}
+
+/// The part of another value that has the members of `entry`.
+fn members_of(entry: &Entry) -> Part {
+    match entry.value() {
+        ValueRef::Object(Object::Set(set)) => Part::named(set.iter().map(|member| member.to_vec())),
+        ValueRef::Object(Object::ZSet(zset)) => Part::named(zset.iter().map(|(member, _)| member.to_vec())),
+        _ => Part::of(Extent::Whole),
     }
 }

@@ -8,8 +8,9 @@ use crate::engine::place::rounds;
 use crate::engine::run::walk;
 use crate::state::State;
 use crate::store::entry::Entry;
-use crate::store::partial::Part;
+use crate::store::partial::{Extent, Part, Selection};
 use crate::store::types::stream::Stream;
+use crate::store::value::Object;
 use shoal_protocol::resp::Args;
 use std::time::Duration;
 
@@ -32,7 +33,10 @@ pub(crate) struct Inspect {
     pub(crate) group_demand: fn(Args<'_>) -> Option<Demand<'_>>,
     /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
     /// between nodes, so the command must describe its changes with [`Keys::replay_as`](crate::engine::keys::Keys::replay_as).
+    /// Position 0 stands for the keys that it does not name. It is not asked about keys that it overwrites.
     pub(crate) part_used: Option<fn(Args, usize) -> Part>,
+    /// What the request of an [`Extent::Selected`] selects of a value; `None` if it may need all of it.
+    pub(crate) select: fn(Args, &Object) -> Option<Selection>,
     /// Whether a request takes from the first of its keys that has elements, and ignores those after it.
     pub(crate) takes_from_first: bool,
     /// Which nodes run a request, if that depends on the subcommand.
@@ -105,6 +109,7 @@ impl Inspect {
         group_read: |_| None,
         group_demand: |_| None,
         part_used: None,
+        select: |_, _| None,
         takes_from_first: false,
         reach: |_, _, _| Reach::Node,
         usage: None,
@@ -129,6 +134,14 @@ impl Inspect {
 
     /// The answers for a command that always stores strings, whatever was there.
     pub(crate) const REPLACING: Inspect = Inspect { replaces: |_| true, ..Inspect::NONE };
+
+    /// The answers for a command that says while it runs what it needs of large values (`engine/keys/copied.rs`).
+    pub(crate) const ASKING: Inspect = Inspect::using(|_, _| Part::of(Extent::Undecided));
+
+    /// The answers for a command that uses only what it will `select` of its source.
+    pub(crate) const fn selecting(select: fn(Args, &Object) -> Option<Selection>) -> Inspect {
+        Inspect { select, ..Inspect::using(|args, _| Part::selected_by(args)) }
+    }
 
     /// The answers for a command that uses these parts of its keys.
     pub(crate) const fn using(part_used: fn(Args, usize) -> Part) -> Inspect {

@@ -6,6 +6,7 @@ use super::{
     WatchedKey, wire,
 };
 use crate::state::keyspace::partition::PartitionSet;
+use crate::store::partial::Outline;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::OwnedArgs;
 
@@ -256,4 +257,6 @@ pub enum Output {
     Leaving(Leaving),
     /// No copies, as a value is not [small](Values::Small).
     TooLarge,
+    /// Copies of keys of which some are excerpts, with the outlines of those in the request's database.
+    Outlined(CopiedKeys, Vec<(Vec<u8>, Outline)>),
 }

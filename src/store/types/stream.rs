@@ -252,6 +252,28 @@ impl Stream {
         Stream { nodes, len, groups: group.into_iter().collect_tree(), producers: None, ..*self }
     }
 
+    /// The part of the stream that a consumer needs who reads these pending `ids` of `group` again, which ascend.
+    pub(crate) fn excerpt_pending(
+        &self,
+        group: &[u8],
+        ids: impl Iterator<Item = StreamId>,
+    ) -> Option<Stream> {
+        let (mut excerpt, all) =
+            (self.excerpt(self.last_id, 0, Some(group)), self.groups.get(group)?.pending());
+        let group = excerpt.groups.get_mut(group)?;
+        for id in ids {
+            let pending = all.get(&id)?;
+            group.deliver(id, pending.consumer.as_deref()?, pending.delivered_ms, pending.deliveries);
+            if let Some(node) = self.nodes_until(id).checked_sub(1).map(|at| &self.nodes[at])
+                && excerpt.nodes.back().is_none_or(|last| last.first < node.first)
+            {
+                excerpt.len += node.len();
+                excerpt.nodes.push_back(node.clone());
+            }
+        }
+        Some(excerpt)
+    }
+
     /// Bytes the stream has allocated. Of a long stream, only some nodes are measured: most are equally full.
     pub fn allocated_bytes(&self) -> usize {
         let producers = self.producers.as_ref().map_or(0, |producers| producers.allocated_bytes());

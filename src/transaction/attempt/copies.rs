@@ -1,18 +1,17 @@
 //! Commands that need values of several nodes, such as SUNIONSTORE, RENAME or LMOVE. The coordinator runs the command's
 //! own function on scratch copies of its keys, under the rules of their caches, and has the effects applied to the real
-//! keys. Of a value, only the part travels that the command's row says it uses.
+//! keys. Of a value, only the part travels that the command uses (`operands.rs`).
 //!
 //! Invariant: an excerpt is never stored in place of its value.
 
-use super::{Abort, Attempt, Pending, Reply, Request};
+use super::operands::Operands;
+use super::{Abort, Attempt, Pending, Reply, Request, Way};
 use crate::command::stream::read;
 use crate::engine::client::Client;
-use crate::engine::keys::{Fetched, Needed, Routed};
+use crate::engine::keys::{Fetched, Lacking, Routed};
 use crate::engine::replay::{Replayer, ahead};
 use crate::engine::run;
 use crate::engine::run::ahead::moving::Move;
-use crate::engine::table;
-use crate::engine::table::command::{Group, flag};
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::Usage;
 use crate::engine::table::uses::read_mode;
@@ -24,6 +23,7 @@ use crate::state::replication::Replication;
 use crate::state::transaction::{Ask, CopiedKeys, Mode, Output, PartitionChange, Use, Values, Wanted, Work};
 use crate::store::db::Shelf;
 use crate::store::hasher::hash;
+use crate::store::partial::{self, Outline, Part};
 use crate::transaction::ask;
 use shoal_protocol::resp;
 use std::collections::BTreeMap;
@@ -39,26 +39,19 @@ const DECODED_PER_BYTE: usize = 4;
 struct Ran {
     reply: Reply,
     changes: BTreeMap<u8, PartitionChange>,
-    /// The keys that it lacked. Unless there are none, it has to run again.
-    missed: Needed,
-    /// Whether the changes have whole values.
-    has_put: bool,
+    lacking: Lacking,
+    /// Whether the changes may have an excerpt in place of its value.
+    stores_excerpt: bool,
+}
+
+/// What has been fetched from one partition.
+struct Copied {
+    wanted: Wanted,
+    keys: Rc<CopiedKeys>,
+    outlines: Vec<(Vec<u8>, Outline)>,
 }
 
 impl Request<'_> {
-    /// How much of their values it needs of its keys.
-    fn values(&self) -> Values {
-        let command = self.row.command;
-        if command.inspect.part_used.is_some() {
-            Values::Excerpts
-        } else if command.group == Group::Stream && command.flags.has(flag::BLOCKING) {
-            // Which entries are new depends on the stream, so its node has to see the request. `fetch` fills that in.
-            Values::Read(Vec::new())
-        } else {
-            Values::Whole
-        }
-    }
-
     /// Whether `key` is one that it removes data from.
     fn takes_from(&self, key: &[u8]) -> bool {
         let mut is_source = false;
@@ -73,24 +66,17 @@ impl Attempt {
     /// Runs a command on copies of its keys.
     pub(super) async fn run_on_copies(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
         let (command, args) = (request.row.command, request.args);
-        let (mut needed, mut named) = (Needed::default(), Needed::default());
-        if table::is_whole(command) {
-            needed.patterns.push((command.inspect.key_pattern)(args).unwrap_or(b"*").into());
-        }
-        for spec in command.keys {
-            // If the arguments do not fit the specification, the command itself refuses them.
-            let _ = spec.visit(args, &mut |at| named.keys.extend(args.get(at).map(Box::from)));
-        }
-        needed.extend(named);
-        let mut values = request.values();
+        let (mut operands, mut copies) = (Operands::of(request, self.way == Way::Protocol7), Vec::new());
         let Ran { reply, changes, .. } = loop {
-            let mut copies = self.fetch(&request, &needed, &values).await?;
+            copies = self.fetch(&request, &operands, copies).await?;
             let state = Arc::clone(&self.net().worker().state);
             // The participants have counted for this node too, but by an older figure and each for itself.
-            let bytes: usize = copies.iter().map(|copy| copy.effects.len()).sum();
+            let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
             let memory = Grant::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
             let (mut offers, mut shelf) = (Vec::new(), None);
-            for copy in copies.iter_mut().filter(|copy| copy.effects.len() >= ahead::MIN_BYTES) {
+            for Copied { keys: copy, .. } in
+                copies.iter_mut().filter(|copy| copy.keys.effects.len() >= ahead::MIN_BYTES)
+            {
                 offers.push(Box::pin(ahead::decode_lent(&state, &mut Rc::make_mut(copy).effects)).await);
                 if let Some(moved) = Move::of(&state, request.db, command, args)
                     && shelf.is_none()
@@ -104,18 +90,20 @@ impl Attempt {
             let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
             // The command asks for its own.
             drop(memory);
-            let ran = self.run_on_scratch(&request, &needed, &copies, shelf.as_ref());
+            let ran = self.run_on_scratch(&request, &operands, &copies, shelf.as_ref());
             let unused = shelf.and_then(|(_, shelf)| shelf.lock().copy.take());
             drop(unused.and_then(|unused| state.lazyfree.dispose(unused, true)));
             drop((kept, offers));
-            if !ran.missed.is_empty() {
-                needed.extend(ran.missed);
-            } else if ran.has_put && values != Values::Whole {
-                values = Values::Whole;
+            if !ran.lacking.is_empty() {
+                operands.add(ran.lacking)?;
+            } else if ran.stores_excerpt {
+                operands.need_whole();
+                copies.clear();
             } else {
                 break ran;
             }
         };
+        drop((operands, copies));
         if reply.nanos > LONG_NS {
             self.renew_links().await;
         }
@@ -134,32 +122,18 @@ impl Attempt {
         Ok(Pending::Ready(reply))
     }
 
-    /// Copies of what is `needed`, by partition in ascending order.
-    async fn fetch(
-        &mut self,
-        request: &Request<'_>,
-        needed: &Needed,
-        values: &Values,
-    ) -> Result<Vec<Rc<CopiedKeys>>, Abort> {
-        let Request { row, args, db, .. } = *request;
+    /// What to ask of each partition, and the locks for that.
+    fn wanted(&self, request: &Request, operands: &Operands) -> (BTreeMap<u8, Wanted>, Vec<Use>) {
+        let (Request { row, args, db, .. }, needed) = (*request, &operands.needed);
         let mut all: BTreeMap<u8, Wanted> = BTreeMap::new();
         let keys = needed.keys.iter().map(|key| (db, &**key)).chain(other_database(row.command, args));
         let mut locks = Vec::new();
         for (db, key) in keys {
             let partition = self.sharding.partition_of(db, key);
-            all.entry(partition).or_default().keys.push(key.to_vec());
+            let wanted = all.entry(partition).or_default();
+            wanted.keys.push(key.to_vec());
+            wanted.parts.extend(operands.part_of(key).map(|part| (key.to_vec(), part.clone())));
             locks.push(Use::of(partition, db, key, read_mode(self.state(), db)));
-        }
-        let reads = match values {
-            Values::Read(_) => read::by_partition(args, |key| self.sharding.partition_of(db, key)),
-            _ => None,
-        };
-        // Each partition is sent the options and the patterns, which are encoded and decoded on their way.
-        let options: usize = reads.iter().flat_map(BTreeMap::values).flatten().map(|word| word.len()).sum();
-        let patterns: usize =
-            needed.patterns.iter().map(|pattern| pattern.len() + size_of::<Vec<u8>>()).sum();
-        if !memory::has_room(4 * (options + PARTITIONS * patterns)) {
-            return Err(Abort::NoMemory);
         }
         for pattern in &needed.patterns {
             let partitions = self.reach(row, args, db);
@@ -168,45 +142,82 @@ impl Attempt {
                 .iter()
                 .for_each(|partition| all.entry(partition).or_default().patterns.push(pattern.to_vec()));
         }
-        if let Some(part_used) = row.command.inspect.part_used.filter(|_| *values == Values::Excerpts) {
-            for spec in row.command.keys {
-                spec.visit(args, &mut |at| {
-                    let parts = &mut all.entry(self.sharding.partition_of(db, &args[at])).or_default().parts;
-                    // A key that is both source and destination is named as the source first.
-                    parts.entry(args[at].to_vec()).or_insert_with(|| part_used(args, at));
-                });
-            }
+        for (partition, wanted) in &mut all {
+            wanted.partition = *partition;
+            wanted.applies_rules = true;
+            wanted.reads.db = db;
+            wanted.reads.no_touch = self.origin.caller.no_touch;
         }
+        (all, locks)
+    }
+
+    /// Copies of the `operands`, by partition in ascending order. Those of an `earlier` run are used again if they suffice.
+    async fn fetch(
+        &mut self,
+        request: &Request<'_>,
+        operands: &Operands<'_>,
+        earlier: Vec<Copied>,
+    ) -> Result<Vec<Copied>, Abort> {
+        let (Request { row, args, db, .. }, needed) = (*request, &operands.needed);
+        let split = || read::by_partition(args, |key| self.sharding.partition_of(db, key));
+        let reads = operands.reads_streams.then(split).flatten();
+        // Each partition is sent the options and the patterns, which are encoded and decoded on their way.
+        let options: usize = reads.iter().flat_map(BTreeMap::values).flatten().map(|word| word.len()).sum();
+        let patterns: usize =
+            needed.patterns.iter().map(|pattern| pattern.len() + size_of::<Vec<u8>>()).sum();
+        if !memory::has_room(4 * (options + PARTITIONS * patterns)) {
+            return Err(Abort::NoMemory);
+        }
+        let (all, locks) = self.wanted(request, operands);
         let named = row.command.named_databases(args, self.state().keyspace.databases());
         let dbs: Vec<usize> = named.into_iter().map(|(_, other)| other).chain([db]).collect();
-        let shares = self.enlist(&locks).await?;
-        let is_kept = *values == Values::Whole && needed.patterns.is_empty();
+        self.enlist(&locks).await?;
+        let may_be_kept = |wanted: &Wanted| {
+            !operands.reads_streams
+                && needed.patterns.is_empty()
+                && !wanted.parts.values().any(Part::is_for_moving)
+        };
         let (mut copies, mut asked) = (Vec::with_capacity(all.len()), Vec::new());
-        for (partition, mut wanted) in all {
-            let (node, _) =
-                shares.iter().find(|(_, share)| share.contains(partition)).expect("it was enlisted");
-            (wanted.partition, wanted.reads.db, wanted.reads.no_touch) =
-                (partition, db, self.origin.caller.no_touch);
-            wanted.applies_rules = true;
-            if let Some(fetched) = self.fetched.find(&wanted, &dbs).filter(|_| is_kept) {
-                copies.push(fetched);
+        let mut earlier = earlier.into_iter().peekable();
+        for (partition, wanted) in all {
+            let mut before = earlier.next_if(|copy| copy.keys.partition == partition);
+            if let Some(copy) = before.take_if(|copy| copy.wanted == wanted) {
+                copies.push(copy);
                 continue;
             }
-            let keys = is_kept.then(|| wanted.keys.clone());
+            // Asking for an excerpt costs less than decoding a large value again.
+            if may_be_kept(&wanted)
+                && let Some(keys) = self.fetched.find(&wanted, &dbs)
+                && (wanted.parts.len() < wanted.keys.len()
+                    || keys.effects.len() <= partial::SMALL_BYTES * wanted.keys.len())
+            {
+                copies.push(Copied { wanted, keys, outlines: Vec::new() });
+                continue;
+            }
             let values = match reads.as_ref().and_then(|reads| reads.get(&partition)) {
                 Some(words) => Values::Read(words.iter().map(|word| word.to_vec()).collect()),
-                None => values.clone(),
+                None if wanted.parts.is_empty() => Values::Whole,
+                None => Values::Excerpts,
             };
-            asked.push((self.queue(*node, Work::Copy { wanted, values, dbs: dbs.clone() }), keys));
+            let mut sent = wanted.clone();
+            // One command is one access.
+            sent.reads.no_touch |= before.is_some_and(|copy| copy.wanted.keys == wanted.keys);
+            let work = Work::Copy { wanted: sent, values, dbs: dbs.clone() };
+            asked.push((self.queue(self.runner_of(partition), work), wanted));
         }
         self.flush(|node| asked.iter().any(|(slot, _)| slot.node == node)).await?;
-        for (slot, keys) in asked {
-            let Some(Output::Copies(fetched)) = self.output(slot) else { return Err(Abort::Unserved) };
-            let fetched = Rc::new(fetched);
-            keys.into_iter().for_each(|keys| self.fetched.keep(keys, &dbs, &fetched));
-            copies.push(fetched);
+        for (slot, wanted) in asked {
+            let (keys, outlines) = match self.output(slot) {
+                Some(Output::Copies(keys)) => (Rc::new(keys), None),
+                Some(Output::Outlined(keys, outlines)) => (Rc::new(keys), Some(outlines)),
+                _ => return Err(Abort::Unserved),
+            };
+            if outlines.is_none() && may_be_kept(&wanted) {
+                self.fetched.keep(wanted.keys.clone(), &dbs, &keys);
+            }
+            copies.push(Copied { wanted, keys, outlines: outlines.unwrap_or_default() });
         }
-        copies.sort_unstable_by_key(|copy| copy.partition);
+        copies.sort_unstable_by_key(|copy| copy.keys.partition);
         Ok(copies)
     }
 
@@ -214,17 +225,19 @@ impl Attempt {
     fn run_on_scratch(
         &mut self,
         request: &Request,
-        needed: &Needed,
-        copies: &[Rc<CopiedKeys>],
+        operands: &Operands,
+        copies: &[Copied],
         shelf: Option<&(u8, Shelf)>,
     ) -> Ran {
         let worker = self.origin.net.worker();
         let (state, stats, began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
         // There must be at least one partition to look into.
-        let numbers = copies.iter().map(|copy| copy.partition).chain(copies.is_empty().then_some(0));
+        let numbers = copies.iter().map(|copy| copy.keys.partition).chain(copies.is_empty().then_some(0));
         let scratch = ScratchPartitions::new(numbers, state.keyspace.max_databases());
         let mut replayer = Replayer::new(state);
-        for copy in copies {
+        let mut fetched = Fetched::new(&operands.needed);
+        for Copied { keys: copy, outlines, .. } in copies {
+            fetched.outlines.extend(outlines.iter().cloned());
             if let Some(guard) = scratch.enter_one(copy.partition) {
                 let loaded = replayer.apply(state, stats, copy.partition, guard, &copy.effects);
                 debug_assert!(loaded.is_ok(), "copies are written by our own kind");
@@ -244,8 +257,12 @@ impl Attempt {
         (client.db, client.request.in_script, client.request.waiting) =
             (request.db, request.in_script, request.waiting);
         let mut out = resp::Output::new(request.proto);
+        let cache = stats.cache(request.db);
+        let counts =
+            [&stats.hits, &stats.misses, &stats.expired, &cache.hits, &cache.misses, &cache.expiries]
+                .map(|count| (count, count.get()));
         let ((held, fetched), events) = worker.with_site(&mut client, &mut out, |context| {
-            let mut keys = context.keys(scratch.enter(), Routed::new()).copied(Fetched::new(needed));
+            let mut keys = context.keys(scratch.enter(), Routed::new()).copied(fetched);
             keys.set_time(self.now_ms);
             keys.run_in(self.id);
             recording(|| {
@@ -253,13 +270,17 @@ impl Attempt {
                 keys.into_copies()
             })
         });
-        let (mut changes, mut has_put) = (BTreeMap::new(), false);
+        let (mut changes, mut stores_excerpt) = (BTreeMap::new(), false);
         let empty = PartitionChange { client: self.origin.caller.client, ..PartitionChange::default() };
-        let has_large = copies.iter().any(|copy| copy.effects.len() >= ahead::MIN_BYTES);
+        let has_large = copies.iter().any(|copy| copy.keys.effects.len() >= ahead::MIN_BYTES);
         for (number, mut copy) in held {
             let Some(own) = copy.replication.take() else { continue };
-            has_put |= own.has_put;
+            let has_put = own.has_put;
             let (effects, keys) = own.into_effects();
+            stores_excerpt |= has_put
+                && keys
+                    .iter()
+                    .any(|(_, key)| operands.may_store_excerpt(key, fetched.outlines.contains_key(key)));
             // Freeing a large collection here would hold up the worker.
             if has_large || effects.len() >= ahead::MIN_BYTES {
                 copy.empty(&state.lazyfree);
@@ -268,7 +289,15 @@ impl Attempt {
                 changes.insert(number, PartitionChange { effects, keys, ..empty.clone() });
             }
         }
-        self.messages.note_events(&events);
+        let lacking = fetched.into_lacking();
+        if stores_excerpt || !lacking.is_empty() {
+            // Only the last run counts.
+            for (count, before) in counts {
+                count.lower_to(before);
+            }
+        } else {
+            self.messages.note_events(&events);
+        }
         // A miss is an event without a change.
         for event in events {
             let number = self.sharding.partition_of(event.db, &event.key);
@@ -276,7 +305,7 @@ impl Attempt {
         }
         self.would_wait = client.request.would_wait.take();
         let reply = Reply { bytes: out.take_bytes(), nanos: state.cluster.now_ns() - began_ns };
-        Ran { reply, changes, missed: fetched.into_missed(), has_put }
+        Ran { reply, changes, lacking, stores_excerpt }
     }
 
     /// Lets the links to all members fail that have ended while this worker was busy, so that the next step gets new

@@ -6,8 +6,8 @@ use crate::engine::replay::ahead;
 use crate::engine::run::ahead::Pause;
 use crate::engine::run::ahead::moving::{Move, Moving, Wants};
 use crate::engine::table;
-use crate::state::State;
 use crate::state::transaction::{Step, Values, Work};
+use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
 use crate::transaction::Net;
 use std::time::Duration;
@@ -72,16 +72,16 @@ fn plan(state: &State, step: &Step) -> Vec<Moving> {
     };
     for work in &step.work {
         match work {
-            Work::Copy { wanted, values: Values::Whole, .. } => {
-                wanted
-                    .keys
-                    .iter()
-                    .for_each(|key| add(wanted.reads.db, key, Wants { encoded: true, copy: false }));
+            Work::Copy { wanted, values: Values::Whole | Values::Excerpts, .. } => {
+                for key in wanted.keys.iter().filter(|key| !wanted.parts.contains_key(*key)) {
+                    add(wanted.reads.db, key, Wants { encoded: true, copy: false });
+                }
             }
             Work::Call(call) if call.db < state.keyspace.max_databases() => {
                 let args = call.args.as_args();
                 if let Ok(row) = table::find(args)
                     && let Some(request) = Move::of(state, call.db, row.command, args)
+                    && !is_refused(state, &request)
                 {
                     // A value that leaves its key is copied for the undo log.
                     add(call.db, &args[1], Wants { copy: true, ..request.wants });
@@ -91,4 +91,10 @@ fn plan(state: &State, step: &Step) -> Vec<Moving> {
         }
     }
     all
+}
+
+/// Whether a move will do nothing, as its destination exists.
+fn is_refused(state: &State, request: &Move) -> bool {
+    let target = state.keyspace.enter_unless_scripted(request.target);
+    target.is_some_and(|target| request.is_refused_by(&target, unix_ms()))
 }

@@ -1,15 +1,16 @@
 //! Copies the keys of a partition for a transaction that another node runs.
 
 use crate::command::stream::read::{entries_read, part_read};
+use crate::engine::table;
 use crate::memory::Grant;
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect;
-use crate::state::transaction::{CopiedKeys, Mode, Step, Use, Values, Wanted, Work};
+use crate::state::transaction::{CopiedKeys, Mode, Output, Step, Use, Values, Wanted, Work};
 use crate::store::entry::{Entry, Payload, ValueRef};
 use crate::store::hasher::hash;
-use crate::store::partial::excerpt;
+use crate::store::partial::{Outline, Part, Selection, excerpt};
 use crate::store::table::{Keyed, Place};
 use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
@@ -90,11 +91,20 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read: usize) -> Option<G
 fn weight(partition: &Partition, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usize {
     let request = request_of(values);
     let of_part = |entry: &Entry| {
+        if let Some(part) = outlining(wanted, entry) {
+            // Finding the paths in a document takes time, and none of it is copied.
+            let is_document = matches!(entry.value(), ValueRef::Object(Object::Json(_)));
+            return Some(if is_document {
+                part.weight()
+            } else {
+                Outline::of(entry, part, select).weight_of_excerpt(entry, part)
+            });
+        }
         let ValueRef::Object(object) = entry.value() else { return None };
         let elements = match values {
             Values::Read(_) => entries_read(Stream::of(object)?, entry.key(), request.as_args())?,
             Values::Excerpts if matches!(object, Object::List(_) | Object::Set(_) | Object::ZSet(_)) => {
-                wanted.parts.get(entry.key())?.ends
+                wanted.parts.get(entry.key()).filter(|part| part.is_for_moving())?.ends
             }
             _ => return None,
         };
@@ -106,6 +116,17 @@ fn weight(partition: &Partition, wanted: &Wanted, values: &Values, dbs: &[usize]
         .flat_map(|table| wanted.keys.iter().filter_map(|key| table.find(hash(key), key)))
         .map(|entry| of_part(entry).unwrap_or_else(|| entry.weight()))
         .sum()
+}
+
+/// The `wanted` part of `entry`, if that travels with an outline.
+fn outlining<'w>(wanted: &'w Wanted, entry: &Entry) -> Option<&'w Part> {
+    wanted.parts.get(entry.key()).filter(|part| part.outlines(entry))
+}
+
+/// What `request` selects of `object`.
+fn select(request: &[Vec<u8>], object: &Object) -> Option<Selection> {
+    let request = OwnedArgs::from_iter(request);
+    (table::find(request.as_args()).ok()?.command.inspect.select)(request.as_args(), object)
 }
 
 /// Whether no `wanted` key takes more than `limit` bytes, and no stale value of one.
@@ -148,8 +169,10 @@ pub(super) fn copy_keys(
     keys: &[Vec<u8>],
     is_wanted_db: impl Fn(usize) -> bool,
     values: &Values,
+    now_ms: i64,
     limits: &Limits,
-) -> CopiedKeys {
+) -> Output {
+    let (mut outlines, mut has_outlined) = (Vec::new(), false);
     let mut copies = CopiedKeys { partition: wanted.partition, ..CopiedKeys::default() };
     let request = request_of(values);
     let part_of = |entry: &Entry| {
@@ -169,6 +192,16 @@ pub(super) fn copy_keys(
                 effect::write_remains(&mut copies.effects, db, remains);
             }
             let Some(entry) = table.find(h, key) else { continue };
+            if let Some(part) = outlining(wanted, entry) {
+                let outline = Outline::of(entry, part, select);
+                let excerpt = entry.with_value(outline.excerpt(entry, part, now_ms, limits));
+                effect::write_put(&mut copies.effects, db, &excerpt);
+                has_outlined = true;
+                if db == wanted.reads.db {
+                    outlines.push((key.clone(), outline));
+                }
+                continue;
+            }
             match part_of(entry) {
                 None => match table.take_encoded(key) {
                     Some(encoded) => effect::write_encoded_put(&mut copies.effects, db, entry, encoded),
@@ -181,7 +214,7 @@ pub(super) fn copy_keys(
             }
         }
     }
-    copies
+    if has_outlined { Output::Outlined(copies, outlines) } else { Output::Copies(copies) }
 }
 
 /// Records an access to the `wanted` keys. Which of its copies a transaction reads is not known here, but keys

@@ -242,11 +242,11 @@ impl Runner {
         if !wanted.reads.no_touch {
             touch_keys(state, partition, wanted, now_ms);
         }
-        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &encoding::limits(state));
+        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, now_ms, &encoding::limits(state));
         if let Some(Tracked { tracker, .. }) = &self.client.tracking {
             wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
         }
-        Ok(Output::Copies(copies))
+        Ok(copies)
     }
 
     fn apply<'h>(

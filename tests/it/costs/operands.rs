@@ -1,1 +1,286 @@
-//! Costs.
+//! A command on keys of several nodes fetched all their values, so a look at twenty members of a large set moved megabytes.
+
+use shoal_testkit::resp::Client;
+use shoal_testkit::{Server, Value};
+
+use super::traffic;
+use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::{node, text};
+
+/// Gives its key ARGV[2] elements of the kind ARGV[1]. Every ARGV[3]th name is used, and padded to ARGV[4] digits.
+const FILL: &str = "
+    local key, kind = KEYS[1], ARGV[1]
+    redis.call('DEL', key)
+    if kind == 'json' then redis.call('JSON.SET', key, '$', '{\"n\":1,\"all\":[]}') end
+    for n = 1, ARGV[2] do
+        local name = string.format('%0' .. ARGV[4] .. 'd', n * ARGV[3])
+        if kind == 'set' then redis.call('SADD', key, name)
+        elseif kind == 'zset' then redis.call('ZADD', key, n / 10, name)
+        elseif kind == 'lex' then redis.call('ZADD', key, 0, name)
+        elseif kind == 'geo' then redis.call('GEOADD', key, n % 50 / 10, n / 500, name)
+        elseif kind == 'list' then redis.call('RPUSH', key, name)
+        elseif kind == 'hash' then redis.call('HSET', key, 'f' .. n, name)
+        elseif kind == 'text' then redis.call('APPEND', key, name)
+        elseif kind == 'json' then redis.call('JSON.ARRAPPEND', key, '$.all', '\"' .. name .. '\"')
+        else redis.call('XADD', key, n, 'f', name) end
+    end
+    if kind == 'stream' then
+        redis.call('XGROUP', 'CREATE', key, 'g', 0, 'MKSTREAM')
+        redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', key, '>')
+        redis.call('XDEL', key, 2)
+    end";
+
+/// Three nodes and a lone one, which get the same requests.
+struct Twins {
+    clients: Vec<Client>,
+    lone: Client,
+    /// The keys for which requests say A, B, C and D. Only the last two share a node.
+    keys: [String; 4],
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Alone,
+    Multi,
+    Script,
+    ScriptWithoutKeys,
+}
+
+const WAYS: [Way; 4] = [Way::Alone, Way::Multi, Way::Script, Way::ScriptWithoutKeys];
+
+fn start() -> (Cluster, Server, Twins) {
+    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+    let lone = node(&[]);
+    let keys = [(0, "a"), (1, "b"), (2, "c"), (2, "d")].map(|(at, name)| key_at(&cluster.nodes[at], name));
+    let twins =
+        Twins { clients: cluster.nodes.iter().map(Server::connect).collect(), lone: lone.connect(), keys };
+    (cluster, lone, twins)
+}
+
+impl Twins {
+    /// Sends a request to the node `at` and to the lone one, and returns what both reply.
+    fn call(&mut self, at: usize, words: &[&str]) -> Value {
+        let position = |word: &str| ["A", "B", "C", "D"].iter().position(|name| *name == word);
+        let words = Vec::from_iter(
+            words.iter().map(|word| position(word).map_or(*word, |at| self.keys[at].as_str())),
+        );
+        let reply = self.clients[at].call(&words).expect("a reply");
+        assert_eq!(
+            reply.to_string(),
+            self.lone.call(&words).expect("a reply").to_string(),
+            "{words:?} at node {at}"
+        );
+        reply
+    }
+
+    fn run(&mut self, at: usize, way: Way, line: &str) -> Value {
+        const CALL: &str = "return redis.pcall(unpack(ARGV))";
+        let words = Vec::from_iter(line.split_whitespace());
+        match way {
+            Way::Alone => self.call(at, &words),
+            Way::Multi => {
+                self.call(at, &["MULTI"]);
+                self.call(at, &words);
+                self.call(at, &words);
+                self.call(at, &["EXEC"])
+            }
+            Way::Script => {
+                self.call(at, &[&["EVAL", CALL, "4", "A", "B", "C", "D"][..], &words[..]].concat())
+            }
+            Way::ScriptWithoutKeys => self.call(at, &[&["EVAL", CALL, "0"][..], &words[..]].concat()),
+        }
+    }
+
+    fn fill(&mut self, key: &str, kind: &str, numbers: [usize; 3]) {
+        let [len, step, digits] = numbers.map(|number| number.to_string());
+        let reply = self.call(0, &["EVAL", FILL, "1", key, kind, &len, &step, &digits]);
+        assert!(!reply.is_error(), "{reply}");
+    }
+
+    fn compare(&mut self, key: &str) {
+        let line = match text(&self.call(0, &["TYPE", key])).as_str() {
+            "set" => format!("SORT_RO {key} ALPHA"),
+            "zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+            "list" => format!("LRANGE {key} 0 -1"),
+            "hash" => format!("HLEN {key}"),
+            "stream" => format!("XPENDING {key} g"),
+            "string" | "none" => format!("GET {key}"),
+            _ => format!("JSON.GET {key}"),
+        };
+        self.run(0, Way::Alone, &line);
+    }
+}
+
+/// A value of about 500 KB, and one with twenty members of which half are in that.
+const LARGE: [usize; 3] = [5000, 1, 99];
+const SMALL: [usize; 3] = [20, 500, 99];
+
+/// Runs `line` in one `way` after `prepare`, away from the large value at A, and checks that this stays there.
+fn check_cheap(cluster: &Cluster, twins: &mut Twins, way: Way, line: &str, prepare: impl Fn(&mut Twins)) {
+    // On a busy machine, a count may include many heartbeats.
+    let mut counts = Vec::new();
+    while counts.last().is_none_or(|bytes| *bytes > 100_000) {
+        assert!(counts.len() < 3, "{line} ({way:?}) has moved {counts:?} bytes");
+        prepare(twins);
+        counts.push(traffic(cluster, || assert!(!twins.run(1, way, line).is_error(), "{line}")).bytes);
+    }
+}
+
+#[test]
+fn little_travels_of_a_large_source() {
+    let (cluster, _lone, mut twins) = start();
+    let by_member = format!("GEORADIUSBYMEMBER A {:099} 20 km COUNT 3 DESC STOREDIST C", 777);
+    let groups: &[(&str, &[&str])] = &[
+        ("set", &["SINTERCARD 2 A B", "SINTER A D", "SDIFF D A", "SINTERSTORE C B A", "SDIFFSTORE C B A"]),
+        (
+            "set",
+            &["SINTERSTORE B A B", "ZINTER 2 A B", "RENAMENX A B", "RENAMENX B A", "COPY A B", "COPY B A"],
+        ),
+        (
+            "zset",
+            &["ZINTERSTORE C 2 A B", "ZINTERCARD 2 B A", "ZDIFF 2 B A WITHSCORES", "ZDIFFSTORE B 2 B A"],
+        ),
+        ("zset", &["ZRANGESTORE C A 900 909 REV", "ZRANGESTORE C A 5 +inf BYSCORE LIMIT 3000 10"]),
+        ("lex", &["ZRANGESTORE C A + - BYLEX REV LIMIT 7 10", "ZRANGESTORE C A [x + BYLEX"]),
+        (
+            "geo",
+            &[
+                "GEOSEARCHSTORE C A FROMLONLAT 2 5 BYBOX 30 30 km",
+                "GEORADIUS A 2 5 900 km COUNT 9 STORE C",
+                &by_member,
+            ],
+        ),
+        ("list", &["SORT A BY nosort LIMIT 2000 10 DESC GET # GET x* STORE C"]),
+        ("hash", &["SORT names BY *->f1 GET *->f2 GET *->none GET *"]),
+        ("text", &["MSETNX A 1 C 2", "MSETEX 2 A 1 C 2 NX"]),
+        ("json", &["JSON.MSET A $.all[7] 1 B $.n 2 A $.no.such 3", "JSON.MGET A B $.all[7]"]),
+        (
+            "stream",
+            &["XREADGROUP GROUP g c COUNT 5 STREAMS A B 0 0", "XREADGROUP GROUP g new STREAMS A B 0 >"],
+        ),
+    ];
+    twins.run(0, Way::Alone, "RPUSH names B A");
+    for (kind, lines) in groups {
+        twins.fill("A", kind, LARGE);
+        twins.fill("B", kind, SMALL);
+        for line in *lines {
+            for way in WAYS {
+                check_cheap(&cluster, &mut twins, way, line, |_| {});
+            }
+            twins.compare("B");
+            twins.compare("C");
+        }
+        twins.compare("A");
+    }
+}
+
+#[test]
+fn nothing_travels_of_a_value_that_is_replaced() {
+    let (cluster, _lone, mut twins) = start();
+    let cases = [
+        ("set", "SINTERSTORE A A B"),
+        ("set", "SINTERSTORE A B D"),
+        ("set", "SUNIONSTORE A B"),
+        ("zset", "ZUNIONSTORE A 1 B"),
+        ("hash", "RENAME B A"),
+        ("stream", "COPY B A REPLACE"),
+        ("list", "SORT B STORE A"),
+        ("text", "BITOP OR A B"),
+        ("text", "MSETEX 2 A 1 B 2 KEEPTTL"),
+        ("json", "JSON.MSET A $ {} B $ 2 A $.n 3"),
+    ];
+    for ((kind, line), way) in cases.into_iter().zip(WAYS.into_iter().cycle()) {
+        check_cheap(&cluster, &mut twins, way, line, |twins| {
+            twins.fill("A", kind, LARGE);
+            twins.fill("B", kind, SMALL);
+        });
+        twins.compare("A");
+    }
+}
+
+/// The kinds of values that suit some requests. In these, K stands for any key, N for a number, M for a member, and bars part choices.
+const DRAWN: &[(&[&str], &[&str])] = &[
+    (&["set"], &["SINTERSTORE|SDIFFSTORE|SUNIONSTORE K K K K|", "SINTERCARD 3 K K K LIMIT N", "SMOVE K K M"]),
+    (
+        &["zset", "zset", "set"],
+        &[
+            "ZINTER 3 K K K WEIGHTS 0.1|1e16 0.7|inf -1e16|3 AGGREGATE SUM|SUM|MIN WITHSCORES",
+            "ZINTERSTORE|ZDIFFSTORE K 2 K K",
+            "ZDIFF|ZINTERCARD 3 K K K",
+            "ZRANGESTORE K K N N REV|",
+            "ZRANGESTORE K K N N BYSCORE REV| LIMIT N N",
+        ],
+    ),
+    (&["lex", "list"], &["ZRANGESTORE K K - + BYLEX LIMIT N N", "SORT K BY nosort LIMIT N N DESC| STORE K"]),
+    (
+        &["geo"],
+        &[
+            "GEOSEARCHSTORE K K FROMMEMBER M BYRADIUS N km ASC|DESC| STOREDIST|",
+            "GEORADIUSBYMEMBER K M N km COUNT N ANY| DESC| STORE K",
+        ],
+    ),
+    (
+        &["hash", "text"],
+        &[
+            "SORT names BY *->f9|* ALPHA LIMIT 0 N GET *->f1|* STORE K",
+            "RENAME|RENAMENX|COPY K K",
+            "MSETNX K 1 K 2",
+        ],
+    ),
+    (&["json"], &["JSON.MSET K $.n|$.all[99]|$.x.y N K $|$.x|$..n|$.x {}|{}|1|{ K $.x.y|$.n N"]),
+    (&["stream"], &["XREADGROUP GROUP g c|d COUNT N STREAMS K K N N|>", "XREAD COUNT 3 STREAMS K K K N N N"]),
+];
+
+/// The events that `listener` gets up to a message on the channel `__keyspace@end`. Those of each key keep their order.
+fn events(listener: &mut Client) -> Vec<[String; 2]> {
+    let all = std::iter::repeat_with(|| listener.recv().expect("a message"));
+    let all = all.map(|message| [2, 3].map(|at| text(&message.items()[at])));
+    let mut all = Vec::from_iter(all.take_while(|[channel, _]| channel != "__keyspace@end"));
+    all.sort_by(|one, other| one[0].cmp(&other[0]));
+    all
+}
+
+#[test]
+fn drawn_requests_do_the_same_as_on_one_node() {
+    const KEYS: [&str; 4] = ["A", "B", "C", "D"];
+    let (cluster, lone, mut twins) = start();
+    let seed = std::env::var("SHOAL_OPERANDS_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    let mut rng = fastrand::Rng::with_seed(seed);
+    twins.run(0, Way::Alone, "RPUSH names A B C D");
+    for (kinds, patterns) in DRAWN.iter().cycle().take(5 * DRAWN.len()) {
+        let digits = [1, 30, 30][rng.usize(..3)];
+        twins.run(0, Way::Alone, "CONFIG SET notify-keyspace-events K");
+        for key in KEYS {
+            let kinds = if rng.usize(..10) == 0 { DRAWN[rng.usize(..DRAWN.len())].0 } else { *kinds };
+            let len = [0, 20, 20, 300, 400, 1500, 1600][rng.usize(..7)];
+            twins.fill(key, kinds[rng.usize(..kinds.len())], [len, rng.usize(1..4), digits]);
+        }
+        twins.run(0, Way::Alone, "CONFIG SET notify-keyspace-events KAn");
+        let mut listeners = [cluster.nodes[0].connect(), lone.connect()];
+        for listener in &mut listeners {
+            listener.line("PSUBSCRIBE __keyspace@*").expect("a reply");
+        }
+        for _ in 0..6 {
+            let words = patterns[rng.usize(..patterns.len())].split(' ').map(|word| {
+                let choices = Vec::from_iter(word.split('|'));
+                match choices[rng.usize(..choices.len())] {
+                    "K" => KEYS[rng.usize(..4)].to_owned(),
+                    "N" => [-1, 0, 1, 3, 10, 40, 250, 1000][rng.usize(..8)].to_string(),
+                    "M" => format!("{:0digits$}", 6 * rng.usize(1..9)),
+                    word => word.to_owned(),
+                }
+            });
+            let line = Vec::from_iter(words).join(" ");
+            let (at, way) = (rng.usize(..3), WAYS[rng.usize(..4)]);
+            println!("seed {seed}: {line} at node {at}, {way:?}");
+            twins.run(at, way, &line);
+            KEYS.iter()
+                .filter(|key| line.split(' ').any(|word| word == **key))
+                .for_each(|key| twins.compare(key));
+        }
+        for client in [&mut twins.clients[0], &mut twins.lone] {
+            client.line("PUBLISH __keyspace@end now").expect("a reply");
+        }
+        assert_eq!(events(&mut listeners[0]), events(&mut listeners[1]));
+    }
+}

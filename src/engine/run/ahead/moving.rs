@@ -34,7 +34,7 @@ pub(crate) struct Wants {
 /// What a request does with the value of its first key.
 pub(crate) struct Move<'a> {
     /// The partition, the database and the key that get it.
-    pub(super) target: u8,
+    pub(crate) target: u8,
     pub(super) db: usize,
     key: &'a [u8],
     replaces: bool,
@@ -62,7 +62,7 @@ impl<'a> Move<'a> {
         Some(Move { target, db, key, replaces, wants: Wants { encoded, copy } })
     }
 
-    pub(super) fn is_refused_by(&self, target: &Partition, due_ms: i64) -> bool {
+    pub(crate) fn is_refused_by(&self, target: &Partition, due_ms: i64) -> bool {
         let old = target.dbs[self.db].find(hash(self.key), self.key);
         !self.replaces && old.is_some_and(|old| !old.is_expired(due_ms))
     }

@@ -1,0 +1,112 @@
+//! Which keys a command on copies needs, and how much of each. That begins with what its row says, and grows with what its runs lack.
+//!
+//! Invariant: a key's part changes at most twice, and the second time to the whole value. So the runs come to an end.
+
+use super::{Abort, Request};
+use crate::engine::keys::{Lacking, Needed};
+use crate::engine::table;
+use crate::engine::table::command::{Group, flag};
+use crate::engine::table::spec::Usage;
+use crate::memory;
+use crate::store::partial::{Extent, Part};
+use hashbrown::{HashMap, HashSet};
+
+/// A part is kept, put into a message, encoded and decoded.
+const COPIES_OF_A_PART: usize = 4;
+
+pub(super) struct Operands<'a> {
+    request: Request<'a>,
+    pub needed: Needed,
+    /// Whether it reads streams, whose nodes find the entries from the request.
+    pub reads_streams: bool,
+    /// A key without a part is needed whole.
+    parts: HashMap<Box<[u8]>, Part>,
+    /// The keys whose values it may replace.
+    destinations: HashSet<&'a [u8]>,
+    /// Whether a node may speak only link protocol 7.
+    has_old_nodes: bool,
+}
+
+impl<'a> Operands<'a> {
+    pub(super) fn of(request: Request<'a>, has_old_nodes: bool) -> Operands<'a> {
+        let (command, args) = (request.row.command, request.args);
+        let mut operands = Operands {
+            request,
+            needed: Needed::default(),
+            reads_streams: command.group == Group::Stream && command.flags.has(flag::BLOCKING),
+            parts: HashMap::default(),
+            destinations: HashSet::default(),
+            has_old_nodes,
+        };
+        let mut named = Needed::default();
+        if table::is_whole(command) {
+            named.patterns.push((command.inspect.key_pattern)(args).unwrap_or(b"*").into());
+        }
+        for spec in command.keys {
+            // If the arguments do not fit the specification, the command itself refuses them.
+            spec.visit(args, &mut |at| {
+                let Some(key) = args.get(at) else { return };
+                named.keys.push(key.into());
+                let is_replaced = spec.usage.contains(&Usage::OW);
+                let part = if is_replaced { Part::of(Extent::Presence) } else { operands.part_at(at) };
+                operands.name(key, part);
+            });
+        }
+        operands.needed.extend(named);
+        operands
+    }
+
+    fn part_at(&self, at: usize) -> Part {
+        let part_used = self.request.row.command.inspect.part_used;
+        part_used.map_or_else(|| Part::of(Extent::Whole), |part_used| part_used(self.request.args, at))
+    }
+
+    fn name(&mut self, key: &'a [u8], part: Part) {
+        if part.extent == Extent::Presence {
+            self.destinations.insert(key);
+        }
+        // A key that is both source and destination is needed as a source. A move names that first.
+        if self.parts.get(key).is_none_or(|known| known.extent == Extent::Presence) {
+            self.parts.insert(key.into(), part);
+        }
+    }
+
+    /// The part to ask for; `None` for the whole value of `key`.
+    pub(super) fn part_of(&self, key: &[u8]) -> Option<&Part> {
+        let part = self.parts.get(key)?;
+        let is_understood = part.is_for_moving() || !self.has_old_nodes;
+        (is_understood && part.extent != Extent::Whole).then_some(part)
+    }
+
+    /// Adds what a run has lacked.
+    pub(super) fn add(&mut self, Lacking { keys, parts }: Lacking) -> Result<(), Abort> {
+        let unnamed = if keys.is_empty() { Part::of(Extent::Whole) } else { self.part_at(0) };
+        let bytes = keys.len() * unnamed.weight() + parts.values().map(Part::weight).sum::<usize>();
+        if !memory::has_room(COPIES_OF_A_PART * bytes) {
+            return Err(Abort::NoMemory);
+        }
+        for (key, part) in parts {
+            if self.parts.remove(&key).is_some_and(|known| known.extent == Extent::Undecided) {
+                self.parts.insert(key, part);
+            }
+        }
+        if unnamed.extent != Extent::Whole {
+            self.parts.extend(keys.iter().map(|key| (key.clone(), unnamed.clone())));
+        }
+        self.needed.extend(Needed { keys, patterns: Vec::new() });
+        Ok(())
+    }
+
+    /// Whether a run may have stored an excerpt if its effects have the value of `key`, which `has_outline` or not.
+    pub(super) fn may_store_excerpt(&self, key: &[u8], has_outline: bool) -> bool {
+        let is_moved = self.part_of(key).is_some_and(Part::is_for_moving);
+        let is_source = has_outline && !self.destinations.contains(key);
+        self.reads_streams || is_moved || is_source
+    }
+
+    /// Has all values fetched whole from now on.
+    pub(super) fn need_whole(&mut self) {
+        self.parts.clear();
+        self.reads_streams = false;
+    }
+}
