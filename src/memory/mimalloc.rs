@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const KNOWN_VERSION: i32 = 20302;
 const SEGMENT_BYTES: usize = 32 << 20;
 /// Options that the bindings have no names for.
+const PURGE_DELAY: mi::mi_option_t = 15;
 const ARENA_PURGE_MULT: mi::mi_option_t = 24;
 const PURGE_EXTEND_DELAY: mi::mi_option_t = 25;
 const GENERIC_COLLECT: mi::mi_option_t = 36;
@@ -122,12 +123,16 @@ impl Mimalloc {
         if !is_known() {
             return;
         }
+        // The next large request needs the pages that the last one has freed, and a page fault costs more than filling its
+        // page. But a small process has none to spare.
+        let delay_ms = if super::system_limit() > mapped::MAX_LIMIT_BYTES { 100 } else { 10 };
         // SAFETY: these are options of this version, and no other thread reads them.
         unsafe {
-            // Free pages are returned 10 ms after the first of a segment, before they add up to a long pause.
+            mi::mi_option_set(PURGE_DELAY, delay_ms);
+            // The delay runs from the first free page of a segment, so that they do not add up to a long pause.
             mi::mi_option_set(PURGE_EXTEND_DELAY, 0);
             // Whichever thread finds the arenas due empties them. After a second, the main thread has done that.
-            mi::mi_option_set(ARENA_PURGE_MULT, 100);
+            mi::mi_option_set(ARENA_PURGE_MULT, 1000 / delay_ms);
             // A thread would visit all its pages after every hundredth call of `take_back`.
             mi::mi_option_set(GENERIC_COLLECT, 1_000_000);
         }

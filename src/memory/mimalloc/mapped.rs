@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 const LIMIT_DIVISOR: usize = 256;
 const MIN_BYTES: usize = 256 << 10;
 /// Under a higher limit nothing is: the reserve covers free blocks, and unmapping huge ones would hold up workers.
-const MAX_LIMIT_BYTES: usize = 4 << 30;
+pub(super) const MAX_LIMIT_BYTES: usize = 4 << 30;
 /// A mapping is aligned to at least this.
 const PAGE_BYTES: usize = 4096;
 
