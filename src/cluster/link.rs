@@ -48,6 +48,7 @@ pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub(crate) use pending::Veto;
+pub(crate) use pieces::Payload;
 pub use queue::{CallError, Limits, Reply, Sender};
 pub use route::{Route, Steering};
 pub(crate) use turn::WorkerTurn;

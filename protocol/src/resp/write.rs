@@ -479,6 +479,17 @@ impl Output {
         Chunks { output: self, at: self.sent, next: 0, skip: self.shared_sent }
     }
 
+    /// The shared value in which the unsent bytes begin, if they do.
+    pub fn next_shared(&self) -> Option<&Arc<dyn Shareable>> {
+        self.shared.front().filter(|first| first.at == self.sent).map(|first| &first.data)
+    }
+
+    /// Number of bytes already sent of the [next shared value](Self::next_shared).
+    #[inline]
+    pub fn shared_sent(&self) -> usize {
+        self.shared_sent
+    }
+
     /// Fills `slices` with the next unsent data for a vectored write and returns the number of slices used.
     pub fn io_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let mut filled = 0;

@@ -6,6 +6,7 @@
 //! Everything here is pure. Invariant: no step copies more than one part.
 
 use super::frame::{self, Frame, HEADER, PART, TooLarge};
+use super::pieces::{Payload, Pieces};
 use crate::memory::aside;
 use bytes::{Buf, BufMut};
 use std::collections::hash_map::Entry;
@@ -16,6 +17,10 @@ pub(crate) const LARGE_BYTES: usize = 1 << 20;
 
 /// The size of a part, in bytes.
 pub(super) const PART_BYTES: usize = 256 << 10;
+
+/// The parts of a longer frame are copied. Shared ones keep all its memory until the peer's receipt, and a write to a value in
+/// it would copy that value.
+const MAX_SHARED_BYTES: usize = crate::memory::ALWAYS_ALLOWED;
 
 /// How many large frames take turns. The receiver holds memory for each of them.
 const AT_ONCE: usize = 8;
@@ -31,15 +36,21 @@ struct Unsent {
     number: u64,
     kind: u8,
     id: u64,
-    is_begun: bool,
-    payload: Box<dyn Buf + Send>,
+    length: usize,
+    payload: Box<dyn Payload>,
 }
 
 impl Outgoing {
     /// Queues a frame.
-    pub(super) fn push(&mut self, kind: u8, id: u64, payload: Box<dyn Buf + Send>) {
+    pub(super) fn push(&mut self, kind: u8, id: u64, payload: Box<dyn Payload>) {
         self.last_number += 1;
-        self.frames.push_back(Unsent { number: self.last_number, kind, id, is_begun: false, payload });
+        self.frames.push_back(Unsent {
+            number: self.last_number,
+            kind,
+            id,
+            length: payload.remaining(),
+            payload,
+        });
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -52,15 +63,21 @@ impl Outgoing {
     }
 
     /// Appends the next part to `out`, if there is one. Returns the kind and the id of the frame that it completes.
-    pub(super) fn append_part(&mut self, out: &mut Vec<u8>) -> Option<(u8, u64)> {
+    pub(super) fn append_part(&mut self, out: &mut Pieces) -> Option<(u8, u64)> {
         let mut next = self.frames.pop_front()?;
-        let appended = frame::append(out, PART, next.number, |out| {
-            if !std::mem::replace(&mut next.is_begun, true) {
-                frame::append_header(out, next.payload.remaining(), next.kind, next.id);
+        let left = next.payload.remaining();
+        let (len, is_first) = (left.min(PART_BYTES), left == next.length);
+        aside(|| {
+            frame::append_header(&mut out.tail, len + if is_first { HEADER } else { 0 }, PART, next.number);
+            if is_first {
+                frame::append_header(&mut out.tail, left, next.kind, next.id);
             }
-            out.put((&mut next.payload).take(PART_BYTES));
+            if next.length <= MAX_SHARED_BYTES {
+                out.put(&mut *next.payload, len);
+            } else {
+                out.tail.put((&mut next.payload).take(len));
+            }
         });
-        appended.expect("a part fits into a frame");
         if !next.payload.has_remaining() {
             return Some((next.kind, next.id));
         }
@@ -148,10 +165,11 @@ mod tests {
             (Outgoing::default(), Incoming::default(), Vec::new());
         (0..20).for_each(|id| outgoing.push(200, id, Box::new(frame(id).payload)));
         while !outgoing.is_empty() {
-            let mut out = Vec::new();
+            let mut out = Pieces::default();
             let completed = outgoing.append_part(&mut out);
             assert!(out.len() <= PART_BYTES + 2 * HEADER);
-            let part = frame::take(&mut BytesMut::from(&out[..])).unwrap().unwrap();
+            out.unshare();
+            let part = frame::take(&mut BytesMut::from(&out.tail[..])).unwrap().unwrap();
             let whole = incoming.take(&part, |_, _| true).unwrap();
             assert_eq!(completed, whole.as_ref().map(|whole| (whole.kind, whole.id)));
             arrived.extend(whole);
@@ -167,9 +185,10 @@ mod tests {
         let payload = Bytes::from(vec![7; 3 * PART_BYTES]);
         (0..20).for_each(|id| outgoing.push(frame::REPLY, id, Box::new(payload.clone())));
         while !outgoing.is_empty() {
-            let mut out = Vec::new();
+            let mut out = Pieces::default();
             outgoing.append_part(&mut out);
-            let part = frame::take(&mut BytesMut::from(&out[..])).unwrap().unwrap();
+            out.unshare();
+            let part = frame::take(&mut BytesMut::from(&out.tail[..])).unwrap().unwrap();
             arrived.extend(incoming.take(&part, |id, _| id == 17).unwrap());
         }
         assert!(arrived == [Frame { kind: frame::REPLY, id: 17, payload }] && incoming.0.is_empty());

@@ -1,5 +1,5 @@
-//! Bytes on their way out. Long runs are passed on by reference: from a replication stream to the queue, from there to the
-//! socket, and to what is [kept](super::resume) for the peer. Short ones are copied, which costs less than an allocation.
+//! Bytes on their way out. Long runs are passed on by reference: from a replication stream or a stored value to the queue, from
+//! there to the socket, and to what is [kept](super::resume) for the peer. Short ones are copied, which costs less than an allocation.
 
 use crate::memory::aside;
 use bytes::{Buf, Bytes};
@@ -12,6 +12,26 @@ const LONG_BYTES: usize = 1 << 10;
 const MAX_SPARE_BYTES: usize = 256 << 10;
 /// The sizes of the tails whose memory is used again.
 const REUSED_BYTES: RangeInclusive<usize> = 16 << 10..=2 * MAX_SPARE_BYTES;
+/// A part of a payload is worth a piece of its own from this size on.
+const MIN_SHARED_BYTES: usize = 16 << 10;
+
+/// The contents of a frame, some of which a link may send without a copy.
+pub(crate) trait Payload: Buf + Send + 'static {
+    /// The next [chunk](Buf::chunk), if it can be shared.
+    fn shared_chunk(&self) -> Option<Bytes> {
+        None
+    }
+}
+
+impl Payload for Bytes {
+    fn shared_chunk(&self) -> Option<Bytes> {
+        Some(self.clone())
+    }
+}
+
+impl Payload for std::io::Cursor<Vec<u8>> {}
+
+impl<P: Payload> Payload for bytes::buf::Chain<&'static [u8], P> {}
 
 /// A queue of bytes.
 #[derive(Default)]
@@ -43,6 +63,31 @@ impl Pieces {
             self.share_tail(None);
         }
         self.push_shared(piece.clone());
+    }
+
+    /// Moves the next `count` bytes of `payload` here.
+    pub(super) fn put(&mut self, payload: &mut dyn Payload, mut count: usize) {
+        while count > 0 {
+            let chunk = payload.chunk();
+            let len = chunk.len().min(count);
+            if len >= MIN_SHARED_BYTES
+                && let Some(shared) = payload.shared_chunk()
+            {
+                self.push(&shared.slice(..len));
+            } else {
+                aside(|| self.tail.extend_from_slice(&chunk[..len]));
+            }
+            payload.advance(len);
+            count -= len;
+        }
+    }
+
+    /// Copies all bytes into the tail.
+    pub(super) fn unshare(&mut self) {
+        if !self.shared.is_empty() {
+            let tail = aside(|| Vec::from_iter(self.runs()).concat());
+            *self = Pieces { tail, ..Pieces::default() };
+        }
     }
 
     /// Appends all of `other`.

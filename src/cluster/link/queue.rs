@@ -12,9 +12,9 @@ use super::bundle;
 use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
 use super::parts::{LARGE_BYTES, Outgoing, PART_BYTES};
 use super::pending::{Pending, Veto};
-use super::pieces::Pieces;
+use super::pieces::{Payload, Pieces};
 use super::{LinkError, Peer};
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
 use std::pin::{Pin, pin};
@@ -293,12 +293,23 @@ impl Sender {
         self.reply_with(id, |out| out.extend_from_slice(payload));
     }
 
-    /// Answers like [`Sender::reply`], without copying a large payload all at once.
-    pub(crate) fn reply_from(&self, id: u64, payload: impl Buf + Send + 'static) {
-        if payload.remaining() < LARGE_BYTES {
-            return self.reply_with(id, |out| out.put(payload));
+    /// Answers like [`Sender::reply`], without copying what `payload` can share, or a large one all at once.
+    pub(crate) fn reply_from(&self, id: u64, mut payload: impl Payload) {
+        let len = payload.remaining();
+        if len >= LARGE_BYTES {
+            return self.reply_in_parts(id, payload);
         }
-        self.reply_in_parts(id, payload);
+        let mut state = self.shared.state.lock();
+        if id != 0 && state.closed.is_none() {
+            state.bundle.close();
+            crate::memory::aside(|| frame::append_header(&mut state.out.tail, len, REPLY, id));
+            state.out.put(&mut payload, len);
+            state.appended += (frame::HEADER + len) as u64;
+            state.answers += (frame::HEADER + len) as u64;
+            let wake = state.task.take();
+            drop(state);
+            wake_up(wake);
+        }
     }
 
     /// [`Sender::reply`] for one of many answers that are ready at once. Beyond the first megabytes, other frames overtake them:
@@ -318,7 +329,7 @@ impl Sender {
         (state.answers - state.answers_written) as usize + state.large.bytes()
     }
 
-    fn reply_in_parts(&self, id: u64, payload: impl Buf + Send + 'static) {
+    fn reply_in_parts(&self, id: u64, payload: impl Payload) {
         let mut state = self.shared.state.lock();
         if id != 0 && state.closed.is_none() {
             state.large.push(REPLY, id, Box::new(payload));
@@ -350,6 +361,8 @@ impl Sender {
     #[cold]
     pub(crate) fn take_back(&self, ids: &[u64]) {
         let (lost, mut state) = (HashSet::<&u64>::from_iter(ids), self.shared.state.lock());
+        state.bundle.close();
+        state.out.unshare();
         frame::change_kinds(&mut state.out.tail, |kind, id| {
             if kind == REPLY && lost.contains(&id) { LOST } else { kind }
         });
@@ -446,7 +459,7 @@ impl State {
     /// Appends the next part of a large frame.
     fn append_part(&mut self) {
         let before = self.out.len();
-        let completed = self.large.append_part(&mut self.out.tail);
+        let completed = self.large.append_part(&mut self.out);
         self.appended += (self.out.len() - before) as u64;
         let end = self.appended;
         match completed {

@@ -75,6 +75,10 @@ impl Resume {
 
     /// Frees the memory that a burst has taken.
     pub(super) fn shrink(&mut self) {
+        // The peer sends no receipt for so few bytes, and they may keep a large value alive.
+        if self.kept.len() < RECEIPT_ALONG as usize {
+            self.kept.unshare();
+        }
         self.kept.shrink();
         self.again.shrink_to_fit();
     }
@@ -144,6 +148,20 @@ mod tests {
             resume.begin(None);
             assert_eq!(resume.take(&received.to_le_bytes()).is_ok(), is_taken, "{received}");
         }
+    }
+
+    #[test]
+    fn the_last_bytes_of_a_value_do_not_keep_it_alive() {
+        let (mut resume, mut pieces) = (Resume::default(), Pieces::default());
+        let value = bytes::Bytes::from(vec![7; 100_000]);
+        pieces.put(&mut value.clone(), value.len());
+        resume.keep(&mut pieces);
+        drop(pieces);
+        resume.note_written(value.len());
+        resume.note_receipt(99_000);
+        assert!(!value.is_unique());
+        resume.shrink();
+        assert!(value.is_unique() && resume.kept.tail == [7; 1000]);
     }
 
     #[test]

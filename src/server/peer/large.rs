@@ -1,15 +1,16 @@
 //! Large requests of other nodes, and large answers to them.
 
 use super::Peer;
-use crate::cluster::link::{Frame, Sender};
+use crate::cluster::link::{Frame, Payload, Sender};
 use crate::replication::staging::{self, Prepared};
 use crate::routing;
 use crate::routing::header::{Kind, RequestHeader};
 use crate::state::State;
 use bytes::{Buf, Bytes};
-use shoal_protocol::resp::{Output, RequestParser};
+use shoal_protocol::resp::{Output, RequestParser, Shareable};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The payload of a request, and its prepared arguments, which last as long as the request may have to run.
 struct Request {
@@ -59,8 +60,24 @@ fn arguments<'p>(state: &State, payload: &'p [u8]) -> Vec<(u8, &'p [u8])> {
     found
 }
 
-/// An answer that a link sends in parts, without a copy of the values that it shares with entries.
+/// An answer that a link sends without a copy of the values that it shares with entries.
 pub(super) struct Answer(pub(super) Output);
+
+/// One of these values.
+struct Value(Arc<dyn Shareable>);
+
+impl AsRef<[u8]> for Value {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Payload for Answer {
+    fn shared_chunk(&self) -> Option<Bytes> {
+        let value = Value(Arc::clone(self.0.next_shared()?));
+        Some(Bytes::from_owner(value).slice(self.0.shared_sent()..))
+    }
+}
 
 impl Buf for Answer {
     fn remaining(&self) -> usize {

@@ -54,12 +54,13 @@ fn both_sides_may_ask_for_more_than_the_queues_hold() {
 fn answers_that_are_taken_back_never_arrive() {
     run(async {
         let m = meet(Limits::default()).await;
-        let replies = [(); 4].map(|()| m.client.try_request(HOLD, b"").unwrap());
+        let replies = [(); 5].map(|()| m.client.try_request(HOLD, b"").unwrap());
         m.client.request(ECHO, b"").await.unwrap();
         let ids: Vec<u64> = m.held.take().iter().map(|frame| frame.id).collect();
         m.server.reply(ids[0], b"kept");
         m.server.reply(ids[1], b"queued");
         m.server.reply(ids[2], &vec![0; 2 * LARGE_BYTES]);
+        m.server.reply_from(ids[4], bytes::Bytes::from(vec![0; LARGE_BYTES / 2]));
         m.server.take_back(&ids[1..]);
         m.server.reply(ids[3], b"later");
         let [kept, others @ ..] = replies;
