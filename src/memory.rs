@@ -15,7 +15,7 @@ mod reserve;
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
-pub(crate) use aside::{Aside, aside, bytes_aside};
+pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
 pub use limit::has_room;
 pub(crate) use limit::{

@@ -538,7 +538,8 @@ impl Connection {
         figures.input.store(self.input.len().saturating_sub(self.codec.parsed()), Ordering::Relaxed);
         figures.input_spare.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
         figures.output.store(self.output.len(), Ordering::Relaxed);
-        let output = self.output.memory().max(self.output.len());
+        // A shared answer keeps all its memory until its last byte is sent.
+        let output = self.output.memory().max(self.output.len() + self.output.shared_sent());
         let buffers = memory::taken(self.input.capacity()) + memory::taken(output);
         let bytes = size_of::<Connection>() + size_of::<ClientShared>() + buffers + self.client.memory();
         limits::account(&self.worker.state, self.worker.stats(), &self.client.shared, bytes);

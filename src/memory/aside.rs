@@ -42,6 +42,18 @@ pub(crate) fn aside<R>(allocate: impl FnOnce() -> R) -> R {
     allocate()
 }
 
+/// Sets a `buffer` aside that may not have been allocated within [`aside`].
+#[inline]
+pub(crate) fn set_aside(mut buffer: Vec<u8>) -> Vec<u8> {
+    // Another allocator would never remove the mark.
+    if buffer.capacity() >= MIN_BYTES && super::is_dedicated() {
+        let (block, bytes) = (buffer.as_mut_ptr(), super::taken(buffer.capacity()));
+        let _earlier = unmark(block, bytes);
+        mark(block, bytes);
+    }
+    buffer
+}
+
 /// Sets a number of bytes aside until it is dropped.
 #[derive(Default)]
 pub(crate) struct Aside(Cell<usize>);

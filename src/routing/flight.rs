@@ -9,7 +9,10 @@ use super::here::{Patience, run_here};
 use super::merge::merge;
 use super::outcome::may_lack_script;
 use super::run::{self, Numbers};
-use super::{Asked, Asks, Inserts, account, ask_all, into_vec, keep_room, large, note_sizes, without_report};
+use super::{
+    Asked, Asks, Inserts, MIN_SHARED_BYTES, account, ask_all, into_vec, keep_room, large, note_sizes,
+    without_report,
+};
 use crate::command::script;
 use crate::config::{id, notify};
 use crate::engine::client::Client;
@@ -162,8 +165,12 @@ impl Flight {
             inserts.push((request.mark, account(worker, client, request, None, answer, &mut bytes)));
         }
         note_sizes(client, bytes, inserts.len());
-        // The worker's buffer is in the processor's cache.
-        out.splice_with(&inserts, &mut worker.buffers.borrow_mut().output);
+        if bytes < MIN_SHARED_BYTES {
+            // The worker's buffer is in the processor's cache.
+            out.splice_with(&inserts, &mut worker.buffers.borrow_mut().output);
+        } else {
+            out.splice_sharing(&inserts, MIN_SHARED_BYTES);
+        }
         recycle(&mut forwarded);
         keep_room(client, forwarded);
     }

@@ -66,6 +66,9 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// For how many forwarded requests a connection keeps room between two batches.
 const MAX_KEPT_REQUESTS: usize = 4;
+/// An answer of this size is sent from the memory in which it has arrived. A shorter one is copied, or a slow reader would keep a
+/// link's buffer of many times its size.
+const MIN_SHARED_BYTES: usize = 256 << 10;
 
 /// The client's reply when a request was sent and no answer came.
 pub(crate) const UNKNOWN: &[u8] =
@@ -189,7 +192,8 @@ pub(crate) async fn answer(
                     // A read that is sent again was counted when it first ran, but did not fail in this way then.
                     count_error(worker, request, &answer);
                 }
-                answer.into()
+                // A slow reader may keep it.
+                crate::memory::set_aside(answer).into()
             }
         };
         numbers.note_answer(&answer);
@@ -318,7 +322,11 @@ fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprin
 /// Puts the answers in their places among the replies.
 pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) {
     if !answered.requests.is_empty() {
-        out.splice(&answered.answers);
+        if answered.answers.iter().all(|(_, answer)| answer.len() < MIN_SHARED_BYTES) {
+            out.splice(&answered.answers);
+        } else {
+            out.splice_sharing(&answered.answers, MIN_SHARED_BYTES);
+        }
         keep_room(client, answered.requests);
     }
 }

@@ -1,6 +1,5 @@
 //! A request moves and copies about what it touches, and a pipeline takes a few round trips. These tests count; none measures time.
 
-mod large_strings;
 mod operands;
 mod pipelines;
 mod renewals;

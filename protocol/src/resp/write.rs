@@ -429,6 +429,26 @@ impl Output {
         spare.buf = old;
     }
 
+    /// [`splice`](Self::splice), which shares the inserts of at least `min` bytes instead of copying them.
+    #[cold]
+    pub fn splice_sharing(&mut self, inserts: &[(Mark, impl Shareable + Clone)], min: usize) {
+        let is_long = |bytes: &[u8]| bytes.len() >= min.max(Self::SHARE_MIN);
+        let short =
+            inserts.iter().map(|(mark, bytes)| (*mark, &**bytes)).filter(|(_, bytes)| !is_long(bytes));
+        self.splice(&Vec::from_iter(short));
+        let (mut shift, mut added) = (0, 0);
+        for (mark, bytes) in inserts {
+            if is_long(bytes) {
+                let shared = Shared { at: mark.buf + shift, data: Arc::new(bytes.clone()) };
+                self.shared.insert(mark.shared + added, shared);
+                self.shared_left += bytes.len();
+                added += 1;
+            } else {
+                shift += bytes.len();
+            }
+        }
+    }
+
     /// Number of unsent bytes.
     #[inline]
     pub fn len(&self) -> usize {

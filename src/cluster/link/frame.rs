@@ -4,6 +4,7 @@
 //! node reserve more memory than its kind of frame may carry. The functions are pure: bytes in, frames out.
 //! Invariant: a decoded frame is removed from the input entirely; an incomplete one stays there entirely.
 
+use super::{LEAST_READ, READ};
 use crate::memory::aside;
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -129,16 +130,29 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, TooLarge> {
     }
     let whole = HEADER + length;
     if input.len() < whole {
-        aside(|| input.reserve((whole - input.len()).min(ROOM)));
+        aside(|| make_room(input, whole));
         return Ok(None);
     }
     let mut frame = input.split_to(whole);
     if whole > KEPT {
         // The rest would keep the whole allocation, and be written to it again and again.
-        *input = BytesMut::from(&input[..]);
+        *input = aside(|| BytesMut::from(&input[..]));
     }
     frame.advance(HEADER);
     Ok(Some(Frame { kind, id, payload: frame.freeze() }))
+}
+
+/// Makes room for the rest of a frame of `whole` bytes.
+fn make_room(input: &mut BytesMut, whole: usize) {
+    let missing = whole - input.len();
+    if !(READ..=KEPT).contains(&whole) {
+        input.reserve(missing.min(ROOM));
+    } else if !input.try_reclaim(missing + LEAST_READ) {
+        // The buffer must not double, now or for the last read: an answer keeps all of it until its client has read that.
+        let mut exact = BytesMut::with_capacity(whole + LEAST_READ);
+        exact.extend_from_slice(input);
+        *input = exact;
+    }
 }
 
 /// The kinds and payloads of the complete frames in `input`, which stays as it is.

@@ -192,3 +192,25 @@ fn numbers_of_every_length_are_written_in_full() {
         assert_eq!(out.contiguous().unwrap(), format!(":{number}\r\n:{}\r\n", -number).as_bytes());
     }
 }
+
+#[test]
+fn shared_and_copied_inserts_keep_their_places_among_all_kinds_of_replies() {
+    // Two bits describe each of five pieces.
+    for kinds in 0..1 << 10 {
+        let (mut out, mut inserts, mut expected, mut long) = (Output::default(), Vec::new(), Vec::new(), 0);
+        for nth in 0..5_u8 {
+            let [is_long, is_insert] = [1, 2].map(|bit: u32| kinds & (bit << (2 * nth)) != 0);
+            let piece = vec![nth; if is_long { Output::SHARE_MIN } else { 3 }];
+            expected.extend_from_slice(&piece);
+            long += usize::from(is_long);
+            if is_insert {
+                inserts.push((out.mark(), piece));
+            } else {
+                out.raw_shared(&Arc::new(piece));
+            }
+        }
+        out.splice_sharing(&inserts, 0);
+        assert_eq!((out.len(), out.shared.len()), (expected.len(), long));
+        assert!(out.take_bytes() == expected, "{kinds:b}");
+    }
+}
