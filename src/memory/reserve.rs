@@ -178,7 +178,7 @@ pub(crate) fn extend_capacity(buffer: &mut Vec<u8>, more: usize) {
     #[cold]
     fn grow(buffer: &mut Vec<u8>, more: usize) {
         if buffer.len() + more <= 4 * SMALL_BYTES {
-            buffer.reserve(more);
+            buffer.reserve(more + more / 64);
         } else {
             buffer.reserve_exact(more + buffer.len() / 4 + SMALL_BYTES / 4);
         }

@@ -374,6 +374,17 @@ pub(crate) fn number(out: &mut Vec<u8>, mut value: u64) {
 
 pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     number(out, value.len() as u64);
-    crate::memory::extend_capacity(out, value.len());
+    if out.capacity() - out.len() < value.len() {
+        return grow_by(out, value);
+    }
     out.extend_from_slice(value);
+}
+
+/// Appends a `value` for which `out` has no room yet.
+#[cold]
+fn grow_by(out: &mut Vec<u8>, value: &[u8]) {
+    crate::memory::extend_capacity(out, value.len());
+    // A large value begins a page, and its copy begins a few bytes into one. On AMD's Zen 3, the instruction that glibc uses for
+    // more than 2 KB takes ten times as long then.
+    value.chunks(2 << 10).for_each(|chunk| out.extend_from_slice(chunk));
 }
