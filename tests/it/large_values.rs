@@ -115,6 +115,32 @@ fn large_arguments_and_replies_pass_through_any_node_and_outlive_their_primary()
     }
 }
 
+/// Links and replies share long values instead of copying them, so a later write must not show in an earlier reply.
+#[test]
+fn replies_of_all_sizes_keep_their_order_and_the_value_that_was_read() {
+    let cluster = Cluster::start(2);
+    let (mut client, mut stored) = (cluster.nodes[0].connect(), Vec::new());
+    for len in [300_000, 10, 1_100_000, 20_000, 1_040_000, 100_000] {
+        for node in &cluster.nodes {
+            let (key, value) = (key_at(node, &format!("{len}:")), noise(len));
+            assert!(!call(&mut client, &[b"SET", key.as_bytes(), &value]).is_error());
+            stored.push((key, value));
+        }
+    }
+    for (key, _) in &stored {
+        client.send(&["GET", key]).unwrap();
+        client.send(&["SETRANGE", key, "0", "changed"]).unwrap();
+    }
+    for (key, value) in &mut stored {
+        assert!(reply(&mut client).text() == Some(&value[..]), "{key}");
+        assert_eq!(reply(&mut client).int(), Some(value.len() as i64));
+        value[..7].copy_from_slice(b"changed");
+    }
+    let keys = Vec::from_iter(stored.iter().map(|(key, _)| key.as_str())).join(" ");
+    let all = ask(&mut client, &format!("MGET {keys}"));
+    assert!(all.items().iter().map(Value::text).eq(stored.iter().map(|(_, value)| Some(&value[..]))));
+}
+
 #[test]
 fn a_large_set_is_copied_while_it_changes() {
     let mut cluster = Cluster { nodes: vec![member(None)] };
