@@ -124,8 +124,8 @@ impl Mimalloc {
             return;
         }
         // The next large request needs the pages that the last one has freed, and a page fault costs more than filling its
-        // page. But a small process has none to spare.
-        let delay_ms = if super::system_limit() > mapped::MAX_LIMIT_BYTES { 100 } else { 10 };
+        // page. But a small process has none to spare, and a longer delay lengthens the pauses after mass deletes.
+        let delay_ms = if super::system_limit() > mapped::MAX_LIMIT_BYTES { 40 } else { 10 };
         // SAFETY: these are options of this version, and no other thread reads them.
         unsafe {
             mi::mi_option_set(PURGE_DELAY, delay_ms);
