@@ -37,6 +37,7 @@ mod resume;
 mod route;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod turn;
 mod wire;
 
@@ -48,8 +49,10 @@ pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub(crate) use pending::Veto;
+pub(crate) use pieces::Payload;
 pub use queue::{CallError, Limits, Reply, Sender};
 pub use route::{Route, Steering};
+pub(crate) use traffic::Traffic;
 pub(crate) use turn::WorkerTurn;
 pub use wire::{Tls, Wire};
 
@@ -386,7 +389,7 @@ impl Link {
         };
         self.resume.note_read(count);
         self.note_heard();
-        self.sender.shared().awake();
+        self.sender.shared().note_read();
         handler.begin(frame::peek(&self.input));
         self.handle_all(handler).map(|()| true)
     }

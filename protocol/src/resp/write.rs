@@ -429,6 +429,26 @@ impl Output {
         spare.buf = old;
     }
 
+    /// [`splice`](Self::splice), which shares the inserts of at least `min` bytes instead of copying them.
+    #[cold]
+    pub fn splice_sharing(&mut self, inserts: &[(Mark, impl Shareable + Clone)], min: usize) {
+        let is_long = |bytes: &[u8]| bytes.len() >= min.max(Self::SHARE_MIN);
+        let short =
+            inserts.iter().map(|(mark, bytes)| (*mark, &**bytes)).filter(|(_, bytes)| !is_long(bytes));
+        self.splice(&Vec::from_iter(short));
+        let (mut shift, mut added) = (0, 0);
+        for (mark, bytes) in inserts {
+            if is_long(bytes) {
+                let shared = Shared { at: mark.buf + shift, data: Arc::new(bytes.clone()) };
+                self.shared.insert(mark.shared + added, shared);
+                self.shared_left += bytes.len();
+                added += 1;
+            } else {
+                shift += bytes.len();
+            }
+        }
+    }
+
     /// Number of unsent bytes.
     #[inline]
     pub fn len(&self) -> usize {
@@ -477,6 +497,17 @@ impl Output {
     /// The unsent bytes as a sequence of non-empty slices.
     pub fn chunks(&self) -> Chunks<'_> {
         Chunks { output: self, at: self.sent, next: 0, skip: self.shared_sent }
+    }
+
+    /// The shared value in which the unsent bytes begin, if they do.
+    pub fn next_shared(&self) -> Option<&Arc<dyn Shareable>> {
+        self.shared.front().filter(|first| first.at == self.sent).map(|first| &first.data)
+    }
+
+    /// Number of bytes already sent of the [next shared value](Self::next_shared).
+    #[inline]
+    pub fn shared_sent(&self) -> usize {
+        self.shared_sent
     }
 
     /// Fills `slices` with the next unsent data for a vectored write and returns the number of slices used.

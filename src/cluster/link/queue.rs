@@ -12,9 +12,10 @@ use super::bundle;
 use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
 use super::parts::{LARGE_BYTES, Outgoing, PART_BYTES};
 use super::pending::{Pending, Veto};
-use super::pieces::Pieces;
+use super::pieces::{Payload, Pieces};
+use super::traffic::{Meter, Traffic};
 use super::{LinkError, Peer};
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
 use std::pin::{Pin, pin};
@@ -114,6 +115,7 @@ struct State {
     answers_written: u64,
     /// The number of requests so far.
     requests: u64,
+    meter: Meter,
     pending: Pending,
     /// Whether a task waits for space in the queue.
     starved: bool,
@@ -141,6 +143,7 @@ impl Sender {
             answers: 0,
             answers_written: 0,
             requests: 0,
+            meter: Meter::default(),
             pending: Pending::default(),
             starved: false,
             closed: None,
@@ -268,6 +271,7 @@ impl Sender {
         let mut state = self.shared.state.lock();
         self.shared.check_room(&state, payload.len(), false)?;
         let wake = state.append(kind, 0, |out| out.extend_from_slice(payload))?;
+        state.meter.chatter_bytes += (frame::HEADER + payload.len()) as u64;
         drop(state);
         wake_up(wake);
         Ok(())
@@ -293,12 +297,23 @@ impl Sender {
         self.reply_with(id, |out| out.extend_from_slice(payload));
     }
 
-    /// Answers like [`Sender::reply`], without copying a large payload all at once.
-    pub(crate) fn reply_from(&self, id: u64, payload: impl Buf + Send + 'static) {
-        if payload.remaining() < LARGE_BYTES {
-            return self.reply_with(id, |out| out.put(payload));
+    /// Answers like [`Sender::reply`], without copying what `payload` can share, or a large one all at once.
+    pub(crate) fn reply_from(&self, id: u64, mut payload: impl Payload) {
+        let len = payload.remaining();
+        if len >= LARGE_BYTES {
+            return self.reply_in_parts(id, payload);
         }
-        self.reply_in_parts(id, payload);
+        let mut state = self.shared.state.lock();
+        if id != 0 && state.closed.is_none() {
+            state.bundle.close();
+            crate::memory::aside(|| frame::append_header(&mut state.out.tail, len, REPLY, id));
+            state.out.put(&mut payload, len);
+            state.appended += (frame::HEADER + len) as u64;
+            state.answers += (frame::HEADER + len) as u64;
+            let wake = state.task.take();
+            drop(state);
+            wake_up(wake);
+        }
     }
 
     /// [`Sender::reply`] for one of many answers that are ready at once. Beyond the first megabytes, other frames overtake them:
@@ -318,7 +333,7 @@ impl Sender {
         (state.answers - state.answers_written) as usize + state.large.bytes()
     }
 
-    fn reply_in_parts(&self, id: u64, payload: impl Buf + Send + 'static) {
+    fn reply_in_parts(&self, id: u64, payload: impl Payload) {
         let mut state = self.shared.state.lock();
         if id != 0 && state.closed.is_none() {
             state.large.push(REPLY, id, Box::new(payload));
@@ -350,6 +365,8 @@ impl Sender {
     #[cold]
     pub(crate) fn take_back(&self, ids: &[u64]) {
         let (lost, mut state) = (HashSet::<&u64>::from_iter(ids), self.shared.state.lock());
+        state.bundle.close();
+        state.out.unshare();
         frame::change_kinds(&mut state.out.tail, |kind, id| {
             if kind == REPLY && lost.contains(&id) { LOST } else { kind }
         });
@@ -408,6 +425,22 @@ impl Sender {
         self.shared.state.lock().backlog()
     }
 
+    /// What the link has carried.
+    pub(crate) fn traffic(&self) -> Traffic {
+        self.shared.state.lock().meter.traffic
+    }
+
+    /// Counts the requests and answers that `send` queues as [chatter](super::traffic). For the thread of the link's task.
+    pub(crate) fn as_chatter<T>(&self, send: impl FnOnce() -> T) -> T {
+        let position = |state: &State| (state.appended, state.requests);
+        let (bytes, requests) = position(&self.shared.state.lock());
+        let sent = send();
+        let state = &mut *self.shared.state.lock();
+        state.meter.chatter_bytes += state.appended - bytes;
+        state.meter.chatter_requests += state.requests - requests;
+        sent
+    }
+
     async fn room(&self, size: usize, request: bool) {
         let notified = self.shared.room.notified();
         let mut notified = pin!(notified);
@@ -446,7 +479,7 @@ impl State {
     /// Appends the next part of a large frame.
     fn append_part(&mut self) {
         let before = self.out.len();
-        let completed = self.large.append_part(&mut self.out.tail);
+        let completed = self.large.append_part(&mut self.out);
         self.appended += (self.out.len() - before) as u64;
         let end = self.appended;
         match completed {
@@ -504,9 +537,11 @@ impl Shared {
         &self.limits
     }
 
-    /// Records that the link's task is running: it need not be woken until it has fetched everything.
-    pub(super) fn awake(&self) {
-        self.state.lock().task = None;
+    /// Records that the link's task has read data. It need not be woken until it has fetched everything.
+    pub(super) fn note_read(&self) {
+        let mut state = self.state.lock();
+        state.task = None;
+        state.meter.traffic.received += 1;
     }
 
     /// Swaps the emptied buffer `sent` for the queued frames. If there are none, `waker` is called once there
@@ -522,7 +557,10 @@ impl Shared {
             state.append_part();
         }
         std::mem::swap(&mut state.out, sent);
-        if sent.is_empty() && !state.task.as_ref().is_some_and(|task| task.will_wake(waker)) {
+        if !sent.is_empty() {
+            let (bytes, requests) = (state.appended, state.requests);
+            state.meter.note_batch(bytes, requests);
+        } else if !state.task.as_ref().is_some_and(|task| task.will_wake(waker)) {
             state.task = Some(waker.clone());
         }
         Ok(Fetched { answers: state.answers, has_part })
@@ -583,6 +621,7 @@ impl Shared {
         let task = state.task.take();
         // A frame without payload is never too large.
         let _ = state.append(kind, id, |_| {});
+        state.meter.chatter_bytes += frame::HEADER as u64;
         state.task = task;
     }
 

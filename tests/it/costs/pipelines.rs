@@ -13,7 +13,7 @@ fn turns(shape: &str) -> Vec<String> {
     (0..TURNS).flat_map(|n| shape.split("; ").map(move |line| line.replace('#', &n.to_string()))).collect()
 }
 
-/// A round trip for each turn takes about three messages. Idle nodes talk too, so a slow run gets further tries.
+/// A round trip for each turn takes about three messages. A busy machine splits messages, so there are further tries.
 fn assert_in_bulk(cluster: &Cluster, shape: &str, mut run: impl FnMut()) {
     let mut counts = Vec::new();
     while counts.last().is_none_or(|last| *last >= TURNS as u64) {

@@ -13,11 +13,11 @@ const BYTES: usize = 100_000;
 /// ASP.NET Core reads a session in this way.
 const SCRIPT: &str = "EVAL \"local all = redis.call('HMGET', KEYS[1], 'sliding', 'data') redis.call('EXPIRE', KEYS[1], 600) return all\" 1";
 
-/// Checks that `run` sends a value between nodes at most so many `times`. Idle nodes talk too, so a slow run gets further tries.
+/// Checks that `run` sends a value between nodes at most so many `times`. A connection may first have to learn that its answers are long.
 fn assert_travels(cluster: &Cluster, what: &str, times: usize, mut run: impl FnMut()) {
     let mut counts = Vec::new();
     while counts.last().is_none_or(|last| *last > (times * BYTES + BYTES / 2) as u64) {
-        assert!(counts.len() < 10, "{what}: {counts:?} bytes");
+        assert!(counts.len() < 3, "{what}: {counts:?} bytes");
         counts.push(traffic(cluster, &mut run).bytes);
     }
 }
