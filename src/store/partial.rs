@@ -148,7 +148,7 @@ impl Outline {
         let is_worth_it =
             |selection: &Selection| matches!(object, Object::Json(_)) || count(selection) <= object.len() / 2;
         let contents = match &part.extent {
-            Extent::Named => Contents::Named,
+            Extent::Named if !has_negative_zero(object, part) => Contents::Named,
             Extent::Selected(request) => {
                 select(request, object).filter(is_worth_it).map_or(Contents::Nothing, Contents::Selected)
             }
@@ -217,6 +217,15 @@ impl Outline {
     }
 }
 
+/// Whether a named member has the score -0. It would lose its sign in an excerpt, as in any small sorted set.
+fn has_negative_zero(object: &Object, part: &Part) -> bool {
+    let Object::ZSet(zset) = object else { return false };
+    part.names
+        .iter()
+        .filter_map(|name| zset.score(name))
+        .any(|score| score == 0.0 && score.is_sign_negative())
+}
+
 /// The number of positions in a `selection`.
 pub(crate) fn count(selection: &[Range<usize>]) -> usize {
     selection.iter().map(ExactSizeIterator::len).sum()
@@ -283,6 +292,9 @@ fn set_of<'a>(members: impl IntoIterator<Item = Element<'a>>, limits: &Limits) -
 
 fn zset_of<'a>(members: impl IntoIterator<Item = (Element<'a>, f64)>, limits: &Limits) -> Object {
     let (mut zset, mut buffer) = (ZSet::new(), itoa::Buffer::new());
+    let members = Vec::from_iter(members);
+    // As in a stored result: the small encoding would drop the sign of -0 on the way.
+    zset.expect_members(members.len(), 0, limits.zset);
     for (member, score) in members {
         zset.add(member.as_bytes(&mut buffer), score, AddOptions::default(), limits.zset);
     }

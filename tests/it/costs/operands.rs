@@ -130,6 +130,13 @@ fn check_cheap(cluster: &Cluster, twins: &mut Twins, way: Way, line: &str, prepa
 fn little_travels_of_a_large_source() {
     let (cluster, _lone, mut twins) = start();
     let by_member = format!("GEORADIUSBYMEMBER A {:099} 20 km COUNT 3 DESC STOREDIST C", 777);
+    twins.fill("A", "lex", [500, 1, 1]);
+    for line in ["ZUNIONSTORE A 1 A WEIGHTS -1", "SADD B 7", "ZINTER 2 A B AGGREGATE MIN WITHSCORES"] {
+        // Only a large sorted set can hold the score -0.
+        twins.run(1, Way::Alone, line);
+    }
+    twins.run(1, Way::Alone, "ZRANGESTORE C A 0 200");
+    twins.compare("C");
     let groups: &[(&str, &[&str])] = &[
         ("set", &["SINTERCARD 2 A B", "SINTER A D", "SDIFF D A", "SINTERSTORE C B A", "SDIFFSTORE C B A"]),
         (
