@@ -164,9 +164,7 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
     }
     let _memory = cx.keys.grant_for_moving(from, false)?;
     let ready = cx.keys.take_ready(from);
-    if let Some(entry) = cx.keys.take_with(from, ready.copy) {
-        cx.keys.insert(cx.keys.db, entry.renamed(to).with_lock(None));
-    }
+    cx.keys.relocate(from, cx.keys.db, to, ready.copy);
     cx.keys.modified(notify::GENERIC, "rename_from", from);
     cx.keys.modified(notify::GENERIC, "rename_to", to);
     cx.keys.note_delete(from, true);
@@ -218,8 +216,8 @@ fn move_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let free = cx.keys.exists(key) && in_db(cx, db, |cx| !cx.keys.exists(key));
     let _memory = free.then(|| cx.keys.grant_for_moving(key, false)).transpose()?;
     let ready = if free { cx.keys.take_ready(key) } else { Ready::default() };
-    if free && let Some(entry) = cx.keys.take_with(key, ready.copy) {
-        cx.keys.insert(db, entry.with_lock(None));
+    if free {
+        cx.keys.relocate(key, db, key, ready.copy);
         cx.keys.modified(notify::GENERIC, "move_from", key);
         in_db(cx, db, |cx| {
             cx.keys.modified(notify::GENERIC, "move_to", key);

@@ -25,7 +25,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("xadd", -5, Group::Stream, xadd).exports(ForFollowers::Told).edits(Edit::Trim)
+    command("xadd", -5, Group::Stream, xadd).exports(ForFollowers::Told).edits(Edit::Recorded)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
@@ -47,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
             "key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
             "Sets the IDMP configuration parameters for a stream.",
         ),
-    command("xdel", -3, Group::Stream, xdel).edits(Edit::Entries)
+    command("xdel", -3, Group::Stream, xdel).edits(Edit::Recorded)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(N)")
@@ -56,7 +56,7 @@ pub const COMMANDS: &[Command] = &[
             "key id [id ...]",
             "Returns the number of messages after removing them from a stream.",
         ),
-    command("xdelex", -5, Group::Stream, xdelex).exports(ForFollowers::Told).edits(Edit::EntriesInGroups)
+    command("xdelex", -5, Group::Stream, xdelex).exports(ForFollowers::Told).edits(Edit::Recorded)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(N)")
@@ -89,7 +89,7 @@ pub const COMMANDS: &[Command] = &[
             "key end start [COUNT count]",
             "Returns the messages from a stream within a range of IDs in reverse order.",
         ),
-    command("xsetid", -3, Group::Stream, xsetid).edits(Edit::Groups)
+    command("xsetid", -3, Group::Stream, xsetid).edits(Edit::Recorded)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .history(&[("7.0.0", "Added the `entries_added` and `max_deleted_entry_id` arguments.")])
@@ -98,7 +98,7 @@ pub const COMMANDS: &[Command] = &[
             "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
             "An internal command for replicating stream values.",
         ),
-    command("xtrim", -4, Group::Stream, xtrim).exports(ForFollowers::Told).edits(Edit::Trim)
+    command("xtrim", -4, Group::Stream, xtrim).exports(ForFollowers::Told).edits(Edit::Recorded)
         .flags(flag::WRITE)
         .keys(spec::DELETE)
         .tips(&["nondeterministic_output"])
@@ -419,9 +419,7 @@ fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let stream = cx.keys.create_as::<Stream>(key)?;
     stream.add(id, pairs.clone(), limits);
     if let Some((producer, name)) = &named {
-        let producers = stream.producers.get_or_insert_default();
-        producers.remember(producer, name, id);
-        producers.added = producers.added.wrapping_add(1);
+        stream.remember_message(producer, name, id);
     }
     let (trimmed, ids) = options.trim.as_ref().map(|trim| trim.run(stream)).unwrap_or_default();
     exported::added(cx.keys, key, id, args.from(options.at + 1), named);
@@ -485,7 +483,7 @@ fn xcfgset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     producers.duration_s = given[0].unwrap_or(before.0);
     producers.most = given[1].unwrap_or(before.1);
     if before != (producers.duration_s, producers.most) {
-        producers.forget();
+        stream.forget_messages();
     }
     cx.keys.noted(1, key);
     cx.out.ok();

@@ -23,6 +23,7 @@ use crate::state::warm::record::Record;
 use crate::store::entry::{Entry, Extras, Payload};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
+use crate::store::undo::Part;
 use shoal_protocol::resp::{Args, Output, Proto};
 
 pub(crate) mod ahead;
@@ -373,7 +374,9 @@ fn attach(partition: &mut Partition, Attach { db, key, cas, attachment }: Attach
     let table = &mut partition.dbs[db];
     // A copy that is being synced may lack the key.
     let Some(entry) = table.find(h, key) else { return };
-    partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.save_copy(db, entry));
+    if let Some(uncommitted) = &mut partition.uncommitted {
+        uncommitted.save_part(db, entry, Part::Nothing);
+    }
     let extras = Extras { cas, ..entry.extras() };
     table.set_extras(h, key, extras, now_ms);
     table.set_attachment(h, key, attachment, now_ms);

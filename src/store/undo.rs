@@ -26,13 +26,19 @@ pub(crate) enum Part {
     Bytes { len: usize, runs: Vec<(usize, Vec<u8>)> },
     /// The elements at one end of a list, the outermost first, and how many others it has.
     ListEnd { end: End, elements: Vec<Vec<u8>>, rest: usize, limits: ListLimits },
+    /// The element at an index of a list.
+    ListElement { index: i64, element: Vec<u8>, limits: ListLimits },
+    /// The index at which a list of `len` elements may get another one.
+    ListGap { index: usize, len: usize },
+    /// The ascending indexes from which a list of `len` elements may lose this element: from all of them, or none.
+    ListMatches { indexes: Vec<usize>, element: Vec<u8>, len: usize, limits: ListLimits },
     /// Fields of a hash; `None` for those that it lacks.
     Fields(Vec<(Vec<u8>, Option<Field>)>),
     /// Whether these are members of a set.
     Members(Vec<(Vec<u8>, bool)>),
     /// The scores of members of a sorted set; `None` for those that it lacks.
     Scores(Vec<(Vec<u8>, Option<f64>)>),
-    /// Some nodes and groups of a stream.
+    /// What the command has changed of a stream.
     Stream(Box<Checkpoint>),
     /// The counts and some bytes of a Bloom filter.
     Filter(Box<bloom::Checkpoint>),
@@ -94,6 +100,19 @@ impl Part {
                     list.pop(end, limits, |_| ());
                 }
                 list.push(end, elements.iter().rev().map(Vec::as_slice), limits);
+            }
+            (Part::ListElement { index, element, limits }, Some(Object::List(list))) => {
+                list.set(index, &element, limits);
+            }
+            (Part::ListGap { index, len }, Some(Object::List(list))) => {
+                if list.len() > len {
+                    list.remove_at(index);
+                }
+            }
+            (Part::ListMatches { indexes, element, len, limits }, Some(Object::List(list))) => {
+                if list.len() < len {
+                    indexes.into_iter().for_each(|index| list.insert_at(index, &element, limits));
+                }
             }
             (Part::Fields(fields), Some(Object::Hash(hash))) => {
                 for (name, field) in fields {

@@ -213,6 +213,91 @@ fn scripts_do_what_they_do_on_one_node(tag: &str) {
     }
 }
 
+/// A change of the streams `s` and `t`, the list `l` or the string `b`.
+fn change(rng: &mut fastrand::Rng) -> String {
+    let mut any = |words: &'static str| rng.choice(Vec::from_iter(words.split(' '))).expect("a word");
+    let (group, consumer, references) = (any("g g h"), any("c d e"), any("keepref delref acked"));
+    let (key, side, exactly) = (any("s l b"), any("before after nowhere"), any("= ~"));
+    let (n, few, count) = (rng.usize(1..330), rng.usize(1..9), rng.i32(-2..3));
+    match rng.u8(..32) {
+        0 => format!("xautoclaim s {group} {consumer} 0 {n} count {few}"),
+        1 => format!("xclaim s {group} {consumer} 0 {n} {few} {n} force lastid {n}"),
+        2 => format!("xnack s {group} fail ids 2 {n} {few} force"),
+        3 => format!("xack s {group} {n} {few}"),
+        4 => format!("xackdel s {group} {references} ids 2 {n} {few}"),
+        5 => format!("xdelex s {references} ids 2 {n} {few}"),
+        6 => format!("xreadgroup group {group} {consumer} count {few} streams s s > 0"),
+        7 => format!("xreadgroup group {group} {consumer} count {few} claim 0 streams s >"),
+        8 => format!("xgroup destroy s h; xgroup create s h {n}"),
+        9 => format!("xgroup setid s {group} {n} entriesread {few}"),
+        10 => format!("xgroup createconsumer s {group} {consumer}"),
+        11 => format!("xgroup delconsumer s {group} {consumer}"),
+        12 => format!("xtrim s minid {exactly} {} {references}", n / 2),
+        13 => format!("xadd s {references} maxlen {exactly} {n} * f v"),
+        14..=16 => format!("xadd s idmp {consumer} {few} * f v"),
+        17 => format!("xcfgset s idmp-maxsize {}", few / 3),
+        18 => format!("xidmprecord s {consumer} {few} {n}"),
+        19 => format!("xsetid s 1{n} entriesadded 1{n}"),
+        20 => format!("xdel s {n}"),
+        21 => format!("rename {key} t; {}; rename t {key}", change(rng).replace(&format!(" {key} "), " t ")),
+        22 => format!("rename {key} t; copy t {key}; expire t {count}000"),
+        23 => format!("copy {key} t replace; del {key}; renamenx t {key}"),
+        24 => format!("lset l {} {}", n * few, "x".repeat(n)),
+        25 | 26 => format!("linsert l {side} job{n} job{few}"),
+        27 | 28 => format!("lrem l {count} job{n}"),
+        29 => format!("rpush l job{n}; lrem l -1 job{n}"),
+        30 => format!("expire {key} 1000{n}"),
+        _ => format!("expire b 1000{n}; setrange b {n} {few}; append b {n}"),
+    }
+}
+
+/// Each script strays after its changes. Its second run must find what there was before the first, down to the times of deliveries.
+#[test]
+fn a_script_that_runs_again_finds_everything_as_it_was() {
+    const FILL: &str = "run('del s t l b; setrange b 5000 x')
+        for n = 1, 300 do run('xadd s ' .. n .. ' f v') end
+        for n = 1, 3000 do redis.call('rpush', keys.l, 'job' .. n % 300) end
+        run('xgroup create s g 0; xreadgroup group g c count 150 streams s >; xreadgroup group g d count 90 streams s >')
+        run('xgroup create s h 20; xreadgroup group h c count 200 streams s >')
+        return redis.call('xpending', keys.s, 'h')[1]";
+    const FUNCTIONS: &str = "local keys = {s = KEYS[1], t = KEYS[2], l = KEYS[3], b = KEYS[4]}
+        local function run(lines)
+            for line in lines:gmatch('[^;]+') do
+                local words = {}
+                for word in line:gmatch('%S+') do words[#words + 1] = keys[word] or word end
+                redis.pcall(unpack(words))
+            end
+        end
+        local function state()
+            local all = {}
+            for at, key in ipairs(KEYS) do
+                local is_list = redis.call('type', key).ok == 'list'
+                local value = is_list and redis.call('lrange', key, 0, -1) or redis.call('dump', key)
+                local counts = redis.pcall('xpending', key, 'g')[4] or 0
+                local indexed = #redis.pcall('xpending', key, 'g', '-', '+', 1000, 'd')
+                all[at] = redis.sha1hex(cjson.encode({value, counts, indexed, redis.call('pexpiretime', key)}))
+            end
+            return all
+        end";
+    let cluster = Cluster::shared();
+    let (mut client, mut rng) = (cluster.nodes[0].connect(), fastrand::Rng::with_seed(58));
+    let mut eval = |body: &str| {
+        let script = format!("{FUNCTIONS}\n{body}");
+        let reply = client.call(&["EVAL", &script, "4", "{u}s", "{u}t", "{u}l", "{u}b"]).expect("a reply");
+        assert!(!reply.is_error(), "{body}: {reply}");
+        reply.to_string()
+    };
+    for turn in 0..150 {
+        if turn % 10 == 0 {
+            assert_eq!(eval(FILL), ":200");
+        }
+        let changes = Vec::from_iter((0..rng.usize(1..12)).map(|_| change(&mut rng))).join("; ");
+        let script =
+            format!("local found = state() run('{changes}') redis.call('set', 'turn', {turn}) return found");
+        assert_eq!(eval("return state()"), eval(&script), "{changes}");
+    }
+}
+
 /// An attempt that was undone had created, flushed or swapped watched keys, and the next one took that for a change.
 #[test]
 fn what_is_undone_is_no_change_to_watch() {

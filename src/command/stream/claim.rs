@@ -23,7 +23,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("xautoclaim", -6, Family::Stream, xautoclaim).fact(Fact::MayGrow).exports(ForFollowers::Told).edits(Edit::Groups)
+    command("xautoclaim", -6, Family::Stream, xautoclaim).fact(Fact::MayGrow).exports(ForFollowers::Told).edits(Edit::Recorded)
         .flags(WRITE)
         .keys(spec::DELETE)
         .tips(&["nondeterministic_output"])
@@ -33,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
             "key group consumer min-idle-time start [COUNT count] [JUSTID]",
             "Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member.",
         ),
-    command("xclaim", -6, Family::Stream, xclaim).fact(Fact::MayGrow).exports(ForFollowers::Told).edits(Edit::Groups)
+    command("xclaim", -6, Family::Stream, xclaim).fact(Fact::MayGrow).exports(ForFollowers::Told).edits(Edit::Recorded)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
@@ -43,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
             "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
             "Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member.",
         ),
-    command("xnack", -7, Family::Stream, xnack).fact(Fact::MayGrow).exports(ForFollowers::Holding(Extra::StreamDetails)).edits(Edit::Groups).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("xnack", -7, Family::Stream, xnack).fact(Fact::MayGrow).exports(ForFollowers::Holding(Extra::StreamDetails)).edits(Edit::Recorded).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "8.8.0",
         "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]",
         "Releases claimed messages back to the group's PEL without acknowledging them, making them available for re-delivery.",

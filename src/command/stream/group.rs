@@ -33,12 +33,12 @@ const FEW_ENTRIES: usize = 10;
 /// The commands of this family.
 pub const COMMANDS: &[Command] =
     &[
-        command("xack", -4, Family::Stream, xack).edits(Edit::Pending).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+        command("xack", -4, Family::Stream, xack).edits(Edit::Recorded).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
             "5.0.0",
             "key group id [id ...]",
             "Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.",
         ),
-        command("xackdel", -6, Family::Stream, xackdel).exports(ForFollowers::Told).edits(Edit::EntriesInGroups)
+        command("xackdel", -6, Family::Stream, xackdel).exports(ForFollowers::Told).edits(Edit::Recorded)
             .flags(WRITE)
             .keys(spec::UPDATE_DELETE)
             .complexity("O(N)")
@@ -50,7 +50,7 @@ pub const COMMANDS: &[Command] =
         command("xgroup", -2, Family::Stream, crate::command::server::container)
             .doc("5.0.0", "", "A container for consumer groups commands.")
             .subcommands(&[
-                command("xgroup|create", -5, Family::Stream, create).inspect(&Inspect::CONDITIONAL).edits(Edit::Groups)
+                command("xgroup|create", -5, Family::Stream, create).inspect(&Inspect::CONDITIONAL).edits(Edit::Recorded)
                     .flags(flags([flag::WRITE, flag::DENYOOM]))
                     .keys(spec::SUB_INSERT)
                     .history(&[("7.0.0", "Added the `entries_read` named argument.")])
@@ -59,15 +59,15 @@ pub const COMMANDS: &[Command] =
                         "key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
                         "Creates a consumer group.",
                     ),
-                command("xgroup|createconsumer", 5, Family::Stream, createconsumer).edits(Edit::Groups)
+                command("xgroup|createconsumer", 5, Family::Stream, createconsumer).edits(Edit::Recorded)
                     .flags(flags([flag::WRITE, flag::DENYOOM]))
                     .keys(spec::SUB_INSERT)
                     .doc("6.2.0", "key group consumer", "Creates a consumer in a consumer group."),
-                command("xgroup|delconsumer", 5, Family::Stream, delconsumer).edits(Edit::Groups)
+                command("xgroup|delconsumer", 5, Family::Stream, delconsumer).edits(Edit::Recorded)
                     .flags(flag::WRITE)
                     .keys(spec::SUB_DELETE)
                     .doc("5.0.0", "key group consumer", "Deletes a consumer from a consumer group."),
-                command("xgroup|destroy", 4, Family::Stream, destroy).edits(Edit::Groups)
+                command("xgroup|destroy", 4, Family::Stream, destroy).edits(Edit::Recorded)
                     .flags(flag::WRITE)
                     .keys(spec::SUB_DELETE)
                     .complexity("O(N)")
@@ -75,7 +75,7 @@ pub const COMMANDS: &[Command] =
                 command("xgroup|help", 2, Family::Stream, help)
                     .flags(flags([flag::LOADING, flag::STALE]))
                     .doc("5.0.0", "", "Returns helpful text about the different subcommands."),
-                command("xgroup|setid", -5, Family::Stream, setid).edits(Edit::Groups)
+                command("xgroup|setid", -5, Family::Stream, setid).edits(Edit::Recorded)
                     .flags(flag::WRITE)
                     .keys(spec::SUB_UPDATE)
                     .history(&[("7.0.0", "Added the optional `entries_read` argument.")])
@@ -96,7 +96,7 @@ pub const COMMANDS: &[Command] =
                 "key group [[IDLE min-idle-time] start end count [consumer]]",
                 "Returns the information and entries from a stream consumer group's pending entries list.",
             ),
-        command("xreadgroup", -7, Family::Stream, xreadgroup).fact(Fact::MayGrow).exports(ForFollowers::Told).in_resp3(&ReplyShape::MapOfPairs).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
+        command("xreadgroup", -7, Family::Stream, xreadgroup).fact(Fact::MayGrow).exports(ForFollowers::Told).in_resp3(&ReplyShape::MapOfPairs).edits(Edit::Recorded).fact(Fact::ChangesReadKeys)
             .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS, flag::NEEDS_KEY]))
             .keys(&[read::behind_streams(4)])
             .inspect(&read::OF_GROUP)
@@ -120,12 +120,12 @@ pub(super) fn existing<'k>(keys: &'k mut Keys, key: &[u8]) -> Result<&'k mut Str
 }
 
 fn existing_group<'k>(keys: &'k mut Keys, key: &[u8], group: &[u8]) -> Result<&'k mut Group, CmdError> {
-    existing(keys, key)?.groups_mut().get_mut(group).ok_or_else(|| no_group(key, group))
+    existing(keys, key)?.group_mut(group).ok_or_else(|| no_group(key, group))
 }
 
 /// A group that has been looked up before.
 pub(super) fn known_group<'s>(stream: &'s mut Stream, name: &[u8]) -> &'s mut Group {
-    stream.groups_mut().get_mut(name).expect("looked up before")
+    stream.group_mut(name).expect("looked up before")
 }
 
 /// The position at which a group starts; `$` is the end of the stream.
@@ -179,7 +179,7 @@ fn create(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if stream.groups().contains_key(name) {
         return Err(CmdError::new("BUSYGROUP Consumer Group name already exists"));
     }
-    stream.groups_mut().insert(name.into(), Group::new(start, read));
+    stream.create_group(name, Group::new(start, read));
     if missing {
         cx.keys.modified(notify::STREAM, "xgroup-create", key);
     } else {
@@ -217,7 +217,7 @@ fn setid(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// XGROUP DESTROY key group
 fn destroy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let gone = existing(cx.keys, &args[2])?.groups_mut().remove(&args[3]).is_some();
+    let gone = existing(cx.keys, &args[2])?.destroy_group(&args[3]);
     if gone {
         regrouped(cx.keys, "xgroup-destroy", &args[2]);
         // Wakes the clients that wait for the group, which get an error.
@@ -276,7 +276,7 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// XACK key group id [id ...]
 fn xack(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let stream = cx.keys.update_as::<Stream>(&args[1])?;
-    let Some(group) = stream.and_then(|stream| stream.groups_mut().get_mut(&args[2])) else {
+    let Some(group) = stream.and_then(|stream| stream.group_mut(&args[2])) else {
         cx.out.int(0);
         return Ok(());
     };
@@ -302,7 +302,7 @@ fn xackdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     let (mut done, mut gone) = (SmallVec::<[StreamId; 2]>::new(), 0);
     for id in stream_ids(ids)? {
-        if !stream.groups_mut().get_mut(name).is_some_and(|group| group.forget(id)) {
+        if !stream.group_mut(name).is_some_and(|group| group.forget(id)) {
             cx.out.int(-1);
             continue;
         }

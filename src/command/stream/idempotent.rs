@@ -39,9 +39,7 @@ fn xidmprecord(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             return Err(CmdError::new("ERR IID already exists for this producer with a different stream ID"));
         }
         _ => {
-            let producers = stream.producers.get_or_insert_default();
-            producers.remember(producer, name, id);
-            producers.added = producers.added.wrapping_add(1);
+            stream.remember_message(producer, name, id);
             cx.keys.noted(1, key);
         }
     }

@@ -233,7 +233,6 @@ fn extent_read<'a>(
 /// What the engine can ask about XREADGROUP.
 pub(super) const OF_GROUP: Inspect = Inspect {
     has_news: |stream, key, args| has_news(stream, key, args, true),
-    group_read: group_reading_on,
     group_demand: |args| Some((group_reading_on(args)?, ReadArgs::parse(args, true).ok()?.count)),
     timeout,
     ..Inspect::NONE

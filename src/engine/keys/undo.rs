@@ -1,7 +1,7 @@
 //! Commands whose changes can be undone: those of distributed transactions, and of scripts without the claim.
 //!
 //! What a command creates, replaces or removes is saved where that happens. What it changes in place is saved before it
-//! runs: a small value as a whole, of a large one the part that the request names (`undo/part.rs`).
+//! runs: a small value as a whole, of a large one the part that the request names (`undo/part.rs`). A stream records its own changes.
 
 mod part;
 
@@ -15,9 +15,10 @@ use crate::script::stateful::Loans;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Event, fingerprint};
-use crate::store::entry::Entry;
+use crate::store::entry::{Entry, ValueRef};
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
+use crate::store::value::Object;
 use part::Before;
 use shoal_protocol::resp::Args;
 use std::rc::Rc;
@@ -228,6 +229,10 @@ impl Keys<'_> {
             return true;
         };
         if entry.is_expired(self.due_ms) || uncommitted.has_saved(db, key) {
+            // The checkpoint of an earlier command will be applied to the saved copy, which lacks this command's changes.
+            if let ValueRef::Object(Object::Stream(stream)) = entry.value() {
+                stream.stop_recording();
+            }
             return true;
         }
         if entry.field_expiry().is_some_and(|at_ms| at_ms <= self.now_ms) {

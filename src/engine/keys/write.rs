@@ -5,7 +5,7 @@ use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::store::attachment::{Lock, Tags};
 use crate::store::db::{Previous, Ready};
-use crate::store::entry::{Entry, Extras, Payload};
+use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::value::Object;
 
 impl Keys<'_> {
@@ -139,8 +139,34 @@ impl Keys<'_> {
         held.map(|(at, _)| self.held[at].1.dbs[self.db].take_ready(key)).unwrap_or_default()
     }
 
+    /// Moves the entry of `from`, without its lock, to the key `to` of database `db`. Undoing that takes a `copy` of the value
+    /// only if it leaves its partition, as each partition has its own undo log.
+    pub(crate) fn relocate(&mut self, from: &[u8], db: usize, to: &[u8], copy: Option<Object>) {
+        let (at, _) = self.enter_at(from);
+        let (number, partition) = &self.held[at];
+        let can_move_back = partition.uncommitted.as_ref().is_some_and(|log| !log.has_saved(self.db, from))
+            && *number == self.state.keyspace.partition_of(db, to);
+        let stand_in = match self.peek(from) {
+            Some(entry) if can_move_back && matches!(entry.value(), ValueRef::Object(_)) => {
+                Some(entry.with_value(Payload::Int(0)))
+            }
+            _ => None,
+        };
+        let taken = if stand_in.is_some() {
+            self.take_out(from).map(|(_, entry)| entry)
+        } else {
+            self.take_with(from, copy)
+        };
+        let Some(entry) = taken else { return };
+        let entry = if from == to { entry } else { entry.renamed(to) };
+        self.insert(db, entry.with_lock(None));
+        if let (Some(old), Some(uncommitted)) = (stand_in, &mut self.held[at].1.uncommitted) {
+            uncommitted.save_move(self.db, old, (db, to));
+        }
+    }
+
     /// [`Keys::take`] for a caller that may have a `copy` of the value, for undoing.
-    pub(crate) fn take_with(&mut self, key: &[u8], mut copy: Option<Object>) -> Option<Entry> {
+    fn take_with(&mut self, key: &[u8], mut copy: Option<Object>) -> Option<Entry> {
         let (at, entry) = self.take_out(key)?;
         if let Some(uncommitted) = &mut self.held[at].1.uncommitted {
             uncommitted.save_copy_with(self.db, &entry, &mut copy);

@@ -169,7 +169,7 @@ pub(crate) enum Edit {
     Move,
     /// The back of its source, and the front of its destination.
     MoveLast,
-    /// What lies outside a range of a list, or beyond the limit of a stream.
+    /// What lies outside a range of a list.
     Trim,
     /// The element at an index.
     Index,
@@ -177,14 +177,6 @@ pub(crate) enum Edit {
     Pivot,
     /// The elements that equal an argument.
     Matches,
-    /// The entries whose ids are among the arguments.
-    Entries,
-    /// These, and what any group knows of them.
-    EntriesInGroups,
-    /// What one group knows of them.
-    Pending,
-    /// What the group that reads knows.
-    Reader,
-    /// What any group knows.
-    Groups,
+    /// Any part of a stream, which records its own changes.
+    Recorded,
 }

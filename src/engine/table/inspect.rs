@@ -26,9 +26,7 @@ pub(crate) struct Inspect {
     pub(crate) has_news: fn(&Stream, &[u8], Args) -> bool,
     /// Whether the entry of a key, at this Unix time in ms, may let any other waiting request succeed.
     pub(crate) is_ready: fn(Option<&Entry>, i64) -> bool,
-    /// The only group whose state a request changes, by reading on.
-    pub(crate) group_read: fn(Args<'_>) -> Option<&[u8]>,
-    /// That group, and how many of its new entries the request takes at most.
+    /// The group that a request reads on, and how many of its new entries it takes at most.
     pub(crate) group_demand: fn(Args<'_>) -> Option<Demand<'_>>,
     /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
     /// between nodes, so the command must describe its changes with [`Keys::replay_as`](crate::engine::keys::Keys::replay_as).
@@ -102,7 +100,6 @@ impl Inspect {
     pub(crate) const NONE: Inspect = Inspect {
         has_news: |_, _, _| true,
         is_ready: |entry, _| entry.is_some(),
-        group_read: |_| None,
         group_demand: |_| None,
         part_used: None,
         takes_from_first: false,

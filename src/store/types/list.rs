@@ -367,12 +367,35 @@ impl List {
             },
         );
         let Some((nth, position)) = found else { return false };
+        self.insert_in(nth, position, value, limits);
+        true
+    }
+
+    /// Inserts `value` so that it gets `index`, which is at most the length.
+    pub(crate) fn insert_at(&mut self, index: usize, value: &[u8], limits: ListLimits) {
+        if index == self.len() {
+            return self.push(End::Back, [value], limits);
+        }
+        let (nth, position) = self.locate(index);
+        self.insert_in(nth, position, value, limits);
+    }
+
+    /// Removes the element at `index`, which must exist.
+    pub(crate) fn remove_at(&mut self, index: usize) {
+        let (nth, position) = self.locate(index);
+        match &mut self.form {
+            Form::Listpack(only) => only.edit(|listpack| listpack.remove(position)),
+            Form::Quicklist(quicklist) => quicklist.edit(nth, |listpack| listpack.remove(position)),
+        };
+    }
+
+    /// Inserts `value` at `position` of the `nth` listpack.
+    fn insert_in(&mut self, nth: usize, position: usize, value: &[u8], limits: ListLimits) {
         self.make_room(value.len(), 1, limits);
         match &mut self.form {
             Form::Listpack(only) => only.edit(|listpack| listpack.insert_before(position, value)),
             Form::Quicklist(quicklist) => quicklist.insert(nth, position, value, limits),
         }
-        true
     }
 
     /// Converts a listpack to a quicklist if it would be too large after adding `count` elements with `bytes`

@@ -15,7 +15,7 @@ mod progress;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use checkpoint::{Checkpoint, Groups};
+pub(crate) use checkpoint::Checkpoint;
 pub(crate) use group::LoosePending;
 pub use group::{Consumer, Group, Pending};
 pub(crate) use loose::LooseNode;
@@ -27,6 +27,7 @@ use crate::ordered::{ColdSort, CollectTree};
 use crate::store::defrag::{Mover, Position, TreeKey};
 use crate::store::prefetch::{prefetch, prefetch_lines};
 use crate::store::table::Step;
+use checkpoint::Recording;
 use node::{Node, Slot, packed_bytes};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
@@ -165,6 +166,7 @@ pub struct Stream {
     groups: BTreeMap<Box<[u8]>, Group>,
     /// What is known of idempotent producers, if there have been any.
     pub producers: Option<Box<Producers>>,
+    recording: Recording,
 }
 
 impl Stream {
@@ -203,6 +205,7 @@ impl Stream {
             entries_added,
             groups,
             producers: None,
+            recording: Recording::default(),
         })
     }
 
@@ -231,7 +234,7 @@ impl Stream {
         &self.groups
     }
 
-    /// The consumer groups by name, mutable.
+    /// The consumer groups by name, mutable. No checkpoint records changes made this way, so commands must not use it.
     pub fn groups_mut(&mut self) -> &mut BTreeMap<Box<[u8]>, Group> {
         &mut self.groups
     }
@@ -249,7 +252,14 @@ impl Stream {
         }
         let len = nodes.iter().map(Node::len).sum();
         let group = group.and_then(|name| Some((name.into(), self.groups.get(name)?.without_pending())));
-        Stream { nodes, len, groups: group.into_iter().collect_tree(), producers: None, ..*self }
+        Stream {
+            nodes,
+            len,
+            groups: group.into_iter().collect_tree(),
+            producers: None,
+            recording: Recording::default(),
+            ..*self
+        }
     }
 
     /// Bytes the stream has allocated. Of a long stream, only some nodes are measured: most are equally full.
@@ -314,9 +324,12 @@ impl Stream {
                 // Most streams have only one node.
                 self.nodes.reserve_exact(1);
             }
+            self.recording.save_node(id, || None);
             self.nodes.push_back(Node::new(id, pairs.clone()));
         }
-        self.nodes.back_mut().expect("a node was just made").push(id, pairs);
+        let node = self.nodes.back_mut().expect("a node was just made");
+        self.recording.save_node(node.first, || Some(node.clone()));
+        node.push(id, pairs);
         self.len += 1;
         self.last_id = id;
         // A dump may contain any number.
@@ -395,6 +408,7 @@ impl Stream {
         let Some(at) = self.nodes_until(id).checked_sub(1) else { return false };
         let node = &mut self.nodes[at];
         let Some(slot) = node.slots().find(|slot| slot.id == id) else { return false };
+        self.recording.save_node(node.first, || Some(node.clone()));
         node.delete(&[slot]);
         if node.len() == 0 {
             self.nodes.remove(at);
@@ -418,8 +432,11 @@ impl Stream {
         match references {
             References::Keep => {}
             References::Delete => {
-                for group in self.groups.values_mut() {
-                    group.forget(id);
+                for (name, group) in &mut self.groups {
+                    if group.pending().contains_key(&id) {
+                        self.recording.enter_group(name, group);
+                        group.forget(id);
+                    }
                 }
             }
             References::Respect if self.is_referenced(id) => return None,
@@ -483,7 +500,9 @@ impl Stream {
                 return gone;
             }
             if all {
-                self.nodes.pop_front();
+                let first = node.first;
+                let node = self.nodes.pop_front();
+                self.recording.save_node(first, || node);
                 self.give_back();
                 self.len -= living;
                 gone += living;
@@ -496,6 +515,7 @@ impl Stream {
                 Keep::Newest(most) => node.slots().take((self.len - most) as usize).collect(),
                 Keep::From(id) => node.slots().take_while(|slot| slot.id < id).collect(),
             };
+            self.recording.save_node(node.first, || Some(node.clone()));
             node.delete(&doomed);
             self.len -= doomed.len() as u64;
             return gone + doomed.len() as u64;

@@ -83,8 +83,9 @@ fn plan(state: &State, step: &Step) -> Vec<Moving> {
                 if let Ok(row) = table::find(args)
                     && let Some(request) = Move::of(state, call.db, row.command, args)
                 {
-                    // A value that leaves its key is copied for the undo log.
-                    add(call.db, &args[1], Wants { copy: true, ..request.wants });
+                    // A value that leaves its partition is copied for the undo log.
+                    let leaves = request.target != state.keyspace.partition_of(call.db, &args[1]);
+                    add(call.db, &args[1], Wants { copy: request.wants.copy || leaves, ..request.wants });
                 }
             }
             _ => {}

@@ -11,7 +11,6 @@ use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::bloom::Bloom;
 use crate::store::types::index_range;
 use crate::store::types::list::{End, List, ListLimits};
-use crate::store::types::stream::{Groups, Keep, Stream, StreamId};
 use crate::store::types::zset::ZSet;
 use crate::store::undo::Part;
 use crate::store::value::Object;
@@ -22,6 +21,8 @@ use std::ops::Range;
 
 /// Elements of a list are saved one by one if they are fewer than one in so many: its listpacks are copied faster.
 const FEW_OF_LIST: usize = 8;
+/// Up to so many removed elements are saved by their indexes. Putting one back takes a search for its listpack.
+const FEW_MATCHES: usize = 1000;
 
 /// What to save of a value.
 pub(super) enum Before {
@@ -55,6 +56,8 @@ pub(super) fn before(
 ) -> Before {
     let names = |step: usize| args.iter().skip(2).step_by(step);
     let part = match (entry.value(), command.group) {
+        // A copy would share the bytes, and make a later change in place copy them all.
+        (ValueRef::Shared(_), Group::Generic) => Some(Part::Nothing),
         (ValueRef::Shared(bytes), _) => of_string(command.edit, args, bytes),
         (ValueRef::Inline(_) | ValueRef::Int(_), _) => None,
         // A copy of a document shares its parts.
@@ -76,7 +79,9 @@ pub(super) fn before(
         (ValueRef::Object(Object::ZSet(zset)), Group::SortedSet | Group::Geo) if !zset.is_small() => {
             of_zset(command, args, zset)
         }
-        (ValueRef::Object(Object::Stream(stream)), Group::Stream) => of_stream(command, args, stream),
+        (ValueRef::Object(Object::Stream(stream)), Group::Stream) => {
+            Some(Part::Stream(Box::new(stream.checkpoint())))
+        }
         (ValueRef::Object(Object::Bloom(filter)), Group::Bloom) => {
             Some(of_filter(command.edit, args, filter))
         }
@@ -137,9 +142,7 @@ fn of_list(command: &Command, args: Args, at: usize, list: &List, limits: ListLi
             .find(|(word, _)| is(arg, word))
             .map(|(_, end)| end)
     };
-    // The nearer end, and how many elements lie between it and `index`, inclusive.
-    let up_to =
-        |index: usize| if index < len / 2 { (End::Front, index + 1) } else { (End::Back, len - index) };
+    let only = |part: Option<Part>| Some(Before::Parts(part.into_iter().collect()));
     // For each end that changes, in order: how many elements there may change or go.
     let ends: SmallVec<[(End, usize); 2]> = match command.edit {
         Edit::Push(end) => smallvec![(end, 0)],
@@ -166,12 +169,35 @@ fn of_list(command: &Command, args: Args, at: usize, list: &List, limits: ListLi
             let kept = index_range(len, parse_i64(&args[2])?, parse_i64(&args[3])?);
             smallvec![(End::Front, kept.start), (End::Back, len - kept.end)]
         }
-        Edit::Index => list.resolve(parse_i64(&args[2])?).map(up_to).into_iter().collect(),
-        Edit::Pivot => list.positions(&args[3], 1, 1, usize::MAX).into_iter().map(up_to).collect(),
+        Edit::Index => {
+            let index = parse_i64(&args[2])?;
+            return only(list.get(index).map(|old| Part::ListElement {
+                index,
+                element: old.to_vec(),
+                limits,
+            }));
+        }
+        Edit::Pivot => {
+            let pivot = list.positions(&args[3], 1, 1, usize::MAX).pop();
+            let index = pivot.map(|pivot| pivot + usize::from(is(&args[2], "after")));
+            return only(index.map(|index| Part::ListGap { index, len }));
+        }
         Edit::Matches => {
             let count = parse_i64(&args[2])?;
             let most = usize::try_from(count.unsigned_abs()).ok().filter(|most| *most > 0);
-            let found = list.positions(&args[3], count.signum() | 1, most.unwrap_or(usize::MAX), usize::MAX);
+            let mut found =
+                list.positions(&args[3], count.signum() | 1, most.unwrap_or(usize::MAX), usize::MAX);
+            if (1..=FEW_MATCHES.min(len / FEW_OF_LIST)).contains(&found.len()) {
+                if count < 0 {
+                    found.reverse();
+                }
+                return only(Some(Part::ListMatches {
+                    indexes: found,
+                    element: args[3].to_vec(),
+                    len,
+                    limits,
+                }));
+            }
             let (first, last) = (found.iter().min(), found.iter().max());
             let both =
                 first.zip(last).map(|(first, last)| [(End::Front, last + 1), (End::Back, len - first)]);
@@ -208,37 +234,6 @@ fn of_zset(command: &Command, args: Args, zset: &ZSet) -> Option<Part> {
         Edit::Ranks(removed) => Part::of_ranks(zset, [if_few(removed(args, zset)?)?]),
         _ => return None,
     })
-}
-
-fn of_stream(command: &Command, args: Args, stream: &Stream) -> Option<Part> {
-    let has = |word: &str| args.iter().any(|arg| is(arg, word));
-    let keep = |at: usize| {
-        let is_length = is(&args[at], "maxlen");
-        let threshold = args.from(at + 1).iter().find(|arg| !matches!(*arg, b"~" | b"="));
-        match threshold.filter(|_| is_length || is(&args[at], "minid"))? {
-            most if is_length => Some(Keep::Newest(u64::try_from(parse_i64(most)?).ok()?)),
-            first => Some(Keep::From(StreamId::parse(first, 0)?)),
-        }
-    };
-    let ids = || -> Vec<StreamId> { args.iter().skip(2).filter_map(|arg| StreamId::parse(arg, 0)).collect() };
-    let checkpoint = match command.edit {
-        // Entries that are still pending stay, so the trim may go on anywhere.
-        Edit::Trim if has("acked") => return None,
-        Edit::Trim => {
-            let keeps: Vec<Keep> = (2..args.len()).filter_map(keep).collect();
-            stream.checkpoint(&keeps, &[], if has("delref") { Groups::All } else { Groups::None })
-        }
-        Edit::Entries => stream.checkpoint(&[], &ids(), Groups::None),
-        Edit::EntriesInGroups => stream.checkpoint(&[], &ids(), Groups::All),
-        Edit::Pending => stream.checkpoint(&[], &ids(), Groups::Read(&args[2])),
-        Edit::Reader => {
-            let group = (command.inspect.group_read)(args);
-            stream.checkpoint(&[], &[], group.map_or(Groups::All, Groups::Read))
-        }
-        Edit::Groups => stream.checkpoint(&[], &[], Groups::All),
-        _ => return None,
-    };
-    Some(Part::Stream(Box::new(checkpoint)))
 }
 
 fn of_filter(edit: Edit, args: Args, filter: &Bloom) -> Part {

@@ -34,7 +34,7 @@ pub(crate) struct Wants {
 /// What a request does with the value of its first key.
 pub(crate) struct Move<'a> {
     /// The partition, the database and the key that get it.
-    pub(super) target: u8,
+    pub(crate) target: u8,
     pub(super) db: usize,
     key: &'a [u8],
     replaces: bool,

@@ -31,6 +31,8 @@ enum Undo {
     Entry(usize, Entry),
     /// The key had the extras, the tags and the lock of this stand-in, and this part of its value.
     Part(usize, Entry, Part),
+    /// The key had all of this stand-in but its value, which is the object that has moved to that other key.
+    Moved(usize, Entry, DbKey),
     /// The key had these remains.
     Remains(DbKey, Option<Entry>),
     /// The database had these entries.
@@ -112,6 +114,15 @@ impl Uncommitted {
         }
     }
 
+    /// Saves that the object of the stand-in `old` of database `db` has just been stored under the key `to`.
+    pub(crate) fn save_move(&mut self, db: usize, old: Entry, to: (usize, &[u8])) {
+        // The object must be restored before it moves back, so its changes under the new key have to be saved.
+        if let Ok(found) = self.saved.find_entry(spread(to.1), |at| self.log[*at].key() == Some(to)) {
+            found.remove();
+        }
+        self.log.push(Undo::Moved(db, old, (to.0, to.1.into())));
+    }
+
     /// Saves the remains that `key` had.
     pub(super) fn save_remains(&mut self, db: usize, key: &[u8], remains: Option<Entry>) {
         self.log.push(Undo::Remains((db, key.into()), remains));
@@ -152,7 +163,7 @@ impl Uncommitted {
 
     /// Whether a rollback may give keys back to database `db`.
     fn has_taken_from(&self, db: usize) -> bool {
-        self.log.iter().any(|undo| matches!(undo, Undo::Entry(own, _) | Undo::Table(own, _) if *own == db))
+        self.log.iter().any(|undo| matches!(undo, Undo::Entry(own, _) | Undo::Moved(own, ..) | Undo::Table(own, _) if *own == db))
     }
 
     /// Whether anything may have changed.
@@ -207,7 +218,9 @@ impl Undo {
     fn key(&self) -> Option<(usize, &[u8])> {
         match self {
             Undo::Absent((db, key)) => Some((*db, key)),
-            Undo::Entry(db, entry) | Undo::Part(db, entry, _) => Some((*db, entry.key())),
+            Undo::Entry(db, entry) | Undo::Part(db, entry, _) | Undo::Moved(db, entry, _) => {
+                Some((*db, entry.key()))
+            }
             Undo::Remains(..) | Undo::Table(..) | Undo::Swap(..) => None,
         }
     }
@@ -221,9 +234,14 @@ impl Undo {
                 if let Some(mut entry) = dbs[db].remove(hash(old.key()), old.key()) {
                     part.restore(&mut entry);
                     entry.set_extras(old.extras());
-                    entry.set_default_lifetime(old.has_default_lifetime());
+                    entry.set_marks(old.marks());
                     entry.set_attachment(old.attachment());
                     dbs[db].insert(entry, now_ms);
+                }
+            }
+            Undo::Moved(db, old, (to, key)) => {
+                if let Some(object) = dbs[to].remove(hash(&key), &key).and_then(Entry::into_object) {
+                    dbs[db].insert(old.with_value(Payload::Object(object)), now_ms);
                 }
             }
             Undo::Remains((db, key), None) => drop(dbs[db].take_remains(hash(&key), &key)),
@@ -339,7 +357,7 @@ impl Partition {
             match undo {
                 Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),
                 Undo::Table(_, table) => state.lazyfree.add(Garbage::Tables(vec![*table])),
-                Undo::Absent(_) | Undo::Part(..) | Undo::Remains(..) | Undo::Swap(..) => {}
+                Undo::Absent(_) | Undo::Part(..) | Undo::Moved(..) | Undo::Remains(..) | Undo::Swap(..) => {}
             }
         }
         effects
@@ -349,6 +367,11 @@ impl Partition {
     pub(crate) fn undo(&mut self) {
         let Some(mut uncommitted) = self.end_undoable() else { return };
         self.undo_debts(&uncommitted.owed);
+        if !uncommitted.expired.is_empty() {
+            // What has expired under a new key is then missing under the old one.
+            let moved = uncommitted.log.iter().filter(|undo| matches!(undo, Undo::Moved(..)));
+            uncommitted.expired.extend(moved.filter_map(Undo::key).map(|(db, key)| (db, Box::from(key))));
+        }
         // A full sync has counted the changed keys as sent.
         let lacking = if self.is_syncing() {
             uncommitted.keys()

@@ -236,7 +236,7 @@ impl Quicklist {
     }
 
     /// Modifies the `nth` listpack and updates the sums; removes the listpack if it has become empty.
-    fn edit<R>(&mut self, nth: usize, change: impl FnOnce(&mut Listpack) -> R) -> R {
+    pub(super) fn edit<R>(&mut self, nth: usize, change: impl FnOnce(&mut Listpack) -> R) -> R {
         let result = self.edit_in_place(nth, change);
         if self.nodes[nth].count == 0 {
             self.take_listpack(nth);

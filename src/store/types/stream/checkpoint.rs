@@ -1,108 +1,186 @@
-//! Checkpoints of a stream: the few nodes and groups that a command may change, from which the stream is restored node
-//! for node. An approximate trim depends on where nodes end, so a primary and its replicas must agree on that.
+//! Checkpoints of a stream. While one exists, the stream hands it whatever it changes or removes, so undoing a command
+//! costs what the command has touched.
+//!
+//! The stream is restored node for node. An approximate trim depends on where nodes end, so a primary and its replicas must
+//! agree on that.
+//!
+//! Invariant: only the latest checkpoint records, and checkpoints are restored from the latest to the earliest.
 
-use super::group::GroupCheckpoint;
+use super::group::GroupChange;
 use super::node::Node;
-use super::{Group, Keep, Producers, Stream, StreamId};
-use crate::ordered::CollectTree;
-use std::collections::{BTreeMap, BTreeSet};
-
-/// Which groups a command may change.
-#[derive(Clone, Copy)]
-pub(crate) enum Groups<'a> {
-    /// None.
-    None,
-    /// This one, by delivering new entries or acknowledging the named ones.
-    Read(&'a [u8]),
-    /// Any, in any way.
-    All,
-}
-
-enum SavedGroups {
-    None,
-    Read(Box<[u8]>, GroupCheckpoint),
-    All(BTreeMap<Box<[u8]>, Group>),
-}
+use super::producers::MessagesChange;
+use super::{Group, Producers, Stream, StreamId};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 /// What is needed to undo one command.
 pub(crate) struct Checkpoint {
-    /// The nodes that may change or go, in order. The last node of the stream is among them.
-    nodes: Vec<Node>,
     len: u64,
     last_id: StreamId,
     max_deleted_id: StreamId,
     entries_added: u64,
-    groups: SavedGroups,
-    producers: Option<Box<Producers>>,
+    /// Only the settings and counters.
+    producers: Option<Producers>,
+    saved: Arc<Mutex<Saved>>,
+}
+
+/// What has changed since a checkpoint.
+#[derive(Default)]
+struct Saved {
+    /// The nodes by their first id, as they were before their first change. `None` for a new one.
+    nodes: BTreeMap<StreamId, Option<Node>>,
+    /// The groups with their names, in the order of their changes.
+    groups: Vec<(Box<[u8]>, SavedGroup)>,
+    messages: Vec<MessagesChange>,
+}
+
+enum SavedGroup {
+    Created,
+    Destroyed(Box<Group>),
+    Changed { last_id: StreamId, entries_read: Option<u64>, changes: Vec<GroupChange> },
+}
+
+/// The way from a stream or group to the checkpoint that records its changes. A clone records nothing.
+///
+/// The lock lets a checkpoint begin without mutable access to the entry, which would count as a change of the key.
+#[derive(Debug, Default)]
+pub(super) struct Recording(Mutex<Weak<Mutex<Saved>>>);
+
+impl Clone for Recording {
+    fn clone(&self) -> Recording {
+        Recording::default()
+    }
+}
+
+impl Recording {
+    #[inline]
+    fn save(&mut self, save: impl FnOnce(&mut Saved)) {
+        if let Some(saved) = self.0.get_mut().upgrade() {
+            save(&mut saved.lock());
+        }
+    }
+
+    /// Saves the `old` state of the node that begins at `first`, unless an earlier one is saved.
+    #[inline]
+    pub(super) fn save_node(&mut self, first: StreamId, old: impl FnOnce() -> Option<Node>) {
+        self.save(|saved| _ = saved.nodes.entry(first).or_insert_with(old));
+    }
+
+    /// Has the next changes of `group` recorded, up to the next call.
+    #[inline]
+    pub(super) fn enter_group(&mut self, name: &[u8], group: &mut Group) {
+        let Some(saved) = self.0.get_mut().upgrade() else {
+            group.recording = Recording::default();
+            return;
+        };
+        group.recording = Recording(Mutex::new(Arc::downgrade(&saved)));
+        let mut saved = saved.lock();
+        if !matches!(saved.groups.last(), Some((last, SavedGroup::Changed { .. })) if **last == *name) {
+            let Group { last_id, entries_read, .. } = *group;
+            saved
+                .groups
+                .push((name.into(), SavedGroup::Changed { last_id, entries_read, changes: Vec::new() }));
+        }
+    }
+
+    /// Saves a change of the group that was entered last.
+    #[inline]
+    pub(super) fn save_in_group(&mut self, change: impl FnOnce() -> GroupChange) {
+        self.save(|saved| {
+            if let Some((_, SavedGroup::Changed { changes, .. })) = saved.groups.last_mut() {
+                changes.push(change());
+            }
+        });
+    }
 }
 
 impl Stream {
-    /// A checkpoint before a command that may add an entry, trim to any of `keeps`, delete or acknowledge `ids`, and
-    /// change `groups`.
-    pub(crate) fn checkpoint(&self, keeps: &[Keep], ids: &[StreamId], groups: Groups) -> Checkpoint {
-        let trimmed = keeps.iter().map(|keep| self.nodes_trimmed(*keep)).max().unwrap_or(0);
-        let mut places: BTreeSet<usize> = (0..trimmed).chain(self.nodes.len().checked_sub(1)).collect_tree();
-        if !matches!(groups, Groups::Read(_)) {
-            places.extend(ids.iter().filter_map(|id| self.nodes_until(*id).checked_sub(1)));
+    /// The group `name`, for a command that changes it.
+    pub(crate) fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
+        let group = self.groups.get_mut(name)?;
+        self.recording.enter_group(name, group);
+        Some(group)
+    }
+
+    /// Adds a group under a `name` that is free.
+    pub(crate) fn create_group(&mut self, name: &[u8], group: Group) {
+        self.groups.insert(name.into(), group);
+        self.recording.save(|saved| saved.groups.push((name.into(), SavedGroup::Created)));
+    }
+
+    /// Removes the group `name`; false if there is none.
+    pub(crate) fn destroy_group(&mut self, name: &[u8]) -> bool {
+        let Some((name, group)) = self.groups.remove_entry(name) else { return false };
+        self.recording.save(|saved| saved.groups.push((name, SavedGroup::Destroyed(Box::new(group)))));
+        true
+    }
+
+    /// Remembers and counts the message `name` of an idempotent producer, which has become the entry `id`.
+    pub(crate) fn remember_message(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
+        let producers = self.producers.get_or_insert_default();
+        producers.added = producers.added.wrapping_add(1);
+        let change = producers.insert(producer, name, id);
+        self.recording.save(|saved| saved.messages.push(change));
+    }
+
+    /// Forgets the messages of all idempotent producers.
+    pub(crate) fn forget_messages(&mut self) {
+        if let Some(change) = self.producers.as_mut().map(|producers| producers.clear()) {
+            self.recording.save(|saved| saved.messages.push(change));
         }
-        let groups = match groups {
-            Groups::Read(name) if let Some(group) = self.groups.get(name) => {
-                SavedGroups::Read(name.into(), group.checkpoint(ids))
-            }
-            Groups::Read(_) | Groups::None => SavedGroups::None,
-            Groups::All => SavedGroups::All(self.groups.clone()),
-        };
+    }
+
+    /// Records all changes until the result is dropped, or the next checkpoint begins.
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
+        let saved = Arc::default();
+        *self.recording.0.lock() = Arc::downgrade(&saved);
         Checkpoint {
-            nodes: places.into_iter().map(|at| self.nodes[at].clone()).collect(),
             len: self.len,
             last_id: self.last_id,
             max_deleted_id: self.max_deleted_id,
             entries_added: self.entries_added,
-            groups,
-            producers: self.producers.clone(),
+            producers: self.producers.as_deref().map(Producers::without_messages),
+            saved,
         }
     }
 
-    /// How many nodes at the front a trim may change or remove, also after another entry was added.
-    fn nodes_trimmed(&self, keep: Keep) -> usize {
-        match keep {
-            Keep::From(id) => self.nodes_until(id),
-            Keep::Newest(most) => {
-                let mut excess = (self.len + 1).saturating_sub(most);
-                let is_trimmed = |node: &&Node| {
-                    let is_reached = excess > 0;
-                    excess = excess.saturating_sub(node.len());
-                    is_reached
-                };
-                self.nodes.iter().take_while(is_trimmed).count()
-            }
-        }
+    /// Keeps further changes out of the latest checkpoint.
+    pub(crate) fn stop_recording(&self) {
+        *self.recording.0.lock() = Weak::new();
     }
 
     /// Undoes the command that followed `checkpoint`.
     pub(crate) fn restore(&mut self, checkpoint: Checkpoint) {
-        let last = checkpoint.nodes.last().map(|node| node.first);
-        while self.nodes.back().is_some_and(|node| Some(node.first) > last) {
-            self.nodes.pop_back();
-        }
+        let saved = Arc::into_inner(checkpoint.saved).expect("no command is running").into_inner();
         // From the back, so that trimmed nodes return to the very front.
-        for node in checkpoint.nodes.into_iter().rev() {
-            match self.nodes.binary_search_by_key(&node.first, |other| other.first) {
-                Ok(at) => self.nodes[at] = node,
-                Err(at) => self.nodes.insert(at, node),
+        for (first, old) in saved.nodes.into_iter().rev() {
+            match (self.nodes.binary_search_by_key(&first, |node| node.first), old) {
+                (Ok(at), Some(node)) => self.nodes[at] = node,
+                (Ok(at), None) => drop(self.nodes.remove(at)),
+                (Err(at), Some(node)) => self.nodes.insert(at, node),
+                (Err(_), None) => {}
             }
         }
-        match checkpoint.groups {
-            SavedGroups::None => {}
-            SavedGroups::Read(name, saved) => {
-                if let Some(group) = self.groups.get_mut(&name) {
-                    group.restore(saved);
+        for (name, old) in saved.groups.into_iter().rev() {
+            match old {
+                SavedGroup::Created => drop(self.groups.remove(&name)),
+                SavedGroup::Destroyed(group) => drop(self.groups.insert(name, *group)),
+                SavedGroup::Changed { last_id, entries_read, changes } => {
+                    let Some(group) = self.groups.get_mut(&name) else { continue };
+                    group.last_id = last_id;
+                    group.entries_read = entries_read;
+                    changes.into_iter().rev().for_each(|change| group.undo(change));
                 }
             }
-            SavedGroups::All(groups) => self.groups = groups,
         }
-        (self.len, self.entries_added) = (checkpoint.len, checkpoint.entries_added);
-        (self.last_id, self.max_deleted_id) = (checkpoint.last_id, checkpoint.max_deleted_id);
-        self.producers = checkpoint.producers;
+        match (&mut self.producers, checkpoint.producers) {
+            (Some(producers), Some(old)) => producers.restore(old, saved.messages),
+            (producers, _) => *producers = None,
+        }
+        self.len = checkpoint.len;
+        self.entries_added = checkpoint.entries_added;
+        self.last_id = checkpoint.last_id;
+        self.max_deleted_id = checkpoint.max_deleted_id;
     }
 }

@@ -5,6 +5,7 @@
 //! when they are first needed, and agree with `pending` from then on: a group that only reads and acknowledges needs none.
 
 use super::StreamId;
+use super::checkpoint::Recording;
 use crate::store::defrag::Mover;
 use crate::store::journal::Journal;
 use crate::store::prefetch::{prefetch, prefetch_lines};
@@ -64,6 +65,7 @@ pub struct Group {
     /// The pending entries by time of delivery, for groups whose idle entries have been asked for or given back.
     by_time: Option<BTreeSet<(i64, StreamId)>>,
     journal: Journal,
+    pub(super) recording: Recording,
 }
 
 /// Pending entries that belong to no group yet.
@@ -99,12 +101,10 @@ impl LoosePending {
     }
 }
 
-/// What is needed to undo the delivery of new entries to a group, or their acknowledgement.
-pub(super) struct GroupCheckpoint {
-    last_id: StreamId,
-    entries_read: Option<u64>,
-    pending: Vec<(StreamId, Pending)>,
-    consumers: BTreeMap<Arc<[u8]>, Consumer>,
+/// A part of a group as it was before a change; `None` if it did not exist.
+pub(super) enum GroupChange {
+    Pending(StreamId, Option<Pending>),
+    Consumer(Arc<[u8]>, Option<Consumer>),
 }
 
 impl Group {
@@ -182,29 +182,23 @@ impl Group {
         &mut self.journal
     }
 
-    /// A checkpoint before new entries are delivered, or `ids` are acknowledged.
-    pub(super) fn checkpoint(&self, ids: &[StreamId]) -> GroupCheckpoint {
-        let named = ids.iter().filter_map(|id| self.pending.get_key_value(id));
-        let ahead = self.pending.range((Bound::Excluded(self.last_id), Bound::Unbounded));
-        GroupCheckpoint {
-            last_id: self.last_id,
-            entries_read: self.entries_read,
-            pending: named.chain(ahead).map(|(id, pending)| (*id, pending.clone())).collect(),
-            consumers: self.consumers.clone(),
+    /// Undoes the latest change that has not been undone yet.
+    pub(super) fn undo(&mut self, change: GroupChange) {
+        match change {
+            GroupChange::Pending(id, Some(pending)) => self.insert(id, pending),
+            GroupChange::Pending(id, None) => drop(self.remove(id)),
+            GroupChange::Consumer(name, Some(consumer)) => _ = self.consumers.insert(name, consumer),
+            GroupChange::Consumer(name, None) => _ = self.remove_consumer(&name),
         }
     }
 
-    /// Undoes what followed `checkpoint`.
-    pub(super) fn restore(&mut self, checkpoint: GroupCheckpoint) {
-        while let Some(id) = self.pending.keys().next_back().copied().filter(|id| *id > checkpoint.last_id) {
-            self.remove(id);
-        }
-        for (id, pending) in checkpoint.pending {
-            self.remove(id);
-            self.insert(id, pending);
-        }
-        (self.last_id, self.entries_read) = (checkpoint.last_id, checkpoint.entries_read);
-        self.consumers = checkpoint.consumers;
+    /// Saves the consumer `name` before it changes.
+    #[inline]
+    fn save_consumer(&mut self, name: &[u8]) {
+        self.recording.save_in_group(|| match self.consumers.get_key_value(name) {
+            Some((name, consumer)) => GroupChange::Consumer(Arc::clone(name), Some(consumer.clone())),
+            None => GroupChange::Consumer(name.into(), None),
+        });
     }
 
     /// The consumers by name.
@@ -214,6 +208,7 @@ impl Group {
 
     /// The consumer `name`, marked as seen at `now_ms`. Creates it if necessary and returns whether it did.
     pub fn consumer(&mut self, name: &[u8], now_ms: i64) -> (&mut Consumer, bool) {
+        self.save_consumer(name);
         let new = !self.consumers.contains_key(name);
         if new {
             let consumer = Consumer { seen_ms: now_ms, active_ms: -1, pending: 0 };
@@ -231,6 +226,7 @@ impl Group {
         if self.pending.last_key_value().is_some_and(|(last, _)| id <= *last) {
             self.forget(id);
         }
+        self.save_consumer(consumer);
         let only = Bound::Included(consumer);
         if let Some((name, owner)) = self.consumers.range_mut::<[u8], _>((only, only)).next() {
             owner.pending += 1;
@@ -258,6 +254,7 @@ impl Group {
             by_consumer.entry(Arc::clone(name)).or_default().insert(id);
         }
         self.journal.note(&id.name());
+        self.recording.save_in_group(|| GroupChange::Pending(id, None));
         self.pending.insert(id, pending);
     }
 
@@ -279,7 +276,9 @@ impl Group {
     /// Removes `id` from the pending entries; returns false if it was not pending.
     pub fn forget(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.remove(id) else { return false };
-        if let Some(owner) = pending.consumer.and_then(|name| self.consumers.get_mut(&name)) {
+        let Some(name) = pending.consumer else { return true };
+        self.save_consumer(&name);
+        if let Some(owner) = self.consumers.get_mut(&name) {
             owner.pending -= 1;
         }
         true
@@ -287,6 +286,7 @@ impl Group {
 
     fn remove(&mut self, id: StreamId) -> Option<Pending> {
         let pending = self.pending.remove(&id)?;
+        self.recording.save_in_group(|| GroupChange::Pending(id, Some(pending.clone())));
         self.journal.note(&id.name());
         if let Some(by_time) = &mut self.by_time {
             by_time.remove(&(pending.delivered_ms, id));
@@ -307,6 +307,7 @@ impl Group {
         if let Some(by_consumer) = self.by_consumer.get_mut() {
             by_consumer.remove(name);
         }
+        self.save_consumer(name);
         self.consumers.remove(name).map(|consumer| consumer.pending)
     }
 

@@ -1,5 +1,6 @@
 //! A stream taken apart and put together again, to be copied little by little: see [`journal`](crate::store::journal).
 
+use super::checkpoint::Recording;
 use super::node::Node;
 use super::{Stream, StreamId};
 use crate::store::types::listpack::{Listpack, Spliced};
@@ -54,7 +55,14 @@ impl Stream {
     pub(crate) fn hollow(&self) -> Stream {
         let groups =
             self.groups.iter().map(|(name, group)| (name.clone(), group.without_pending())).collect();
-        Stream { nodes: VecDeque::new(), len: 0, groups, producers: self.producers.clone(), ..*self }
+        Stream {
+            nodes: VecDeque::new(),
+            len: 0,
+            groups,
+            producers: self.producers.clone(),
+            recording: Recording::default(),
+            ..*self
+        }
     }
 
     /// Gives a [hollow](Stream::hollow) stream the nodes of its original.

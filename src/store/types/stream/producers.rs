@@ -23,6 +23,22 @@ pub struct Producers {
     swept_ms: u64,
 }
 
+/// How the remembered messages have changed, for undoing that.
+pub(super) struct MessagesChange {
+    /// The producers that were forgotten.
+    forgotten: Vec<(Box<[u8]>, VecDeque<Message>)>,
+    /// The message that was added after that.
+    added: Option<Added>,
+}
+
+struct Added {
+    producer: Box<[u8]>,
+    is_new_producer: bool,
+    /// Its index among the producer's messages, before the oldest of these were `dropped`.
+    at: usize,
+    dropped: Vec<Message>,
+}
+
 impl Default for Producers {
     fn default() -> Self {
         let messages = BTreeMap::new();
@@ -43,22 +59,62 @@ impl Producers {
 
     /// Remembers a message that has become the entry `id`.
     pub fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
+        self.insert(producer, name, id);
+    }
+
+    /// [`Producers::remember`], which returns what it has changed.
+    pub(super) fn insert(&mut self, producer: &[u8], name: &[u8], id: StreamId) -> MessagesChange {
         let oldest_ms = self.oldest_ms(id.ms);
+        let is_old = |message: &Message| message.1.ms < oldest_ms;
+        let mut forgotten = Vec::new();
         if oldest_ms >= self.swept_ms {
             self.swept_ms = id.ms;
-            self.messages.retain(|_, messages| messages.back().is_some_and(|(_, last)| last.ms >= oldest_ms));
+            forgotten.extend(self.messages.extract_if(.., |_, messages| messages.back().is_none_or(is_old)));
         }
+        let is_new_producer = !self.messages.contains_key(producer);
         let messages = self.messages.entry(producer.into()).or_default();
         // XIDMPRECORD may name an earlier entry.
-        messages.insert(messages.partition_point(|(_, earlier)| *earlier <= id), (name.into(), id));
-        while messages.len() as u64 > self.most || messages.front().is_some_and(|(_, id)| id.ms < oldest_ms) {
-            messages.pop_front();
+        let at = messages.partition_point(|(_, earlier)| *earlier <= id);
+        messages.insert(at, (name.into(), id));
+        let mut dropped = Vec::new();
+        while messages.len() as u64 > self.most || messages.front().is_some_and(is_old) {
+            dropped.extend(messages.pop_front());
+        }
+        MessagesChange {
+            forgotten,
+            added: Some(Added { producer: producer.into(), is_new_producer, at, dropped }),
         }
     }
 
     /// Forgets all messages.
     pub fn forget(&mut self) {
-        self.messages.clear();
+        self.clear();
+    }
+
+    /// [`Producers::forget`], which returns what it has changed.
+    pub(super) fn clear(&mut self) -> MessagesChange {
+        MessagesChange { forgotten: std::mem::take(&mut self.messages).into_iter().collect(), added: None }
+    }
+
+    /// A copy of the settings and counters.
+    pub(super) fn without_messages(&self) -> Producers {
+        Producers { messages: BTreeMap::new(), ..*self }
+    }
+
+    /// Goes back to the `old` settings and counters, and undoes the `changes` since.
+    pub(super) fn restore(&mut self, old: Producers, changes: Vec<MessagesChange>) {
+        *self = Producers { messages: std::mem::take(&mut self.messages), ..old };
+        for MessagesChange { forgotten, added } in changes.into_iter().rev() {
+            if let Some(Added { producer, is_new_producer, at, dropped }) = added {
+                if is_new_producer {
+                    self.messages.remove(&producer);
+                } else if let Some(messages) = self.messages.get_mut(&producer) {
+                    dropped.into_iter().rev().for_each(|message| messages.push_front(message));
+                    messages.remove(at);
+                }
+            }
+            self.messages.extend(forgotten);
+        }
     }
 
     /// The messages of each producer, some of which may be too old to count.
