@@ -21,6 +21,7 @@
 //! client may SET or RESTORE anything) that are not a valid sketch return [`Corrupted`] and never cause a
 //! panic.
 
+mod bulk;
 #[cfg(test)]
 mod tests;
 
@@ -94,7 +95,7 @@ pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
 /// would exceed `sparse_max_bytes`, including the header, is converted to dense.
 pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Corrupted> {
     let (index, value) = place(element);
-    raise(hll, index, value, sparse_max_bytes)
+    raise(hll, Cursor::START, index, value, sparse_max_bytes)
 }
 
 /// The count cached by [`cache_count`], unless the sketch has changed since.
@@ -120,9 +121,9 @@ pub fn count(hll: &[u8]) -> Result<u64, Corrupted> {
     let mut histogram = [0u32; 1 << REGISTER_BITS];
     match encoding(hll).ok_or(Corrupted)? {
         Encoding::Dense => {
-            for value in hll[HEADER..].as_chunks::<3>().0.iter().flat_map(unpack) {
-                histogram[usize::from(value)] += 1;
-            }
+            let mut union = Union::default();
+            union.merge(hll)?;
+            return Ok(union.count());
         }
         Encoding::Sparse => for_each_run(hll, |run| histogram[usize::from(run.value)] += run.len as u32)?,
     }
@@ -187,19 +188,16 @@ impl Union {
         match encoding(hll).ok_or(Corrupted)? {
             Encoding::Dense => {
                 self.any_dense = true;
-                let groups = hll[HEADER..].as_chunks::<3>().0;
-                for (ours, theirs) in self.registers.as_chunks_mut::<4>().0.iter_mut().zip(groups) {
-                    for (own, value) in ours.iter_mut().zip(unpack(theirs)) {
-                        *own = value.max(*own);
-                    }
-                }
+                bulk::merge(&mut self.registers, &hll[HEADER..]);
                 Ok(())
             }
             Encoding::Sparse => {
                 let mut index = 0;
                 for_each_run(hll, |run| {
-                    for own in &mut self.registers[index..index + run.len] {
-                        *own = run.value.max(*own);
+                    if run.value > 0 {
+                        for own in &mut self.registers[index..index + run.len] {
+                            *own = run.value.max(*own);
+                        }
                     }
                     index += run.len;
                 })
@@ -209,10 +207,7 @@ impl Union {
 
     /// The estimated number of distinct elements of the union.
     pub fn count(&self) -> u64 {
-        let mut histogram = [0u32; 1 << REGISTER_BITS];
-        self.raised().for_each(|(_, value)| histogram[usize::from(value)] += 1);
-        histogram[0] = REGISTERS as u32 - histogram.iter().sum::<u32>();
-        estimate(&histogram)
+        estimate(&bulk::histogram(&self.registers))
     }
 
     /// The registers above zero, with their indexes. In a sparse sketch these are few, so eight registers are
@@ -234,9 +229,18 @@ impl Union {
     pub fn store(&self, hll: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Corrupted> {
         if self.any_dense {
             to_dense(hll)?;
+            let mut registers = self.registers.clone();
+            bulk::merge(&mut registers, &hll[HEADER..]);
+            bulk::pack(&mut hll[HEADER..], &registers);
+        } else {
+            let mut cursor = Cursor::START;
+            for (index, value) in self.raised() {
+                if encoding(hll) == Some(Encoding::Sparse) {
+                    cursor.approach(hll, index);
+                }
+                raise(hll, cursor, index, value, sparse_max_bytes)?;
+            }
         }
-        self.raised()
-            .try_for_each(|(index, value)| raise(hll, index, value, sparse_max_bytes).map(|_| ()))?;
         invalidate_count(hll);
         Ok(())
     }
@@ -250,10 +254,16 @@ fn place(element: &[u8]) -> (usize, u8) {
     (hash as usize & (REGISTERS - 1), run as u8 + 1)
 }
 
-/// Raises a register to `value`; returns whether it was lower.
-fn raise(hll: &mut Vec<u8>, index: usize, value: u8, sparse_max_bytes: usize) -> Result<bool, Corrupted> {
+/// Raises a register to `value`; returns whether it was lower. A sparse sketch is searched `from` there on.
+fn raise(
+    hll: &mut Vec<u8>,
+    from: Cursor,
+    index: usize,
+    value: u8,
+    sparse_max_bytes: usize,
+) -> Result<bool, Corrupted> {
     if encoding(hll).ok_or(Corrupted)? == Encoding::Sparse {
-        if let Some(changed) = raise_sparse(hll, index, value, sparse_max_bytes)? {
+        if let Some(changed) = raise_sparse(hll, from, index, value, sparse_max_bytes)? {
             return Ok(changed);
         }
         to_dense(hll)?;
@@ -269,6 +279,7 @@ fn raise(hll: &mut Vec<u8>, index: usize, value: u8, sparse_max_bytes: usize) ->
 /// [`raise`] for a sparse sketch; `None` if it must be converted to dense first.
 fn raise_sparse(
     hll: &mut Vec<u8>,
+    from: Cursor,
     index: usize,
     value: u8,
     sparse_max_bytes: usize,
@@ -276,7 +287,7 @@ fn raise_sparse(
     if value > SPARSE_MAX_VALUE {
         return Ok(None);
     }
-    let Found { op, at, first, previous } = find(hll, index)?;
+    let (op, Cursor { at, first, previous }) = find(hll, from, index)?;
     if op.value >= value {
         return Ok(Some(false));
     }
@@ -356,9 +367,9 @@ fn opcode(value: u8, run: usize) -> ([u8; 2], usize) {
     }
 }
 
-/// The position of a register in a sparse sketch.
-struct Found {
-    op: Opcode,
+/// The position of an opcode in a sparse sketch.
+#[derive(Clone, Copy)]
+struct Cursor {
     /// Offset of the opcode.
     at: usize,
     /// Index of the opcode's first register.
@@ -367,16 +378,37 @@ struct Found {
     previous: Option<usize>,
 }
 
-fn find(hll: &[u8], index: usize) -> Result<Found, Corrupted> {
-    let (mut at, mut first, mut previous) = (HEADER, 0, None);
-    loop {
-        let op = Opcode::read(hll, at).ok_or(Corrupted)?;
-        if index < first + op.run {
-            return Ok(Found { op, at, first, previous });
+impl Cursor {
+    const START: Cursor = Cursor { at: HEADER, first: 0, previous: None };
+
+    /// The position after `op`, which is the opcode at this one.
+    #[inline]
+    fn after(self, op: &Opcode) -> Cursor {
+        Cursor { at: self.at + op.bytes, first: self.first + op.run, previous: Some(self.at) }
+    }
+
+    /// Advances to the opcode before that of register `index`: the last one that stays in place if the register is raised.
+    fn approach(&mut self, hll: &[u8], index: usize) {
+        // The last change may have joined the register to this opcode.
+        if Opcode::read(hll, self.at).is_some_and(|op| index < self.first + op.run) {
+            *self = Cursor::START;
         }
-        previous = Some(at);
-        first += op.run;
-        at += op.bytes;
+        let mut next = *self;
+        while let Some(op) = Opcode::read(hll, next.at).filter(|op| next.first + op.run <= index) {
+            *self = next;
+            next = next.after(&op);
+        }
+    }
+}
+
+/// The opcode of register `index`, which is not before `cursor`, and its position.
+fn find(hll: &[u8], mut cursor: Cursor, index: usize) -> Result<(Opcode, Cursor), Corrupted> {
+    loop {
+        let op = Opcode::read(hll, cursor.at).ok_or(Corrupted)?;
+        if index < cursor.first + op.run {
+            return Ok((op, cursor));
+        }
+        cursor = cursor.after(&op);
     }
 }
 
@@ -412,11 +444,6 @@ fn set_dense_register(registers: &mut [u8], index: usize, value: u8) {
     let bits = u32::from_le_bytes([group[0], group[1], group[2], 0]);
     let [a, b, c, _] = (bits & !(0x3f << shift) | u32::from(value) << shift).to_le_bytes();
     *group = [a, b, c];
-}
-
-/// Unpacks a group of four registers.
-fn unpack(&[a, b, c]: &[u8; 3]) -> [u8; 4] {
-    [a & 0x3f, (a >> 6 | b << 2) & 0x3f, (b >> 4 | c << 4) & 0x3f, c >> 2]
 }
 
 /// Ertl's estimate from the number of registers with each value.

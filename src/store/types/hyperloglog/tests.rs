@@ -161,3 +161,29 @@ proptest! {
         let _ = union.store(&mut hll, SPARSE_MAX_BYTES);
     }
 }
+
+#[test]
+fn a_union_is_stored_as_if_each_register_were_raised_alone() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    for round in 0..300 {
+        // Few registers with few values make runs that split and join. Values above 32 make a sketch dense.
+        let (registers, highest) = if round % 10 == 0 { (REGISTERS, 63) } else { (rng.usize(1..200), 3) };
+        let [source, mut target] = [(); 2].map(|()| {
+            let mut hll = empty();
+            for _ in 0..rng.usize(..2 * registers) {
+                raise(&mut hll, Cursor::START, rng.usize(..registers), rng.u8(1..=highest), SPARSE_MAX_BYTES)
+                    .unwrap();
+            }
+            hll
+        });
+        let (mut expected, mut dense) = (target.clone(), source.clone());
+        to_dense(&mut dense).unwrap();
+        for index in 0..registers {
+            let value = dense_register(&dense[HEADER..], index);
+            raise(&mut expected, Cursor::START, index, value, SPARSE_MAX_BYTES).unwrap();
+        }
+        invalidate_count(&mut expected);
+        union(&[&source]).store(&mut target, SPARSE_MAX_BYTES).unwrap();
+        assert_eq!(target, expected, "round {round}");
+    }
+}
