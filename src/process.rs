@@ -7,7 +7,7 @@ pub mod title;
 pub mod version;
 
 use parking_lot::Mutex;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::LazyLock;
@@ -58,11 +58,20 @@ pub(crate) fn resident_data() -> usize {
 }
 
 fn resident_and_of_files() -> (usize, usize) {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let bytes = |nth| {
-        statm.split(' ').nth(nth).and_then(|pages| pages.parse().ok()).unwrap_or(0_usize) * page_bytes()
-    };
-    (bytes(1), bytes(2))
+    memory_figures().map_or((0, 0), |bytes| (bytes[1], bytes[2]))
+}
+
+/// The first figures of `/proc/self/statm`, in bytes.
+fn memory_figures() -> Option<[usize; 6]> {
+    // One read gets the whole line. `read_to_string` takes three more system calls, ten times a second.
+    let mut line = [0; 256];
+    let len = std::fs::File::open("/proc/self/statm").ok()?.read(&mut line).ok()?;
+    let mut words = str::from_utf8(&line[..len]).ok()?.split(' ');
+    let mut figures = [0; 6];
+    for bytes in &mut figures {
+        *bytes = words.next()?.parse::<usize>().ok()? * page_bytes();
+    }
+    Some(figures)
 }
 
 /// The size of a page of memory.
@@ -110,10 +119,9 @@ pub(crate) struct Footprint {
 
 /// The present [`Footprint`], if the system tells it.
 pub(crate) fn footprint() -> Option<Footprint> {
-    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let field = |at| Some(text.split(' ').nth(at)?.parse::<usize>().ok()? * page_bytes());
-    let mappable = mapping_limits()[0].unwrap_or(usize::MAX).saturating_sub(field(5)?);
-    Some(Footprint { resident: field(1)?.saturating_sub(field(2)?), mappable })
+    let [_, resident, of_files, _, _, data] = memory_figures()?;
+    let mappable = mapping_limits()[0].unwrap_or(usize::MAX).saturating_sub(data);
+    Some(Footprint { resident: resident.saturating_sub(of_files), mappable })
 }
 
 /// Keeps `ulimit -d` from counting the `len` bytes at `address`. It counts private memory as soon as that is mapped, so the
@@ -139,6 +147,13 @@ pub(crate) fn has_hung_up(fd: usize, is_unix: bool) -> bool {
         libc::pollfd { fd, events: if is_unix { libc::POLLHUP } else { libc::POLLRDHUP }, revents: 0 };
     // SAFETY: the call is given one struct of the type that it fills in.
     unsafe { libc::poll(&mut socket, 1, 0) > 0 }
+}
+
+/// The path of the program.
+pub(crate) fn executable() -> &'static str {
+    static PATH: LazyLock<String> =
+        LazyLock::new(|| std::env::current_exe().unwrap_or_default().display().to_string());
+    &PATH
 }
 
 /// The system's name, release and machine, as `uname` prints them.

@@ -230,11 +230,14 @@ impl WorkerStats {
 /// How many threads of the program that embeds the node can count at the same time.
 pub(crate) const EMBEDDED_SETS: usize = 64;
 
+type EmbeddedSet = OnceLock<Box<CachePadded<WorkerStats>>>;
+
 /// The counters of all workers.
 pub struct Stats {
     workers: Box<[CachePadded<WorkerStats>]>,
     /// Those of the program that embeds the node, for the requests that it runs on its own threads.
-    embedded: [OnceLock<Box<CachePadded<WorkerStats>>>; EMBEDDED_SETS],
+    /// A server has none, so its sums need not look at each.
+    embedded: OnceLock<[EmbeddedSet; EMBEDDED_SETS]>,
 }
 
 impl Stats {
@@ -242,7 +245,7 @@ impl Stats {
     /// threads.
     pub fn new(workers: usize, commands: usize) -> Stats {
         let workers = (0..=workers).map(|worker| Stats::set(worker, commands)).collect();
-        Stats { workers, embedded: [const { OnceLock::new() }; EMBEDDED_SETS] }
+        Stats { workers, embedded: OnceLock::new() }
     }
 
     fn set(worker: usize, commands: usize) -> CachePadded<WorkerStats> {
@@ -256,14 +259,20 @@ impl Stats {
     /// One of the [`EMBEDDED_SETS`] sets of counters. Only one thread at a time may count in it.
     #[inline]
     pub(crate) fn embedded(&self, index: usize) -> &WorkerStats {
-        self.embedded[index]
-            .get_or_init(|| Box::new(Stats::set(self.workers.len() - 1, self.workers[0].commands.len())))
+        self.embedded.get_or_init(|| [const { OnceLock::new() }; EMBEDDED_SETS])[index]
+            .get_or_init(|| Box::new(Stats::set(self.worker_count(), self.workers[0].commands.len())))
     }
 
     /// The counters of each worker.
     pub fn workers(&self) -> impl Iterator<Item = &WorkerStats> {
-        let embedded = self.embedded.iter().filter_map(|set| set.get().map(|set| &***set));
+        let embedded =
+            self.embedded.get().into_iter().flatten().filter_map(|set| set.get().map(|set| &***set));
         self.workers.iter().map(|worker| &**worker).chain(embedded)
+    }
+
+    /// The number of the node's workers.
+    pub(crate) fn worker_count(&self) -> usize {
+        self.workers.len() - 1
     }
 
     /// The counters of one worker.

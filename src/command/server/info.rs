@@ -131,7 +131,7 @@ pub(crate) fn of_master(cx: &mut Cx) -> Vec<u8> {
 fn write_sections(cx: &mut Cx, sections: &[Section], names: Args) -> Vec<u8> {
     let named = |name: &str| names.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let default = names.is_empty() || named("default");
-    let mut text = Vec::with_capacity(6 * 1024);
+    let mut text = Vec::with_capacity(8 * 1024);
     for section in sections {
         let shown = match section.shown {
             Shown::WithUpstream if !cx.state.upstreams.is_on() => false,
@@ -152,7 +152,11 @@ fn write_sections(cx: &mut Cx, sections: &[Section], names: Args) -> Vec<u8> {
 
 /// Appends `name:value`.
 pub(super) fn line(text: &mut Vec<u8>, name: &str, value: impl std::fmt::Display) {
-    let _ = write!(text, "{name}:{value}\r\n");
+    // Formatting the whole line is slower.
+    text.extend_from_slice(name.as_bytes());
+    text.push(b':');
+    let _ = write!(text, "{value}");
+    text.extend_from_slice(b"\r\n");
 }
 
 /// Appends a number of bytes, followed by the same in human-readable form.
@@ -174,7 +178,6 @@ fn describe_server(cx: &mut Cx, text: &mut Vec<u8>, is_sentinel: bool) {
     let mode = if is_sentinel { "sentinel" } else { crate::command::cluster::mode(cx.state) };
     let (state, config) = (cx.state, &cx.state.config);
     let uptime = state.started.elapsed().as_secs();
-    let executable = std::env::current_exe().unwrap_or_default();
     let config_file = config.file().map(|path| path.display().to_string()).unwrap_or_default();
     line(text, "redis_version", REDIS_VERSION.0);
     line(text, "server_name", "shoal");
@@ -208,10 +211,10 @@ fn describe_server(cx: &mut Cx, text: &mut Vec<u8>, is_sentinel: bool) {
     line(text, "configured_hz", config.int(id::HZ));
     line(text, "clients_hz", config.int(id::HZ));
     line(text, "lru_clock", (crate::state::unix_ms() / 1000) & 0xFF_FFFF);
-    line(text, "executable", executable.display());
+    line(text, "executable", process::executable());
     line(text, "config_file", config_file);
     line(text, "io_threads_active", 0);
-    line(text, "workers", config.workers());
+    line(text, "workers", state.stats.worker_count());
     line(text, "availability_zone", config.text(id::AVAILABILITY_ZONE));
     for (at, (name, port)) in listeners().enumerate() {
         let place = format!("name={name},bind={},port={port}", config.text(id::BIND));
@@ -477,10 +480,10 @@ fn cpu(cx: &mut Cx, text: &mut Vec<u8>) {
 }
 
 fn commandstats(cx: &mut Cx, text: &mut Vec<u8>) {
+    let workers = Vec::from_iter(cx.state.stats.workers());
     for row in table::all() {
-        let stats = &cx.state.stats;
         let sum = |of: fn(&crate::state::stats::CommandStats) -> &crate::state::stats::Counter| {
-            stats.sum(|worker| of(&worker.commands[row.id]))
+            workers.iter().map(|worker| of(&worker.commands[row.id]).get()).sum::<u64>()
         };
         let (calls, nanos) = (sum(|counts| &counts.calls), sum(|counts| &counts.nanos));
         let (rejected, failed) = (sum(|counts| &counts.rejected), sum(|counts| &counts.failed));
@@ -562,7 +565,7 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_zones", zones::all(map).len());
     line(text, "shoal_zones_critical", zones::risks(map, &health.voters.nodes).len());
     let mut keys = 0;
-    cx.keys.look_at_each(|partition| keys += partition.dbs.iter().map(|db| db.len()).sum::<usize>());
+    cx.keys.look_at_each(|partition| keys += partition.dbs.used().map(|db| db.len()).sum::<usize>());
     line(text, "shoal_keys_served", keys);
     line(text, "shoal_requests_served_for_others", cx.state.stats.sum(|worker| &worker.reported));
 }

@@ -78,7 +78,7 @@ impl Usage {
         let mut tables = vec![0; state.keyspace.databases()];
         let mut keys = 0;
         cx.keys.look_at_each(|partition| {
-            for (sum, db) in tables.iter_mut().zip(partition.dbs.iter()) {
+            for (sum, db) in tables.iter_mut().zip(partition.dbs.used()) {
                 *sum += db.table_bytes();
                 keys += db.len();
             }

@@ -23,6 +23,28 @@ pub(crate) struct DbCount {
     pub sample_ms: Option<i64>,
 }
 
+impl DbCount {
+    /// Counts the keys of each database that has any in `partition`.
+    pub(crate) fn all_of(partition: &mut Partition) -> impl Iterator<Item = DbCount> {
+        let used = partition.dbs.used().count();
+        (0..used).filter_map(move |db| {
+            let keys = partition.dbs.get(db).filter(|keys| !keys.is_empty())?;
+            let mut count = DbCount {
+                db,
+                keys: keys.key_count(),
+                volatile: keys.volatile_len() - keys.placeholders(),
+                fielded: keys.fielded_len(),
+                sample_ms: None,
+            };
+            if count.volatile > 0 {
+                let sample = partition.dbs[db].draw_volatile(&mut fastrand::Rng::with_seed(0));
+                count.sample_ms = sample.map(|(_, at_ms)| at_ms);
+            }
+            Some(count)
+        })
+    }
+}
+
 /// The keys of one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct PartitionCount {
@@ -36,20 +58,7 @@ impl PartitionCount {
     /// Counts the keys of `partition`. The result is the same as long as they are.
     pub(crate) fn of(partition: &mut Partition) -> PartitionCount {
         let epoch = partition.replication.as_ref().map_or(0, |own| own.epoch);
-        let counts =
-            partition.dbs.used().enumerate().filter(|(_, keys)| !keys.is_empty()).map(|(db, keys)| DbCount {
-                db,
-                keys: keys.key_count(),
-                volatile: keys.volatile_len() - keys.placeholders(),
-                fielded: keys.fielded_len(),
-                sample_ms: None,
-            });
-        let mut dbs: Vec<DbCount> = counts.collect();
-        for count in dbs.iter_mut().filter(|count| count.volatile > 0) {
-            let sample = partition.dbs[count.db].random_volatile(&mut fastrand::Rng::with_seed(0));
-            count.sample_ms = sample.and_then(|entry| entry.expires_at());
-        }
-        PartitionCount { epoch, dbs }
+        PartitionCount { epoch, dbs: DbCount::all_of(partition).collect() }
     }
 }
 

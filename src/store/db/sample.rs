@@ -18,7 +18,8 @@ impl Db {
         let is_candidate = |entry: &&Entry| (!volatile || entry.expires_at().is_some()) && !entry.is_pinned();
         if volatile && self.volatile * 2 < self.len() {
             let draws = 0..count.min(self.volatile);
-            let drawn: SmallVec<[u32; 16]> = draws.filter_map(|_| self.draw_volatile(rng)).collect();
+            let drawn: SmallVec<[u32; 16]> =
+                draws.filter_map(|_| self.draw_volatile(rng).map(|(h, _)| h)).collect();
             let found: SmallVec<_> =
                 drawn.into_iter().filter_map(|h| self.volatile_of(h)).filter(is_candidate).collect();
             if !found.is_empty() || self.volatile == 0 {
@@ -41,13 +42,13 @@ impl Db {
 
     /// A random entry with an expiry. Entries with several records are more likely to be drawn.
     pub fn random_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<&Entry> {
-        let h = self.draw_volatile(rng)?;
+        let (h, _) = self.draw_volatile(rng)?;
         self.volatile_of(h)
     }
 
-    /// The hash of the key for [`Db::random_volatile`]. Drops the stale records it finds, so each causes a
+    /// The hash and the expiry of the key for [`Db::random_volatile`]. Drops the stale records it finds, so each causes a
     /// retry only once.
-    fn draw_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<u32> {
+    pub(crate) fn draw_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<(u32, i64)> {
         if self.volatile == 0 {
             return None;
         }
@@ -61,13 +62,13 @@ impl Db {
             };
             let h = wheel.get(at)?;
             let found = self.table.with_hash(h).filter(|entry| entry.next_expiry().is_some());
-            match found.map(|entry| entry.expires_at().is_some()).max() {
-                Some(true) => return Some(h),
-                Some(false) => fielded += 1,
+            match found.map(Entry::expires_at).max() {
+                Some(Some(at_ms)) => return Some((h, at_ms)),
+                Some(None) => fielded += 1,
                 None => wheel.remove(at),
             }
         }
-        self.table.iter().find(|entry| entry.expires_at().is_some()).map(|entry| hash(entry.key()))
+        self.table.iter().find_map(|entry| entry.expires_at().map(|at_ms| (hash(entry.key()), at_ms)))
     }
 
     fn volatile_of(&self, h: u32) -> Option<&Entry> {

@@ -2,7 +2,8 @@
 
 use crate::engine::place::redirect::redirects;
 use crate::engine::table::command::Cx;
-use crate::state::cluster::key_counts::{Counts, PartitionCount};
+use crate::state::cluster::key_counts::DbCount;
+use crate::state::keyspace::partition::PARTITIONS;
 use std::io::Write;
 
 /// Appends a line for each database that has keys.
@@ -36,19 +37,29 @@ struct DbFigures {
 }
 
 fn databases(cx: &mut Cx) -> Vec<DbFigures> {
-    let is_whole = cx.state.cluster.is_on() && !redirects(cx.state);
-    let mut counts = if is_whole { cx.state.key_counts.all() } else { Counts::new() };
-    cx.keys.look_at_numbered(|number, partition| drop(counts.insert(number, PartitionCount::of(partition))));
+    let now_ms = cx.keys.now_ms;
     let mut all = vec![DbFigures::default(); cx.state.keyspace.databases()];
-    for count in counts.values().flat_map(|partition| &partition.dbs) {
-        let Some(figures) = all.get_mut(count.db) else { continue };
+    let mut add = |count: DbCount| {
+        let Some(figures) = all.get_mut(count.db) else { return };
         figures.keys += count.keys;
         figures.volatile += count.volatile;
         figures.fielded += count.fielded;
         if let Some(at) = count.sample_ms {
             figures.samples += 1;
             figures.left_ms =
-                figures.left_ms.saturating_add(u64::try_from(at.saturating_sub(cx.keys.now_ms)).unwrap_or(0));
+                figures.left_ms.saturating_add(u64::try_from(at.saturating_sub(now_ms)).unwrap_or(0));
+        }
+    };
+    let mut is_counted = [false; PARTITIONS];
+    cx.keys.look_at_numbered(|number, partition| {
+        is_counted[usize::from(number)] = true;
+        DbCount::all_of(partition).for_each(&mut add);
+    });
+    if cx.state.cluster.is_on() && !redirects(cx.state) {
+        for (number, partition) in cx.state.key_counts.all() {
+            if !is_counted[usize::from(number)] {
+                partition.dbs.into_iter().for_each(&mut add);
+            }
         }
     }
     all
