@@ -20,6 +20,7 @@
 //! A node whose file was lost must never be opened under its old identifier, since it could vote twice in one
 //! term. It needs a new identifier instead.
 
+mod calm;
 mod disk;
 mod election;
 mod error;
@@ -43,6 +44,7 @@ pub(crate) use voters::Voters;
 
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome};
 use crate::ordered::{CollectTree, VecSet};
+use calm::Calm;
 use disk::{Disk, Write};
 use election::{Electorate, Pulse, Watchman};
 use log::Log;
@@ -66,7 +68,7 @@ use wire::{
 /// Timeouts and limits of the group, the same on all members. Those of elections grow with the length of leases.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// A leader sends a message at least every one and a half of these intervals.
+    /// A leader sends a message at least every one and a half of these intervals, unless the cluster is calm.
     pub heartbeat_ms: u64,
     /// A member that hears from no leader for this long asks for an election once it is its turn, at the latest
     /// after [`Config::election_max_ms`]. Must be more than twice the heartbeat.
@@ -308,6 +310,11 @@ impl Consensus {
     /// Adapts the timeouts to leases of `lease_ms`.
     pub(crate) fn fit_timeouts(&self, lease_ms: u64) {
         self.inner.timeouts.fit(lease_ms);
+    }
+
+    /// How long this member's periodic work may rest.
+    pub(crate) fn calm(&self) -> &Calm {
+        &self.inner.timeouts.calm
     }
 
     /// Watches the metadata, as far as this node knows it.

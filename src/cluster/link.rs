@@ -490,7 +490,9 @@ impl Link {
             self.resume.shrink();
             self.output.shrink();
             (self.heard, self.wrote) = (false, false);
-            self.timer.as_mut().reset(Instant::now() + limits.ping);
+            // The timers of all links drift towards a common wake-up, by a tenth of their interval at most.
+            let delay = crate::process::until_due(limits.ping).max(limits.ping * 9 / 10);
+            self.timer.as_mut().reset(Instant::now() + delay);
         }
         Poll::Pending
     }

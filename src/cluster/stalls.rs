@@ -11,6 +11,8 @@ use std::collections::VecDeque;
 const PERIOD_NS: u64 = 1_000_000_000;
 /// How many periods are remembered.
 const PERIODS: usize = 16;
+/// Shorter waits never make a node count as slow.
+pub(crate) const SLOW_MS: u32 = 20;
 
 /// How long a request that arrived at a random moment had to wait, in ms, in the worst of the recent periods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,6 @@ use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::link::CallError;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::time::{Round, is_wrong};
-use crate::process::until_due;
 use crate::state::cluster::clocks::warning;
 use crate::state::time::system_base_ns;
 use crate::worker::tasks::erased;
@@ -12,7 +11,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// How often a node looks whether a round is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,7 +38,7 @@ impl Membership {
                 self.publish_time(&map);
             }
             tokio::select! {
-                () = sleep(until_due(CHECK_INTERVAL)) => {}
+                () = consensus.calm().tick(CHECK_INTERVAL) => {}
                 // A node that joins learns of the members only now, and waits for its time.
                 Ok(()) = metadata.changed(), if self.state.cluster.lacks_time() => {}
             }

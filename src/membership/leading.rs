@@ -11,15 +11,14 @@ use crate::cluster::link::Peer;
 use crate::cluster::metadata::{Change, NodeId, Standing};
 use crate::cluster::stalls::{StallMeter, Stalls};
 use crate::config::id;
-use crate::process::until_due;
 use crate::worker::tasks::{erased, spawn_local};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-/// How often a node requests a lease.
+/// How often a node requests a lease, unless the cluster is calm.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// How soon it asks again if it got none: a new leader grants them a moment after it is known, and what is left of the
 /// last lease is short by then.
@@ -53,11 +52,16 @@ impl Membership {
         let (mut late, mut counted_ns) = (LateAnswers::default(), 0);
         let (mut has_lease, meter) = (false, Rc::new(RefCell::new(StallMeter::default())));
         spawn_local(Rc::clone(&self).measure_stalls(Rc::clone(&meter)));
+        let mut is_renewed = false;
         loop {
+            let until_next = move |rest: Duration| {
+                let due = if is_renewed { next.max(asked + rest) } else { next };
+                due.saturating_duration_since(Instant::now())
+            };
             let renewal = tokio::select! {
                 biased;
                 Some(Ok(renewal)) = asking.join_next() => Some(renewal),
-                () = sleep_until(next) => None,
+                () = consensus.calm().sleep(until_next) => None,
             };
             cluster.note_running();
             if self.is_leaving.get() {
@@ -71,6 +75,8 @@ impl Membership {
                 }
                 let reports = self.state.config.flag(crate::config::id::CLUSTER_REPORT_STALLS);
                 let stalls = if reports { meter.borrow().stalls() } else { Stalls::default() };
+                self.mind_stalls(stalls);
+                is_renewed = false;
                 asking.spawn_local(erased(Rc::clone(&self).request_lease(
                     consensus.clone(),
                     is_too_far,
@@ -86,8 +92,8 @@ impl Membership {
                 counted_ns = if is_in_time { 0 } else { self.now_ns() };
             }
             if asking.is_empty() {
-                next =
-                    if granted.is_ok() { asked + HEARTBEAT_INTERVAL } else { Instant::now() + RETRY_DELAY };
+                is_renewed = granted.is_ok();
+                next = if is_renewed { asked + HEARTBEAT_INTERVAL } else { Instant::now() + RETRY_DELAY };
             }
             match granted {
                 Ok(left_ns) if asked_ns + left_ns <= self.now_ns() => {
@@ -136,7 +142,7 @@ impl Membership {
         leader
     }
 
-    fn configured_lease_ms(&self) -> u64 {
+    pub(super) fn configured_lease_ms(&self) -> u64 {
         self.state.config.int(id::CLUSTER_LEASE_TIME) as u64
     }
 
@@ -177,6 +183,7 @@ impl Membership {
         let mut leader = self.leader.borrow_mut();
         if let Ok(stalls) = postcard::from_bytes::<Stalls>(rest) {
             leader.note_stalls(asker.node, stalls);
+            self.mind_stalls(stalls);
         }
         encode(&leader.grant(&self.map(), asker, self.now_ns())?)
     }
@@ -196,7 +203,7 @@ impl Membership {
             let leads =
                 statuses.borrow().role == consensus::Role::Leader || self.leader.borrow().has_proved();
             tokio::select! {
-                () = sleep(until_due(if leads { CHECK_INTERVAL } else { FOLLOWER_INTERVAL })) => {}
+                () = consensus.calm().tick(if leads { CHECK_INTERVAL } else { FOLLOWER_INTERVAL }) => {}
                 Ok(_) = statuses.wait_for(is_new) => {}
             }
             let status = statuses.borrow().clone();
@@ -249,7 +256,7 @@ impl Membership {
             if statuses.wait_for(|status| status.role == consensus::Role::Leader).await.is_err() {
                 return;
             }
-            sleep(until_due(CHECK_INTERVAL)).await;
+            consensus.calm().tick(CHECK_INTERVAL).await;
             if self.leader.borrow().has_proved() {
                 self.look_after_members(&consensus).await;
             }

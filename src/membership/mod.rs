@@ -8,6 +8,7 @@
 //! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
 
 pub(crate) mod borrowing;
+mod calm;
 mod clocks;
 mod forgetting;
 pub(crate) mod hash_seed;
@@ -164,6 +165,8 @@ struct Membership {
     is_leaving: Cell<bool>,
     /// Whether it is loading partitions from its snapshots for a primary.
     is_loading_spares: Cell<bool>,
+    /// When the cluster was last seen not to be calm.
+    disturbed_ns: Cell<u64>,
     founding: Mutex<()>,
     /// Read while a change is proposed here, and written by one that must follow the present map directly.
     proposing: tokio::sync::RwLock<()>,
@@ -216,6 +219,7 @@ impl Membership {
             reconciler: Arc::new(Mutex::new(reconciler)),
             is_leaving: Cell::new(false),
             is_loading_spares: Cell::new(false),
+            disturbed_ns: Cell::new(0),
             founding: Mutex::default(),
             proposing: tokio::sync::RwLock::default(),
             changing_users: tokio::sync::Mutex::default(),
@@ -312,6 +316,7 @@ impl Membership {
     fn begin(self: &Rc<Self>, consensus: Consensus) {
         self.state.cluster.protection.note_map(&consensus.metadata().borrow(), self.id());
         *self.consensus.borrow_mut() = Some(consensus);
+        spawn_local(Rc::clone(self).watch_calm());
         spawn_local(Rc::clone(self).keep_time());
         spawn_local(Rc::clone(self).apply_maps());
         spawn_local(Rc::clone(self).renew_leases());

@@ -12,7 +12,7 @@ use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How often a primary checks its replicas while nothing is in flight.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,25 +65,37 @@ impl Membership {
         let mut status = consensus.status();
         let (mut seen, mut leader) = (0, None);
         let (mut is_busy, mut awaited) = (false, Awaited::default());
+        let mut is_idle = false;
         loop {
             let cluster = &self.state.cluster;
+            let until_look = move |rest: Duration| match (is_busy, is_idle) {
+                (true, _) => POLL_INTERVAL,
+                (false, false) => until_due(IDLE_POLL_INTERVAL),
+                (false, true) => until_due(IDLE_POLL_INTERVAL.max(rest)),
+            };
             tokio::select! {
                 () = std::future::poll_fn(|task| cluster.poll_broken(task)) => {}
                 () = cluster.newer(seen) => {}
                 () = awaited.any() => {}
                 // With a new leader, changes that failed are proposed again.
                 Ok(_) = status.wait_for(|status| status.leader.is_some() && status.leader != leader) => {}
-                () = sleep(if is_busy { POLL_INTERVAL } else { until_due(IDLE_POLL_INTERVAL) }) => {}
+                () = consensus.calm().sleep(until_look) => {}
             }
             seen = cluster.version();
             leader = status.borrow().leader.or(leader);
             let look = self.with_reconciler(|reconciler, state| {
                 let actions = reconciler.look(state, state.cluster.now_ns());
                 let to_ask = reconciler.inventories_to_ask();
-                (actions, to_ask, reconciler.is_busy(&state.cluster.map()), reconciler.awaited())
+                (
+                    actions,
+                    to_ask,
+                    reconciler.is_busy(&state.cluster.map()),
+                    reconciler.is_idle(state),
+                    reconciler.awaited(),
+                )
             });
             let (actions, to_ask);
-            (actions, to_ask, is_busy, awaited) = look.await;
+            (actions, to_ask, is_busy, is_idle, awaited) = look.await;
             self.carry_out(actions);
             to_ask.into_iter().for_each(|node| drop(spawn_local(Rc::clone(&self).ask_inventory(node))));
         }

@@ -2,13 +2,12 @@
 
 use super::{Membership, encode, kind};
 use crate::cluster::metadata::NodeId;
-use crate::process::until_due;
 use crate::replication::reconciler::Question;
 use crate::worker::tasks::erased;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// The pause between two rounds.
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -30,7 +29,7 @@ impl Membership {
                 }
             }
             asked.join_all().await;
-            sleep(until_due(WATCH_INTERVAL)).await;
+            consensus.calm().tick(WATCH_INTERVAL).await;
         }
     }
 

@@ -1,5 +1,6 @@
 //! A request moves and copies about what it touches, and a pipeline takes a few round trips. These tests count; none measures time.
 
+mod idle;
 mod large_strings;
 mod operands;
 mod pipelines;

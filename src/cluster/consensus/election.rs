@@ -27,6 +27,7 @@ use super::wire::{PRE_VOTE, PROOF, PreVote, Types, decode, encode};
 use super::{Role, Status, log::Log};
 use crate::cluster::metadata::NodeId;
 use crate::ordered::VecSet;
+use crate::process::until_due;
 use openraft::error::Fatal;
 use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// How long to wait for votes, which must be written to disk, in ms.
 pub(super) const VOTE_TIMEOUT_MS: u64 = 2000;
@@ -251,14 +252,15 @@ impl<T: Transport> Electorate<T> {
         let heartbeat = Duration::from_millis(self.timeouts.config.heartbeat_ms);
         let mut asking = JoinSet::new();
         loop {
-            tokio::time::sleep(heartbeat * 3 / 2).await;
+            self.timeouts.calm.tick(heartbeat * 4 / 3).await;
             while asking.try_join_next().is_some() {}
             if self.raft.metrics().borrow().state != ServerState::Leader {
                 continue;
             }
             // This tells members what is committed. An error means that the library has stopped.
             let _: Result<(), Fatal<NodeId>> = self.raft.trigger().heartbeat().await;
-            if self.proofs.lock().asked.is_none_or(|at| at.elapsed() >= heartbeat) {
+            if self.proofs.lock().asked.is_none_or(|at| at.elapsed() >= heartbeat + self.timeouts.calm.rest())
+            {
                 let this = self.clone();
                 asking.spawn(async move { this.confirm().await });
             }
@@ -317,18 +319,25 @@ impl<T: Transport> Watchman<T> {
         let Electorate { raft, log, timeouts, .. } = &self.electorate;
         let (me, config) = (self.electorate.me, &timeouts.config);
         let mut metrics = raft.metrics();
-        let mut tick = interval(Duration::from_millis((config.heartbeat_ms / 2).max(1)));
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let heartbeat = Duration::from_millis(config.heartbeat_ms);
         let mut election_timeout = self.election_timeout(&metrics.borrow());
         let mut not_before = Instant::now();
         let mut pause_ms = FIRST_ELECTION_DELAY_MS;
         let mut led = false;
+        // The first state is published at once.
+        metrics.mark_changed();
         loop {
             let soon = not_before > Instant::now() && self.pulse.is_gone();
             let missed_at = self.pulse.heard() + election_timeout;
+            let is_heard = missed_at > Instant::now();
+            let has_leader = is_heard && !self.pulse.is_gone() && self.status.borrow().leader.is_some();
+            // Only elections need frequent ticks. Otherwise they share the wake-ups of heartbeats.
+            let until_tick = |rest: Duration| {
+                if has_leader { until_due(rest.max(heartbeat * 4 / 3)) } else { heartbeat / 2 }
+            };
             tokio::select! {
-                _ = tick.tick() => {}
-                () = sleep_until(missed_at), if missed_at > Instant::now() => {}
+                () = timeouts.calm.sleep(until_tick) => {}
+                () = sleep_until(missed_at), if is_heard => {}
                 () = sleep_until(not_before), if soon => {}
                 () = self.pulse.gone.notified() => {
                     not_before = Instant::now() + turn(me, &metrics.borrow());

@@ -1,6 +1,6 @@
 //! How long the group waits, which grows with the length of leases and with the size of a message.
 
-use super::Config;
+use super::{Calm, Config};
 use crate::cluster::lease;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,12 +18,13 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 #[derive(Clone)]
 pub(super) struct Timeouts {
     pub(super) config: Config,
+    pub(super) calm: Calm,
     lease_ms: Arc<AtomicU64>,
 }
 
 impl Timeouts {
     pub(super) fn new(config: Config) -> Timeouts {
-        Timeouts { config, lease_ms: Arc::new(AtomicU64::new(lease::LEASE_MS)) }
+        Timeouts { config, calm: Calm::default(), lease_ms: Arc::new(AtomicU64::new(lease::LEASE_MS)) }
     }
 
     pub(super) fn fit(&self, lease_ms: u64) {

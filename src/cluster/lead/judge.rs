@@ -9,7 +9,7 @@
 use super::Asker;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId};
 use crate::cluster::probation::{self, Cause, Record};
-use crate::cluster::stalls::Stalls;
+use crate::cluster::stalls::{SLOW_MS, Stalls};
 use crate::ordered::{ColdSort, VecMap};
 
 #[cfg(test)]
@@ -17,8 +17,7 @@ mod tests;
 
 /// A member is flapping once it has lost its lease this many times, and this many times as often as the median member.
 const FLAPPING_LOSSES: u32 = 3;
-/// A member is slow if requests wait at least this long for it, and this many times as long as for the median member.
-const SLOW_MS: u32 = 20;
+/// A member is slow if requests wait at least [`SLOW_MS`] for it, and this many times as long as for the median member.
 const SLOW_FACTOR: u32 = 4;
 /// A record is dropped once its member has been healthy for this long beyond its probation, in s.
 const MEMORY_S: u64 = 600;

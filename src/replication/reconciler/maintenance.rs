@@ -21,6 +21,8 @@ const SLOW_PROMOTION_NS: u64 = 1_000_000_000;
 
 /// How often the records of requests are looked through, in ns.
 const TIDY_INTERVAL_NS: u64 = 500_000_000;
+/// A node without commands and acknowledgements for this long is idle, in ns.
+const IDLE_AFTER_NS: u64 = 1_000_000_000;
 
 /// A sender that has had fewer turns while nothing was acknowledged was held up itself.
 const FEW_TURNS: u64 = 10;
@@ -94,6 +96,20 @@ impl Reconciler {
             }
         }
         std::mem::take(&mut self.actions)
+    }
+
+    /// Whether nothing is pending, and clients have been silent for a while: the next look may then come later.
+    pub(crate) fn is_idle(&self, state: &State) -> bool {
+        let is_recent = |at_ns: u64| state.cluster.now_ns().saturating_sub(at_ns) < IDLE_AFTER_NS;
+        let is_in_use = self.served_ns.is_some_and(is_recent)
+            || self.streams.values().any(|progress| {
+                progress.heard_ns.is_some_and(is_recent)
+                    || progress.lanes.iter().any(|lane| lane.acked < lane.end)
+            });
+        !is_in_use
+            && self.wishes.is_empty()
+            && self.deferred.is_empty()
+            && self.restoring.partitions.is_empty()
     }
 
     /// Drops the records and notices that nobody waits for. A partition that is being changed also does so itself.
