@@ -219,7 +219,7 @@ fn change(rng: &mut fastrand::Rng) -> String {
     let (group, consumer, references) = (any("g g h"), any("c d e"), any("keepref delref acked"));
     let (key, side, exactly) = (any("s l b"), any("before after nowhere"), any("= ~"));
     let (n, few, count) = (rng.usize(1..330), rng.usize(1..9), rng.i32(-2..3));
-    match rng.u8(..32) {
+    match rng.u8(..34) {
         0 => format!("xautoclaim s {group} {consumer} 0 {n} count {few}"),
         1 => format!("xclaim s {group} {consumer} 0 {n} {few} {n} force lastid {n}"),
         2 => format!("xnack s {group} fail ids 2 {n} {few} force"),
@@ -247,6 +247,8 @@ fn change(rng: &mut fastrand::Rng) -> String {
         27 | 28 => format!("lrem l {count} job{n}"),
         29 => format!("rpush l job{n}; lrem l -1 job{n}"),
         30 => format!("expire {key} 1000{n}"),
+        31 => format!("setnx b 0; getex b persist; setbit b {n} 1"),
+        32 => format!("set b {n} ex 1000; setrange b 5000 {few}"),
         _ => format!("expire b 1000{n}; setrange b {n} {few}; append b {n}"),
     }
 }

@@ -141,7 +141,8 @@ pub(crate) enum ForFollowers {
 /// Which part of a large value a command may change in place, so that only this is saved for an undo (`keys/undo/part.rs`).
 #[derive(Clone, Copy)]
 pub(crate) enum Edit {
-    /// Any. The whole value is saved, which is slow and right. Of a hash, only the fields among the arguments.
+    /// Any. The whole value is saved, which is slow and right. Of a hash, only the fields among the arguments. A command of
+    /// the groups `String` and `Generic` must name the bytes that it changes in place.
     Any,
     /// Nothing but the length of a string.
     Append,

@@ -58,6 +58,7 @@ fn a_small_change_of_a_large_value_saves_little() {
         "linsert list after 5000 new; lrem list 1 new",
         "rename list other; lpop other; rename other list",
         "expire text 1000; setbit text 5 1",
+        "setnx text 0; getex text persist; append text 1",
     ] {
         // The first run may build an index, and the node allocates for other work, too.
         let grown = (0..3).map(|_| eval(MEASURE, lines)).min();

@@ -56,8 +56,10 @@ pub(super) fn before(
 ) -> Before {
     let names = |step: usize| args.iter().skip(2).step_by(step);
     let part = match (entry.value(), command.group) {
-        // A copy would share the bytes, and make a later change in place copy them all.
-        (ValueRef::Shared(_), Group::Generic) => Some(Part::Nothing),
+        // These change no bytes in place. A copy would share the bytes, and make a later change in place copy them all.
+        (ValueRef::Shared(_), Group::Generic | Group::String) if matches!(command.edit, Edit::Any) => {
+            Some(Part::Nothing)
+        }
         (ValueRef::Shared(bytes), _) => of_string(command.edit, args, bytes),
         (ValueRef::Inline(_) | ValueRef::Int(_), _) => None,
         // A copy of a document shares its parts.
