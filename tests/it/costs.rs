@@ -1,12 +1,12 @@
 //! A request moves and copies about what it touches, and a pipeline takes a few round trips. These tests count; none measures time.
 
-mod idle;
 mod large_strings;
 mod operands;
 mod pipelines;
 mod renewals;
 mod sweep;
 mod undo;
+mod without_requests;
 
 use std::process::Command;
 
