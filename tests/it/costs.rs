@@ -5,6 +5,7 @@ mod pipelines;
 mod renewals;
 mod sweep;
 mod undo;
+mod without_requests;
 
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;

@@ -141,7 +141,8 @@ pub(crate) enum ForFollowers {
 /// Which part of a large value a command may change in place, so that only this is saved for an undo (`keys/undo/part.rs`).
 #[derive(Clone, Copy)]
 pub(crate) enum Edit {
-    /// Any. The whole value is saved, which is slow and right. Of a hash, only the fields among the arguments.
+    /// Any. The whole value is saved, which is slow and right. Of a hash, only the fields among the arguments. A command of
+    /// the groups `String` and `Generic` must name the bytes that it changes in place.
     Any,
     /// Nothing but the length of a string.
     Append,
@@ -169,7 +170,7 @@ pub(crate) enum Edit {
     Move,
     /// The back of its source, and the front of its destination.
     MoveLast,
-    /// What lies outside a range of a list, or beyond the limit of a stream.
+    /// What lies outside a range of a list.
     Trim,
     /// The element at an index.
     Index,
@@ -177,14 +178,6 @@ pub(crate) enum Edit {
     Pivot,
     /// The elements that equal an argument.
     Matches,
-    /// The entries whose ids are among the arguments.
-    Entries,
-    /// These, and what any group knows of them.
-    EntriesInGroups,
-    /// What one group knows of them.
-    Pending,
-    /// What the group that reads knows.
-    Reader,
-    /// What any group knows.
-    Groups,
+    /// Any part of a stream, which records its own changes.
+    Recorded,
 }
