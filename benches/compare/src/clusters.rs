@@ -3,18 +3,15 @@
 //! A node forwards the requests for the keys of the others. Valkey answers without waiting for its replica; Shoal waits. The
 //! processes and the load share all cores, so the latencies are those of a busy machine.
 
-use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
 
-use shoal_testkit::Value;
-use shoal_testkit::resp::Client;
-
-use crate::contender::{self, Contender, Kind};
+use crate::contender;
 use crate::cost::{Meter, fill, in_turns, median};
 use crate::load::Load;
-use crate::nodes::{Cluster, Node};
+use crate::nodes::Cluster;
 use crate::targets::Row;
+use crate::valkey::Valkeys;
 use crate::workload::{CONNECTIONS, Op, RESP, Workload};
 use crate::{Failure, Options};
 
@@ -58,87 +55,64 @@ pub fn rows(options: &Options) -> Result<Vec<Row>, Failure> {
     for group in chosen.chunk_by(|one, next| one.0 == next.0) {
         contender::pin(None);
         let (valkey, cluster) =
-            (Pair::start(options)?, Cluster::start(group[0].0, 2, &contender::all_cores(), options)?);
+            (Valkeys::pairs(1)?, Cluster::start(group[0].0, 2, &contender::all_cores(), options)?);
         for (_, clients, workload) in group {
-            rows.push(measure(workload, *clients, &valkey, &cluster, options)?);
+            let asked = if *clients == Clients::OnAll { cluster.nodes.len() } else { 1 };
+            rows.push(beside_pair(workload, asked, &valkey, &cluster, options)?);
         }
     }
     Ok(rows)
 }
 
-fn measure(
+/// Fills the servers at `addrs` for `workload` through the first one, and connects to all.
+pub fn filled(addrs: &[SocketAddr], workload: &Workload) -> Result<Load, Failure> {
+    fill(addrs[0], workload)?;
+    Ok(Load::spread(addrs, CONNECTIONS)?)
+}
+
+/// A load on the first `asked` nodes of a cluster, which has only the keys of `workload`.
+pub fn meter<'c>(cluster: &'c Cluster, asked: usize, workload: &Workload) -> Result<Meter<'c>, Failure> {
+    cluster.nodes[0].ask("FLUSHALL SYNC")?;
+    let addrs = Vec::from_iter(cluster.nodes[..asked].iter().map(|node| node.addr_for(workload.protocol)));
+    Ok(Meter { load: filled(&addrs, workload)?, keys: None, cpu_ns: Box::new(|| cluster.cpu_ns()) })
+}
+
+/// Compares the first `asked` nodes of a cluster with one Valkey and its replica.
+pub fn beside_pair(
     workload: &Workload,
-    clients: Clients,
-    valkey: &Pair,
+    asked: usize,
+    pair: &Valkeys,
     cluster: &Cluster,
     options: &Options,
 ) -> Result<Row, Failure> {
-    let connect = |addrs: &[SocketAddr]| -> Result<Load, Failure> {
-        Client::connect(addrs[0])?.line("FLUSHALL SYNC")?;
-        fill(addrs[0], workload)?;
-        Ok(Load::spread(addrs, CONNECTIONS)?)
-    };
-    let asked = if clients == Clients::OnAll { &cluster.nodes[..] } else { &cluster.nodes[..1] };
-    let (theirs, ours) =
-        ([valkey.primary.addr(workload.protocol)], Vec::from_iter(asked.iter().map(Node::addr)));
-    let mut meters = [
-        Meter { load: connect(&theirs)?, keys: None, cpu_ns: Box::new(|| valkey.cpu_ns()) },
-        Meter { load: connect(&ours)?, keys: None, cpu_ns: Box::new(|| cluster.cpu_ns()) },
-    ];
+    pair.flush()?;
+    let meters = [pair.meter(filled(&pair.addrs(), workload)?), meter(cluster, asked, workload)?];
+    measure("Valkey and replica", meters, workload, options)
+}
+
+/// Compares the second of `meters`, which is Shoal's, with that of a `rival`.
+pub fn measure(
+    rival: &str,
+    mut meters: [Meter; 2],
+    workload: &Workload,
+    options: &Options,
+) -> Result<Row, Failure> {
     // Round 0 warms up the caches and is not counted.
     in_turns(&mut meters, workload, 0, options)?;
-    meters.iter_mut().for_each(|meter| meter.load.latency.reset());
+    meters.iter_mut().for_each(|meter| meter.load.reset());
     let rounds = (1..=options.rounds as u64).map(|round| in_turns(&mut meters, workload, round, options));
     let rounds = rounds.collect::<io::Result<Vec<_>>>()?;
     let middle = |of: &dyn Fn(&Vec<f64>) -> f64| median(rounds.iter().map(of).collect()).unwrap_or(f64::NAN);
     let [theirs, ours] = [0, 1].map(|at| {
         let [median, p99] =
             [0.5, 0.99].map(|rank| meters[at].load.latency.value_at_quantile(rank) as f64 / 1e6);
-        format!("{:.2} us (latency: median {median:.2} ms, p99 {p99:.2} ms)", middle(&|us| us[at]))
+        let (us, rate) = (middle(&|us| us[at]), meters[at].load.rate());
+        format!("{us:.2} us ({rate:.0}/s; latency: median {median:.2} ms, p99 {p99:.2} ms)")
     });
     Ok(Row {
-        name: format!("{} : Valkey and replica", workload.name),
+        name: format!("{} : {rival}", workload.name),
         figure: middle(&|us| us[1] / us[0]),
         bound: workload.rival_bound,
-        detail: format!("valkey {theirs}, shoal {ours}"),
+        detail: format!("rival {theirs}, shoal {ours}"),
     })
-}
-
-/// Valkey with a replica.
-struct Pair {
-    primary: Contender,
-    replica: Contender,
-    /// A connection to the primary.
-    client: RefCell<Client>,
-}
-
-impl Pair {
-    fn start(options: &Options) -> Result<Pair, Failure> {
-        let start = || Contender::start(Kind::Valkey, &contender::all_cores(), &RESP, options);
-        let (primary, replica) = (start()?, start()?);
-        primary.set("repl-diskless-sync-delay", "0")?;
-        let addr = primary.addr(RESP.protocol);
-        let follow = format!("REPLICAOF {} {}", addr.ip(), addr.port());
-        Client::connect(replica.addr(RESP.protocol))?.line(&follow)?;
-        let pair = Pair { primary, replica, client: RefCell::new(Client::connect(addr)?) };
-        pair.catch_up()?;
-        Ok(pair)
-    }
-
-    /// Waits until the replica has all writes.
-    fn catch_up(&self) -> io::Result<()> {
-        let mut client = self.client.borrow_mut();
-        // WAIT covers only the writes up to this connection's last one.
-        client.line("SET mark 1")?;
-        match client.line("WAIT 1 9000")? {
-            Value::Int(1) => Ok(()),
-            other => Err(io::Error::other(format!("Valkey's replica does not follow: WAIT answers {other}"))),
-        }
-    }
-
-    /// The CPU time of both, once the replica has done its part, in nanoseconds.
-    fn cpu_ns(&self) -> io::Result<u64> {
-        self.catch_up()?;
-        Ok(self.primary.cpu_ns()? + self.replica.cpu_ns()?)
-    }
 }

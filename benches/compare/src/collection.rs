@@ -112,6 +112,7 @@ impl Workload {
 /// | `@run9` | 9 elements unique to the key number; likewise `@pairrun9`, `@scorerun9` |
 /// | `@evenrun9` | as `@scorerun9`, with all scores 0 |
 /// | `@document` | a JSON document of 1 KB |
+/// | `@value9` | a value of 9 bytes |
 /// | `@ints9` | 9 integers |
 /// | `@num9` | a random number below 9 |
 /// | `@id9` | a random one of the stream ids 0-1 to 0-9 |
@@ -132,6 +133,7 @@ pub fn request(line: &str, key: u64, rng: &mut Rng, out: &mut Vec<u8>) {
             "huge" => args.push(number(*b"huge:00000000000", key / 100_000).to_vec()),
             "document" => args.push(DOCUMENT.replace(OWN, &format!("{key:08}")).into_bytes()),
             "any" => args.push(element(rng.u64(..count)).to_vec()),
+            "value" => args.push(vec![b'x'; count as usize]),
             "mid" => args.push(element(count / 2).to_vec()),
             "num" => args.push(rng.u64(..count).to_string().into_bytes()),
             "id" => args.push(format!("0-{}", rng.u64(1..=count)).into_bytes()),

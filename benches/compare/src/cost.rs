@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 
+use shoal_testkit::resp::Client;
+
 use crate::contender::{self, Contender, Kind, RIVALS, SERVER_CORE};
 use crate::forwarded::judged;
 use crate::load::{self, Keys, Load};
@@ -92,8 +94,12 @@ fn compare(workload: &Workload, rows: &mut Vec<Row>, options: &Options) -> Resul
     Ok(below_floor && below_rival)
 }
 
-/// Microseconds per request of each server, one value per round.
-pub struct Figures(BTreeMap<String, Vec<f64>>);
+/// What was measured of each server, by its name.
+pub struct Figures {
+    /// Microseconds per request, one value per round.
+    us: BTreeMap<String, Vec<f64>>,
+    rates: BTreeMap<String, f64>,
+}
 
 impl Figures {
     /// Runs `workload` against all of `kinds` in turns. `apart`: the servers share one core, and the load has another.
@@ -128,16 +134,29 @@ impl Figures {
                     fill(contender.addr(workload.protocol), workload)?;
                 }
             }
+            if round == 1 {
+                meters.iter_mut().for_each(|meter| meter.load.reset());
+            }
             let costs = in_turns(&mut meters, workload, round as u64, options)?;
             for (contender, us) in contenders.iter().zip(costs).filter(|_| round > 0) {
                 figures.entry(contender.kind.name()).or_default().push(us);
             }
         }
-        Ok(Figures(figures))
+        let rates = contenders
+            .iter()
+            .zip(&meters)
+            .map(|(server, meter)| (server.kind.name(), meter.load.rate()))
+            .collect();
+        Ok(Figures { us: figures, rates })
+    }
+
+    /// The requests per second of a server that was measured.
+    pub fn rate(&self, kind: Kind) -> f64 {
+        self.rates[&kind.name()]
     }
 
     fn of(&self, kind: Kind) -> &[f64] {
-        self.0.get(&kind.name()).map_or(&[], Vec::as_slice)
+        self.us.get(&kind.name()).map_or(&[], Vec::as_slice)
     }
 
     /// The median time of a server.
@@ -190,7 +209,7 @@ pub fn in_turns(
         _ if matches!(workload.op, Op::Line(_)) => 13,
         _ => 32,
     };
-    let requests = (batches * workload.pipeline * CONNECTIONS) as u64;
+    let requests = (workload.batches.unwrap_or(batches) * workload.pipeline * CONNECTIONS) as u64;
     let mut used_ns = vec![0; meters.len()];
     for seed in round * turns..(round + 1) * turns {
         for (meter, used_ns) in meters.iter_mut().zip(&mut used_ns) {
@@ -212,6 +231,12 @@ pub fn fill(addr: SocketAddr, workload: &Workload) -> Result<(), Failure> {
     for (times, filling) in workload.filling() {
         for _ in 0..times {
             load::run(addr, &filling, CONNECTIONS, 0, each)?;
+        }
+    }
+    for line in workload.setup {
+        let reply = Client::connect(addr)?.line(line)?;
+        if reply.is_error() {
+            return Err(format!("{line}: {reply}").into());
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use hdrhistogram::Histogram;
@@ -58,6 +58,13 @@ pub fn run(
 pub struct Load {
     connections: Vec<Connection>,
     runtime: Runtime,
+    /// For a cluster-aware load, the keys of each server.
+    routes: Vec<&'static [u64]>,
+    /// What it sends in place of a workload's requests, to a server that needs more for the same promise.
+    op: Option<Op>,
+    /// The requests of all its runs, and the time from sending them to their last replies.
+    answered: u64,
+    elapsed: Duration,
     /// The latencies of all its runs: see [`Outcome::latency`].
     pub latency: Histogram<u64>,
 }
@@ -73,14 +80,49 @@ impl Load {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let connections =
             addrs.iter().cycle().take(count).map(|addr| runtime.block_on(Connection::open(*addr)));
-        Ok(Load { connections: connections.collect::<io::Result<_>>()?, runtime, latency: histogram() })
+        Ok(Load {
+            connections: connections.collect::<io::Result<_>>()?,
+            runtime,
+            routes: Vec::new(),
+            op: None,
+            answered: 0,
+            elapsed: Duration::ZERO,
+            latency: histogram(),
+        })
+    }
+
+    /// Like [`Load::spread`], but each server is asked only for its own `keys`, as by a cluster-aware client.
+    pub fn routed(addrs: &[SocketAddr], keys: Vec<Vec<u64>>, count: usize) -> io::Result<Load> {
+        let routes = keys.into_iter().map(|keys| &*keys.leak()).collect();
+        Ok(Load { routes, ..Load::spread(addrs, count)? })
+    }
+
+    /// This load, sending `op` whatever the workload says.
+    pub fn sending(self, op: Op) -> Load {
+        Load { op: Some(op), ..self }
+    }
+
+    /// Requests per second, over all its runs.
+    pub fn rate(&self) -> f64 {
+        self.answered as f64 / self.elapsed.as_secs_f64()
+    }
+
+    /// Forgets the runs so far.
+    pub fn reset(&mut self) {
+        self.latency.reset();
+        (self.answered, self.elapsed) = (0, Duration::ZERO);
     }
 
     /// Sends about `requests` requests (all keys of [`Keys::Each`]).
     pub fn run(&mut self, workload: &Workload, requests: u64, keys: Keys) -> io::Result<Outcome> {
+        let workload = &Workload { op: self.op.unwrap_or(workload.op), ..*workload };
         let count = self.connections.len() as u64;
         let mut shares: Vec<Share> = (0..count).map(|at| Share::of(at, count, requests, keys)).collect();
-        let requests = shares.iter().map(|share| share.left).sum();
+        for (share, keys) in shares.iter_mut().zip(self.routes.iter().cycle()) {
+            share.among = Some(*keys);
+        }
+        let requests: u64 = shares.iter().map(|share| share.left).sum();
+        self.answered += requests;
         let latency = Rc::new(RefCell::new(histogram()));
         while shares.iter().any(|share| share.left > 0) {
             let local = LocalSet::new();
@@ -89,9 +131,11 @@ impl Load {
                 connection.prepare(workload, share);
                 tasks.push(local.spawn_local(connection.drive(*workload, Rc::clone(&latency))));
             }
+            let began = Instant::now();
             for task in tasks {
                 self.connections.push(local.block_on(&self.runtime, task).map_err(io::Error::other)??);
             }
+            self.elapsed += began.elapsed();
         }
         let latency = Rc::unwrap_or_clone(latency).into_inner();
         self.latency.add(&latency).map_err(io::Error::other)?;
@@ -172,7 +216,7 @@ impl Connection {
             (0..count).for_each(|_| share.request(workload, &mut self.out));
             match workload.exchanges() {
                 Some(exchanges) => self.divide(start, &exchanges.repeat(count as usize), workload),
-                None => self.batches.push((start..self.out.len(), count)),
+                None => self.batches.push((start..self.out.len(), count * workload.replies())),
             }
         }
     }

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use shoal_testkit::network::Network;
 use shoal_testkit::resp::Client;
-use shoal_testkit::server::Place;
+use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::slow_way::{SlowWay, Speed};
 use shoal_testkit::{Server, TempDir, Value};
 
 use crate::contender;
-use crate::workload::name;
+use crate::workload::{Protocol, name};
 use crate::{Failure, Options};
 
 /// Maximum time for a cluster to settle.
@@ -25,7 +25,7 @@ const SETTLES: Duration = Duration::from_secs(120);
 /// A cluster has settled if nothing moves for this long: there are short pauses between the steps of a move.
 const CALM: Duration = Duration::from_millis(700);
 /// Total number of slots.
-const SLOTS: usize = 16384;
+pub const SLOTS: usize = 16384;
 pub const PARTITION: usize = 64;
 
 /// A member of a cluster.
@@ -36,6 +36,7 @@ pub struct Node {
     /// Its network namespace, if it has one.
     space: Option<String>,
     place: Place,
+    memcached_port: u16,
     server: Option<Server>,
     /// Dropped last: the server uses it.
     _dir: TempDir,
@@ -51,6 +52,7 @@ impl Node {
         }
         command.arg(&self.binary).args(["--workers", "1"]).args(&self.directives);
         self.place.tell(&mut command);
+        command.args(["--memcached-port", &self.memcached_port.to_string()]);
         // Each process has a temporary directory; that of the node must persist.
         self.server = Some(Server::other(command, Some(self.addr()), None)?);
         Ok(())
@@ -59,6 +61,14 @@ impl Node {
     /// The address for RESP.
     pub fn addr(&self) -> SocketAddr {
         self.place.addr
+    }
+
+    /// The address for `protocol`.
+    pub fn addr_for(&self, protocol: Protocol) -> SocketAddr {
+        match protocol {
+            Protocol::Resp => self.addr(),
+            Protocol::Memcached => SocketAddr::new(self.addr().ip(), self.memcached_port),
+        }
     }
 
     /// The reply to a request line, as a single string.
@@ -161,7 +171,16 @@ impl Cluster {
             network.space(self.nodes.len())
         });
         let (binary, cores) = (options.shoal.clone(), cores.to_string());
-        let mut node = Node { binary, directives, cores, space, place, server: None, _dir: dir };
+        let mut node = Node {
+            binary,
+            directives,
+            cores,
+            space,
+            place,
+            memcached_port: free_port()?,
+            server: None,
+            _dir: dir,
+        };
         node.start()?;
         self.nodes.push(node);
         Ok(())
@@ -181,21 +200,23 @@ impl Cluster {
                 let status = self.nodes[0].ask("CLUSTER STATUS").unwrap_or_default();
                 return Err(format!("the cluster does not settle:\n{status}").into());
             }
-            // Seldom enough not to affect the measured latencies.
-            std::thread::sleep(Duration::from_millis(500));
+            // A move may take less than a second. Looking more often would affect the measured latencies.
+            std::thread::sleep(Duration::from_millis(100));
         }
     }
 
     fn is_settled(&self) -> bool {
+        // No partition is moving before the first step of a move, and between its steps.
+        let is_done = |status: String| status.starts_with("alone") || status.contains("left to do: nothing");
+        if !self.nodes[0].ask("CLUSTER STATUS").is_ok_and(is_done) {
+            return false;
+        }
         let Ok(holders) = self.holders() else { return false };
         let primaries: std::collections::BTreeSet<u16> =
             holders.iter().filter_map(|ports| ports.first().copied()).collect();
         let serving = self.nodes.len() - self.idle;
         let copies = self.copies.min(serving);
-        let is_calm = |status: String| status.starts_with("alone") || status.contains(" 0 moving");
-        primaries.len() == serving
-            && holders.iter().all(|ports| ports.len() == copies)
-            && self.nodes[0].ask("CLUSTER STATUS").is_ok_and(is_calm)
+        primaries.len() == serving && holders.iter().all(|ports| ports.len() == copies)
     }
 
     /// The ports of the nodes that hold each partition, the primary first.
@@ -255,7 +276,7 @@ fn field<'v>(pairs: &'v Value, name: &str) -> Option<&'v Value> {
 }
 
 /// The slot of a key without a hash tag: CRC16/XMODEM.
-fn slot(key: &[u8]) -> usize {
+pub fn slot(key: &[u8]) -> usize {
     let crc = key.iter().fold(0u16, |crc, byte| {
         (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| crc << 1 ^ if crc >> 15 == 1 { 0x1021 } else { 0 })
     });

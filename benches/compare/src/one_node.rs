@@ -12,13 +12,35 @@ use crate::{Failure, Options};
 /// With a million keys, few entries are in the processor's caches.
 const PLAIN: Workload = Workload { pipeline: 16, keys: 1_000_000, rival_bound: Some(0.6), ..RESP };
 
+const SLOW: Workload = Workload { keys: 50, batches: Some(8), rival_bound: Some(1.0), ..RESP };
+
 /// Each workload is compared with the fastest of its servers.
-const ROWS: [(Workload, &[Kind]); 3] = [
+const ROWS: [(Workload, &[Kind]); 6] = [
     (Workload { name: "one node, GET x16 : the faster rival", ..PLAIN }, &RIVALS),
     (Workload { name: "one node, SET x16 : the faster rival", op: Op::Set, ..PLAIN }, &RIVALS),
     (
         Workload { name: "one node, rate limiter x16 : Valkey", op: RATE_LIMITER, keys: RESP.keys, ..PLAIN },
         &[Kind::Valkey],
+    ),
+    (
+        Workload {
+            name: "one node, PFCOUNT of three keys : the faster rival",
+            op: Op::Line("PFCOUNT a b @key"),
+            fill: &[(1, "PFADD @key @run8000"), (1, "PFADD a @run500"), (1, "PFADD b @run900")],
+            ..SLOW
+        },
+        &RIVALS,
+    ),
+    (Workload { name: "one node, INFO : the faster rival", op: Op::Line("INFO"), ..SLOW }, &RIVALS),
+    (
+        Workload {
+            name: "one node, SET of 1 MB : the faster rival",
+            op: Op::Set,
+            value: 1 << 20,
+            batches: Some(1),
+            ..SLOW
+        },
+        &RIVALS,
     ),
 ];
 
@@ -42,7 +64,9 @@ pub fn rows(options: &Options) -> Result<Vec<Row>, Failure> {
         let kinds = [rivals, &[Kind::Shoal(1)][..]].concat();
         let figures = Figures::take(workload, &kinds, true, options)?;
         let figure = figures.ratio(Kind::Shoal(1), figures.fastest(rivals)).ok_or("nothing was measured")?;
-        let times = kinds.iter().map(|&kind| format!("{} {} us", kind.name(), figures.cell(kind)));
+        let times = kinds
+            .iter()
+            .map(|&kind| format!("{} {} us ({:.0}/s)", kind.name(), figures.cell(kind), figures.rate(kind)));
         let detail = times.collect::<Vec<_>>().join(", ");
         rows.push(Row { name: workload.name.into(), figure, bound: workload.rival_bound, detail });
     }

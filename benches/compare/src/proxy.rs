@@ -47,18 +47,8 @@ fn row(workload: &Workload, options: &Options) -> Result<Row, Failure> {
     let shoal = Contender::start(Kind::Shoal(1), &SERVER_CORE.to_string(), workload, options)?;
     shoal.set("upstream-mode", "proxy")?;
     shoal.set("upstream", &format!("'{word} {first} {second}'"))?;
-    let (dir, addr) = (TempDir::new()?, SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)));
-    let pool = format!(
-        "pool:\n  listen: {addr}\n  redis: {}\n  servers:\n   - {first}:1\n   - {second}:1\n",
-        word == "redis"
-    );
-    std::fs::write(dir.join("pool.yml"), pool)?;
-    let mut command = Command::new("taskset");
-    command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH")?));
-    command.args(["-c", &SERVER_CORE.to_string(), "nutcracker", "-c"]).arg(dir.join("pool.yml"));
-    command.args(["-a", "127.0.0.1", "-s", &free_port()?.to_string(), "-o", "/dev/null"]);
-    let twemproxy =
-        Server::other(command, Some(addr), None).map_err(|error| format!("nutcracker: {error}"))?;
+    let twemproxy = twemproxy(&[first, second], workload.protocol, &SERVER_CORE.to_string())?;
+    let addr = twemproxy.resp_addr();
 
     // Shoal then finds the keys only if it asks the right servers.
     fill(addr, workload)?;
@@ -77,4 +67,17 @@ fn row(workload: &Workload, options: &Options) -> Result<Row, Failure> {
     };
     let detail = format!("{:.2} us; twemproxy {:.2}", of(|us| us[0])?, of(|us| us[1])?);
     Ok(Row { name: workload.name.into(), figure: of(|us| us[0] / us[1])?, bound: Some(1.0), detail })
+}
+
+/// Starts twemproxy on `cores`, in front of `servers`.
+pub fn twemproxy(servers: &[SocketAddr], protocol: Protocol, cores: &str) -> Result<Server, Failure> {
+    let (dir, addr) = (TempDir::new()?, SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)));
+    let mut pool = format!("pool:\n  listen: {addr}\n  redis: {}\n  servers:\n", protocol == Protocol::Resp);
+    pool.extend(servers.iter().map(|server| format!("   - {server}:1\n")));
+    std::fs::write(dir.join("pool.yml"), pool)?;
+    let mut command = Command::new("taskset");
+    command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH")?));
+    command.args(["-c", cores, "nutcracker", "-c"]).arg(dir.join("pool.yml"));
+    command.args(["-a", "127.0.0.1", "-s", &free_port()?.to_string(), "-o", "/dev/null"]);
+    Ok(Server::other(command, Some(addr), None).map_err(|error| format!("nutcracker: {error}"))?)
 }

@@ -1,8 +1,9 @@
-//! The headline figures: where Shoal stands against Redis 8 and Valkey, beside its targets. They take ten minutes.
+//! The headline figures: where Shoal stands against Redis 8 and Valkey, beside its targets.
 
 use crate::forwarded::judged;
 use crate::{
-    Failure, Options, bullmq, chart, clusters, documents, misses, one_node, proxy, resident, scraping,
+    Failure, Options, bullmq, chart, clusters, documents, everyday, misses, one_node, peers, proxy, resident,
+    scraping,
 };
 
 /// A ratio; lower is better.
@@ -31,6 +32,8 @@ const GROUPS: &[Group] = &[
     resident::rows,
     one_node::rows,
     clusters::rows,
+    peers::rows,
+    everyday::rows,
     bullmq::rows,
     misses::rows,
     proxy::rows,

@@ -48,6 +48,10 @@ pub enum Op {
     MetaSet,
     /// A request template; see [`collection::request`].
     Line(&'static str),
+    /// Several templates for one key, which are sent together and count as one request.
+    Lines(&'static [&'static str]),
+    /// memcached's touch.
+    Touch,
 }
 
 /// A row of the report.
@@ -73,6 +77,10 @@ pub struct Workload {
     pub quick: bool,
     /// The requests sent for each key beforehand.
     pub fill: &'static [Fill],
+    /// The requests sent once after those.
+    pub setup: &'static [&'static str],
+    /// How many batches a connection sends in one turn, if they take unusually long.
+    pub batches: Option<usize>,
     /// Whether the keys are deleted and filled again before every round.
     pub changes: bool,
     /// The memory limit at which the least recently used keys are evicted, if any.
@@ -96,6 +104,8 @@ pub const RESP: Workload = Workload {
     rival_bound: None,
     quick: false,
     fill: &[],
+    setup: &[],
+    batches: None,
     changes: false,
     memory_mb: None,
 };
@@ -157,7 +167,7 @@ impl Workload {
     pub fn filling(&self) -> Vec<(u32, Workload)> {
         let filling = |op| Workload { op, pipeline: 16, ..*self };
         match self.op {
-            Op::Get | Op::GetMany(_) | Op::MetaGet | Op::Watched => vec![(1, filling(Op::Set))],
+            Op::Get | Op::GetMany(_) | Op::MetaGet | Op::Watched | Op::Touch => vec![(1, filling(Op::Set))],
             _ => self.fill.iter().map(|&(times, line)| (times, filling(Op::Line(line)))).collect(),
         }
     }
@@ -169,6 +179,11 @@ impl Workload {
             Op::Watched => Some(&[1, 1, 3]),
             _ => None,
         }
+    }
+
+    /// The replies to a request that is sent in one piece.
+    pub fn replies(&self) -> u64 {
+        if let Op::Lines(lines) = self.op { lines.len() as u64 } else { 1 }
     }
 
     /// Appends a request for a key drawn from `rng`.
@@ -185,10 +200,7 @@ impl Workload {
     }
 
     fn resp(&self, key: u64, rng: &mut Rng, out: &mut Vec<u8>) {
-        if let Op::Line(line) = self.op {
-            return collection::request(line, key, rng, out);
-        }
-        let key = name(key);
+        let (number, key) = (key, name(key));
         let drawn = |rng: &mut Rng| element(rng.u64(..1000));
         match self.op {
             Op::Get | Op::MetaGet => array(&[b"GET", &key], out),
@@ -251,7 +263,9 @@ impl Workload {
                     bulk(&name(rng.u64(..self.keys)), out);
                 }
             }
-            Op::Line(_) => unreachable!("sent above"),
+            Op::Line(line) => collection::request(line, number, rng, out),
+            Op::Lines(lines) => lines.iter().for_each(|line| collection::request(line, number, rng, out)),
+            Op::Touch => array(&[b"EXPIRE", &key, b"86400"], out),
         }
     }
 
@@ -270,6 +284,7 @@ impl Workload {
                     out.extend_from_slice(&name(rng.u64(..self.keys)));
                 }
             }
+            Op::Touch => text(out, b"touch ", b" 86400"),
             Op::MetaGet => text(out, b"mg ", b" v"),
             Op::MetaSet => {
                 text(out, b"ms ", format!(" {}\r\n", self.value).as_bytes());
@@ -422,7 +437,7 @@ fn memcached_reply(input: &[u8]) -> Reply {
                 return if total <= rest.len() { Reply::Whole(total) } else { Reply::Partial };
             }
             Some(b"EN") if text == b"END" && at > 0 => return Reply::Whole(at + end),
-            Some(b"ST" | b"HD") => return Reply::Whole(end),
+            Some(b"ST" | b"HD" | b"TO") => return Reply::Whole(end),
             _ => return Reply::Wrong,
         }
     }
