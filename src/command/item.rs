@@ -74,6 +74,8 @@ impl Changes {
     fn apply(&self, cx: &mut Cx, key: &[u8]) {
         if let Some(tags) = &self.tags {
             cx.keys.set_tags(key, tags.as_tags());
+            let same: Vec<&[u8]> = [&b"TAG.SET"[..], key].into_iter().chain(tags.as_tags().iter()).collect();
+            cx.keys.spare_long_string(&same);
         }
         let (expires_at, event) = match self.ttl {
             Ttl::Keep => return,
@@ -83,6 +85,12 @@ impl Changes {
         if cx.keys.entry_mut(key).is_some_and(|entry| entry.expires_at() != expires_at) {
             cx.keys.set_expiry(key, expires_at);
             cx.keys.modified(notify::GENERIC, event, key);
+            match expires_at {
+                None => cx.keys.spare_long_string(&[b"PERSIST", key]),
+                // PEXPIREAT would remove the key, which is still here.
+                Some(at_ms) if at_ms <= cx.keys.now_ms => {}
+                Some(at_ms) => cx.keys.spare_long_string(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]),
+            }
         }
     }
 

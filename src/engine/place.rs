@@ -86,7 +86,7 @@ fn forward_in_turn(
         Turn::Afterwards => return Some(Flow::Contended),
     }
     // Earlier replies would wait for this one, and the client may do nothing before it has read them.
-    if row.command.flags.has(flag::BLOCKING)
+    if row.command.needs_attempts(args)
         && !context.client.is_peer()
         && (asked > 0 || !context.out.is_empty() || context.client.conditions.messages.is_some())
     {

@@ -149,6 +149,8 @@ fn note(cx: &mut Cx, key: &[u8], count: u64) {
         hll::cache_count(bytes, count);
     }
     cx.keys.modified(0, "", key);
+    // The count is the second half of the header.
+    cx.keys.spare_long_string(&[b"SETRANGE", key, b"8", &count.to_le_bytes()]);
 }
 
 /// PFMERGE destkey [sourcekey [sourcekey ...]]

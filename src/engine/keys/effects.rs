@@ -116,6 +116,14 @@ impl<'a> Keys<'a> {
         }
     }
 
+    /// Lets replicas run a `command` that makes the latest change of its key, if they would otherwise be sent a long string.
+    pub(crate) fn spare_long_string(&mut self, command: &[&[u8]]) {
+        let key = command[1];
+        if self.peek(key).is_some_and(|entry| matches!(entry.value(), ValueRef::Shared(_))) {
+            self.replicate_as(command.iter().copied(), key);
+        }
+    }
+
     /// Whether the command sees expired keys, as a connection that imports data does, and replicas would not. Only all nodes
     /// of a cluster that follows a source can be told so.
     fn sees_more_than_replicas(&self) -> bool {

@@ -5,7 +5,7 @@ use super::upstream::Proxied;
 use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::engine::client::Client;
-use crate::engine::table::command::{Command, Merge, flag};
+use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, spec};
 use crate::state::acl::User;
@@ -312,7 +312,7 @@ impl Part {
     /// A part with a single `request` of `command`.
     #[inline]
     pub(super) fn of_command(target: Target, command: &Command, request: OwnedArgs) -> Part {
-        let blocks = command.flags.has(flag::BLOCKING);
+        let blocks = command.needs_attempts(request.as_args());
         Part {
             target,
             requests: SmallVec::from_buf([request]),

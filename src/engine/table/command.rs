@@ -254,6 +254,21 @@ impl Command {
         self.flags.any(flag::WRITE | flag::MAY_REPLICATE | flag::SCRIPT)
     }
 
+    /// Whether a request for other nodes takes the way of blocking ones. A read of one stream without BLOCK is a plain request.
+    #[inline]
+    pub(crate) fn needs_attempts(&self, args: Args) -> bool {
+        self.flags.has(flag::BLOCKING) && !self.reads_one_stream_at_once(args)
+    }
+
+    #[inline(never)]
+    fn reads_one_stream_at_once(&self, args: Args) -> bool {
+        let mut keys = 0;
+        self.group == Group::Stream
+            && (self.inspect.timeout)(args).is_none()
+            && self.keys.iter().all(|spec| spec.visit(args, &mut |_| keys += 1))
+            && keys == 1
+    }
+
     /// The databases that a request refers to, of `count` existing ones: for each, the position of the
     /// argument and the number. Empty if any of them does not exist, because the request then fails.
     pub fn named_databases(&self, args: Args, count: usize) -> SmallVec<[(usize, usize); 4]> {
