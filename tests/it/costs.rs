@@ -14,7 +14,7 @@ use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::text;
 
 /// What some work has cost all nodes together. Leases, pings, statistics and hints are not in it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Default, Debug)]
 struct Traffic {
     /// Writes to other nodes. A busy machine may split the same bytes into a few more.
     messages: u64,

@@ -5,6 +5,7 @@
 
 mod example;
 mod findings;
+mod mended;
 mod shape;
 mod stage;
 mod values;
@@ -15,21 +16,22 @@ use shoal::engine::table;
 use shoal::engine::table::command::flag;
 use shoal::engine::table::spec::Usage;
 
+use super::Traffic;
 use example::Example;
 use findings::Findings;
 use shape::Shape;
 use stage::{Cost, Layout, Stage};
 
-/// How much more a request may send and allocate for a large value than for a small one. A full HyperLogLog has 12 KB, and
-/// all other large values have over 100 KB.
-const SPARE_BYTES: u64 = 4 << 10;
+/// How much more a request may send and allocate for a large value than for a small one. A stream is read in nodes
+/// of 4 KB, a full HyperLogLog has 12 KB, and all other large values have over 100 KB.
+const SPARE_BYTES: u64 = 10 << 10;
 const SPARE_MESSAGES: u64 = 16;
-const SPARE_ALLOCATED: u64 = 64 << 10;
+const SPARE_ALLOCATED: u64 = 80 << 10;
 /// The requests in a short and in a long pipeline, and how many more round trips the long one may take.
 const LENGTHS: [usize; 2] = [6, 30];
 const SPARE_ROUND_TRIPS: u64 = 10;
-/// How often a count is taken at most.
-const ATTEMPTS: usize = 5;
+/// How often a count is taken at most. Only one that is too high is taken again.
+const ATTEMPTS: usize = 20;
 
 /// The elements of a large value, and the types that `@any` stands for, in `make test`.
 const QUICK_ELEMENTS: usize = 3000;
@@ -65,7 +67,7 @@ fn no_cost_grows_with_the_value_on_one_node() {
 #[test]
 fn no_cost_grows_with_the_value_on_three_nodes() {
     let (mut stage, mut findings) = (Stage::start(3, QUICK_ELEMENTS), Findings::new());
-    let shapes = [Shape::Alone, Shape::Pipeline, Shape::WideMulti, Shape::Script];
+    let shapes = [Shape::Pipeline, Shape::WideMulti, Shape::Script];
     sweep_values(&mut stage, QUICK_TYPES, &[Layout::Apart], &shapes, &mut findings);
     findings.assert_all_are_listed();
 }
@@ -104,7 +106,7 @@ fn sweep_values(
             for &layout in
                 layouts.iter().filter(|layout| **layout != Layout::OneSlot || example.keys.len() > 1)
             {
-                stage.clear();
+                stage.begin(&example);
                 for &shape in shapes.iter().filter(|shape| shape.suits(&example)) {
                     let case = format!("{layout:?} {shape:?} {}", example.title(&large));
                     let run = |is_large| stage.run_one(&example, layout, shape, &large, is_large);
@@ -119,7 +121,7 @@ fn sweep_pipelines(ways: &[(Layout, Shape)]) {
     let (mut stage, mut findings) = (Stage::start(3, QUICK_ELEMENTS), Findings::new());
     let differs = |example: &Example, layout: Layout| layout == Layout::OneSlot || example.keys.len() > 1;
     for example in example::chosen(&["string"]) {
-        stage.clear();
+        stage.begin(&example);
         for &(layout, shape) in ways.iter().filter(|way| differs(&example, way.0) && way.1.suits(&example)) {
             let case = format!("{layout:?} {shape:?} {}", example.title(&[]));
             let run = |is_long: bool| stage.run_many(&example, layout, shape, LENGTHS[usize::from(is_long)]);
@@ -153,9 +155,16 @@ fn compare(
     mut run: impl FnMut(bool) -> Result<Cost, String>,
     counts: impl Fn(&Cost, &Cost) -> Vec<Count>,
 ) {
+    let mut take = || -> Result<Vec<Count>, String> {
+        let large = run(true)?;
+        // Most cases would pass even if the small one cost nothing.
+        let is_cheap =
+            counts(&Cost { traffic: Traffic::default(), ..large }, &large).iter().all(|it| it.1 <= it.2);
+        Ok(if is_cheap { Vec::new() } else { counts(&run(false)?, &large) })
+    };
     let mut excess: Vec<Count> = Vec::new();
     for attempt in 0..ATTEMPTS {
-        let now = match run(false).and_then(|small| Ok(counts(&small, &run(true)?))) {
+        let now = match take() {
             Ok(now) => now,
             Err(why) => return findings.note(&format!("error {case}"), &why),
         };

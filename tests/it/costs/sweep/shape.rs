@@ -40,9 +40,14 @@ impl Shape {
     /// All that is sent for a `request` on `keys`. The `other` key lies on another node.
     pub fn around(self, protocol: Protocol, request: Words, keys: &[String], other: &str) -> Vec<Words> {
         let (write, key) = (split(&format!("SET {other} x")), &keys[0]);
+        // Nodes remember which scripts stray, so each command and each shape has a text of its own.
+        let name = format!("{self:?} {} {}", request[0].escape_ascii(), request.len());
         let script = |start: &str, keys: &[String]| {
-            let head =
-                ["EVAL".into(), format!("{start} return redis.call(unpack(ARGV))"), keys.len().to_string()];
+            let head = [
+                "EVAL".into(),
+                format!("{start} return redis.call(unpack(ARGV)) -- {name}"),
+                keys.len().to_string(),
+            ];
             vec![Words::from_iter(
                 head.iter().chain(keys).map(|word| word.clone().into_bytes()).chain(request.clone()),
             )]
@@ -71,8 +76,7 @@ impl Shape {
             Shape::WideScript => {
                 script("redis.call('SET', KEYS[#KEYS], 'x')", &[keys, &[other.to_string()]].concat())
             }
-            // Nodes remember which scripts stray, so this one needs a text of its own.
-            Shape::Stray => script("local strays", &[]),
+            Shape::Stray => script("", &[]),
         }
     }
 }

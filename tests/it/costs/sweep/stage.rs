@@ -48,6 +48,7 @@ pub struct Stage {
     dumps: HashMap<String, Vec<u8>>,
     /// The memory of each large key when it was stored.
     stored: HashMap<String, i64>,
+    is_changed: bool,
     /// Each request gets the next element, as the one before may have removed its own.
     number: usize,
     /// Where MIGRATE sends keys.
@@ -58,6 +59,8 @@ pub struct Stage {
 impl Stage {
     pub fn start(nodes: usize, large_elements: usize) -> Stage {
         let calm = ["--workers", "1", "--cluster-lease-time", "5000", "--region-auto", "no"];
+        // The report of a script has the arguments of its slow commands.
+        let calm = [&calm[..], &["--slowlog-log-slower-than", "-1"]].concat();
         let cluster =
             if nodes == 1 { Cluster { nodes: vec![node(&calm)] } } else { Cluster::start_with(nodes, &calm) };
         let tags_at = |node: &Server| Vec::from_iter((0..TAGS).map(|n| key_at(node, &format!("{n}."))));
@@ -70,17 +73,23 @@ impl Stage {
             large_elements,
             dumps: HashMap::new(),
             stored: HashMap::new(),
+            is_changed: false,
             number: 0,
             other_server: node(&calm),
             _cluster: cluster,
         }
     }
 
-    /// Has the next request begin with fresh values.
-    pub fn clear(&mut self) {
+    /// Lets `example` begin with values that no earlier one has changed.
+    pub fn begin(&mut self, example: &Example) {
+        let only_reads =
+            example.preparation.is_empty() && example.command().is_some_and(|it| !it.may_change());
+        self.number = 0;
+        if !std::mem::replace(&mut self.is_changed, !only_reads) {
+            return;
+        }
         let removals = Vec::from_iter(self.stored.drain().map(|(key, _)| split(&format!("DEL {key}"))));
         self.clients.call(&removals).expect("keys can be removed");
-        self.number = 0;
     }
 
     /// Runs `example` on small values, and returns whether its node has counted a change.
