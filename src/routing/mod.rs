@@ -66,6 +66,9 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// For how many forwarded requests a connection keeps room between two batches.
 const MAX_KEPT_REQUESTS: usize = 4;
+/// An answer of this size is sent from the memory in which it has arrived. A shorter one is copied, or a slow reader would keep a
+/// link's buffer of many times its size.
+const MIN_SHARED_BYTES: usize = 256 << 10;
 
 /// The client's reply when a request was sent and no answer came.
 pub(crate) const UNKNOWN: &[u8] =
@@ -189,7 +192,8 @@ pub(crate) async fn answer(
                     // A read that is sent again was counted when it first ran, but did not fail in this way then.
                     count_error(worker, request, &answer);
                 }
-                answer.into()
+                // A slow reader may keep it.
+                crate::memory::set_aside(answer).into()
             }
         };
         numbers.note_answer(&answer);
@@ -209,7 +213,7 @@ pub(crate) async fn answer(
     {
         track(&worker.state, &forwarded[write + 1..]);
     }
-    note_sizes(client, bytes, inserts.len());
+    client.pipeline.note_sizes(bytes, inserts.len());
     if has_failed {
         cut_off::let_go(&worker.state, client);
     }
@@ -299,11 +303,6 @@ fn count_error(worker: &Worker, request: &Forwarded, error: &[u8]) {
     }
 }
 
-/// Notes that `count` answers had so many `bytes`, as the next ones are likely to be as long.
-fn note_sizes(client: &mut Client, bytes: usize, count: usize) {
-    client.pipeline.answer_bytes = (bytes / count.max(1)).max(client.pipeline.answer_bytes / 2).max(64);
-}
-
 /// Appends what a distributed transaction may change.
 fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprint>) {
     for (row, args) in distributed.requests.iter().filter(|(row, _)| !footprint::only_reads(row.command)) {
@@ -318,7 +317,11 @@ fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprin
 /// Puts the answers in their places among the replies.
 pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) {
     if !answered.requests.is_empty() {
-        out.splice(&answered.answers);
+        if answered.answers.iter().all(|(_, answer)| answer.len() < MIN_SHARED_BYTES) {
+            out.splice(&answered.answers);
+        } else {
+            out.splice_sharing(&answered.answers, MIN_SHARED_BYTES);
+        }
         keep_room(client, answered.requests);
     }
 }

@@ -82,6 +82,10 @@ pub mod kind {
     pub(super) const UPSTREAM_OWED: u8 = 25;
     /// Drop such a record.
     pub(super) const UPSTREAM_PAID: u8 = 26;
+    /// [`COMPLETE`] with an answer that names its long values: see `quotes.rs`.
+    pub(super) const QUOTING: u8 = 27;
+    /// Add bytes to a string, and set all else of its entry but the attachment.
+    pub(super) const AMEND: u8 = 28;
     /// Nothing, for a replica: see `exported.rs`.
     pub(super) const EXPORTED: u8 = 16;
     /// Set the version, the tags and the lock of a key, if it is there.
@@ -332,6 +336,19 @@ pub fn write_complete(out: &mut Vec<u8>, request: u64, answer: Option<&[u8]>) {
     bytes(out, answer.unwrap_or_default());
 }
 
+/// [`write_complete`] for an `answer` with quotes.
+pub(crate) fn write_quoting(out: &mut Vec<u8>, request: u64, answer: &impl Serialize) {
+    out.push(kind::QUOTING);
+    number(out, request);
+    encoded(out, answer);
+}
+
+/// Writes the effect that turns a string into that of `entry`, which has got the bytes `added` `in_front` or at its end.
+pub(crate) fn write_amend(out: &mut Vec<u8>, db: usize, entry: &Entry, added: &[u8], in_front: bool) {
+    out.extend([kind::AMEND, in_front.into()]);
+    write_put_by(out, db, entry, |out| bytes(out, added));
+}
+
 /// Writes the effect that `begins` or ends a move of the keys without replicas.
 pub(super) fn write_move(out: &mut Vec<u8>, begins: bool) {
     out.extend([kind::MOVE, begins.into()]);
@@ -374,6 +391,17 @@ pub(crate) fn number(out: &mut Vec<u8>, mut value: u64) {
 
 pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     number(out, value.len() as u64);
-    crate::memory::extend_capacity(out, value.len());
+    if out.capacity() - out.len() < value.len() {
+        return grow_by(out, value);
+    }
     out.extend_from_slice(value);
+}
+
+/// Appends a `value` for which `out` has no room yet.
+#[cold]
+fn grow_by(out: &mut Vec<u8>, value: &[u8]) {
+    crate::memory::extend_capacity(out, value.len());
+    // A large value begins a page, and its copy begins a few bytes into one. On AMD's Zen 3, the instruction that glibc uses for
+    // more than 2 KB takes ten times as long then.
+    value.chunks(2 << 10).for_each(|chunk| out.extend_from_slice(chunk));
 }
