@@ -202,7 +202,8 @@ fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &He
 
 /// Whether a command uses only the keys that it names, and may run later as a forwarded request.
 fn is_plain(command: &Command, args: Args) -> bool {
-    !command.flags.any(flag::SCRIPT.or(flag::BLOCKING))
+    !command.flags.has(flag::SCRIPT)
+        && !command.needs_attempts(args)
         && matches!(command.spread, Spread::Apart | Spread::Together | Spread::Keys(..))
         && command.databases == Databases::None
         && !command.keys.is_empty()
