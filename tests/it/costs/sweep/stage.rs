@@ -181,7 +181,9 @@ impl Stage {
         restore.push(self.dumps[name].clone());
         self.clients.call(&[split(&format!("DEL {key}")), restore])?;
         self.stored.insert(key.into(), memory(&mut self.clients)?);
-        Ok(())
+        // The value has used up the buffers of links. The request that is counted must not be the one that renews them.
+        let writes = Vec::from_iter(self.tags.iter().flatten().map(|key| split(&format!("SET {key} x"))));
+        self.clients.call(&writes).map(drop)
     }
 
     /// Makes the small values for each set of `keys`, and runs the example's preparation. Returns what is to be counted.
