@@ -28,11 +28,11 @@ fn answers_that_wait_for_a_slow_node_end_no_node() {
 }
 
 #[test]
-fn answers_to_scripts_that_wait_for_a_slow_node_end_no_node() {
-    pile_up("GET <late>\r\nEVAL \"return {0, redis.call('GET', KEYS[1])}\" 1 <large>");
+fn answers_to_writes_that_wait_for_a_slow_node_end_no_node() {
+    pile_up("GET <late>\r\nSET <large> new NX GET");
 }
 
-/// Has many clients of a small node send these `requests`, the last of which gets a large value as its second item.
+/// Has many clients of a small node send these `requests`, the last of which ends its reply with a large value.
 fn pile_up(requests: &str) {
     let cluster =
         capped_cluster(&[300, 2000, 2000], &["--cluster-lease-time", "5000", "--region-auto", "no"]);
@@ -41,10 +41,6 @@ fn pile_up(requests: &str) {
     let requests = requests.replace("<late>", &late).replace("<large>", &large) + "\r\n";
     let last_reply =
         |mut reader: Client| requests.lines().try_fold(None, |_, _| reader.recv_within(LONG)).ok();
-    // A script that is new to the node would wait for the requests before it.
-    let mut first = small.connect();
-    first.send_raw(requests.as_bytes()).unwrap();
-    assert!(last_reply(first).is_some());
     // Answers of the first size come in parts.
     for (bytes, count) in [(3_000_000, 120), (800_000, 450)] {
         patiently(&mut quick.connect(), &format!("DEL {large}"));
@@ -69,7 +65,7 @@ fn pile_up(requests: &str) {
                 assert_out_of_memory(&reply, &requests);
                 refused += 1;
             } else {
-                assert_eq!(text(&reply.items()[1]).len(), bytes + 1);
+                assert_eq!(text(reply.items().last().unwrap_or(&reply)).len(), bytes + 1);
             }
         }
         assert!(refused > 0, "the answers of {bytes} bytes have not filled the node");
