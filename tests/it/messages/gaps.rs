@@ -1,13 +1,15 @@
 //! Silence means that nothing was missed: a client gets all its messages and invalidations, or is closed.
 
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::shapes::Shape;
-use super::{FAILING, Site, after, ask, increments_and, payload};
+use super::{FAILING, Site, after, ask, increments_and, payload, says};
 use crate::harness::cluster::{Cluster, SETTLES, signal};
+use crate::harness::eventually;
 
 const SUBSCRIPTIONS: [&str; 3] = ["SUBSCRIBE news", "PSUBSCRIBE n*", "SSUBSCRIBE news"];
 
@@ -87,27 +89,28 @@ fn clients_of_a_paused_node_get_everything_or_are_closed() {
     }
 }
 
-/// It passed on what its own clients had published meanwhile, before it learned that it had missed earlier messages.
+/// A node that woke from a pause passed on its own clients' messages before it learned that it had missed earlier ones.
 #[test]
-fn a_node_that_wakes_up_delivers_nothing_behind_a_gap() {
-    let cluster = Cluster::start_with(3, &FAILING);
-    let Site { nodes: [first, second, paused], keys } = Site::of(&cluster);
-    let mut subscribers = vec![after(paused, &["SUBSCRIBE news"])];
+fn a_node_without_a_lease_holds_messages_back() {
+    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+    let Site { nodes: [node, others @ ..], keys } = Site::of(&cluster);
+    let mut subscribers = vec![after(node, &["SUBSCRIBE news"])];
     for key in &keys {
-        let mut blocked = after(paused, &["HELLO 3", "SUBSCRIBE news"]);
+        let mut blocked = after(node, &["HELLO 3", "SUBSCRIBE news"]);
         blocked.send(&["BLPOP", key, "0"]).expect("it is sent");
         subscribers.push(blocked);
     }
-    let mut neighbour = after(paused, &["PING"]);
-    signal(paused, "STOP");
-    cluster.await_that("it is marked down", || cluster.status().contains("DOWN"));
-    ask(&mut first.connect(), "PUBLISH news missed");
-    neighbour.send(&["PUBLISH", "news", "later"]).expect("it is sent");
-    // Nobody tells it anything.
-    [first, second].into_iter().for_each(|node| signal(node, "STOP"));
-    signal(paused, "CONT");
+    let mut client = node.connect();
+    cluster.await_that("they wait", || says(&mut client, "INFO clients").contains("blocked_clients:3"));
+    others.iter().for_each(|other| signal(other, "STOP"));
+    eventually("the lease ends", || says(&mut client, "CLUSTER STATUS").contains("NO LEASE"));
+    client.send(&["PUBLISH", "news", "held"]).expect("it is sent");
+    for subscriber in &mut subscribers {
+        assert!(subscriber.recv_within(Duration::from_millis(200)).expect("it stays open").is_none());
+    }
+    others.iter().for_each(|other| signal(other, "CONT"));
     for mut subscriber in subscribers {
-        assert_no_gap(&mut subscriber, &["missed".into()]);
+        assert_eq!(payload(&subscriber.recv().expect("it has missed nothing")), "held");
     }
 }
 
