@@ -139,9 +139,12 @@ fn check_subscription(
             found.push((Kind::PublisherOrder, id));
         }
         *due = message.place.max(*due);
+        // Its other partitions may have committed it before the subscriber's node began to listen.
+        let is_heard_in_part = effect.is_some_and(|keys| keys.len() > 1)
+            && subscription.confirmed_us.values().all(|at_us| message.sent_us < *at_us);
         for (&key, &position) in effect.into_iter().flatten() {
             let latest = latest.entry(key).or_default();
-            if position < *latest {
+            if position < *latest && !is_heard_in_part {
                 found.push((Kind::KeyOrder, id));
             }
             *latest = position.max(*latest);

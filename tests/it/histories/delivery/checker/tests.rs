@@ -52,6 +52,17 @@ fn messages_must_come_once_and_in_order() {
 }
 
 #[test]
+fn only_a_transaction_on_several_keys_from_before_the_subscription_may_come_late() {
+    let is_older = |it: &mut History| message(it, 1).sent_us = 4;
+    let has_two_keys = |it: &mut History| it.writes.push(vec![1]);
+    assert_eq!(found(heard(&[0, 2, 1]), is_older), [Kind::KeyOrder]);
+    assert_eq!(found(heard(&[0, 2, 1]), has_two_keys), [Kind::KeyOrder]);
+    let mut history = heard(&[0, 2, 1]);
+    is_older(&mut history);
+    assert_eq!(found(history, has_two_keys), []);
+}
+
+#[test]
 fn only_a_closed_subscriber_may_lack_messages_and_only_the_last() {
     assert_eq!(found(heard(&[0, 1]), |_| ()), [Kind::Missed]);
     assert_eq!(found(heard(&[0]), |it| it.subscriptions[0].is_closed = true), []);
