@@ -54,8 +54,7 @@ impl State {
         work(&mut order, &mut |message| self.deliver(message));
         // Other nodes go on sending while a release is late.
         if order.bytes() > crate::memory::ALWAYS_ALLOWED.max(crate::memory::room_for_work() / 4) {
-            self.close_subscribers();
-            order.clear();
+            self.close_subscribers_of(&mut order);
         }
         self.audience.is_holding.store(!order.is_empty(), Ordering::Release);
     }
@@ -101,6 +100,12 @@ impl State {
 
     /// Closes the clients that were told that they are subscribed.
     pub(super) fn close_subscribers(&self) {
+        self.with_order(|order, _| self.close_subscribers_of(order));
+    }
+
+    /// Also drops what waits for them in `order`. Its releases may be lost, and later subscribers would hear it out of turn.
+    fn close_subscribers_of(&self, order: &mut Order) {
+        order.clear();
         let mut clients = self.clients.all();
         clients.retain(|client| {
             client.has_flag(client_flag::RELIES_ON_MESSAGES) && !client.has_flag(client_flag::HAS_GAP)
