@@ -9,9 +9,9 @@ use crate::engine::keys::messages::add_fingerprints;
 use crate::engine::table::command::Command;
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
-use crate::state::pubsub::notice::{Cause, Message, Publisher, Step, bytes_of};
+use crate::state::pubsub::notice::{Cause, Message, Parts, Publisher, Step, bytes_of};
 use crate::state::pubsub::outbox::Targets;
-use crate::state::transaction::{Announcement, Event, Mode, TransactionId, fingerprint};
+use crate::state::transaction::{Announcement, Ballot, Event, Mode, TransactionId, fingerprint};
 use shoal_protocol::resp::Args;
 
 /// The events of further keys come in any order.
@@ -122,6 +122,8 @@ pub(super) struct Announcing {
     announcement: Box<Announcement>,
     /// The fingerprints of the keys on which it has its turn.
     keys: Vec<u64>,
+    /// How many partitions send a notice to its nodes.
+    parts: usize,
 }
 
 impl Announcing {
@@ -131,14 +133,19 @@ impl Announcing {
         locks: impl Iterator<Item = (Option<u64>, Mode)>,
     ) -> Announcing {
         let written = locks.filter(|(_, mode)| matches!(mode, Mode::Write | Mode::Ordered));
-        Announcing { announcement, keys: written.filter_map(|(key, _)| key).collect() }
+        Announcing { announcement, keys: written.filter_map(|(key, _)| key).collect(), parts: 1 }
+    }
+
+    /// The same for one of the voters of `ballot`.
+    pub(super) fn among(self, ballot: &Ballot) -> Announcing {
+        Announcing { parts: ballot.voters().iter().count(), ..self }
     }
 
     /// Completes the notice of `partition`, which has the events of transaction `id` and is about to send its entry.
     pub(super) fn tell(self, state: &State, id: TransactionId, partition: &mut Partition) {
         let Announcement { client, is_held, nodes, messages } = *self.announcement;
         let Some(replication) = &mut partition.replication else { return };
-        for outbox in nodes.into_iter().filter_map(|node| state.outbox_of(node)) {
+        for outbox in nodes.iter().filter_map(|node| state.outbox_of(*node)) {
             replication.draft(state).targets.add(&outbox);
         }
         if let Some(notice) = replication.notice() {
@@ -146,6 +153,8 @@ impl Announcing {
             notice.hold = is_held.then_some(id.number);
             notice.keys.extend(self.keys);
             notice.messages.extend(messages);
+            notice.parts =
+                (self.parts > 1 && !nodes.is_empty()).then(|| Box::new(Parts { count: self.parts, nodes }));
         }
     }
 }

@@ -24,13 +24,13 @@ impl State {
     pub(super) fn deliver_notice(&self, notice: &Notice) {
         let is_gone =
             |publisher: Publisher| self.outbox_of(publisher.node).is_none_or(|outbox| !outbox.is_open());
-        let orphaned = notice.publisher.filter(|publisher| notice.hold.is_some() && is_gone(*publisher));
+        let holder = notice.publisher.filter(|_| notice.hold.is_some()).map(|it| (it, is_gone(it)));
         self.with_order(|order, deliver| {
             if order.is_new(notice) && !self.pubsub.is_empty() {
                 order.take(notice, self.cluster.now_ns(), deliver);
             }
-            if let Some(publisher) = orphaned {
-                order.release(publisher, &[], deliver);
+            if let Some((publisher, is_gone)) = holder {
+                order.release_if_orphaned(publisher, is_gone, self.cluster.me(), deliver);
             }
         });
     }
@@ -45,8 +45,15 @@ impl State {
     }
 
     /// See [`Order::release_overdue`].
-    pub(super) fn release_overdue(&self, is_overdue: impl Fn(Publisher, u64) -> bool) {
+    pub(super) fn release_overdue(&self, is_overdue: impl Fn(u64) -> bool) {
         self.with_order(|order, deliver| order.release_overdue(is_overdue, deliver));
+    }
+
+    /// Releases the notices of the clients of `node`, which is gone.
+    pub(super) fn release_orphans_of(&self, node: NodeId) {
+        self.with_order(|order, deliver| {
+            order.release_orphans(|it| it.node == node, self.cluster.me(), deliver)
+        });
     }
 
     fn with_order(&self, work: impl FnOnce(&mut Order, Deliver)) {

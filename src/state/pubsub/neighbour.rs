@@ -148,7 +148,7 @@ impl Neighbour {
         let was_open = self.outbox.is_open();
         self.outbox.close();
         std::mem::take(&mut *self.links.lock()).iter().flatten().for_each(Sender::close);
-        state.release_overdue(|publisher, _| publisher.node == self.outbox.node);
+        state.release_orphans_of(self.outbox.node);
         self.invalidate(state, inbox);
         // It has not waited for a node that is down, and can no longer say what that has missed. And no successor sends the notices of
         // a partition without another copy, whose writes may come back from its disk.

@@ -63,6 +63,16 @@ pub(crate) struct Notice {
     /// The fingerprints of its keys, each once. Notices with a common key keep their order.
     pub keys: Vec<u64>,
     pub messages: Vec<Message>,
+    /// Set if its transaction has published a message, which has its turn in all its partitions.
+    pub parts: Option<Box<Parts>>,
+}
+
+/// The notices of one distributed transaction.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Parts {
+    pub count: usize,
+    /// The nodes that get all of them. Others get only those with events.
+    pub nodes: Vec<NodeId>,
 }
 
 /// One request of an [`Item::Release`].

@@ -8,6 +8,7 @@
 //! subscriber must hear a key's last change last.
 
 use super::notice::{Cause, Message, Notice, Publisher, Step, bytes_of};
+use crate::cluster::metadata::NodeId;
 use crate::memory::Aside;
 use crate::state::replication::recent::EntryId;
 use hashbrown::{HashMap, HashSet};
@@ -41,6 +42,8 @@ struct Waiting {
 struct Line {
     held: Vec<u64>,
     held_since_ns: u64,
+    /// Whether its node is gone, so that no release will come.
+    is_orphaned: bool,
     released: VecDeque<Request>,
     /// The connection whose release its first request waits for, and those that wait for this one's.
     waits_for: Option<Publisher>,
@@ -113,6 +116,7 @@ impl Order {
         let (held, waiting) = if is_early {
             Default::default()
         } else {
+            line.is_orphaned = false;
             (std::mem::take(&mut line.held), std::mem::take(&mut line.awaited_by))
         };
         let holds = Vec::from_iter(held.iter().filter_map(|arrival| self.notices[arrival].notice.hold));
@@ -123,7 +127,13 @@ impl Order {
             self.line_up(publisher, notices, step.clone());
         }
         for notices in holds.iter().filter_map(|hold| by_hold.remove(hold)) {
-            self.line_up(publisher, notices, Step::default());
+            let parts = &self.notices[&notices[0]].notice.parts;
+            // Its coordinator has gone on without knowing the outcome.
+            if !steps.is_empty() && parts.as_ref().is_some_and(|parts| notices.len() < parts.count) {
+                self.lines.entry(publisher).or_default().held.extend(notices);
+            } else {
+                self.line_up(publisher, notices, Step::default());
+            }
         }
         for other in &waiting {
             self.lines.entry(*other).and_modify(|line| line.waits_for = None);
@@ -131,10 +141,48 @@ impl Order {
         [publisher].into_iter().chain(waiting).for_each(|line| self.advance(line, deliver));
     }
 
-    /// Releases the notices of the connections for which `is_overdue` says so, given since when they are held.
-    pub(super) fn release_overdue(&mut self, is_overdue: impl Fn(Publisher, u64) -> bool, deliver: Deliver) {
+    /// Releases what is held of the connections whose node `is_gone`, or was, as soon as the node `me` has their transactions whole.
+    /// A part that left alone would let later writes to its keys overtake the messages in another.
+    pub(super) fn release_orphans(
+        &mut self,
+        is_gone: impl Fn(Publisher) -> bool,
+        me: NodeId,
+        deliver: Deliver,
+    ) {
+        for publisher in Vec::from_iter(self.lines.keys().copied()) {
+            self.release_if_orphaned(publisher, is_gone(publisher), me, deliver);
+        }
+    }
+
+    /// [`Order::release_orphans`] for one connection.
+    pub(super) fn release_if_orphaned(
+        &mut self,
+        publisher: Publisher,
+        is_gone: bool,
+        me: NodeId,
+        deliver: Deliver,
+    ) {
+        let Some(line) = self.lines.get_mut(&publisher) else { return };
+        line.is_orphaned |= is_gone;
+        if !line.is_orphaned {
+            return;
+        }
+        let mut missing: HashMap<Option<u64>, usize> = HashMap::new();
+        for Notice { hold, parts, .. } in line.held.iter().map(|arrival| &self.notices[arrival].notice) {
+            if let Some(parts) = parts.as_ref().filter(|parts| parts.nodes.contains(&me)) {
+                let left = missing.entry(*hold).or_insert(parts.count);
+                *left = left.saturating_sub(1);
+            }
+        }
+        if missing.values().all(|left| *left == 0) {
+            self.release(publisher, &[], deliver);
+        }
+    }
+
+    /// Releases the notices for which `is_overdue` says so, given since when they are held.
+    pub(super) fn release_overdue(&mut self, is_overdue: impl Fn(u64) -> bool, deliver: Deliver) {
         let holding = self.lines.iter().filter(|(_, line)| !line.held.is_empty());
-        let overdue = holding.filter(|(publisher, line)| is_overdue(**publisher, line.held_since_ns));
+        let overdue = holding.filter(|(_, line)| is_overdue(line.held_since_ns));
         for publisher in Vec::from_iter(overdue.map(|(publisher, _)| *publisher)) {
             self.release(publisher, &[], deliver);
         }

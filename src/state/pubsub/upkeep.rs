@@ -66,7 +66,7 @@ impl Upkeep {
         state.may_be_given_up();
         audience.contacts.increase();
         self.ask_for_lists(state, now_ns);
-        state.release_overdue(|_, since_ns| {
+        state.release_overdue(|since_ns| {
             now_ns.saturating_sub(since_ns) > state.cluster.stretched_ns(HOLD_NS)
         });
         neighbours

@@ -154,8 +154,9 @@ impl<'n> Response<'n> {
             return None;
         };
         let Prepared { change, terms: Terms::Vote(vote) } = *prepared else { return None };
-        let announcing =
-            vote.announcement.map(|announcement| Announcing::new(announcement, claim.locks.iter()));
+        let announcing = vote
+            .announcement
+            .map(|announcement| Announcing::new(announcement, claim.locks.iter()).among(&vote.ballot));
         let mut record = Record {
             place: claim.place,
             results: vote.results,

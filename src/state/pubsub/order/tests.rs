@@ -1,5 +1,6 @@
 use super::*;
 use crate::state::pubsub::Kind;
+use crate::state::pubsub::notice::Parts;
 
 /// An order, and the texts that it has delivered.
 #[derive(Default)]
@@ -30,6 +31,7 @@ impl Node {
             hold,
             keys: vec![key],
             messages: vec![message],
+            parts: None,
         };
         self.order.take(&notice, by, &mut |message| self.heard.push(text_of(message)));
     }
@@ -66,12 +68,40 @@ fn the_parts_of_a_request_are_heard_in_the_order_of_its_keys() {
     assert_eq!(node.heard, ["from", "between", "to"]);
 }
 
+/// The part without the message was released alone, and the next write to its key was heard first.
+#[test]
+fn the_transaction_of_a_dead_node_waits_for_all_its_parts() {
+    let part = |key, text: Option<&str>| Notice {
+        entry: None,
+        publisher: Some(client(1)),
+        hold: Some(1),
+        keys: vec![key],
+        messages: Vec::from_iter(text.map(|text| Message::published(Kind::Channel, b"c", text.as_bytes()))),
+        parts: Some(Box::new(Parts { count: 2, nodes: vec![7] })),
+    };
+    // The second node cannot count on all parts.
+    for (me, expected) in [(7, ["published", "next"]), (8, ["next", "published"])] {
+        let mut node = Node::default();
+        let arrive = |node: &mut Node, notice, is_gone| {
+            let deliver = &mut |message: &Message| node.heard.push(text_of(message));
+            node.order.take(&notice, 0, deliver);
+            node.order.release_if_orphaned(client(1), is_gone, me, deliver);
+        };
+        arrive(&mut node, part(10, None), true);
+        node.event(2, None, 10, "next");
+        // The first node remembers the death, although another process runs there by now.
+        arrive(&mut node, part(20, Some("published")), me == 8);
+        assert_eq!(node.heard, expected);
+        assert!(node.order.is_empty());
+    }
+}
+
 #[test]
 fn a_notice_whose_release_is_overdue_is_delivered() {
     let mut node = Node::default();
     node.event(1, Some(1), 10, "old");
     node.event(2, Some(1), 20, "new");
-    node.order.release_overdue(|_, since_ns| since_ns < 2, &mut |message| node.heard.push(text_of(message)));
+    node.order.release_overdue(|since_ns| since_ns < 2, &mut |message| node.heard.push(text_of(message)));
     assert_eq!(node.heard, ["old"]);
 }
 
