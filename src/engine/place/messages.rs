@@ -5,6 +5,7 @@ use super::whole::shared;
 use crate::engine::context::RequestContext;
 use crate::engine::settle::messages::Interest;
 use crate::engine::table::command::Command;
+use crate::engine::table::facts::Fact;
 
 /// What becomes of a client's request of pub/sub.
 pub(super) enum Placement {
@@ -28,7 +29,9 @@ pub(super) fn place(context: &mut RequestContext, command: &Command) -> Placemen
         if state.counts_subscribers() {
             return Placement::Here;
         }
-    } else if !client.pipeline.forwarded.is_empty() {
+    } else if !client.pipeline.forwarded.is_empty()
+        || (command.is(Fact::Subscribes) && client.puts_off_subscribing(state))
+    {
         return Placement::Later;
     }
     // A client hears its own messages if it was subscribed when it sent them. And a PUBLISH that goes to all nodes must not overtake them.

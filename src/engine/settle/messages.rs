@@ -24,7 +24,7 @@ const UNPLACED: usize = usize::MAX;
 pub(crate) struct Messages {
     /// The change of subscriptions that other nodes have to hear of.
     pub interest: Option<Interest>,
-    /// Whether its output has messages that [may follow a gap](State::may_have_gap).
+    /// Whether it waits until [a gap](State::may_have_gap) is ruled out.
     pub may_have_gap: bool,
     /// The steps to release, with their places. The forwarded request with index n has place 2 n + 1.
     steps: Vec<(usize, Step)>,
@@ -70,8 +70,7 @@ impl Client {
     /// Makes replies wait until other nodes know of a `change` of its subscriptions.
     pub(crate) fn note_interest(&mut self, state: &State, change: Interest) {
         state.note_interest();
-        // These hear nothing of other nodes.
-        if self.shared.has_flag(client_flag::SENTINEL) || state.upstreams.is_proxied(self.db) {
+        if !self.hears_other_nodes(state) {
             return;
         }
         if !state.cluster.is_on() || !(self.shared.is_subscribed() || state.may_have_gap(&self.shared)) {
@@ -86,6 +85,20 @@ impl Client {
     pub(crate) fn await_interest(&mut self, change: Interest) {
         let interest = &mut self.conditions.messages.get_or_insert_default().interest;
         *interest = (*interest).max(Some(change));
+    }
+
+    fn hears_other_nodes(&self, state: &State) -> bool {
+        !self.shared.has_flag(client_flag::SENTINEL) && !state.upstreams.is_proxied(self.db)
+    }
+
+    /// Whether its first subscription has to wait, which is then arranged. A node that was given up still gets scraps of earlier
+    /// messages, in any order.
+    pub(crate) fn puts_off_subscribing(&mut self, state: &State) -> bool {
+        let waits = !self.shared.is_subscribed() && self.hears_other_nodes(state) && state.may_be_given_up();
+        if waits {
+            self.conditions.messages.get_or_insert_default().may_have_gap = true;
+        }
+        waits
     }
 
     /// Makes its output wait if it [may lack a message](State::may_have_gap). Call this after pushes were added.

@@ -81,16 +81,22 @@ impl State {
 
     /// Waits until that is known; returns whether `client` has all messages.
     pub(crate) async fn rules_out_gap(&self, client: &ClientShared) -> bool {
-        let is_over = || client.is_closed() || client.has_flag(client_flag::HAS_GAP) || self.is_stopping();
+        let is_over = || {
+            client.is_closed()
+                || client.has_flag(client_flag::HAS_GAP)
+                || self.is_stopping()
+                || self.is_cut_off()
+        };
         self.audience.contacts.wait_for(|_| !self.may_be_given_up() || is_over()).await;
         !is_over()
     }
 
     /// Whether others may have dropped messages for this node, and not said so yet. They do that only once its lease has ended, and say
     /// so before they answer its next probe.
-    pub(super) fn may_be_given_up(&self) -> bool {
+    pub(crate) fn may_be_given_up(&self) -> bool {
         let (cluster, audience) = (&self.cluster, &self.audience);
-        if cluster.has_lease_since(audience.checked_epoch.load(Ordering::Acquire)) {
+        let checked_epoch = audience.checked_epoch.load(Ordering::Acquire);
+        if cluster.has_lease_since(checked_epoch) {
             return false;
         }
         let (epoch, is_up) = (cluster.lease_epoch(), self.is_up());
@@ -101,8 +107,8 @@ impl State {
         if is_checked {
             audience.checked_epoch.store(epoch, Ordering::Release);
         }
-        // A node that knows that it is down has closed those who had subscribed before.
-        is_up && !is_checked
+        // A new process has subscribers while it loads its files, and no lease.
+        !is_checked && (is_up || checked_epoch != 0)
     }
 
     /// Closes the clients that were told that they are subscribed.

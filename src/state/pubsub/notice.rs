@@ -127,8 +127,8 @@ impl Item {
     pub(super) fn is_news(&self) -> bool {
         match self {
             Item::Begin { has_missed } => *has_missed,
-            Item::Release(_, steps) => steps.iter().any(|step| !step.messages.is_empty()),
             Item::Notice(_)
+            | Item::Release(..)
             | Item::Changed(..)
             | Item::Broadcast(_)
             | Item::Replaced
