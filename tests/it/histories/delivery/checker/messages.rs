@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{Anomaly, History, Kind, Outcome};
+use super::{Anomaly, Fault, History, Kind, Outcome};
 use crate::messages::shapes::Shape;
+
+/// How long a node may take after a pause to reach the others again.
+const RETURN_US: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Topic {
@@ -99,8 +102,39 @@ fn is_forced_ahead(history: &History, effects: &Effects, later: u64, earlier: u6
             .filter_map(|(key, at)| history.writes[*key].get(at + 1));
         left.extend(of_keys.copied().chain(of_connection).filter(|next| seen.insert(*next)));
     }
-    let sent_us = |number| from(number).next().map(|(_, message)| message.sent_us);
-    later != earlier && sent_us(later) == sent_us(earlier) && seen.contains(&earlier)
+    later != earlier && seen.contains(&earlier)
+}
+
+/// Whether the node of `message` may have been down for the others while its pipeline ran. They do not wait for its order then.
+fn spans_pause(history: &History, message: &Message) -> bool {
+    let own = history.messages.values().filter(|other| other.publisher == message.publisher);
+    let next_us = own.map(|other| other.sent_us).find(|sent_us| *sent_us > message.sent_us);
+    history.incidents.iter().any(|incident| {
+        matches!(incident.fault, Fault::Pause)
+            && incident.node == message.node
+            && message.sent_us < incident.ended_us + RETURN_US
+            && next_us.is_none_or(|next_us| next_us > incident.began_us)
+    })
+}
+
+/// Whether any of the messages that were `heard` should have come after the one with this `id`, by the order of their connection.
+/// The subscriber's own `node` has no excuse in a pause, as it must close its subscribers.
+fn is_overtaken(
+    history: &History,
+    effects: &Effects,
+    id: MessageId,
+    node: usize,
+    heard: &[MessageId],
+) -> bool {
+    let message = &history.messages[&id];
+    heard.iter().filter_map(|id| history.messages.get_key_value(id)).any(|((number, _), other)| {
+        let is_excused = || {
+            other.sent_us == message.sent_us
+                && ((node != message.node && spans_pause(history, message))
+                    || is_forced_ahead(history, effects, *number, id.0))
+        };
+        other.publisher == message.publisher && other.place > message.place && !is_excused()
+    })
 }
 
 fn check_subscription(
@@ -125,16 +159,9 @@ fn check_subscription(
             continue;
         };
         let due = due.entry(message.publisher).or_default();
-        let has_overtaken = |earlier: &MessageId| {
-            history
-                .messages
-                .get(earlier)
-                .is_some_and(|it| it.publisher == message.publisher && it.place > message.place)
-                && !is_forced_ahead(history, effects, earlier.0, id.0)
-        };
         if message.outcome == Outcome::Done
             && message.place < *due
-            && subscription.received[..at].iter().any(has_overtaken)
+            && is_overtaken(history, effects, id, subscription.node, &subscription.received[..at])
         {
             found.push((Kind::PublisherOrder, id));
         }
@@ -162,7 +189,10 @@ fn check_subscription(
         let has_run = is_acknowledged || (message.has_write && effects.contains_key(number));
         if has_run && !subscription.is_closed {
             found.push((Kind::Missed, id));
-        } else if is_acknowledged && due.get(&message.publisher).is_some_and(|due| message.place < *due) {
+        } else if is_acknowledged
+            && due.get(&message.publisher).is_some_and(|due| message.place < *due)
+            && is_overtaken(history, effects, id, subscription.node, &subscription.received)
+        {
             found.push((Kind::Gap, id));
         }
     }

@@ -63,6 +63,18 @@ fn only_a_transaction_on_several_keys_from_before_the_subscription_may_come_late
 }
 
 #[test]
+fn a_pipeline_loses_its_order_only_at_nodes_that_have_given_up_its_own() {
+    let pause = |paused, subscribers| {
+        found(heard(&[1, 0, 2]), |it| {
+            it.incidents.push(incident(Fault::Pause, paused));
+            it.subscriptions[0].node = subscribers;
+        })
+    };
+    assert_eq!(pause(0, 1), []);
+    assert_eq!([pause(0, 0), pause(2, 1)], [[Kind::PublisherOrder]; 2]);
+}
+
+#[test]
 fn only_a_closed_subscriber_may_lack_messages_and_only_the_last() {
     assert_eq!(found(heard(&[0, 1]), |_| ()), [Kind::Missed]);
     assert_eq!(found(heard(&[0]), |it| it.subscriptions[0].is_closed = true), []);
