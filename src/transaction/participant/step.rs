@@ -36,6 +36,9 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     if !serves(state, &held) || !held.iter().all(|(_, partition)| partition.is_open_to(step.id)) {
         return Answer::Refused;
     }
+    if !matches!(step.end, End::Continue | End::Release) && !vote::has_room(state, step.id, &held) {
+        return Answer::NoMemory;
+    }
     let answer = match step.end {
         End::Continue => Answer::Stepped(stepped),
         End::Release => {

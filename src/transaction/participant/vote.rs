@@ -3,6 +3,8 @@
 use super::Response;
 use super::lock::MAX_NAMED;
 use super::step::Deferred;
+use crate::memory;
+use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Haste;
@@ -100,6 +102,20 @@ pub(super) fn propose(
         claim.waits = Some(Box::new(std::mem::take(&mut response.waits)));
     }
     Answer::Proposed { stepped: Box::new(stepped), place, shared }
+}
+
+/// Whether there is memory to replicate what `id` has changed in the `held` partitions. Its steps were counted one by one, but all
+/// their changes leave at once.
+pub(super) fn has_room(state: &State, id: TransactionId, held: &Held) -> bool {
+    /// At the same time this node is a replica for about as much, which it keeps and then applies.
+    const COPIES_AS_REPLICA: usize = 2;
+    let changes = held.iter().filter_map(|(_, partition)| partition.claim(id)?.uncommitted.as_ref());
+    let bytes: usize = changes.map(|uncommitted| uncommitted.effect_bytes()).sum();
+    if bytes <= memory::SMALL_BYTES {
+        return true;
+    }
+    let needed = bytes * (state.copies_of_a_change() + COPIES_AS_REPLICA);
+    needed <= memory::room_before(needed) && state.fits_at_other_nodes(bytes)
 }
 
 /// What the partition with this `number` is to tell when it commits the transaction of `step`.

@@ -267,6 +267,36 @@ fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
     }
 }
 
+/// Each of its writes had room. Its commit then copied them all, for the replicas and the logs.
+#[test]
+fn a_script_whose_commit_does_not_fit_is_refused() {
+    let args = [
+        "--cluster-lease-time",
+        "5000",
+        "--busy-reply-threshold",
+        "90000",
+        "--region-auto",
+        "no",
+        "--appendonly",
+        "yes",
+    ];
+    let cluster = capped_cluster(&[400; 3], &args);
+    let mut client = cluster.nodes[0].connect();
+    let mut write = |name: &str, count: usize| {
+        let script = "for i = 1, ARGV[2] do redis.call('SET', ARGV[1] .. i, ARGV[3]) end return 1";
+        client.send(&["EVAL", script, "0", name, &count.to_string(), &"x".repeat(1 << 20)]).unwrap();
+        client.recv_within(LONG).unwrap().expect("a reply")
+    };
+    for nth in 0..30 {
+        eventually("a small one fits", || write(&format!("old{nth}:"), 5).int() == Some(1));
+    }
+    assert_out_of_memory(&write("new", 300), "the script");
+    for node in &cluster.nodes {
+        let peak_mb = super::campaign::peak_mb(node).expect("it runs");
+        assert!(peak_mb <= 400 / 4 * 3 - 64, "{peak_mb} MB are above the node's limit");
+    }
+}
+
 #[test]
 fn an_element_that_cannot_be_copied_stays_in_its_list() {
     let node = capped(400, &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);

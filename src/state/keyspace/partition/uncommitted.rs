@@ -195,6 +195,11 @@ impl Uncommitted {
         let (effects, events) = (std::mem::take(&mut self.effects), self.events.clone());
         PartitionChange { effects, keys: self.keys(), client, events, ..PartitionChange::default() }
     }
+
+    /// The bytes of the effects that [`Uncommitted::take_change`] would take.
+    pub(crate) fn effect_bytes(&self) -> usize {
+        self.effects.len()
+    }
 }
 
 /// The hash of `key` in all 64 bits.
