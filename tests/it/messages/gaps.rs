@@ -104,6 +104,7 @@ fn a_node_without_a_lease_holds_messages_back() {
     cluster.await_that("they wait", || says(&mut client, "INFO clients").contains("blocked_clients:3"));
     others.iter().for_each(|other| signal(other, "STOP"));
     eventually("the lease ends", || says(&mut client, "CLUSTER STATUS").contains("NO LEASE"));
+    assert!(says(&mut client, "UNSUBSCRIBE").contains("unsubscribe"), "a pool may tidy its connections");
     client.send(&["PUBLISH", "news", "held"]).expect("it is sent");
     for subscriber in &mut subscribers {
         assert!(subscriber.recv_within(Duration::from_millis(200)).expect("it stays open").is_none());
