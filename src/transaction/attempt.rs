@@ -62,6 +62,8 @@ pub(super) enum Abort {
     NoMemory,
     /// There is no memory for the reply of a write.
     RepliesTooLarge,
+    /// There is no memory to replicate its changes.
+    ChangesTooLarge,
     /// A node refuses writes, as it cannot store them.
     Unsaved,
     /// A key cannot be had in warm mode.

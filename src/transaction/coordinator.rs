@@ -163,8 +163,10 @@ impl<'a> Coordinator<'a> {
                 self.learned.extend(attempt.locks.iter());
             }
             // A client that is refused must not find what is left of its script, which may count as slow.
-            if matches!(abort, Abort::NoMemory | Abort::Unsaved | Abort::Unfetched(_))
-                && let Some(release) = attempt.abort()
+            if matches!(
+                abort,
+                Abort::NoMemory | Abort::ChangesTooLarge | Abort::Unsaved | Abort::Unfetched(_)
+            ) && let Some(release) = attempt.abort()
             {
                 release.await;
             }
@@ -183,6 +185,7 @@ impl<'a> Coordinator<'a> {
                 }
                 Abort::Paused => net.sleep(PAUSED_DELAY).await,
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
+                Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
                 Abort::Unforeseen => self.foresight.retreat(),
                 Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
                     self.foresight.retreat()

@@ -112,7 +112,7 @@ pub(super) async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::WideStep(step) => {
             return match Box::pin(participant::answer(net, Ask::Step(step.into()))).await {
                 Answer::Contended(_) => Answer::Busy,
-                Answer::RepliesTooLarge => Answer::NoMemory,
+                Answer::RepliesTooLarge | Answer::ChangesTooLarge => Answer::NoMemory,
                 Answer::Paused => {
                     net.sleep(PAUSE_DELAY).await;
                     Answer::Busy

@@ -374,6 +374,8 @@ pub enum Answer {
     Earlier(PartitionSet),
     /// The request is in the queues of the keys.
     Queued(Queued),
+    /// There is no memory to replicate the changes, so the transaction must be undone.
+    ChangesTooLarge,
 }
 
 impl Answer {

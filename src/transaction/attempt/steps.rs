@@ -167,6 +167,7 @@ impl Attempt {
             Answer::Unfetched(why) => Abort::Unfetched(why),
             Answer::Slow => Abort::Slow,
             Answer::Changed => return Err(Abort::Changed),
+            Answer::ChangesTooLarge => return Err(Abort::ChangesTooLarge),
             Answer::RepliesTooLarge => return Err(Abort::RepliesTooLarge),
             _ => return Err(Abort::Unserved),
         };

@@ -37,7 +37,7 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
         return Answer::Refused;
     }
     if !matches!(step.end, End::Continue | End::Release) && !vote::has_room(state, step.id, &held) {
-        return Answer::NoMemory;
+        return Answer::ChangesTooLarge;
     }
     let answer = match step.end {
         End::Continue => Answer::Stepped(stepped),

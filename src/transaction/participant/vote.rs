@@ -107,15 +107,21 @@ pub(super) fn propose(
 /// Whether there is memory to replicate what `id` has changed in the `held` partitions. Its steps were counted one by one, but all
 /// their changes leave at once.
 pub(super) fn has_room(state: &State, id: TransactionId, held: &Held) -> bool {
-    /// At the same time this node is a replica for about as much, which it keeps and then applies.
-    const COPIES_AS_REPLICA: usize = 2;
     let changes = held.iter().filter_map(|(_, partition)| partition.claim(id)?.uncommitted.as_ref());
     let bytes: usize = changes.map(|uncommitted| uncommitted.effect_bytes()).sum();
     if bytes <= memory::SMALL_BYTES {
         return true;
     }
-    let needed = bytes * (state.copies_of_a_change() + COPIES_AS_REPLICA);
-    needed <= memory::room_before(needed) && state.fits_at_other_nodes(bytes)
+    // At the same time this node is a replica for about as much, which it keeps and then applies.
+    let as_replica = if state.cluster.local_map().copies > 1 { 2 } else { 0 };
+    let needed = bytes * (state.copies_of_a_change() + as_replica);
+    // A script that deletes many keys has to get through at a full node.
+    let room = if needed <= memory::ALWAYS_ALLOWED {
+        memory::room_for_replay()
+    } else {
+        memory::room_before(needed)
+    };
+    needed <= room && state.fits_at_other_nodes(bytes)
 }
 
 /// What the partition with this `number` is to tell when it commits the transaction of `step`.
