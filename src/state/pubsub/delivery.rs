@@ -24,13 +24,13 @@ impl State {
     pub(super) fn deliver_notice(&self, notice: &Notice) {
         let is_gone =
             |publisher: Publisher| self.outbox_of(publisher.node).is_none_or(|outbox| !outbox.is_open());
-        let orphaned = notice.publisher.filter(|publisher| notice.hold.is_some() && is_gone(*publisher));
+        let holder = notice.publisher.filter(|_| notice.hold.is_some()).map(|it| (it, is_gone(it)));
         self.with_order(|order, deliver| {
             if order.is_new(notice) && !self.pubsub.is_empty() {
                 order.take(notice, self.cluster.now_ns(), deliver);
             }
-            if let Some(publisher) = orphaned {
-                order.release(publisher, &[], deliver);
+            if let Some((publisher, is_gone)) = holder {
+                order.release_if_orphaned(publisher, is_gone, self.cluster.me(), deliver);
             }
         });
     }
@@ -45,8 +45,15 @@ impl State {
     }
 
     /// See [`Order::release_overdue`].
-    pub(super) fn release_overdue(&self, is_overdue: impl Fn(Publisher, u64) -> bool) {
+    pub(super) fn release_overdue(&self, is_overdue: impl Fn(u64) -> bool) {
         self.with_order(|order, deliver| order.release_overdue(is_overdue, deliver));
+    }
+
+    /// Releases the notices of the clients of `node`, which is gone.
+    pub(super) fn release_orphans_of(&self, node: NodeId) {
+        self.with_order(|order, deliver| {
+            order.release_orphans(|it| it.node == node, self.cluster.me(), deliver)
+        });
     }
 
     fn with_order(&self, work: impl FnOnce(&mut Order, Deliver)) {
@@ -54,8 +61,7 @@ impl State {
         work(&mut order, &mut |message| self.deliver(message));
         // Other nodes go on sending while a release is late.
         if order.bytes() > crate::memory::ALWAYS_ALLOWED.max(crate::memory::room_for_work() / 4) {
-            self.close_subscribers();
-            order.clear();
+            self.close_subscribers_of(&mut order);
         }
         self.audience.is_holding.store(!order.is_empty(), Ordering::Release);
     }
@@ -75,16 +81,22 @@ impl State {
 
     /// Waits until that is known; returns whether `client` has all messages.
     pub(crate) async fn rules_out_gap(&self, client: &ClientShared) -> bool {
-        let is_over = || client.is_closed() || client.has_flag(client_flag::HAS_GAP) || self.is_stopping();
+        let is_over = || {
+            client.is_closed()
+                || client.has_flag(client_flag::HAS_GAP)
+                || self.is_stopping()
+                || self.is_cut_off()
+        };
         self.audience.contacts.wait_for(|_| !self.may_be_given_up() || is_over()).await;
         !is_over()
     }
 
     /// Whether others may have dropped messages for this node, and not said so yet. They do that only once its lease has ended, and say
     /// so before they answer its next probe.
-    pub(super) fn may_be_given_up(&self) -> bool {
+    pub(crate) fn may_be_given_up(&self) -> bool {
         let (cluster, audience) = (&self.cluster, &self.audience);
-        if cluster.has_lease_since(audience.checked_epoch.load(Ordering::Acquire)) {
+        let checked_epoch = audience.checked_epoch.load(Ordering::Acquire);
+        if cluster.has_lease_since(checked_epoch) {
             return false;
         }
         let (epoch, is_up) = (cluster.lease_epoch(), self.is_up());
@@ -95,12 +107,18 @@ impl State {
         if is_checked {
             audience.checked_epoch.store(epoch, Ordering::Release);
         }
-        // A node that knows that it is down has closed those who had subscribed before.
-        is_up && !is_checked
+        // A new process has subscribers while it loads its files, and no lease.
+        !is_checked && (is_up || checked_epoch != 0)
     }
 
     /// Closes the clients that were told that they are subscribed.
     pub(super) fn close_subscribers(&self) {
+        self.with_order(|order, _| self.close_subscribers_of(order));
+    }
+
+    /// Also drops what waits for them in `order`. Its releases may be lost, and later subscribers would hear it out of turn.
+    fn close_subscribers_of(&self, order: &mut Order) {
+        order.clear();
         let mut clients = self.clients.all();
         clients.retain(|client| {
             client.has_flag(client_flag::RELIES_ON_MESSAGES) && !client.has_flag(client_flag::HAS_GAP)
