@@ -42,6 +42,12 @@ pub(crate) fn unix_time() -> Duration {
     Duration::from_nanos(unix_ns().max(0) as u64)
 }
 
+/// The uptime of a process that has run for `elapsed` at Unix time `now_ms`. As in Redis, it is a difference of whole seconds, so that
+/// the time less the uptime always gives the second of the start.
+pub(crate) fn uptime_s(now_ms: i64, elapsed: Duration) -> i64 {
+    now_ms / 1000 - (now_ms - elapsed.as_millis() as i64) / 1000
+}
+
 /// How far the clock is shifted, in ns.
 #[inline]
 pub fn moved_ns() -> i64 {
@@ -106,6 +112,20 @@ impl Drop for Anchor {
                 BASE_NS.store(NO_BASE, Ordering::Relaxed);
                 CHANGES.fetch_add(1, Ordering::Release);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node in warm mode took the Shoal behind it for restarted, as its start seemed to move into the next second.
+    #[test]
+    fn the_time_less_the_uptime_is_the_second_of_the_start() {
+        for elapsed_ms in [0, 99, 100, 999, 1000, 1100] {
+            let now_ms = 45_900 + elapsed_ms as i64;
+            assert_eq!(now_ms / 1000 - uptime_s(now_ms, Duration::from_millis(elapsed_ms)), 45);
         }
     }
 }

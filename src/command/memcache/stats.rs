@@ -190,7 +190,7 @@ fn general(context: &mut RequestContext, form: Form) {
     memory::report();
     let mut w = Writer { state, out: context.out, form };
     w.number("pid", std::process::id());
-    w.number("uptime", state.started.elapsed().as_secs());
+    w.number("uptime", crate::state::time::uptime_s(context.clock.unix_ms, state.started.elapsed()));
     w.number("time", context.clock.unix_ms / 1000);
     w.text("version", MEMCACHED_VERSION);
     w.text("shoal_version", env!("CARGO_PKG_VERSION"));

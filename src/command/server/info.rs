@@ -173,7 +173,8 @@ pub(crate) fn human(bytes: usize) -> String {
 fn describe_server(cx: &mut Cx, text: &mut Vec<u8>, is_sentinel: bool) {
     let mode = if is_sentinel { "sentinel" } else { crate::command::cluster::mode(cx.state) };
     let (state, config) = (cx.state, &cx.state.config);
-    let uptime = state.started.elapsed().as_secs();
+    let now_ms = crate::state::unix_ms();
+    let uptime = crate::state::time::uptime_s(now_ms, state.started.elapsed());
     let executable = std::env::current_exe().unwrap_or_default();
     let config_file = config.file().map(|path| path.display().to_string()).unwrap_or_default();
     line(text, "redis_version", REDIS_VERSION.0);
@@ -201,13 +202,13 @@ fn describe_server(cx: &mut Cx, text: &mut Vec<u8>, is_sentinel: bool) {
     let ports = [("tcp", port), ("tls", tls_port)];
     let listeners = || ports.iter().filter(|(_, port)| *port != 0);
     line(text, "tcp_port", listeners().next().map_or(0, |(_, port)| *port));
-    line(text, "server_time_usec", crate::state::unix_ms() * 1000);
+    line(text, "server_time_usec", now_ms * 1000);
     line(text, "uptime_in_seconds", uptime);
     line(text, "uptime_in_days", uptime / 86_400);
     line(text, "hz", config.int(id::HZ));
     line(text, "configured_hz", config.int(id::HZ));
     line(text, "clients_hz", config.int(id::HZ));
-    line(text, "lru_clock", (crate::state::unix_ms() / 1000) & 0xFF_FFFF);
+    line(text, "lru_clock", (now_ms / 1000) & 0xFF_FFFF);
     line(text, "executable", executable.display());
     line(text, "config_file", config_file);
     line(text, "io_threads_active", 0);
