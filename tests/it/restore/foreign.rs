@@ -51,7 +51,8 @@ const READS: &[&str] = &[
 
 /// Starts `program` in `dir`, if it is installed.
 fn other(program: &str, dir: &Path, args: &[&str]) -> Option<Server> {
-    let own = ["--dir", &dir.to_string_lossy(), "--repl-diskless-sync-delay", "0"];
+    // It ends by a kill. With `everysec`, it would put off writing its log while a sync is running.
+    let own = ["--dir", &dir.to_string_lossy(), "--repl-diskless-sync-delay", "0", "--appendfsync", "always"];
     Server::like_redis(program, &[&own[..], args].concat())
         .inspect_err(|_| shoal_testkit::missing(program))
         .ok()
