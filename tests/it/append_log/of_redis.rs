@@ -24,6 +24,9 @@ fn the_directories_of_redis_and_valkey_load_and_stay_as_they_are() {
             &dir,
             "--appendonly",
             "yes",
+            // It may otherwise be killed before it has written its last commands.
+            "--appendfsync",
+            "always",
             "--aof-use-rdb-preamble",
             preamble,
             "--aof-timestamp-enabled",
