@@ -76,7 +76,7 @@ pub(crate) enum Contents {
     Nothing,
     /// Those of the wanted names that the value has.
     Named,
-    /// These elements. If there are none, it has another.
+    /// The elements at these positions of the value. If there are none, it has one element that only keeps it from being empty.
     Selected(Selection),
 }
 
@@ -123,6 +123,13 @@ impl Part {
         self.names.iter().chain(request).map(|word| NAME_BYTES + word.len()).sum()
     }
 
+    /// About all of its memory. For a few short names, that is many times their [weight](Part::weight).
+    pub(crate) fn memory(&self) -> usize {
+        /// The smallest B-tree has room for eleven names.
+        const TREE_BYTES: usize = 12 * size_of::<Vec<u8>>();
+        size_of::<Part>() + self.weight() + if self.names.is_empty() { 0 } else { TREE_BYTES }
+    }
+
     /// Whether `entry` travels as an excerpt with an [`Outline`].
     pub(crate) fn outlines(&self, entry: &Entry) -> bool {
         match self.extent {
@@ -144,7 +151,7 @@ impl Outline {
         let ValueRef::Object(object) = entry.value() else {
             return Outline { len: 0, bytes: entry.weight(), contents: Contents::Nothing };
         };
-        // For most of a value, the command asks for all: that is encoded while other requests go on.
+        // If most of a value is selected, the command has to ask for all of it, which is encoded while other requests go on.
         let is_worth_it =
             |selection: &Selection| matches!(object, Object::Json(_)) || count(selection) <= object.len() / 2;
         let contents = match &part.extent {

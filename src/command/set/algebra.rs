@@ -29,7 +29,7 @@ const STORE: crate::engine::table::command::Flags = flags([flag::WRITE, flag::DE
 
 const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 
-/// SINTERSTORE only replaces its destination, although its specification says otherwise. So it also saves that itself for undoing.
+/// SINTERSTORE only replaces its destination, although its key specification says that it updates it.
 const STORES_COMMON: Inspect =
     Inspect::using(|_, at| Part::of(if at == 1 { Extent::Presence } else { Extent::Undecided }));
 
@@ -69,6 +69,7 @@ pub const COMMANDS: &[Command] = &[
         ),
     command("sinterstore", -3, Group::Set, sinterstore)
         .inspect(&STORES_COMMON)
+        // Nothing is copied ahead for an undo: storing the result saves the old value.
         .edits(Edit::Drawn)
         .flags(STORE)
         .keys(spec::UPDATE_STORE_ALL)

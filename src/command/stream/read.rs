@@ -157,21 +157,16 @@ fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
 /// The part of `stream`, stored at `key`, that an XREAD or XREADGROUP request reads; `None` if it may need
 /// everything, or there is no request.
 pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
-    if let Some((group, ids)) = history_read(stream, key, request) {
-        return stream.excerpt_pending(group, ids);
-    }
-    let (after, count, group) = extent_read(stream, key, request)?;
-    Some(stream.excerpt(after, count, group))
+    let Extent { after, count, group, pending } = extent_read(stream, key, request)?;
+    Some(stream.excerpt(after, count, group, &pending))
 }
 
-/// The number of entries in that part.
+/// About the number of entries in that part.
 pub(crate) fn entries_read(stream: &Stream, key: &[u8], request: Args) -> Option<usize> {
-    if let Some((_, ids)) = history_read(stream, key, request) {
-        // Each may bring a node of its own.
-        return Some(ids.count() * (stream.len() as usize).div_ceil(stream.node_count().max(1)));
-    }
-    let (after, count, _) = extent_read(stream, key, request)?;
-    Some(after.next().map_or(0, |start| stream.range(start, StreamId::MAX).take(count).count()))
+    let Extent { after, count, pending, .. } = extent_read(stream, key, request)?;
+    let new = after.next().map_or(0, |start| stream.range(start, StreamId::MAX).take(count).count());
+    // Each pending entry may bring a node of its own.
+    Some(new + pending.len() * (stream.len() as usize).div_ceil(stream.node_count().max(1)))
 }
 
 /// Splits an XREAD or XREADGROUP `request` into one for each partition of its streams; `None` if it is invalid.
@@ -211,46 +206,61 @@ pub(crate) fn lacks_group(entry: Option<&Entry>, request: Args) -> bool {
     !group.is_some_and(|(group, _)| stream.groups().contains_key(group))
 }
 
-/// The group and the pending ids that an XREADGROUP request reads again, if that is all it does with `stream`.
-fn history_read<'a>(
-    stream: &'a Stream,
-    key: &[u8],
-    request: Args<'a>,
-) -> Option<(&'a [u8], impl Iterator<Item = StreamId> + use<'a>)> {
-    let read = ReadArgs::parse(request, true).ok()?;
-    let (group, consumer) = read.group?;
-    let mut reads = read.keys.iter().zip(read.ids).filter(|(other, _)| *other == key);
-    let (Some((_, id)), None) = (reads.next(), reads.next()) else { return None };
-    let start = StreamId::parse(id, 0)?.next()?;
-    Some((group, stream.groups().get(group)?.pending_of(consumer, start).take(read.count).copied()))
+/// What a request may read of one stream.
+struct Extent<'a> {
+    /// It reads up to `count` entries after this id.
+    after: StreamId,
+    count: usize,
+    group: Option<&'a [u8]>,
+    /// The pending entries of the group that it may read again or claim, in the order in which it would.
+    pending: Vec<StreamId>,
 }
 
-/// The id after which a request reads `stream`, how many entries at most, and for which group.
-fn extent_read<'a>(
-    stream: &Stream,
-    key: &[u8],
-    request: Args<'a>,
-) -> Option<(StreamId, usize, Option<&'a [u8]>)> {
+/// What `request` may read of `stream`, stored at `key`; `None` if that may be anything.
+fn extent_read<'a>(stream: &Stream, key: &[u8], request: Args<'a>) -> Option<Extent<'a>> {
     let with_group = table::find(request).ok()?.command.may_change();
     let read = ReadArgs::parse(request, with_group).ok()?;
-    let group = read.group.map(|(group, _)| group);
-    let (mut least, mut count) = (stream.last_id, 0usize);
-    for (_, id) in read.keys.iter().zip(read.ids).filter(|(other, _)| *other == key) {
-        let after = match id {
-            b"$" => stream.last_id,
-            b"+" => stream.last_entry_id().and_then(StreamId::prev).unwrap_or_default(),
-            b">" if read.claim.is_none() => {
-                stream.groups().get(group?).map_or(stream.last_id, |group| group.last_id)
+    let ids =
+        Vec::from_iter(read.keys.iter().zip(read.ids).filter(|(other, _)| *other == key).map(|(_, id)| id));
+    let mut extent = Extent { after: stream.last_id, count: 0, group: None, pending: Vec::new() };
+    let Some((name, consumer)) = read.group else {
+        for id in ids {
+            let after = match id {
+                b"$" => stream.last_id,
+                b"+" => stream.last_entry_id().and_then(StreamId::prev).unwrap_or_default(),
+                id => StreamId::parse(id, 0)?,
+            };
+            // Two reads of one stream may lie far apart.
+            let is_apart = extent.count > 0 && after != extent.after;
+            extent.count = if is_apart { usize::MAX } else { extent.count.max(read.count) };
+            extent.after = extent.after.min(after);
+        }
+        return Some(extent);
+    };
+    // Without its group, the request fails before it reads anything.
+    let Some(group) = stream.groups().get(name) else { return Some(extent) };
+    extent.group = Some(name);
+    for &id in &ids {
+        let is_new = id == b">";
+        if ids.len() > 1 && (!is_new || read.claim.is_some()) {
+            // The first read changes which pending entries the second finds.
+            return None;
+        }
+        if is_new {
+            extent.after = group.last_id;
+            extent.count = extent.count.saturating_add(read.count);
+            if read.claim.is_some() {
+                // Which entries are idle depends on the clock of the node that runs the request, so that gets the oldest.
+                let oldest = group.by_time().iter().map(|(_, id)| *id);
+                // Deleted entries do not use up COUNT.
+                let takes_all = read.count >= group.pending().len();
+                extent.pending.extend(oldest.filter(|id| takes_all || stream.contains(*id)).take(read.count));
             }
-            // A consumer asks for what is pending.
-            _ if with_group => return None,
-            id => StreamId::parse(id, 0)?,
-        };
-        // Two reads of one stream may lie far apart.
-        count = if count > 0 && after != least { usize::MAX } else { count.saturating_add(read.count) };
-        least = least.min(after);
+        } else if let Some(start) = StreamId::parse(id, 0)?.next() {
+            extent.pending.extend(group.pending_of(consumer, start).take(read.count).copied());
+        }
     }
-    Some((least, count, group))
+    Some(extent)
 }
 
 /// What the engine can ask about XREADGROUP.

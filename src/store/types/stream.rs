@@ -239,19 +239,30 @@ impl Stream {
         &mut self.groups
     }
 
-    /// The part of the stream that a reader needs who wants up to `count` entries after `after`: the nodes with
-    /// these entries, and `group`, if given, without its pending entries.
-    pub fn excerpt(&self, after: StreamId, count: usize, group: Option<&[u8]>) -> Stream {
-        let (mut nodes, mut found) = (VecDeque::new(), 0);
-        for node in self.nodes.range(self.nodes_until(after).saturating_sub(1)..) {
-            if found >= count {
-                break;
-            }
+    /// The part of the stream that a reader needs who wants up to `count` entries after `after`, and those that are `pending`: the
+    /// nodes with these entries, and `group`, if given, without its other pending entries.
+    pub fn excerpt(
+        &self,
+        after: StreamId,
+        count: usize,
+        group: Option<&[u8]>,
+        pending: &[StreamId],
+    ) -> Stream {
+        let mut positions =
+            Vec::from_iter(pending.iter().filter_map(|id| self.nodes_until(*id).checked_sub(1)));
+        let (mut at, mut found) = (self.nodes_until(after).saturating_sub(1), 0);
+        while found < count
+            && let Some(node) = self.nodes.get(at)
+        {
             found += node.slots().filter(|slot| slot.id > after).count();
-            nodes.push_back(node.clone());
+            positions.push(at);
+            at += 1;
         }
+        positions.sort_unstable();
+        positions.dedup();
+        let nodes = VecDeque::from_iter(positions.into_iter().map(|at| self.nodes[at].clone()));
         let len = nodes.iter().map(Node::len).sum();
-        let group = group.and_then(|name| Some((name.into(), self.groups.get(name)?.without_pending())));
+        let group = group.and_then(|name| Some((name.into(), self.groups.get(name)?.excerpt(pending))));
         Stream {
             nodes,
             len,
@@ -260,28 +271,6 @@ impl Stream {
             recording: Recording::default(),
             ..*self
         }
-    }
-
-    /// The part of the stream that a consumer needs who reads these pending `ids` of `group` again, which ascend.
-    pub(crate) fn excerpt_pending(
-        &self,
-        group: &[u8],
-        ids: impl Iterator<Item = StreamId>,
-    ) -> Option<Stream> {
-        let (mut excerpt, all) =
-            (self.excerpt(self.last_id, 0, Some(group)), self.groups.get(group)?.pending());
-        let group = excerpt.groups.get_mut(group)?;
-        for id in ids {
-            let pending = all.get(&id)?;
-            group.deliver(id, pending.consumer.as_deref()?, pending.delivered_ms, pending.deliveries);
-            if let Some(node) = self.nodes_until(id).checked_sub(1).map(|at| &self.nodes[at])
-                && excerpt.nodes.back().is_none_or(|last| last.first < node.first)
-            {
-                excerpt.len += node.len();
-                excerpt.nodes.push_back(node.clone());
-            }
-        }
-        Some(excerpt)
     }
 
     /// Bytes the stream has allocated. Of a long stream, only some nodes are measured: most are equally full.

@@ -80,12 +80,14 @@ impl<'a> Operands<'a> {
 
     /// Adds what a run has lacked.
     pub(super) fn add(&mut self, Lacking { keys, parts }: Lacking) -> Result<(), Abort> {
+        // Position 0 stands for the keys that the request does not name.
         let unnamed = if keys.is_empty() { Part::of(Extent::Whole) } else { self.part_at(0) };
-        let bytes = keys.len() * unnamed.weight() + parts.values().map(Part::weight).sum::<usize>();
+        let bytes = keys.len() * unnamed.memory() + parts.values().map(Part::memory).sum::<usize>();
         if !memory::has_room(COPIES_OF_A_PART * bytes) {
             return Err(Abort::NoMemory);
         }
         for (key, part) in parts {
+            // If a part that was decided on has not sufficed, the key is needed whole.
             if self.parts.remove(&key).is_some_and(|known| known.extent == Extent::Undecided) {
                 self.parts.insert(key, part);
             }

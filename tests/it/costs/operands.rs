@@ -205,6 +205,39 @@ fn nothing_travels_of_a_value_that_is_replaced() {
     }
 }
 
+/// XREADGROUP fetched whole streams if it had CLAIM, or if its group was missing.
+#[test]
+fn little_travels_of_a_stream_whose_entries_are_claimed() {
+    // The idle times in the reply differ between the twins.
+    const CLAIM: &str = "
+        local streams = redis.call('XREADGROUP', 'GROUP', 'g', 'd', 'COUNT', 4, 'CLAIM', 60000, 'STREAMS', KEYS[1], KEYS[2], '>', '>')
+        for _, stream in ipairs(streams) do
+            for _, entry in ipairs(stream[2]) do entry[3] = 0 end
+        end
+        return streams";
+    let (cluster, _lone, mut twins) = start();
+    twins.fill("A", "stream", LARGE);
+    twins.fill("B", "stream", SMALL);
+    for line in [
+        "XNACK A g FAIL IDS 2 4000 7",
+        "XCLAIM A g c 0 900 3000 4999 TIME 5",
+        "XCLAIM A g c 0 1 2000 TIME 6",
+        "XDEL A 900",
+        "XADD A 6000 f new",
+    ] {
+        assert!(!twins.run(0, Way::Alone, line).is_error(), "{line}");
+    }
+    let moved = traffic(&cluster, || {
+        for count in [4, 3] {
+            let reply = twins.call(1, &["EVAL", CLAIM, "2", "A", "B"]);
+            assert_eq!(reply.items()[0].items()[1].items().len(), count);
+        }
+        assert!(twins.run(1, Way::Alone, "XREADGROUP GROUP none c STREAMS A B 0 0").is_error());
+    });
+    assert!(moved.bytes < 200_000, "{} bytes", moved.bytes);
+    twins.compare("A");
+}
+
 /// The kinds of values that suit some requests. In these, K stands for any key, N for a number, M for a member, and bars part choices.
 const DRAWN: &[(&[&str], &[&str])] = &[
     (&["set"], &["SINTERSTORE|SDIFFSTORE|SUNIONSTORE K K K K|", "SINTERCARD 3 K K K LIMIT N", "SMOVE K K M"]),

@@ -63,7 +63,7 @@ pub struct Group {
     /// The pending entries of each consumer, for groups in which these have been asked for.
     by_consumer: OnceLock<BTreeMap<Arc<[u8]>, BTreeSet<StreamId>>>,
     /// The pending entries by time of delivery, for groups whose idle entries have been asked for or given back.
-    by_time: Option<BTreeSet<(i64, StreamId)>>,
+    by_time: OnceLock<BTreeSet<(i64, StreamId)>>,
     journal: Journal,
     pub(super) recording: Recording,
 }
@@ -169,9 +169,23 @@ impl Group {
         Group { consumers, ..Group::new(self.last_id, self.entries_read) }
     }
 
+    /// A copy in which only these `ids` are pending. Those without a consumer are given back in this order.
+    pub(super) fn excerpt(&self, ids: &[StreamId]) -> Group {
+        let mut excerpt = self.without_pending();
+        for (id, pending) in ids.iter().filter_map(|id| self.pending.get_key_value(id)) {
+            match &pending.consumer {
+                Some(consumer) => excerpt.deliver(*id, consumer, pending.delivered_ms, pending.deliveries),
+                None => excerpt.release(*id, pending.deliveries),
+            }
+        }
+        excerpt
+    }
+
     /// Gives a copy [without pending entries](Group::without_pending) those of its original.
     pub(crate) fn set_pending(&mut self, LoosePending { entries, counts }: LoosePending) {
-        (self.pending, self.by_consumer, self.by_time) = (entries, OnceLock::new(), None);
+        self.pending = entries;
+        self.by_consumer = OnceLock::new();
+        self.by_time = OnceLock::new();
         for (name, consumer) in &mut self.consumers {
             consumer.pending = counts.get(name).copied().unwrap_or(0);
         }
@@ -247,7 +261,7 @@ impl Group {
     fn insert(&mut self, id: StreamId, mut pending: Pending) {
         // Clients read the number as a signed one.
         pending.deliveries = pending.deliveries.min(i64::MAX as u64);
-        if let Some(by_time) = &mut self.by_time {
+        if let Some(by_time) = self.by_time.get_mut() {
             by_time.insert((pending.delivered_ms, id));
         }
         if let (Some(by_consumer), Some(name)) = (self.by_consumer.get_mut(), &pending.consumer) {
@@ -259,9 +273,9 @@ impl Group {
     }
 
     /// The pending entries by time of delivery, each with that time.
-    pub fn by_time(&mut self) -> &BTreeSet<(i64, StreamId)> {
+    pub fn by_time(&self) -> &BTreeSet<(i64, StreamId)> {
         let all = self.pending.iter().map(|(id, pending)| (pending.delivered_ms, *id));
-        self.by_time.get_or_insert_with(|| all.collect())
+        self.by_time.get_or_init(|| all.collect())
     }
 
     /// Records another delivery of a pending `id` to the same consumer.
@@ -288,7 +302,7 @@ impl Group {
         let pending = self.pending.remove(&id)?;
         self.recording.save_in_group(|| GroupChange::Pending(id, Some(pending.clone())));
         self.journal.note(&id.name());
-        if let Some(by_time) = &mut self.by_time {
+        if let Some(by_time) = self.by_time.get_mut() {
             by_time.remove(&(pending.delivered_ms, id));
         }
         if let (Some(by_consumer), Some(name)) = (self.by_consumer.get_mut(), &pending.consumer)
@@ -320,7 +334,7 @@ impl Group {
     /// entries.
     pub fn allocated_bytes(&self) -> usize {
         let consumers: usize = self.consumers.keys().map(|name| name.len() + 96).sum();
-        let indexes = self.by_consumer.get().map_or(0, |_| 24) + self.by_time.as_ref().map_or(0, |_| 32);
+        let indexes = self.by_consumer.get().map_or(0, |_| 24) + self.by_time.get().map_or(0, |_| 32);
         consumers + self.pending.len() * (72 + indexes)
     }
 
