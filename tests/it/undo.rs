@@ -300,6 +300,20 @@ fn a_script_that_runs_again_finds_everything_as_it_was() {
     }
 }
 
+/// Only the expiry and the lock of a long string were saved. It expired in the first run, and the second one found no lock.
+#[test]
+fn a_key_that_expires_when_it_is_unlocked_is_restored() {
+    const SCRIPT: &str = "redis.call('item.unlock', KEYS[1], ARGV[1], 'pxat', 1)
+        local count = redis.call('exists', KEYS[1])
+        redis.call('set', 'undeclared', 1)
+        return count";
+    let cluster = Cluster::shared();
+    let mut client = cluster.nodes[0].connect();
+    client.line("SETRANGE page 5000 x").expect("a reply");
+    let handle = crate::harness::text(&client.line("ITEM.LOCK page 90000").expect("a reply").items()[1]);
+    assert_eq!(client.call(&["EVAL", SCRIPT, "1", "page", &handle]).expect("a reply").to_string(), ":0");
+}
+
 /// An attempt that was undone had created, flushed or swapped watched keys, and the next one took that for a change.
 #[test]
 fn what_is_undone_is_no_change_to_watch() {

@@ -56,6 +56,12 @@ pub(super) fn before(
 ) -> Before {
     let names = |step: usize| args.iter().skip(2).step_by(step);
     let part = match (entry.value(), command.group) {
+        // A key may expire as soon as it is unlocked, and only a copy can bring it back then.
+        (ValueRef::Shared(_), _)
+            if matches!(command.edit, Edit::Any) && entry.attachment().lock.is_some() =>
+        {
+            None
+        }
         // These change no bytes in place. A copy would share the bytes, and make a later change in place copy them all.
         (ValueRef::Shared(_), Group::Generic | Group::String) if matches!(command.edit, Edit::Any) => {
             Some(Part::Nothing)
