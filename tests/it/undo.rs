@@ -219,7 +219,7 @@ fn change(rng: &mut fastrand::Rng) -> String {
     let (group, consumer, references) = (any("g g h"), any("c d e"), any("keepref delref acked"));
     let (key, side, exactly) = (any("s l b"), any("before after nowhere"), any("= ~"));
     let (n, few, count) = (rng.usize(1..330), rng.usize(1..9), rng.i32(-2..3));
-    match rng.u8(..34) {
+    match rng.u8(..35) {
         0 => format!("xautoclaim s {group} {consumer} 0 {n} count {few}"),
         1 => format!("xclaim s {group} {consumer} 0 {n} {few} {n} force lastid {n}"),
         2 => format!("xnack s {group} fail ids 2 {n} {few} force"),
@@ -249,6 +249,7 @@ fn change(rng: &mut fastrand::Rng) -> String {
         30 => format!("expire {key} 1000{n}"),
         31 => format!("setnx b 0; getex b persist; setbit b {n} 1"),
         32 => format!("set b {n} ex 1000; setrange b 5000 {few}"),
+        33 => format!("move {key} 1; select 1; xdel s {n}; lpop l; move {key} 0; select 0"),
         _ => format!("expire b 1000{n}; setrange b {n} {few}; append b {n}"),
     }
 }

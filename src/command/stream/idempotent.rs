@@ -3,13 +3,16 @@
 use super::stream_id;
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::facts::ForFollowers;
 use crate::engine::table::spec;
+use crate::store::extra::Extra;
 use crate::store::types::stream::Stream;
 use shoal_protocol::resp::Args;
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[command("xidmprecord", 5, Group::Stream, xidmprecord)
-    // Replicas and the log get its result, not the command.
+    .exports(ForFollowers::Holding(Extra::StreamDetails))
+    // Upstream servers get its result, as few of them know the command.
     .flags(flags([flag::WRITE, flag::DENYOOM, flag::FAST, flag::BY_RESULT]))
     .keys(spec::UPDATE)
     .doc(
@@ -41,6 +44,7 @@ fn xidmprecord(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         _ => {
             stream.remember_message(producer, name, id);
             cx.keys.noted(1, key);
+            cx.keys.replicate_as(args.iter(), key);
         }
     }
     cx.out.ok();

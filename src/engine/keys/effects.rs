@@ -123,7 +123,8 @@ impl<'a> Keys<'a> {
         true
     }
 
-    fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
+    /// Lets replicas run this command for the latest change of `key`. Unlike [`Keys::replay_as`], it does not concern upstream.
+    pub(crate) fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.effect_time());
         let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) else { return };
         let keys = || Some(vec![(db, key.into())]);

@@ -107,3 +107,18 @@ fn a_successor_has_an_item_as_memcached_requests_have_left_it() {
     signal(&cluster.nodes[2], "KILL");
     assert_eq!(say("mg # v f c t"), format!("VA 5002 f7 c99 t-1 Z X\r\n<{value}>\r\n"));
 }
+
+/// Replicas were sent the whole stream for XIDMPRECORD. Now they run it.
+#[test]
+fn a_successor_knows_a_recorded_message() {
+    let cluster = Cluster::start(3);
+    let (key, mut client) = (key_at(&cluster.nodes[2], "jobs"), cluster.nodes[0].connect());
+    let id = "99999999999999-1";
+    pipeline(
+        &mut client,
+        [format!("XADD {key} {id} job 1"), format!("XIDMPRECORD {key} producer first {id}")],
+    );
+    signal(&cluster.nodes[2], "KILL");
+    let again = format!("XADD {key} IDMP producer first * job 1");
+    assert_eq!(pipeline(&mut client, [again]), [format!("\"{id}\"")]);
+}

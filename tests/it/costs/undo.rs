@@ -57,6 +57,7 @@ fn a_small_change_of_a_large_value_saves_little() {
         "lset list 9001 x",
         "linsert list after 5000 new; lrem list 1 new",
         "rename list other; lpop other; rename other list",
+        "move list 1; select 1; lpop list; move list 0",
         "expire text 1000; setbit text 5 1",
         "setnx text 0; getex text persist; append text 1",
     ] {
