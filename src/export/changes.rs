@@ -91,6 +91,7 @@ impl<'a> Meaning<'a> {
                 Effect::Complete { request, .. } | Effect::Quoting { request, .. } => {
                     self.completed.push(request)
                 }
+                // A primary writes this only while it knows of no follower.
                 Effect::Amend { .. } => return None,
                 Effect::Prepare { id, change, .. } => {
                     let own = self.changes.len();

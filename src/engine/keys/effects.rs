@@ -109,13 +109,16 @@ impl<'a> Keys<'a> {
     pub(crate) fn amend(&mut self, key: &[u8], added: &[u8], in_front: bool) -> bool {
         let (state, db) = (self.state, self.db);
         let (partition, h) = self.enter(key);
-        let is_understood = !partition.is_followed() && !partition.may_replicas_lack_keys();
-        let Some(own) = partition.replication.as_mut().filter(|own| is_understood && own.noted() == 1) else {
+        if partition.is_followed() || partition.may_replicas_lack_keys() {
+            return false;
+        }
+        // The effect takes the place of the only change that has been noted.
+        let Some(own) = partition.replication.as_mut().filter(|own| own.noted() == 1) else {
             return false;
         };
         let is_long = |entry: &&Entry| matches!(entry.value(), ValueRef::Shared(_));
         let Some(entry) = partition.dbs[db].find(h, key).filter(is_long) else { return false };
-        if is_worth_staging(added.len()) || state.cluster.is_on() && state.cluster.may_have_old_nodes() {
+        if is_worth_staging(added.len()) || (state.cluster.is_on() && state.cluster.may_have_old_nodes()) {
             return false;
         }
         own.retract();

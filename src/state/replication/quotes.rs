@@ -60,21 +60,27 @@ impl Source {
 impl Quoting {
     /// Takes out of the `chunks` of an answer what it has of these `sources`, in their order; `None` if that is nothing.
     pub(crate) fn of(mut chunks: &[&[u8]], sources: Vec<Source>, dbs: &Dbs) -> Option<Quoting> {
-        let (mut this, mut unread) = (Quoting::default(), &[][..]);
+        let mut this = Quoting::default();
+        // What is left of the answer is `unread`, followed by `chunks`.
+        let mut unread: &[u8] = &[];
         for source in sources {
             let Some((value, _)) = source.find(dbs) else { continue };
             let mut ahead = [unread].into_iter().chain(chunks.iter().copied()).enumerate();
             let Some((nth, at)) = ahead.find_map(|(nth, chunk)| Some((nth, position(chunk, value)?))) else {
                 continue;
             };
+            // All that comes before the value belongs to the rest.
             for next in &chunks[..nth] {
                 this.rest.extend_from_slice(std::mem::replace(&mut unread, *next));
             }
             this.rest.extend_from_slice(&unread[..at]);
             this.quotes.push(Quote { at: this.rest.len(), len: value.len(), source });
-            (unread, chunks) = (&unread[at + value.len()..], &chunks[nth..]);
+            unread = &unread[at + value.len()..];
+            chunks = &chunks[nth..];
         }
-        this.quotes.first()?;
+        if this.quotes.is_empty() {
+            return None;
+        }
         [unread].iter().chain(chunks).for_each(|chunk| this.rest.extend_from_slice(chunk));
         Some(this)
     }
@@ -116,8 +122,9 @@ impl Quoted {
     pub(super) fn join(&self) -> Vec<u8> {
         let (mut answer, mut done) = (Vec::with_capacity(self.bytes()), 0);
         for (at, value) in &self.values {
-            answer.extend_from_slice(&self.rest[std::mem::replace(&mut done, *at)..*at]);
+            answer.extend_from_slice(&self.rest[done..*at]);
             answer.extend_from_slice(value);
+            done = *at;
         }
         answer.extend_from_slice(&self.rest[done..]);
         answer

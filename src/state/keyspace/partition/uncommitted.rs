@@ -163,7 +163,10 @@ impl Uncommitted {
 
     /// Whether a rollback may give keys back to database `db`.
     fn has_taken_from(&self, db: usize) -> bool {
-        self.log.iter().any(|undo| matches!(undo, Undo::Entry(own, _) | Undo::Moved(own, ..) | Undo::Table(own, _) if *own == db))
+        self.log.iter().any(|undo| match undo {
+            Undo::Entry(from, _) | Undo::Moved(from, ..) | Undo::Table(from, _) => *from == db,
+            Undo::Absent(_) | Undo::Part(..) | Undo::Remains(..) | Undo::Swap(..) => false,
+        })
     }
 
     /// Whether anything may have changed.

@@ -60,7 +60,7 @@ pub(crate) enum Effect<'a, 'd> {
     Notices(&'a [u8]),
     /// Record that the entry answers a request, and the answer if it is kept.
     Complete { request: u64, answer: Option<&'a [u8]> },
-    /// The same with an encoded answer that names its long values.
+    /// Record that the entry answers a request. The encoded answer only names its long values.
     Quoting { request: u64, answer: &'a [u8] },
     /// Add the value of `put` to a string, and give that its expiry, flags, version and marks.
     Amend { in_front: bool, put: Put<'a> },
