@@ -282,7 +282,7 @@ fn a_script_that_runs_again_finds_everything_as_it_was() {
             end
             return all
         end";
-    let cluster = Cluster::shared();
+    let cluster = Cluster::start(2);
     let (mut client, mut rng) = (cluster.nodes[0].connect(), fastrand::Rng::with_seed(58));
     let mut eval = |body: &str| {
         let script = format!("{FUNCTIONS}\n{body}");
@@ -301,7 +301,7 @@ fn a_script_that_runs_again_finds_everything_as_it_was() {
     }
 }
 
-/// Only the expiry and the lock of a long string were saved. It expired in the first run, and the second one found no lock.
+/// Only the expiry and the lock of a long string or a collection were saved. It expired in the first run, and the second one found no lock.
 #[test]
 fn a_key_that_expires_when_it_is_unlocked_is_restored() {
     const SCRIPT: &str = "redis.call('item.unlock', KEYS[1], ARGV[1], 'pxat', 1)
@@ -310,9 +310,16 @@ fn a_key_that_expires_when_it_is_unlocked_is_restored() {
         return count";
     let cluster = Cluster::shared();
     let mut client = cluster.nodes[0].connect();
-    client.line("SETRANGE page 5000 x").expect("a reply");
-    let handle = crate::harness::text(&client.line("ITEM.LOCK page 90000").expect("a reply").items()[1]);
-    assert_eq!(client.call(&["EVAL", SCRIPT, "1", "page", &handle]).expect("a reply").to_string(), ":0");
+    for fill in ["SETRANGE {page}draft 5000 x", "HSET {page}draft field 1"] {
+        client.line("SET page x").expect("a reply");
+        let handle = crate::harness::text(&client.line("ITEM.LOCK page 90000").expect("a reply").items()[1]);
+        client.line(fill).expect("a reply");
+        client.line("RENAME {page}draft page").expect("a reply");
+        // Nodes remember which scripts stray.
+        let script = format!("{SCRIPT} -- {fill}");
+        let reply = client.call(&["EVAL", &script, "1", "page", &handle]).expect("a reply");
+        assert_eq!(reply.to_string(), ":0", "{fill}");
+    }
 }
 
 /// An attempt that was undone had created, flushed or swapped watched keys, and the next one took that for a change.

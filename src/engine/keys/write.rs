@@ -140,15 +140,13 @@ impl Keys<'_> {
     }
 
     /// Moves the entry of `from`, without its lock, to the key `to` of database `db`. Undoing that takes a `copy` of the value
-    /// if it leaves its partition, as each partition has its own undo log.
+    /// only if it leaves its partition, as each partition has its own undo log.
     pub(crate) fn relocate(&mut self, from: &[u8], db: usize, to: &[u8], copy: Option<Object>) {
         let (at, _) = self.enter_at(from);
         let (number, partition) = &self.held[at];
         let can_move_back = partition.uncommitted.as_ref().is_some_and(|log| !log.has_saved(self.db, from))
             && *number == self.state.keyspace.partition_of(db, to);
         let stand_in = match self.peek(from) {
-            // Only its lock keeps it from expiring, so nothing would be left to move back.
-            Some(entry) if entry.expires_at().is_some_and(|at_ms| at_ms <= self.due_ms) => None,
             Some(entry) if can_move_back && matches!(entry.value(), ValueRef::Object(_)) => {
                 Some(entry.with_value(Payload::Int(0)))
             }

@@ -54,18 +54,15 @@ pub(super) fn before(
     entry: &Entry,
     is_replaced: bool,
 ) -> Before {
+    let keeps_contents = matches!((command.group, command.edit), (Group::Generic | Group::String, Edit::Any));
+    // Such a command may end a lock. If the key then expires at once, only a copy can bring it back.
+    if keeps_contents && entry.attachment().lock.is_some() {
+        return Before::Whole;
+    }
     let names = |step: usize| args.iter().skip(2).step_by(step);
     let part = match (entry.value(), command.group) {
-        // A key may expire as soon as it is unlocked, and only a copy can bring it back then.
-        (ValueRef::Shared(_), _)
-            if matches!(command.edit, Edit::Any) && entry.attachment().lock.is_some() =>
-        {
-            None
-        }
-        // These change no bytes in place. A copy would share the bytes, and make a later change in place copy them all.
-        (ValueRef::Shared(_), Group::Generic | Group::String) if matches!(command.edit, Edit::Any) => {
-            Some(Part::Nothing)
-        }
+        // A copy would share the bytes, and make a later change in place copy them all.
+        (ValueRef::Shared(_), _) if keeps_contents => Some(Part::Nothing),
         (ValueRef::Shared(bytes), _) => of_string(command.edit, args, bytes),
         (ValueRef::Inline(_) | ValueRef::Int(_), _) => None,
         // A copy of a document shares its parts.
