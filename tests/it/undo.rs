@@ -219,7 +219,7 @@ fn change(rng: &mut fastrand::Rng) -> String {
     let (group, consumer, references) = (any("g g h"), any("c d e"), any("keepref delref acked"));
     let (key, side, exactly) = (any("s l b"), any("before after nowhere"), any("= ~"));
     let (n, few, count) = (rng.usize(1..330), rng.usize(1..9), rng.i32(-2..3));
-    match rng.u8(..34) {
+    match rng.u8(..35) {
         0 => format!("xautoclaim s {group} {consumer} 0 {n} count {few}"),
         1 => format!("xclaim s {group} {consumer} 0 {n} {few} {n} force lastid {n}"),
         2 => format!("xnack s {group} fail ids 2 {n} {few} force"),
@@ -249,6 +249,7 @@ fn change(rng: &mut fastrand::Rng) -> String {
         30 => format!("expire {key} 1000{n}"),
         31 => format!("setnx b 0; getex b persist; setbit b {n} 1"),
         32 => format!("set b {n} ex 1000; setrange b 5000 {few}"),
+        33 => format!("move {key} 1; select 1; xdel s {n}; lpop l; move {key} 0; select 0"),
         _ => format!("expire b 1000{n}; setrange b {n} {few}; append b {n}"),
     }
 }
@@ -281,7 +282,7 @@ fn a_script_that_runs_again_finds_everything_as_it_was() {
             end
             return all
         end";
-    let cluster = Cluster::shared();
+    let cluster = Cluster::start(2);
     let (mut client, mut rng) = (cluster.nodes[0].connect(), fastrand::Rng::with_seed(58));
     let mut eval = |body: &str| {
         let script = format!("{FUNCTIONS}\n{body}");
@@ -297,6 +298,27 @@ fn a_script_that_runs_again_finds_everything_as_it_was() {
         let script =
             format!("local found = state() run('{changes}') redis.call('set', 'turn', {turn}) return found");
         assert_eq!(eval("return state()"), eval(&script), "{changes}");
+    }
+}
+
+/// Only the expiry and the lock of a long string or a collection were saved. It expired in the first run, and the second one found no lock.
+#[test]
+fn a_key_that_expires_when_it_is_unlocked_is_restored() {
+    const SCRIPT: &str = "redis.call('item.unlock', KEYS[1], ARGV[1], 'pxat', 1)
+        local count = redis.call('exists', KEYS[1])
+        redis.call('set', 'undeclared', 1)
+        return count";
+    let cluster = Cluster::shared();
+    let mut client = cluster.nodes[0].connect();
+    for fill in ["SETRANGE {page}draft 5000 x", "HSET {page}draft field 1"] {
+        client.line("SET page x").expect("a reply");
+        let handle = crate::harness::text(&client.line("ITEM.LOCK page 90000").expect("a reply").items()[1]);
+        client.line(fill).expect("a reply");
+        client.line("RENAME {page}draft page").expect("a reply");
+        // Nodes remember which scripts stray.
+        let script = format!("{SCRIPT} -- {fill}");
+        let reply = client.call(&["EVAL", &script, "1", "page", &handle]).expect("a reply");
+        assert_eq!(reply.to_string(), ":0", "{fill}");
     }
 }
 

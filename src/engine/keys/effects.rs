@@ -109,13 +109,16 @@ impl<'a> Keys<'a> {
     pub(crate) fn amend(&mut self, key: &[u8], added: &[u8], in_front: bool) -> bool {
         let (state, db) = (self.state, self.db);
         let (partition, h) = self.enter(key);
-        let is_understood = !partition.is_followed() && !partition.may_replicas_lack_keys();
-        let Some(own) = partition.replication.as_mut().filter(|own| is_understood && own.noted() == 1) else {
+        if partition.is_followed() || partition.may_replicas_lack_keys() {
+            return false;
+        }
+        // The effect takes the place of the only change that has been noted.
+        let Some(own) = partition.replication.as_mut().filter(|own| own.noted() == 1) else {
             return false;
         };
         let is_long = |entry: &&Entry| matches!(entry.value(), ValueRef::Shared(_));
         let Some(entry) = partition.dbs[db].find(h, key).filter(is_long) else { return false };
-        if is_worth_staging(added.len()) || state.cluster.is_on() && state.cluster.may_have_old_nodes() {
+        if is_worth_staging(added.len()) || (state.cluster.is_on() && state.cluster.may_have_old_nodes()) {
             return false;
         }
         own.retract();
@@ -123,7 +126,8 @@ impl<'a> Keys<'a> {
         true
     }
 
-    fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
+    /// Lets replicas run this command for the latest change of `key`. Unlike [`Keys::replay_as`], it does not concern upstream.
+    pub(crate) fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.effect_time());
         let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) else { return };
         let keys = || Some(vec![(db, key.into())]);
