@@ -276,8 +276,13 @@ impl Link {
 
     /// Looks at the route, and at a connection that is offered; returns whether there was one.
     fn steer(&mut self, cx: &mut Context<'_>) -> bool {
-        if let Some(now) = self.probe.as_mut().and_then(|probe| probe.poll(cx, &self.stream, &self.sender)) {
-            self.route.send_if_modified(|route| std::mem::replace(route, now) != now);
+        if let Some(probe) = &mut self.probe {
+            // Under heavy traffic, a timer for each request would cost more than one that runs on.
+            let is_answered = !self.is_shared && probe.stop_if_answered(&self.sender);
+            let found = probe.poll(cx, &self.stream, &self.sender);
+            if let Some(now) = found.or(is_answered.then_some(Route::Direct)) {
+                self.route.send_if_modified(|route| std::mem::replace(route, now) != now);
+            }
         }
         let Poll::Ready(Some(mut connection)) = self.offers.1.poll_recv(cx) else { return false };
         let mut route = *self.route.borrow();

@@ -1,4 +1,4 @@
-//! Decides when the cluster is calm, so that a member with long leases wakes up and sends messages less often.
+//! Decides when the cluster is calm, so that a member wakes up and sends messages less often.
 //!
 //! A calm member renews its lease, and a calm leader its proof, after a tenth of a lease at the latest. That is the share which
 //! the shortest leases always have, and the timeouts of every release grow with the lease. Safety never depends on it.
@@ -14,8 +14,8 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long nothing must have happened, in ns. One change often leads to the next.
 const SETTLING_NS: u64 = 2_000_000_000;
-/// The possible rests in ms. Other timers fire at these intervals anyway.
-const RESTS_MS: [u64; 3] = [500, 200, 100];
+/// The intervals to which periodic work may slow down, in ms. They fall together with those of other timers.
+const RESTS_MS: [u64; 4] = [500, 200, 100, 50];
 
 impl Membership {
     /// Sets how long periodic work may rest, for as long as this node is a member.
@@ -46,8 +46,8 @@ impl Membership {
         let leads = consensus.status().borrow().role == Role::Leader;
         // A leader notices a silent member long before its lease ends, and so marks it down on time.
         let is_silent = |node| leads && !self.leader.borrow().has_heard_of(node, self.now_ns());
-        // Two rests take a fifth of a lease. A distant or starved member cannot spare that.
-        let has_time = cluster.lease_left_ms() > lease_ms * 3 / 4;
+        // The ages of the proof and of the request take up to a quarter of a lease. A member with less left is distant or starved.
+        let has_time = cluster.lease_left_ms() > lease_ms * 7 / 10;
         has_time
             && map.members.keys().all(|node| map.is_up(*node) && !is_silent(*node))
             && map.moving() == 0

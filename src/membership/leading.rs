@@ -11,6 +11,7 @@ use crate::cluster::link::Peer;
 use crate::cluster::metadata::{Change, NodeId, Standing};
 use crate::cluster::stalls::{StallMeter, Stalls};
 use crate::config::id;
+use crate::process::until_due_at;
 use crate::worker::tasks::{erased, spawn_local};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -28,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(15);
 const OVERLAP_DELAY: Duration = Duration::from_millis(25);
 /// How long a node waits for a lease.
 const LEASE_TIMEOUT: Duration = Duration::from_millis(225);
-/// How often a leader checks its members.
+/// How often a leader checks its members, unless the cluster is calm.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// How often any other member checks that it is still part of the group.
 const FOLLOWER_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,10 +53,15 @@ impl Membership {
         let (mut late, mut counted_ns) = (LateAnswers::default(), 0);
         let (mut has_lease, meter) = (false, Rc::new(RefCell::new(StallMeter::default())));
         spawn_local(Rc::clone(&self).measure_stalls(Rc::clone(&meter)));
-        let mut is_renewed = false;
+        let (mut is_renewed, mut last_asked_ns) = (false, 0);
         loop {
             let until_next = move |rest: Duration| {
-                let due = if is_renewed { next.max(asked + rest) } else { next };
+                let due = if is_renewed && !rest.is_zero() {
+                    // A calm member asks when its other timers wake it anyway.
+                    asked + until_due_at(rest, last_asked_ns).min(rest)
+                } else {
+                    next
+                };
                 due.saturating_duration_since(Instant::now())
             };
             let renewal = tokio::select! {
@@ -83,6 +89,7 @@ impl Membership {
                     stalls,
                 )));
                 asked = Instant::now();
+                last_asked_ns = self.now_ns();
                 next = asked + cluster.stretched(OVERLAP_DELAY);
                 continue;
             };
@@ -227,7 +234,9 @@ impl Membership {
             // Ticks are up to a millisecond early or late.
             let pause = self.state.cluster.stretched(OVERLAP_DELAY) - CHECK_INTERVAL / 2;
             let is_soon = !proving.is_empty() && Duration::from_nanos(asked_ns - latest_ns) < pause;
-            if is_soon || !self.leader.borrow().is_to_prove(asked_ns) {
+            // Calm ticks are as far apart as proofs, so none may be left out for being slightly early.
+            let is_due = consensus.calm().is_on() || self.leader.borrow().is_to_prove(asked_ns);
+            if is_soon || !is_due {
                 continue;
             }
             latest_ns = asked_ns;

@@ -178,6 +178,7 @@ pub(crate) fn extend_capacity(buffer: &mut Vec<u8>, more: usize) {
     #[cold]
     fn grow(buffer: &mut Vec<u8>, more: usize) {
         if buffer.len() + more <= 4 * SMALL_BYTES {
+            // Without some room to spare, the few bytes that follow a long value would double the buffer.
             buffer.reserve(more + more / 64);
         } else {
             buffer.reserve_exact(more + buffer.len() / 4 + SMALL_BYTES / 4);

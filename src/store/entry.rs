@@ -692,11 +692,6 @@ impl Entry {
         entry
     }
 
-    /// The object of an entry that has one.
-    pub(crate) fn into_object(mut self) -> Option<Object> {
-        (self.header().tag == Tag::Object).then(|| self.take_object())
-    }
-
     /// Where the entry lies in memory.
     pub fn address(&self) -> usize {
         self.0.addr().get()

@@ -14,6 +14,11 @@ impl Calm {
         *self.0.borrow()
     }
 
+    pub(crate) fn is_on(&self) -> bool {
+        !self.rest().is_zero()
+    }
+
+    /// Changes the rest. Only a shorter one wakes the tasks that sleep.
     pub(crate) fn set_rest(&self, rest: Duration) {
         self.0.send_if_modified(|old| std::mem::replace(old, rest) > rest);
     }

@@ -46,6 +46,8 @@ const CANDIDATE_TIMEOUT_MS: u64 = 75;
 const FIRST_ELECTION_DELAY_MS: u64 = 5;
 /// The delay between one member's turn to ask for an election and the next member's, in ms.
 const NEXT_ELECTION_DELAY_MS: u64 = 25;
+/// How often a calm leader has the library send a heartbeat. The library shields a leader for [`VOTE_TIMEOUT_MS`] after each.
+const CALM_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(450);
 
 /// What this member last heard from a leader.
 #[derive(Clone)]
@@ -247,20 +249,29 @@ impl<T: Transport> Electorate<T> {
         proved.into_iter().chain(acknowledged).any(|age| age <= self.timeouts.longest_silence())
     }
 
+    fn has_learners(&self) -> bool {
+        let group = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        group.membership().learner_ids().count() > 0
+    }
+
     /// Sends heartbeats whenever this member leads.
     async fn beat(&self) {
         let heartbeat = Duration::from_millis(self.timeouts.config.heartbeat_ms);
-        let mut asking = JoinSet::new();
+        let (calm, mut asking, mut sent) = (&self.timeouts.calm, JoinSet::new(), Instant::now());
         loop {
-            self.timeouts.calm.tick(heartbeat * 4 / 3).await;
+            calm.tick(self.timeouts.beat_interval()).await;
             while asking.try_join_next().is_some() {}
             if self.raft.metrics().borrow().state != ServerState::Leader {
                 continue;
             }
-            // This tells members what is committed. An error means that the library has stopped.
-            let _: Result<(), Fatal<NodeId>> = self.raft.trigger().heartbeat().await;
-            if self.proofs.lock().asked.is_none_or(|at| at.elapsed() >= heartbeat + self.timeouts.calm.rest())
-            {
+            // A calm group has nothing new to learn, and proofs show that the leader lives. But only voters are asked for them.
+            let proofs_suffice = calm.is_on() && !self.has_learners();
+            if !proofs_suffice || sent.elapsed() >= CALM_HEARTBEAT_INTERVAL {
+                sent = Instant::now();
+                // This tells members what is committed. An error means that the library has stopped.
+                let _: Result<(), Fatal<NodeId>> = self.raft.trigger().heartbeat().await;
+            }
+            if self.proofs.lock().asked.is_none_or(|at| at.elapsed() >= heartbeat + calm.rest()) {
                 let this = self.clone();
                 asking.spawn(async move { this.confirm().await });
             }
@@ -333,7 +344,7 @@ impl<T: Transport> Watchman<T> {
             let has_leader = is_heard && !self.pulse.is_gone() && self.status.borrow().leader.is_some();
             // Only elections need frequent ticks. Otherwise they share the wake-ups of heartbeats.
             let until_tick = |rest: Duration| {
-                if has_leader { until_due(rest.max(heartbeat * 4 / 3)) } else { heartbeat / 2 }
+                if has_leader { until_due(rest.max(timeouts.beat_interval())) } else { heartbeat / 2 }
             };
             tokio::select! {
                 () = timeouts.calm.sleep(until_tick) => {}

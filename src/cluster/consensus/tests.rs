@@ -35,6 +35,8 @@ struct NetState {
     delay_per_byte: Duration,
     /// The bytes of all requests.
     sent: usize,
+    /// The kinds of all requests.
+    kinds: Vec<u8>,
 }
 
 #[derive(Clone)]
@@ -68,6 +70,7 @@ impl Transport for Wire {
         let (delay, per_byte) = {
             let mut state = self.net.state.lock();
             state.sent += payload.len();
+            state.kinds.push(kind);
             (state.delay, state.delay_per_byte)
         };
         tokio::time::sleep(Duration::from_micros(200) + delay + per_byte * payload.len() as u32).await;
@@ -231,6 +234,23 @@ fn three_nodes_agree_and_a_killed_leader_is_replaced_with_nothing_lost() {
             copies(&back, 31 + round).await;
             assert_eq!(*back.metadata().borrow(), *next.metadata().borrow());
         }
+    });
+}
+
+/// A calm leader sent the library's heartbeats ten times a second, beside its proofs.
+#[test]
+fn a_calm_leader_sends_fewer_heartbeats_than_proofs() {
+    run(async {
+        let (cluster, nodes) = Cluster::of(3).await;
+        for node in &nodes {
+            node.fit_timeouts(5000);
+            node.calm().set_rest(Duration::from_millis(50));
+        }
+        cluster.net.state.lock().kinds.clear();
+        let count = |kind: u8| cluster.net.state.lock().kinds.iter().filter(|sent| **sent == kind).count();
+        until("proofs outnumber heartbeats", || (6..count(PROOF)).contains(&count(APPEND)).then_some(()))
+            .await;
+        assert_eq!(count(VOTE), 0);
     });
 }
 

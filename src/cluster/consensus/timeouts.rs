@@ -36,6 +36,11 @@ impl Timeouts {
         lease::stretch(usual_ms, self.lease_ms.load(Ordering::Relaxed))
     }
 
+    /// How often a leader sends heartbeats. By default that is 100 ms, when other timers fire too.
+    pub(super) fn beat_interval(&self) -> Duration {
+        Duration::from_millis(self.config.heartbeat_ms) * 4 / 3
+    }
+
     /// After this long without a message, a leader is missed. Also how long to wait for a short answer.
     pub(super) fn silence(&self) -> Duration {
         Duration::from_millis(self.stretched_ms(self.config.election_min_ms))

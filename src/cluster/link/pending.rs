@@ -38,6 +38,11 @@ impl Pending {
         self.slots.len() - self.free.len()
     }
 
+    /// Whether an answer has yet to come. This looks at every slot.
+    pub(super) fn awaits_any(&self) -> bool {
+        self.slots.iter().any(Slot::is_awaiting)
+    }
+
     /// The id of the request that is added next. Never 0, which means that no answer is wanted.
     #[inline]
     pub(super) fn next_id(&self) -> u64 {

@@ -432,12 +432,14 @@ impl Sender {
 
     /// Counts the requests and answers that `send` queues as [chatter](super::traffic). For the thread of the link's task.
     pub(crate) fn as_chatter<T>(&self, send: impl FnOnce() -> T) -> T {
-        let position = |state: &State| (state.appended, state.requests);
-        let (bytes, requests) = position(&self.shared.state.lock());
+        let (work_bytes, work_requests) = {
+            let state = self.shared.state.lock();
+            (state.appended - state.meter.chatter_bytes, state.requests - state.meter.chatter_requests)
+        };
         let sent = send();
         let state = &mut *self.shared.state.lock();
-        state.meter.chatter_bytes += state.appended - bytes;
-        state.meter.chatter_requests += state.requests - requests;
+        state.meter.chatter_bytes = state.appended - work_bytes;
+        state.meter.chatter_requests = state.requests - work_requests;
         sent
     }
 
@@ -613,6 +615,12 @@ impl Shared {
     /// The number of requests so far.
     pub(super) fn requests(&self) -> u64 {
         self.state.lock().requests
+    }
+
+    /// The number of requests so far, unless one of them awaits its answer.
+    pub(super) fn requests_if_answered(&self) -> Option<u64> {
+        let state = self.state.lock();
+        (!state.pending.awaits_any()).then_some(state.requests)
     }
 
     /// Appends one of the link's own frames. Called from the link's task, which need not be woken.

@@ -77,7 +77,7 @@ impl Steering {
 pub(super) struct Probe {
     timer: Pin<Box<Sleep>>,
     /// Since when something may have been unconfirmed; `None` while nothing is.
-    since: Option<Instant>,
+    pub(super) since: Option<Instant>,
     /// Whether anything was read since the timer last fired, and whether anything was written.
     pub(super) heard: bool,
     pub(super) wrote: bool,
@@ -109,6 +109,22 @@ impl Probe {
         (self.is_reported, self.is_awaiting, self.heard) = (true, true, false);
         self.since = Some(Instant::now());
         self.timer.as_mut().reset(Instant::now() + PROBE_INTERVAL);
+    }
+
+    /// Stops watching if the peer has just answered the last request, and returns whether it did. The timer would wake the
+    /// thread only to find that out.
+    pub(super) fn stop_if_answered(&mut self, sender: &Sender) -> bool {
+        if !self.heard || !self.is_awaiting || self.is_reported {
+            return false;
+        }
+        let Some(requests) = sender.shared().requests_if_answered() else { return false };
+        self.arrived = requests;
+        self.is_awaiting = false;
+        self.since = None;
+        self.pinged = None;
+        // A timer that is merely set to a later time still wakes the thread. A new one does nothing until it is used.
+        self.timer.set(sleep(PROBE_INTERVAL));
+        true
     }
 
     /// The route, if it was time to look at it.

@@ -254,6 +254,38 @@ fn a_request_of_which_parts_are_missing_was_not_sent() {
     });
 }
 
+/// Each lease and each proof woke the thread once more, 10 ms after its answer.
+#[test]
+fn the_last_answer_stops_the_probe() {
+    run(async {
+        let (mut client, server) = pair(Limits::default()).await;
+        spawn_local(server.run(echo(Rc::default())));
+        let mut stopped = 0;
+        for _ in 0..20 {
+            let mut reply = client.sender().try_request(ECHO, b"").unwrap();
+            let answer = std::future::poll_fn(|cx| {
+                assert!(client.turn(cx, &mut |_: &Sender, _: Frame| {}).is_pending());
+                Pin::new(&mut reply).poll(cx)
+            });
+            answer.await.unwrap();
+            stopped += usize::from(client.probe.as_ref().unwrap().since.is_none());
+        }
+        // A late answer causes a ping, which is watched in turn.
+        assert!(stopped > 10, "{stopped}");
+    });
+}
+
+/// A message that was queued during declared chatter counted twice, and the bytes of work fell below zero.
+#[test]
+fn chatter_counts_once() {
+    run(async {
+        let m = meet(Limits::default()).await;
+        m.client.as_chatter(|| m.client.try_send(HOLD, b"a message")).unwrap();
+        m.client.request(ECHO, b"").await.unwrap();
+        assert_eq!(m.client.traffic().work_bytes, frame::HEADER as u64);
+    });
+}
+
 #[test]
 fn both_sides_may_ask() {
     run(async {
