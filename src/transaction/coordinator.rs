@@ -165,7 +165,11 @@ impl<'a> Coordinator<'a> {
             // A client that is refused must not find what is left of its script, which may count as slow.
             if matches!(
                 abort,
-                Abort::NoMemory | Abort::ChangesTooLarge | Abort::Unsaved | Abort::Unfetched(_)
+                Abort::NoMemory
+                    | Abort::ChangesTooLarge
+                    | Abort::RepliesTooLarge
+                    | Abort::Unsaved
+                    | Abort::Unfetched(_)
             ) && let Some(release) = attempt.abort()
             {
                 release.await;

@@ -30,16 +30,12 @@ pub(super) fn place(context: &mut RequestContext, command: &Command) -> Placemen
             return Placement::Here;
         }
     } else if !client.pipeline.forwarded.is_empty()
-        || (adds_subscription(command) && client.puts_off_subscribing(state))
+        || (command.is(Fact::AddsSubscriptions) && client.puts_off_subscribing(state))
     {
         return Placement::Later;
     }
     // A client hears its own messages if it was subscribed when it sent them. And a PUBLISH that goes to all nodes must not overtake them.
     if client.has_messages_on_their_way() { Placement::Later } else { Placement::AsUsual }
-}
-
-fn adds_subscription(command: &Command) -> bool {
-    command.is(Fact::Subscribes) && command.is(Fact::KeepsMemory)
 }
 
 /// Whether the keyspace events of a request with these `parts`, which is about to be forwarded, are to be held.

@@ -73,6 +73,8 @@ pub(crate) enum Fact {
     HealthCheck,
     /// Subscribes or unsubscribes. It answers with messages, which are sent even if the client has disabled replies.
     Subscribes,
+    /// Subscribes, rather than unsubscribes.
+    AddsSubscriptions,
     /// Is allowed on a RESP2 connection with subscriptions.
     WhileSubscribed,
     /// Unblocks another client.

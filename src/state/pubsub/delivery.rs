@@ -38,7 +38,7 @@ impl State {
     /// Delivers the `steps` of `publisher` in their turn.
     pub(crate) fn deliver_steps(&self, publisher: Publisher, steps: &[Step]) {
         if self.audience.is_holding.load(Ordering::Acquire) {
-            self.with_order(|order, deliver| order.release(publisher, steps, deliver));
+            self.with_order(|order, deliver| order.release(publisher, steps, self.cluster.me(), deliver));
         } else {
             steps.iter().flat_map(|step| &step.messages).for_each(|message| self.deliver(message));
         }
@@ -46,7 +46,7 @@ impl State {
 
     /// See [`Order::release_overdue`].
     pub(super) fn release_overdue(&self, is_overdue: impl Fn(u64) -> bool) {
-        self.with_order(|order, deliver| order.release_overdue(is_overdue, deliver));
+        self.with_order(|order, deliver| order.release_overdue(is_overdue, self.cluster.me(), deliver));
     }
 
     /// Releases the notices of the clients of `node`, which is gone.
@@ -91,8 +91,13 @@ impl State {
         !is_over()
     }
 
+    /// Records that this node has not been given up, if that is certain now.
+    pub(super) fn rule_out_being_given_up(&self) {
+        self.may_be_given_up();
+    }
+
     /// Whether others may have dropped messages for this node, and not said so yet. They do that only once its lease has ended, and say
-    /// so before they answer its next probe.
+    /// so before they answer its next probe. A "no" is recorded for the rest of the lease epoch.
     pub(crate) fn may_be_given_up(&self) -> bool {
         let (cluster, audience) = (&self.cluster, &self.audience);
         let checked_epoch = audience.checked_epoch.load(Ordering::Acquire);

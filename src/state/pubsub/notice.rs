@@ -75,6 +75,13 @@ pub(crate) struct Parts {
     pub nodes: Vec<NodeId>,
 }
 
+impl Parts {
+    /// Whether `node` is certain to get more than those that have `arrived` there.
+    pub(super) fn are_missing_at(&self, node: NodeId, arrived: usize) -> bool {
+        arrived < self.count && self.nodes.contains(&node)
+    }
+}
+
 /// One request of an [`Item::Release`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Step {

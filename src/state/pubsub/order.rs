@@ -108,7 +108,7 @@ impl Order {
 
     /// Releases the `steps` of `publisher` in their order, and then its other notices as they have come. Mere messages release no
     /// others, as they may have left before the end of their pipeline.
-    pub(super) fn release(&mut self, publisher: Publisher, steps: &[Step], deliver: Deliver) {
+    pub(super) fn release(&mut self, publisher: Publisher, steps: &[Step], me: NodeId, deliver: Deliver) {
         let Some(line) = self.lines.get_mut(&publisher) else {
             return steps.iter().flat_map(|step| &step.messages).for_each(deliver);
         };
@@ -129,7 +129,9 @@ impl Order {
         for notices in holds.iter().filter_map(|hold| by_hold.remove(hold)) {
             let parts = &self.notices[&notices[0]].notice.parts;
             // Its coordinator has gone on without knowing the outcome.
-            if !steps.is_empty() && parts.as_ref().is_some_and(|parts| notices.len() < parts.count) {
+            if !steps.is_empty()
+                && parts.as_ref().is_some_and(|parts| parts.are_missing_at(me, notices.len()))
+            {
                 self.lines.entry(publisher).or_default().held.extend(notices);
             } else {
                 self.line_up(publisher, notices, Step::default());
@@ -167,24 +169,23 @@ impl Order {
         if !line.is_orphaned {
             return;
         }
-        let mut missing: HashMap<Option<u64>, usize> = HashMap::new();
-        for Notice { hold, parts, .. } in line.held.iter().map(|arrival| &self.notices[arrival].notice) {
-            if let Some(parts) = parts.as_ref().filter(|parts| parts.nodes.contains(&me)) {
-                let left = missing.entry(*hold).or_insert(parts.count);
-                *left = left.saturating_sub(1);
-            }
-        }
-        if missing.values().all(|left| *left == 0) {
-            self.release(publisher, &[], deliver);
+        let held = || line.held.iter().map(|arrival| &self.notices[arrival].notice);
+        let mut arrived: HashMap<Option<u64>, usize> = HashMap::new();
+        held().for_each(|notice| *arrived.entry(notice.hold).or_default() += 1);
+        let lacks_parts = |notice: &Notice| {
+            notice.parts.as_ref().is_some_and(|parts| parts.are_missing_at(me, arrived[&notice.hold]))
+        };
+        if !held().any(lacks_parts) {
+            self.release(publisher, &[], me, deliver);
         }
     }
 
     /// Releases the notices for which `is_overdue` says so, given since when they are held.
-    pub(super) fn release_overdue(&mut self, is_overdue: impl Fn(u64) -> bool, deliver: Deliver) {
+    pub(super) fn release_overdue(&mut self, is_overdue: impl Fn(u64) -> bool, me: NodeId, deliver: Deliver) {
         let holding = self.lines.iter().filter(|(_, line)| !line.held.is_empty());
         let overdue = holding.filter(|(_, line)| is_overdue(line.held_since_ns));
         for publisher in Vec::from_iter(overdue.map(|(publisher, _)| *publisher)) {
-            self.release(publisher, &[], deliver);
+            self.release(publisher, &[], me, deliver);
         }
         if self.is_empty() {
             self.clear();

@@ -63,7 +63,7 @@ impl Upkeep {
         }
         audience.version.store(map.version, Ordering::Release);
         // A doubt that lasted until the next message would also wait for the members that join meanwhile.
-        state.may_be_given_up();
+        state.rule_out_being_given_up();
         audience.contacts.increase();
         self.ask_for_lists(state, now_ns);
         state.release_overdue(|since_ns| {

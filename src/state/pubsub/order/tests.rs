@@ -37,7 +37,7 @@ impl Node {
     }
 
     fn release(&mut self, by: u64, steps: &[Step]) {
-        self.order.release(client(by), steps, &mut |message| self.heard.push(text_of(message)));
+        self.order.release(client(by), steps, 1, &mut |message| self.heard.push(text_of(message)));
     }
 }
 
@@ -101,7 +101,7 @@ fn a_notice_whose_release_is_overdue_is_delivered() {
     let mut node = Node::default();
     node.event(1, Some(1), 10, "old");
     node.event(2, Some(1), 20, "new");
-    node.order.release_overdue(|since_ns| since_ns < 2, &mut |message| node.heard.push(text_of(message)));
+    node.order.release_overdue(|since_ns| since_ns < 2, 1, &mut |message| node.heard.push(text_of(message)));
     assert_eq!(node.heard, ["old"]);
 }
 
