@@ -16,6 +16,7 @@ pub(crate) mod merge;
 pub(crate) mod messages;
 pub mod redirect;
 pub(crate) mod rounds;
+pub(crate) mod stages;
 mod transaction;
 pub(crate) mod upstream;
 pub(crate) mod waves;
@@ -86,6 +87,10 @@ fn forward_in_turn(
             defer(context, row, args, held, wave);
             return Some(Flow::Next);
         }
+        Turn::Distributed => {
+            push_distributed(context, Distributed::single(row, args));
+            return Some(Flow::Next);
+        }
         Turn::Afterwards => return Some(Flow::Contended),
     }
     // Earlier replies would wait for this one, and the client may do nothing before it has read them.
@@ -115,8 +120,9 @@ fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Hel
     if let [(partition, _)] = **held {
         let mut part = Part::new(Target::Partition(partition), command, args);
         part.is_recorded = command.may_change();
-        push(context, smallvec![part], Merge::Only);
+        push_command(context, row, args, part, context.state.cluster.route(held));
     } else {
+        context.client.pipeline.waves.has_wide = true;
         scatter(context, command, args);
     }
     context.client.pipeline.defer_last(wave, was_owed);
@@ -198,9 +204,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
         Route::Here if is_staged(context, command, args, held) => {
             let mut part = Part::new(Target::Partition(held[0].0), command, args);
             part.is_recorded = true;
-            let holds = runs_script(command) && messages::holds_published(context);
-            push(context, smallvec![part], Merge::Only).caller.holds |= holds;
-            context.client.pipeline.waves.note_forwarded(context.client.db, row, args, route);
+            push_command(context, row, args, part, route);
         }
         // Each partition sends its own events, and only those of a forwarded request are put in order.
         Route::Here if held.len() > 1 && has_split_events(context, command, args, held) => {
@@ -261,12 +265,8 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             let mut part = Part::of_command(Target::Partition(first), command, request);
             part.is_recorded = held.len() == 1 && command.may_change();
             let untried = wanders.is_none().then(|| Distributed::called(row, args)).flatten();
-            let holds = runs_script(command) && messages::holds_published(context);
-            let forwarded = push(context, Parts::from_buf([part]), Merge::Only);
-            forwarded.untried = untried;
-            forwarded.caller.holds |= holds;
+            push_command(context, row, args, part, route).untried = untried;
             context.client.pipeline.is_barred |= untried.is_some();
-            context.client.pipeline.waves.note_forwarded(context.client.db, row, args, route);
         }
         Route::Scattered if is_spread(command, args) => scatter(context, command, args),
         Route::Scattered => push_distributed(context, Distributed::single(row, args)),
@@ -401,6 +401,26 @@ fn has_split_events(context: &RequestContext, command: &Command, args: Args, hel
         && context.state.cluster.is_any_copied(held)
 }
 
+/// Forwards a command or a script by this `route`, as one `part`.
+#[inline]
+fn push_command<'c>(
+    context: &'c mut RequestContext,
+    row: &'static Row,
+    args: Args,
+    part: Part,
+    route: Route,
+) -> &'c mut Forwarded {
+    let mut holds = false;
+    if runs_script(row.command) {
+        holds = messages::holds_published(context);
+        let node = waves::node_of(&context.state.cluster, route);
+        context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
+    }
+    let forwarded = push(context, Parts::from_buf([part]), Merge::Only);
+    forwarded.caller.holds |= holds;
+    forwarded
+}
+
 #[inline]
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db, proto) = (context.out.mark(), context.client.db, context.out.proto);
@@ -437,9 +457,18 @@ fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
         push(context, smallvec![Part::new(Target::Partition(0), row.command, args.as_args())], Merge::Only);
         return;
     }
-    push(context, Parts::new(), Merge::Only).distributed = Some(Box::new(distributed));
+    let is_combinable = !distributed.watches()
+        && distributed
+            .requests
+            .iter()
+            .all(|(row, args)| stages::is_combinable(context.state, row, args.as_args()));
+    let wave = context.client.pipeline.waves.last;
+    let forwarded = push(context, Parts::new(), Merge::Only);
+    forwarded.wave = wave;
+    forwarded.distributed = Some(Box::new(distributed));
     // Later requests may depend on its result.
-    context.client.pipeline.is_barred = true;
+    let goes_on = is_combinable && stages::begin_next(context.state, context.client);
+    context.client.pipeline.is_barred |= !goes_on;
 }
 
 /// Whether nodes can answer a request together, each for its own keys.

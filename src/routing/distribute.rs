@@ -24,6 +24,8 @@ impl PendingRequest<'_> {
         // The client may have selected another database since it sent a request that was first forwarded.
         let later_db = (self.client.db != self.request.db).then_some(self.client.db);
         self.client.select(self.request.db);
+        // It may also be queueing its next transaction.
+        let later_multi = self.client.multi.take();
         for (_, args) in &distributed.requests {
             self.learn_script(args.as_args()).await;
         }
@@ -37,6 +39,7 @@ impl PendingRequest<'_> {
             _ => self.run_distributed(&distributed).await,
         };
         later_db.into_iter().for_each(|db| self.client.select(db));
+        self.client.multi = later_multi;
         multi::end_watches(&self.worker.state, std::mem::take(&mut distributed.watching));
         reply
     }

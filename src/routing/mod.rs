@@ -2,13 +2,15 @@
 //! replies.
 //!
 //! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/place/waves.rs`); the answers
-//! are awaited in order. As long as they are plain and nothing fails, `flight.rs` does that without this module's futures.
+//! are awaited in order (`batch.rs`). As long as they are plain and nothing fails, `flight.rs` does that without futures.
 //! While no node serves a key (its primary is dead, or the partition is moving), the request is held and sent
 //! again under the next map, up to a deadline (`pending.rs`). A request that may have run is sent again only if it
 //! changes nothing, or if its partition would know that it has run (`state/replication/completions.rs`).
 
 mod anew;
+mod batch;
 pub mod blocking;
+mod combined;
 pub mod dedup;
 pub(crate) mod distribute;
 pub(crate) mod flight;
@@ -24,24 +26,20 @@ mod rounds;
 mod run;
 mod size;
 
+pub(crate) use batch::answer;
 pub(crate) use pending::PendingRequest;
 
 use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, Veto};
 use crate::cluster::metadata::NodeId;
-use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
 use crate::config::id;
-use crate::engine::admit::cut_off;
-use crate::engine::client::{Client, Ending, Peer};
-use crate::engine::place::distributed::Distributed;
+use crate::engine::client::{Client, Peer};
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, memcached_errors};
 use crate::engine::run::walk;
-use crate::engine::settle::messages;
 use crate::engine::settle::unconfirmed::{Answered, Inserts};
-use crate::engine::table::command::{Merge, flag};
-use crate::engine::table::footprint::{self, Footprint};
+use crate::engine::table::command::Merge;
 use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::cluster::LocalMap;
@@ -49,16 +47,11 @@ use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
 use bytes::Bytes;
-use flight::Flight;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
-use outcome::{Failure, may_lack_script};
 use run::{Numbers, Run};
 use shoal_protocol::resp::{Limits, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 /// Delay before a retry under the same map: at first, and at most.
@@ -93,143 +86,6 @@ pub(crate) struct Asked {
 impl Asked {
     fn new(sender: &Sender, reply: Reply, run: Run) -> Asked {
         Asked { node: sender.peer().node, reply, run }
-    }
-}
-
-/// Has everything that `client` forwarded `answered`. Requests whose keys no node serves wait up to `until`. Time that
-/// a node took to answer extends `until`. If the requests have been sent, `flight` has them.
-pub(crate) async fn answer(
-    worker: &Rc<Worker>,
-    client: &mut Client,
-    flight: Option<Box<Flight>>,
-    answered: &mut Answered,
-    until: &mut Instant,
-) {
-    let mut forwarded = client.pipeline.take();
-    if !crate::broadcast::settings::known(worker, client, *until).await {
-        client.ending = Ending::Now;
-        return;
-    }
-    // The transactions that are sent otherwise than the client has queued them, by index.
-    let mut queues = BTreeMap::new();
-    for (at, request) in forwarded.iter_mut().enumerate() {
-        if let [part @ Part { form: Form::Transaction, .. }] = &mut *request.parts
-            && part.requests.iter().any(|args| script::digest(args.as_args()).is_some())
-        {
-            queues.insert(at, part.requests.clone());
-            take_scripts_along(worker, part).await;
-        }
-    }
-    // The keys may change right after they are read.
-    track(&worker.state, &forwarded);
-    let mut inserts: Inserts = forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
-    // The places of the requests, in the order in which they run.
-    let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
-    let has_waves = forwarded.iter().any(|request| request.wave > 0);
-    if has_waves {
-        places.sort_by_key(|place| forwarded[*place].wave);
-        forwarded.sort_by_key(|request| request.wave);
-    }
-    let (mut rest, mut bytes, mut unsent) = (&mut forwarded[..], 0, places.len());
-    let (mut asked, mut sent, mut numbers) = (Asks::new(), 0, Numbers::new(worker, 0));
-    if let Some(flight) = flight {
-        Flight { asked, numbers, .. } = *flight;
-        unsent = 0;
-    }
-    let (mut has_failed, mut has_unknown) = (false, false);
-    for place in places.iter().copied() {
-        if unsent == rest.len() {
-            let wave = &rest[..rest.partition_point(|request| request.wave == rest[0].wave)];
-            let len = run::sendable(&worker.state, wave);
-            ((asked, numbers), sent) = (ask_all(worker, &rest[..len], client.pipeline.routed_under), 0);
-            unsent -= len;
-        }
-        let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
-        let (own, queue) = (&mut asked[sent..sent + request.parts.len()], queues.remove(&place));
-        (rest, sent) = (later, sent + own.len());
-        let answer = match ready_answer(request, own, &mut client.report) {
-            Some(answer) => answer,
-            None => {
-                let began = Instant::now();
-                let distributed = request.distributed.take();
-                let waits = client.conditions.waits.additions();
-                if let Some(distributed) = distributed.as_ref().filter(|_| client.unconfirmed.has_reads()) {
-                    note_changes(&worker.state, distributed, &mut answered.footprints);
-                }
-                // Nothing is sent to a node behind a request that was not.
-                let on_their_way = if own.iter().any(Option::is_some) { rest.len() - unsent } else { 0 };
-                let mut failure = None;
-                let mut pending = PendingRequest {
-                    worker,
-                    client,
-                    request,
-                    later: &rest[..on_their_way],
-                    until: *until,
-                    shares: Vec::new(),
-                    given_up: Default::default(),
-                    failure: &mut failure,
-                };
-                let answer = match distributed {
-                    Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
-                    None => Box::pin(pending.resolve_parts(own)).await,
-                };
-                // This node may have answered parts of it.
-                let has_lapsed = !client.conditions.lease.end(&worker.state.cluster);
-                if has_lapsed || client.conditions.waits.additions() != waits {
-                    answered.has_lapsed |= has_lapsed;
-                    answered.unconfirmed.push(place);
-                }
-                if failure == Some(Failure::Unknown) && request.caller.holds {
-                    // Any hold makes the release cover the notices that nobody has reported.
-                    client.report.note_held(0);
-                }
-                has_failed |= failure.is_some();
-                has_unknown |= failure == Some(Failure::Unknown) && !request.is_silent;
-                if failure != Some(Failure::Unserved) {
-                    // The deadline limits only the time during which no node serves the keys.
-                    *until += began.elapsed();
-                } else if !request.is_counted && !request.is_silent {
-                    // A read that is sent again was counted when it first ran, but did not fail in this way then.
-                    count_error(worker, request, &answer);
-                }
-                // A slow reader may keep it.
-                crate::memory::set_aside(answer).into()
-            }
-        };
-        numbers.note_answer(&answer);
-        messages::answered(client, request, place);
-        inserts[place].1 = account(worker, client, request, queue.as_deref(), answer, &mut bytes);
-    }
-    if has_waves {
-        let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
-        placed.sort_unstable_by_key(|(place, _)| *place);
-        forwarded = placed.into_iter().map(|(_, request)| request).collect();
-        answered.unconfirmed.sort_unstable();
-    }
-    // The invalidation of the client's own write has also ended the tracking of what it has read behind that.
-    if client.tracking.is_some()
-        && let Some(write) =
-            forwarded.iter().position(|request| request.parts.iter().any(|part| !part.is_repeatable))
-    {
-        track(&worker.state, &forwarded[write + 1..]);
-    }
-    client.pipeline.note_sizes(bytes, inserts.len());
-    if has_failed {
-        cut_off::let_go(&worker.state, client);
-    }
-    if has_unknown && closes_unknown(worker) {
-        client.ending = Ending::Now;
-    }
-    (answered.requests, answered.answers) = (forwarded, inserts);
-}
-
-/// Tracks the keys that these `requests` of a caching client read.
-fn track(state: &State, requests: &[Forwarded]) {
-    for request in requests {
-        if let Some(tracker) = &request.caller.tracker {
-            let all = request.parts.iter().flat_map(|part| &part.requests);
-            all.for_each(|args| remember_elsewhere(state, tracker, args.as_args()));
-        }
     }
 }
 
@@ -303,17 +159,6 @@ fn count_error(worker: &Worker, request: &Forwarded, error: &[u8]) {
     }
 }
 
-/// Appends what a distributed transaction may change.
-fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprint>) {
-    for (row, args) in distributed.requests.iter().filter(|(row, _)| !footprint::only_reads(row.command)) {
-        if row.command.flags.has(flag::SCRIPT) {
-            all.push(Footprint::All);
-        } else {
-            footprint::of_request(&state.keyspace.sharding(), row.command, args.as_args(), all);
-        }
-    }
-}
-
 /// Puts the answers in their places among the replies.
 pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) {
     if !answered.requests.is_empty() {
@@ -343,21 +188,6 @@ pub(crate) fn is_overdue(worker: &Worker, until: Instant) -> bool {
 /// Whether the client's connection is closed instead of answering UNKNOWN.
 pub(crate) fn closes_unknown(worker: &Worker) -> bool {
     worker.state.config.choice(id::UNKNOWN_OUTCOME) == "close"
-}
-
-/// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
-/// of a batch, that is nearly always so.
-fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
-    let ([_], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
-        return None;
-    };
-    if request.is_silent {
-        return None;
-    }
-    match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(Ok(answer)) if !may_lack_script(&answer) => Some(without_report(answer, report)),
-        _ => None,
-    }
 }
 
 /// Moves the report at the end of an answer into `report`.
@@ -484,18 +314,6 @@ fn header<'r>(
 /// The source of the script with `digest`, if this node knows it.
 pub(crate) async fn own_script(worker: &Rc<Worker>, digest: &[u8]) -> Option<Vec<u8>> {
     distribute::when_free(worker, || script::source(&worker.state, digest)).await
-}
-
-/// Replaces the digests in a transaction by the sources that this node knows: once the transaction runs, an
-/// unknown script can no longer be fetched.
-async fn take_scripts_along(worker: &Rc<Worker>, part: &mut Part) {
-    for args in &mut part.requests {
-        if let Some(digest) = script::digest(args.as_args())
-            && let Some(source) = own_script(worker, digest).await
-        {
-            *args = script::with_source(args.as_args(), &source);
-        }
-    }
 }
 
 /// The reason that its sender is given for a request that is refused.

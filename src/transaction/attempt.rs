@@ -12,14 +12,17 @@ mod fetched;
 mod mirror;
 mod operands;
 mod ordered;
+mod postponed;
 mod refile;
 mod steps;
 mod submit;
 mod used;
 
 pub(super) use commit::{Committed, Doubt};
+pub(super) use postponed::Postponed;
 pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
+pub(super) use used::UsedKeys;
 
 use super::Net;
 use super::messages::Messages;
@@ -42,7 +45,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use used::UsedKeys;
 
 /// Why an attempt ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +55,7 @@ pub(super) enum Abort {
     Unserved,
     /// A command has not done what its script took for granted.
     Unforeseen,
-    /// It is ordered, and needs more than it has asked for.
+    /// It is ordered or combines requests, and needs more than it has planned for.
     Unplanned,
     /// A watched key has changed.
     Changed,
@@ -142,6 +144,11 @@ pub(super) struct Attempt {
     /// The libraries whose state its functions may change.
     pub loans: Loans,
     fetched: FetchedCopies,
+    postponed_replies: Vec<Reply>,
+    /// Whether it has held the copies for several commands at once.
+    pub has_shared_rounds: bool,
+    /// If it combines requests: how many more round trips its commands may take.
+    pub rounds_left: Option<usize>,
     /// The keys that its commands have named.
     pub used: UsedKeys,
     pub messages: Messages,
@@ -232,6 +239,9 @@ impl Attempt {
             would_wait: None,
             loans: Loans::default(),
             fetched: FetchedCopies::default(),
+            postponed_replies: Vec::new(),
+            has_shared_rounds: false,
+            rounds_left: None,
             used: UsedKeys::default(),
             messages: Messages::default(),
             index_decider: None,
@@ -244,6 +254,11 @@ impl Attempt {
     /// Moves the attempt out, and leaves one that holds nothing.
     pub(super) fn take(&mut self) -> Attempt {
         std::mem::replace(self, Attempt::empty(Rc::clone(&self.origin), self.id, self.way))
+    }
+
+    /// Whether it runs several requests of a pipeline (`coordinator/combined.rs`).
+    pub(super) fn is_combined(&self) -> bool {
+        self.rounds_left.is_some()
     }
 
     pub(super) fn net(&self) -> &Net {

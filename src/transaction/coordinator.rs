@@ -1,11 +1,12 @@
 //! Runs a client's request as a distributed transaction, and tries again until it is committed or no node serves its
 //! keys for too long. Time spent running, or waiting for other transactions, has no limit.
 
+mod combined;
 mod freeze;
 mod watches;
 mod way;
 
-use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request, Way};
+use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Postponed, Reply, Request, Way};
 use super::foresight::Foresight;
 use super::plan::Plan;
 use super::replies::HeldReplies;
@@ -87,6 +88,8 @@ pub struct Coordinator<'a> {
     has_lost_locks: bool,
     /// False once an ordered attempt has needed more than it had planned.
     may_order: bool,
+    /// False once the copies for several commands may have been too much for the memory.
+    may_postpone: bool,
     foresight: Foresight,
     /// The replies of the commands that have no keys and cannot be undone, by their place: they run only once.
     kept: BTreeMap<usize, Vec<u8>>,
@@ -125,6 +128,7 @@ impl<'a> Coordinator<'a> {
             has_conflicted: false,
             has_lost_locks: false,
             may_order: true,
+            may_postpone: true,
             foresight: Foresight::default(),
             kept: BTreeMap::new(),
             shown: 0,
@@ -174,6 +178,7 @@ impl<'a> Coordinator<'a> {
             {
                 release.await;
             }
+            let has_shared_rounds = attempt.has_shared_rounds;
             drop(attempt);
             match abort {
                 Abort::Conflict => {
@@ -191,6 +196,7 @@ impl<'a> Coordinator<'a> {
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
                 Abort::Unforeseen => self.foresight.retreat(),
+                Abort::NoMemory if has_shared_rounds => self.may_postpone = false,
                 Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
                     self.foresight.retreat()
                 }
@@ -256,20 +262,7 @@ impl<'a> Coordinator<'a> {
         if let Some(decider) = self.begin(attempt, request, &plan).await? {
             return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
         }
-        let mut all = Vec::with_capacity(request.requests.len());
-        let mut held = HeldReplies::default();
-        for (place, (row, args)) in request.requests.iter().enumerate() {
-            let blocks = request.may_wait().then_some(Waiting::Noted { waited: has_waited });
-            let mut done = self.run_one(attempt, place, row, args, blocks.unwrap_or(Waiting::Denied)).await?;
-            if request.kind == RequestKind::Transaction
-                && let Done::Counted(bytes) | Done::Ran { pending: Pending::Ready(Reply { bytes, .. }), .. } =
-                    &mut done
-                && !held.add(row.command, bytes)
-            {
-                return Err(Abort::RepliesTooLarge);
-            }
-            all.push(done);
-        }
+        let all = self.run_commands(attempt, request, has_waited).await?;
         if let Some(request) =
             attempt.would_wait.take().map(|would| would.request).or_else(|| self.withdrawn(request))
         {
@@ -310,34 +303,74 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// Runs the command at `place` of the request.
-    async fn run_one(
+    /// Runs or queues all commands of a `request`.
+    async fn run_commands(
         &mut self,
         attempt: &mut Attempt,
-        place: usize,
-        row: &'static Row,
-        owned: &OwnedArgs,
-        waiting: Waiting,
-    ) -> Result<Done, Abort> {
-        let (command, args) = (row.command, owned.as_args());
+        request: &Distributed,
+        has_waited: bool,
+    ) -> Result<Vec<Done>, Abort> {
+        let waiting =
+            if request.may_wait() { Waiting::Noted { waited: has_waited } } else { Waiting::Denied };
+        // Events are noted in the order in which commands run.
+        let may_postpone = self.may_postpone
+            && request.requests.len() > 1
+            && attempt.way == Way::Locking
+            && attempt.messages.keys.is_none();
+        let (mut held, mut postponed) = (HeldReplies::default(), Postponed::default());
+        let mut all = Vec::with_capacity(request.requests.len());
+        for (place, (row, owned)) in request.requests.iter().enumerate() {
+            let (command, args) = (row.command, owned.as_args());
+            let mut done = if let Err(why) = self.admit(place, row, args) {
+                Done::Refused(why)
+            } else if is_keyless(command) {
+                attempt.catch_up(&mut postponed, &mut held).await?;
+                Done::Counted(self.run_here(attempt, place, row, args).await?)
+            } else if runs_script(command) {
+                attempt.catch_up(&mut postponed, &mut held).await?;
+                self.run_script(attempt, row, owned).await?
+            } else {
+                let (db, proto, needs_memory) =
+                    (self.client.db, self.proto, command.flags.has(flag::DENYOOM));
+                let one = Request {
+                    row,
+                    args,
+                    db,
+                    proto,
+                    expect: Expect::Reply,
+                    in_script: false,
+                    needs_memory,
+                    waiting,
+                };
+                let pending = if may_postpone {
+                    attempt.submit_or_postpone(one, &mut postponed, &mut held).await?
+                } else {
+                    attempt.submit(one).await?
+                };
+                Done::Ran { pending, is_error_counted: false }
+            };
+            if request.kind == RequestKind::Transaction
+                && let Done::Counted(bytes) | Done::Ran { pending: Pending::Ready(Reply { bytes, .. }), .. } =
+                    &mut done
+                && !held.add(command, bytes)
+            {
+                return Err(Abort::RepliesTooLarge);
+            }
+            all.push(done);
+        }
+        attempt.catch_up(&mut postponed, &mut held).await?;
+        Ok(all)
+    }
+
+    /// Checks the client's rights for the command at `place` of the request, and shows it to the monitors once.
+    fn admit(&mut self, place: usize, row: &'static Row, args: Args) -> Result<(), CmdError> {
         let is_new = place >= self.shown;
         self.shown = self.shown.max(place + 1);
-        if let Err(why) = self.with_site(|context| permission::admit_queued(context, row, args)) {
-            return Ok(Done::Refused(why));
-        }
-        if is_keyless(command) {
-            return self.run_here(attempt, place, row, args).await.map(Done::Counted);
-        }
-        if is_new {
+        self.with_site(|context| permission::admit_queued(context, row, args))?;
+        if is_new && !is_keyless(row.command) {
             self.with_site(|context| record::passed_on(context, row, args));
         }
-        if runs_script(command) {
-            return self.run_script(attempt, row, owned).await;
-        }
-        let (db, proto, needs_memory) = (self.client.db, self.proto, command.flags.has(flag::DENYOOM));
-        let request =
-            Request { row, args, db, proto, expect: Expect::Reply, in_script: false, needs_memory, waiting };
-        Ok(Done::Ran { pending: attempt.submit(request).await?, is_error_counted: false })
+        Ok(())
     }
 
     async fn run_script(

@@ -93,7 +93,29 @@ impl<'r> Plan<'r> {
                 }
             }
         }
+        if request.requests.len() > 1 && !plan.joined.is_empty() {
+            plan.join_neighbours(sharding, first_db, request);
+        }
         plan
+    }
+
+    /// Also joins the other keys that the `request` has in the partitions of joined ones. A command on one of them would otherwise take
+    /// its partition out of the mirror.
+    fn join_neighbours(&mut self, sharding: &Sharding, db: usize, request: &'r Distributed) {
+        let partitions =
+            PartitionSet::from_iter(self.joined.iter().map(|key| sharding.partition_of(db, key)));
+        let is_neighbour = |key: &&[u8]| {
+            let lock = Use::of(sharding.partition_of(db, key), db, key, Mode::Read);
+            partitions.contains(lock.partition) && self.commands.mode_of(lock).is_some()
+        };
+        for (row, args) in &request.requests {
+            let args = args.as_args();
+            spec::visit(row.command, args, &mut |at, _| {
+                self.joined.extend(args.get(at).filter(is_neighbour))
+            });
+        }
+        self.joined.sort_unstable();
+        self.joined.dedup();
     }
 
     /// Adds a command on keys; returns whether each of its partitions can run its own part of it.
@@ -126,12 +148,16 @@ impl<'r> Plan<'r> {
         self.commands.iter().chain(self.watched.iter())
     }
 
-    /// How to order the `request`, if one of its keys is hot and it can be.
-    pub(super) fn order(&self, state: &State, request: &Distributed) -> Option<Order> {
+    /// The fingerprints of its contended keys, in ascending order.
+    pub(super) fn hot_keys(&self, state: &State) -> Vec<u64> {
         // Whoever watches a key needs it for itself anyway.
         let unwatched = self.commands.iter().filter(|lock| self.watched.mode_of(*lock).is_none());
-        let hot =
-            state.cluster.contention.hot_among(unwatched.filter_map(|lock| lock.key), state.cluster.now_ns());
+        state.cluster.contention.hot_among(unwatched.filter_map(|lock| lock.key), state.cluster.now_ns())
+    }
+
+    /// How to order the `request`, if one of its keys is hot and it can be.
+    pub(super) fn order(&self, state: &State, request: &Distributed) -> Option<Order> {
+        let hot = self.hot_keys(state);
         let is_large = self.args > MAX_ORDERED.0 || self.bytes > MAX_ORDERED.1;
         if hot.is_empty() || is_large || self.has_unnamed {
             return None;

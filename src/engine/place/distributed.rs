@@ -80,6 +80,11 @@ impl Distributed {
         args.get(1).filter(|_| runs_script(row.command)).map(Scripts::fingerprint)
     }
 
+    /// Whether it is WATCH, or depends on watched keys.
+    pub(crate) fn watches(&self) -> bool {
+        !self.watching.keys.is_empty() || !self.watching.elsewhere.is_empty()
+    }
+
     /// Whether it may block for long.
     pub fn may_wait(&self) -> bool {
         self.kind == RequestKind::Single

@@ -31,6 +31,10 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     let wave = match turn(context, multi, held) {
         Turn::Now => None,
         Turn::InWave(wave) => Some(wave),
+        Turn::Distributed => {
+            push_distributed(context, Distributed::transaction(&multi.queue, Default::default()));
+            return Some(Flow::Next);
+        }
         Turn::Afterwards => return Some(Flow::Contended),
     };
     let wandering: SmallVec<[Option<bool>; 2]> = queued()
@@ -69,6 +73,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
     let stages =
         sent && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
+    let node = waves::node_of(&state.cluster, route);
     // In its wave, it goes to whichever node serves it by then.
     let route = if wave.is_some() { Route::Nowhere } else { route };
     match route {
@@ -131,7 +136,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
             }
             for (row, args) in queued() {
                 record::passed_on(context, row, args);
-                context.client.pipeline.waves.note_forwarded(context.client.db, row, args, route);
+                context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
             }
         }
         _ => {
@@ -154,11 +159,12 @@ fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
     let would_be_heard = commands.len() < multi.queue.len() && !context.state.orders_messages();
     // The waves know nothing of watched keys.
     let watches = !context.client.watching.keys.is_empty() || !context.client.watching.elsewhere.is_empty();
-    if would_be_heard || watches && context.client.pipeline.waves.last > 0 {
+    if would_be_heard || (watches && context.client.pipeline.waves.last > 0) {
         return Turn::Afterwards;
     }
     match waves::turn(context, &commands, held) {
-        Turn::InWave(_) if held.len() != 1 => Turn::Afterwards,
+        Turn::InWave(_) | Turn::Distributed if watches || held.is_empty() => Turn::Afterwards,
+        Turn::InWave(_) if held.len() > 1 => Turn::Distributed,
         turn => turn,
     }
 }

@@ -1,7 +1,8 @@
 //! The order of a pipeline's requests to different nodes, which are otherwise all sent at once.
 //!
 //! A request that must not overtake an earlier one goes into a later *wave*, and a wave is sent once the one before is
-//! answered. Unrelated requests stay in the first, so the number of waves follows the shape of a pipeline, not its length.
+//! answered. Unrelated requests stay in the first, so most pipelines have a few waves, however long they are. Those that would
+//! have more go on in further stages (`stages.rs`).
 //!
 //! - A *signal*, such as a push, comes after earlier changes: a client that reads "job 7 is queued" looks for the job at once.
 //!   [`Kind`] has the exceptions.
@@ -13,7 +14,7 @@
 
 use super::distributed::{Distributed, runs_script};
 use super::forwarded::{Form, Forwarded, Part, Target};
-use super::{is_spread, redirect};
+use super::{is_spread, redirect, stages};
 use crate::cluster::metadata::NodeId;
 use crate::engine::context::RequestContext;
 use crate::engine::memcache;
@@ -22,26 +23,24 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::footprint::is_unrecordable_read;
 use crate::engine::table::{self, Row, spec};
 use crate::state::State;
-use crate::state::cluster::Route;
+use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{Sharding, hash_tag};
 use hashbrown::HashMap;
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Up to this wave, a signal also waits for those of a later [`Kind`].
-const LAST_STRICT_WAVE: u16 = 3;
-
-/// What the forwarded requests of a batch mean for those that follow.
+/// What the forwarded requests of the present stage mean for those that follow.
 #[derive(Default)]
 pub(crate) struct Waves {
     /// Whether one of them is for several partitions.
     pub(crate) has_wide: bool,
     /// No request is in a later wave.
     pub(crate) last: u16,
+    /// How many of them are in earlier stages.
+    start: usize,
     order: Option<Box<Order>>,
 }
 
@@ -68,19 +67,15 @@ struct Key {
     free_from: u16,
 }
 
-/// What a change is to later signals. These always wait for earlier kinds. If they waited for all, a loop with two kinds
-/// would take two waves for each turn. Signals by one command count as bulk loading, and do not wait for each other.
+/// What a change is to later signals. Those by one command count as bulk loading, and do not wait for each other.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     #[default]
     Plain,
     /// A transaction with a signal, on several keys.
     Mixed,
-    SortedSet,
-    Stream,
-    /// With the number of its command. RPUSH, which builds lists, comes before LPUSH.
-    List(Reverse<usize>),
-    Message,
+    /// With the number of its command.
+    Signal(usize),
 }
 
 /// The forwarded changes of one kind.
@@ -97,6 +92,8 @@ pub(super) enum Turn {
     Now,
     /// As a forwarded request of this wave, even if this node serves it.
     InWave(u16),
+    /// As a distributed transaction, at the end of the stage.
+    Distributed,
     /// Once all earlier requests are answered.
     Afterwards,
 }
@@ -105,14 +102,32 @@ pub(super) enum Turn {
 type Commands<'a> = [(&'static Row, Args<'a>)];
 
 impl Waves {
-    /// Records that a request, which may be a script, was forwarded by this `route` for database `db`.
-    pub(super) fn note_forwarded(&mut self, db: usize, row: &'static Row, args: Args, route: Route) {
+    /// For a stage that begins with this `wave`, and with the forwarded request at `start`.
+    pub(super) fn of_stage(wave: u16, start: usize) -> Waves {
+        Waves { last: wave, start, ..Waves::default() }
+    }
+
+    /// The first wave of the stage.
+    fn first(&self) -> u16 {
+        self.last - self.last % stages::WAVES
+    }
+
+    /// Records that a request, which may be a script, was forwarded to `node` for database `db`.
+    pub(super) fn note_forwarded(&mut self, db: usize, row: &'static Row, args: Args, node: Option<NodeId>) {
         let Some(called) = Distributed::called(row, args) else { return };
-        let node = if let Route::At(node) = route { Some(node) } else { None };
         let order = self.order.get_or_insert_default();
         let common = order.scripts.get_or_insert((Some(called), node));
         *common = (common.0.filter(|other| *other == called), common.1.filter(|other| Some(*other) == node));
         order.scripted = only_key(db, &[(row, args)]);
+    }
+}
+
+/// The node to which a `route` leads.
+pub(super) fn node_of(cluster: &Cluster, route: Route) -> Option<NodeId> {
+    match route {
+        Route::At(node) => Some(node),
+        Route::Here => Some(cluster.me()),
+        _ => None,
     }
 }
 
@@ -125,7 +140,10 @@ pub(super) fn is_inert(command: &Command) -> bool {
 #[inline]
 pub(super) fn turn(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
     let pipeline = &context.client.pipeline;
-    let is_free = pipeline.waves.order.is_none() && !pipeline.waves.has_wide && !pipeline.has_long_answers;
+    let is_free = pipeline.waves.last == 0
+        && pipeline.waves.order.is_none()
+        && !pipeline.waves.has_wide
+        && !pipeline.has_long_answers;
     if is_free && !commands.iter().any(|(row, _)| row.command.flags.has(flag::SIGNAL)) {
         return Turn::Now;
     }
@@ -134,34 +152,57 @@ pub(super) fn turn(context: &mut RequestContext, commands: &Commands, held: &Hel
 
 #[inline(never)]
 fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
+    let (state, pipeline) = (context.state, &context.client.pipeline);
+    let is_stage_full =
+        pipeline.waves.first() > 0 && pipeline.forwarded.len() - pipeline.waves.start >= stages::MAX_REQUESTS;
     // Lanes and partitions depend on the sharding.
-    if !context.state.keyspace.is_sharded_as(&context.client.pipeline.sharding)
-        || waits_for_script(context, commands, held)
-    {
+    if is_stage_full || !state.keyspace.is_sharded_as(&pipeline.sharding) {
         return Turn::Afterwards;
     }
-    let (db, last) = (context.client.db, context.client.pipeline.waves.last);
+    let is_forwarded = held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args));
+    let is_combinable =
+        || !held.is_empty() && commands.iter().all(|(row, args)| stages::is_combinable(state, row, *args));
+    let is_in_lanes = is_forwarded
+        && commands.iter().all(|(row, args)| is_plain(row.command, *args) || is_inert(row.command))
+        && !redirect::is_redirected(state, context.client);
+    let wave = match wave_in_stage(context, commands, held, is_in_lanes) {
+        Some(0) if !is_in_lanes || !context.client.pipeline.queues_own() => return Turn::Now,
+        Some(wave) if is_in_lanes => wave,
+        _ if !is_combinable() => return Turn::Afterwards,
+        _ if !is_forwarded && stages::may_combine(state, context.client) => return Turn::Distributed,
+        _ if !is_forwarded => return Turn::Afterwards,
+        Some(wave) => wave,
+        None if stages::begin_next(state, context.client) => context.client.pipeline.waves.first(),
+        None => return Turn::Afterwards,
+    };
+    context.client.pipeline.waves.last = context.client.pipeline.waves.last.max(wave);
+    Turn::InWave(wave)
+}
+
+/// The first wave of the present stage in which a request may run, if any. Unless it `is_in_lanes`, it has to follow all earlier ones.
+fn wave_in_stage(
+    context: &mut RequestContext,
+    commands: &Commands,
+    held: &Held,
+    is_in_lanes: bool,
+) -> Option<u16> {
+    if waits_for_script(context, commands, held) {
+        return None;
+    }
+    let (db, waves) = (context.client.db, &context.client.pipeline.waves);
+    let (first, last) = (waves.first(), waves.last);
     let changes = commands.iter().any(|(row, _)| row.command.may_change());
-    let (mut signal, mut wave) = (0, 0);
-    if changes || last > 0 {
+    let mut wave = first;
+    if changes || last > first {
         let (order, sharding) = current_order(context);
         let partition = if let [(only, _)] = **held { Some(only) } else { None };
-        signal = Kind::of_signal(db, commands).map_or(0, |kind| order.wave_of_signal(kind, partition));
+        if let Some(kind) = Kind::of_signal(db, commands) {
+            wave = wave.max(order.wave_of_signal(kind, partition));
+        }
         each_key(commands, |key| wave = wave.max(order.wave_of_key(sharding, db, key, changes)));
     }
-    let may_defer = commands.iter().all(|(row, args)| is_plain(row.command, *args) || is_inert(row.command))
-        && (held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args)))
-        && !redirect::is_redirected(context.state, context.client);
-    let pipeline = &mut context.client.pipeline;
-    match wave.max(signal) {
-        _ if !may_defer && signal == 0 && last == 0 => Turn::Now,
-        wave if !may_defer || wave == u16::MAX => Turn::Afterwards,
-        0 if !pipeline.queues_own() => Turn::Now,
-        wave => {
-            pipeline.waves.last = last.max(wave);
-            Turn::InWave(wave)
-        }
-    }
+    let fits = if is_in_lanes { wave < first + stages::WAVES } else { wave == first && last == first };
+    fits.then_some(wave)
 }
 
 /// The wave of a memcached request that is about to be forwarded in these `parts`.
@@ -185,8 +226,8 @@ fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &He
     let db = context.client.db;
     let Some(order) = &mut context.client.pipeline.waves.order else { return false };
     let Some((called, node)) = order.scripts else { return false };
-    let is_at_same_node =
-        node.is_some_and(|node| !held.is_empty() && context.state.cluster.route(held) == Route::At(node));
+    let cluster = &context.state.cluster;
+    let is_at_same_node = node.is_some() && !held.is_empty() && node_of(cluster, cluster.route(held)) == node;
     commands.iter().any(|&(row, args)| {
         let key = only_key(db, &[(row, args)]);
         let may_go = if runs_script(row.command) {
@@ -201,7 +242,7 @@ fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &He
 }
 
 /// Whether a command uses only the keys that it names, and may run later as a forwarded request.
-fn is_plain(command: &Command, args: Args) -> bool {
+pub(super) fn is_plain(command: &Command, args: Args) -> bool {
     !command.flags.has(flag::SCRIPT)
         && !command.needs_attempts(args)
         && matches!(command.spread, Spread::Apart | Spread::Together | Spread::Keys(..))
@@ -215,7 +256,8 @@ fn is_plain(command: &Command, args: Args) -> bool {
 fn current_order<'c>(context: &'c mut RequestContext) -> (&'c Order, &'c Sharding) {
     let pipeline = &mut context.client.pipeline;
     let order = &mut **pipeline.waves.order.get_or_insert_default();
-    for request in &pipeline.forwarded[std::mem::replace(&mut order.seen, pipeline.forwarded.len())..] {
+    let seen = std::mem::replace(&mut order.seen, pipeline.forwarded.len());
+    for request in &pipeline.forwarded[seen.max(pipeline.waves.start)..] {
         request
             .parts
             .iter()
@@ -277,11 +319,10 @@ impl Order {
 
     /// The first wave in which a signal of this `kind` comes after the changes that it waits for.
     fn wave_of_signal(&self, kind: Kind, partition: Option<u8>) -> u16 {
-        let after = |(other, changes): (&Kind, &Changes)| {
+        let after = |(_, changes): (&Kind, &Changes)| {
             // A partition takes its requests in order.
             let is_apart = partition.is_none() || changes.partition != partition;
-            let wave = changes.last_wave.saturating_add(is_apart.into());
-            if *other < kind { wave } else { wave.min(LAST_STRICT_WAVE) }
+            changes.last_wave + u16::from(is_apart)
         };
         let awaited = self.changes.iter().filter(|(other, _)| **other != kind || kind == Kind::Mixed);
         awaited.map(after).max().unwrap_or(0)
@@ -301,13 +342,8 @@ impl Kind {
             // A transaction that writes and publishes is a plain change to later pushes.
             row.command.flags.has(flag::SIGNAL) && (commands.len() == 1 || row.command.group != Group::PubSub)
         })?;
-        Some(match row.command.group {
-            _ if commands.len() > 1 && only_key(db, commands).is_none() => Kind::Mixed,
-            Group::SortedSet => Kind::SortedSet,
-            Group::Stream => Kind::Stream,
-            Group::List => Kind::List(Reverse(row.id)),
-            _ => Kind::Message,
-        })
+        let is_mixed = commands.len() > 1 && only_key(db, commands).is_none();
+        Some(if is_mixed { Kind::Mixed } else { Kind::Signal(row.id) })
     }
 }
 

@@ -118,6 +118,15 @@ impl Client {
         self.conditions.messages.as_ref().is_some_and(|messages| !messages.steps.is_empty())
     }
 
+    /// Whether requests that have run on this node have messages that follow the forwarded request with this `index`.
+    pub(crate) fn has_steps_after(&self, index: usize) -> bool {
+        self.conditions
+            .messages
+            .iter()
+            .flat_map(|messages| &messages.steps)
+            .any(|(place, _)| *place > 2 * index + 1)
+    }
+
     /// Whether a request that runs on this node now could be heard before an earlier one.
     fn has_unreleased(&self) -> bool {
         !self.pipeline.forwarded.is_empty() || self.has_steps()

@@ -141,6 +141,15 @@ pub enum Work {
     Require(u8, Vec<WatchedKey>),
     /// Run a command in this partition when the transaction has its turn. The step must vote.
     Defer(u8, Call),
+    /// Answer [`Answer::Changed`](super::Answer::Changed) if a client is blocked on one of these keys.
+    RequireUnawaited {
+        /// Their partition.
+        partition: u8,
+        /// Their database.
+        db: usize,
+        /// The keys.
+        keys: Vec<Vec<u8>>,
+    },
 }
 
 impl Work {
@@ -148,7 +157,7 @@ impl Work {
     pub(crate) fn has_output(&self) -> bool {
         match self {
             Work::Call(call) | Work::Defer(_, call) => call.expect == Expect::Reply,
-            Work::Apply(..) | Work::Under { .. } | Work::Require(..) => false,
+            Work::Apply(..) | Work::Under { .. } | Work::Require(..) | Work::RequireUnawaited { .. } => false,
             Work::Check(..) | Work::Copy { .. } | Work::Filing(_) | Work::Leaving { .. } => true,
         }
     }

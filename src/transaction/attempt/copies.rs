@@ -5,7 +5,8 @@
 //! Invariant: an excerpt is never stored in place of its value.
 
 use super::operands::Operands;
-use super::{Abort, Attempt, Pending, Reply, Request, Way};
+use super::{Abort, Attempt, Pending, Reply, Request, Slot, Way};
+use crate::cluster::metadata::NodeId;
 use crate::command::stream::read;
 use crate::engine::client::Client;
 use crate::engine::keys::{Fetched, Lacking, Routed};
@@ -62,48 +63,64 @@ impl Request<'_> {
     }
 }
 
+/// A command that runs on copies, again and again until these suffice.
+pub(super) struct OnCopies<'a> {
+    pub request: Request<'a>,
+    pub operands: Operands<'a>,
+    /// By partition, in ascending order.
+    copies: Vec<Copied>,
+    /// The copies that are on their way.
+    asked: Vec<(Slot, Wanted)>,
+}
+
+impl<'a> OnCopies<'a> {
+    pub(super) fn new(request: Request<'a>, way: Way) -> OnCopies<'a> {
+        OnCopies {
+            request,
+            operands: Operands::of(request, way == Way::Protocol7),
+            copies: Vec::new(),
+            asked: Vec::new(),
+        }
+    }
+
+    pub(super) fn has_asked(&self, node: NodeId) -> bool {
+        self.asked.iter().any(|(slot, _)| slot.node == node)
+    }
+
+    /// Whether the whole values that are `wanted` can serve other commands too.
+    fn may_share(&self, wanted: &Wanted) -> bool {
+        !self.operands.reads_streams
+            && self.operands.needed.patterns.is_empty()
+            && !wanted.parts.values().any(Part::is_for_moving)
+    }
+}
+
 impl Attempt {
     /// Runs a command on copies of its keys.
     pub(super) async fn run_on_copies(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
-        let (command, args) = (request.row.command, request.args);
-        let (mut operands, mut copies) = (Operands::of(request, self.way == Way::Protocol7), Vec::new());
-        let Ran { reply, changes, .. } = loop {
-            copies = self.fetch(&request, &operands, copies).await?;
-            let state = Arc::clone(&self.net().worker().state);
-            // The participants have counted for this node too, but by an older figure and each for itself.
-            let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
-            let memory = Grant::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
-            let (mut offers, mut shelf) = (Vec::new(), None);
-            for Copied { keys: copy, .. } in
-                copies.iter_mut().filter(|copy| copy.keys.effects.len() >= ahead::MIN_BYTES)
-            {
-                offers.push(Box::pin(ahead::decode_lent(&state, &mut Rc::make_mut(copy).effects)).await);
-                if let Some(moved) = Move::of(&state, request.db, command, args)
-                    && shelf.is_none()
-                {
-                    let (effects, source) = (&mut Rc::make_mut(copy).effects, (request.db, &args[1]));
-                    let ready = Box::pin(ahead::ready_lent(&state, effects, source, moved.wants.copy)).await;
-                    shelf = ready.map(|ready| (copy.partition, Shelf::new(ready.into())));
-                }
+        let mut command = OnCopies::new(request, self.way);
+        loop {
+            self.ask_for_operands(&mut command).await?;
+            self.flush(|node| command.has_asked(node)).await?;
+            if let Some(reply) = self.try_on_copies(&mut command).await? {
+                return Ok(Pending::Ready(reply));
             }
-            // The command looks for its keys by the node's sharding.
-            let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
-            // The command asks for its own.
-            drop(memory);
-            let ran = self.run_on_scratch(&request, &operands, &copies, shelf.as_ref());
-            let unused = shelf.and_then(|(_, shelf)| shelf.lock().copy.take());
-            drop(unused.and_then(|unused| state.lazyfree.dispose(unused, true)));
-            drop((kept, offers));
-            if !ran.lacking.is_empty() {
-                operands.add(ran.lacking)?;
-            } else if ran.stores_excerpt {
-                operands.need_whole();
-                copies.clear();
-            } else {
-                break ran;
-            }
-        };
-        drop((operands, copies));
+        }
+    }
+
+    /// Runs a `command` whose copies have arrived, and queues its changes; `None` if it has to ask for more.
+    pub(super) async fn try_on_copies(&mut self, command: &mut OnCopies<'_>) -> Result<Option<Reply>, Abort> {
+        self.take_operands(command)?;
+        let ran = self.decode_and_run(command).await?;
+        if !ran.lacking.is_empty() {
+            return command.operands.add(ran.lacking).map(|()| None);
+        }
+        command.copies.clear();
+        if ran.stores_excerpt {
+            command.operands.need_whole();
+            return Ok(None);
+        }
+        let (request, Ran { reply, changes, .. }) = (command.request, ran);
         if reply.nanos > LONG_NS {
             self.renew_links().await;
         }
@@ -119,7 +136,46 @@ impl Attempt {
             self.note_demands(node, share, grows, request.writes());
             self.queue(node, Work::Apply(partition, change));
         }
-        Ok(Pending::Ready(reply))
+        Ok(Some(reply))
+    }
+
+    async fn decode_and_run(
+        &mut self,
+        OnCopies { request, operands, copies, .. }: &mut OnCopies<'_>,
+    ) -> Result<Ran, Abort> {
+        let (command, args) = (request.row.command, request.args);
+        let state = Arc::clone(&self.net().worker().state);
+        // The participants have counted for this node too, but by an older figure and each for itself.
+        let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
+        let memory = Grant::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
+        let (mut offers, mut shelf) = (Vec::new(), None);
+        for Copied { keys: copy, .. } in
+            copies.iter_mut().filter(|copy| copy.keys.effects.len() >= ahead::MIN_BYTES)
+        {
+            offers.push(Box::pin(ahead::decode_lent(&state, &mut Rc::make_mut(copy).effects)).await);
+            if let Some(moved) = Move::of(&state, request.db, command, args)
+                && shelf.is_none()
+            {
+                let (effects, source) = (&mut Rc::make_mut(copy).effects, (request.db, &args[1]));
+                let ready = Box::pin(ahead::ready_lent(&state, effects, source, moved.wants.copy)).await;
+                shelf = ready.map(|ready| (copy.partition, Shelf::new(ready.into())));
+            }
+        }
+        // The command looks for its keys by the node's sharding.
+        let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
+        // The command asks for its own.
+        drop(memory);
+        let ran = self.run_on_scratch(request, operands, copies, shelf.as_ref());
+        let unused = shelf.and_then(|(_, shelf)| shelf.lock().copy.take());
+        drop(unused.and_then(|unused| state.lazyfree.dispose(unused, true)));
+        drop((kept, offers));
+        Ok(ran)
+    }
+
+    /// The databases in which a `request` needs its keys.
+    fn databases_of(&self, request: &Request) -> Vec<usize> {
+        let named = request.row.command.named_databases(request.args, self.state().keyspace.databases());
+        named.into_iter().map(|(_, other)| other).chain([request.db]).collect()
     }
 
     /// What to ask of each partition, and the locks for that.
@@ -151,14 +207,10 @@ impl Attempt {
         (all, locks)
     }
 
-    /// Copies of the `operands`, by partition in ascending order. Those of an `earlier` run are used again if they suffice.
-    async fn fetch(
-        &mut self,
-        request: &Request<'_>,
-        operands: &Operands<'_>,
-        earlier: Vec<Copied>,
-    ) -> Result<Vec<Copied>, Abort> {
-        let (Request { row, args, db, .. }, needed) = (*request, &operands.needed);
+    /// Queues requests for the copies that `command` needs. Those of an earlier run are used again if they suffice.
+    pub(super) async fn ask_for_operands(&mut self, command: &mut OnCopies<'_>) -> Result<(), Abort> {
+        let (request, operands) = (&command.request, &command.operands);
+        let (Request { args, db, .. }, needed) = (*request, &operands.needed);
         let split = || read::by_partition(args, |key| self.sharding.partition_of(db, key));
         let reads = operands.reads_streams.then(split).flatten();
         // Each partition is sent the options and the patterns, which are encoded and decoded on their way.
@@ -169,29 +221,22 @@ impl Attempt {
             return Err(Abort::NoMemory);
         }
         let (all, locks) = self.wanted(request, operands);
-        let named = row.command.named_databases(args, self.state().keyspace.databases());
-        let dbs: Vec<usize> = named.into_iter().map(|(_, other)| other).chain([db]).collect();
+        let dbs = self.databases_of(request);
         self.enlist(&locks).await?;
-        let may_be_kept = |wanted: &Wanted| {
-            !operands.reads_streams
-                && needed.patterns.is_empty()
-                && !wanted.parts.values().any(Part::is_for_moving)
-        };
-        let (mut copies, mut asked) = (Vec::with_capacity(all.len()), Vec::new());
-        let mut earlier = earlier.into_iter().peekable();
+        let mut earlier = std::mem::take(&mut command.copies).into_iter().peekable();
         for (partition, wanted) in all {
             let mut before = earlier.next_if(|copy| copy.keys.partition == partition);
             if let Some(copy) = before.take_if(|copy| copy.wanted == wanted) {
-                copies.push(copy);
+                command.copies.push(copy);
                 continue;
             }
             // Asking for an excerpt costs less than decoding a large value again.
-            if may_be_kept(&wanted)
+            if command.may_share(&wanted)
                 && let Some(keys) = self.fetched.find(&wanted, &dbs)
                 && (wanted.parts.len() < wanted.keys.len()
                     || keys.effects.len() <= partial::SMALL_BYTES * wanted.keys.len())
             {
-                copies.push(Copied { wanted, keys, outlines: Vec::new() });
+                command.copies.push(Copied { wanted, keys, outlines: Vec::new() });
                 continue;
             }
             let values = match reads.as_ref().and_then(|reads| reads.get(&partition)) {
@@ -203,22 +248,27 @@ impl Attempt {
             // One command is one access.
             sent.reads.no_touch |= before.is_some_and(|copy| copy.wanted.keys == wanted.keys);
             let work = Work::Copy { wanted: sent, values, dbs: dbs.clone() };
-            asked.push((self.queue(self.runner_of(partition), work), wanted));
+            command.asked.push((self.queue(self.runner_of(partition), work), wanted));
         }
-        self.flush(|node| asked.iter().any(|(slot, _)| slot.node == node)).await?;
-        for (slot, wanted) in asked {
+        Ok(())
+    }
+
+    /// Takes the copies that `command` has asked for.
+    fn take_operands(&mut self, command: &mut OnCopies) -> Result<(), Abort> {
+        let dbs = self.databases_of(&command.request);
+        for (slot, wanted) in std::mem::take(&mut command.asked) {
             let (keys, outlines) = match self.output(slot) {
                 Some(Output::Copies(keys)) => (Rc::new(keys), None),
                 Some(Output::Outlined(keys, outlines)) => (Rc::new(keys), Some(outlines)),
                 _ => return Err(Abort::Unserved),
             };
-            if outlines.is_none() && may_be_kept(&wanted) {
+            if outlines.is_none() && command.may_share(&wanted) {
                 self.fetched.keep(wanted.keys.clone(), &dbs, &keys);
             }
-            copies.push(Copied { wanted, keys, outlines: outlines.unwrap_or_default() });
+            command.copies.push(Copied { wanted, keys, outlines: outlines.unwrap_or_default() });
         }
-        copies.sort_unstable_by_key(|copy| copy.keys.partition);
-        Ok(copies)
+        command.copies.sort_unstable_by_key(|copy| copy.keys.partition);
+        Ok(())
     }
 
     /// `shelf` has what has been made of the value of the first key, with its partition.

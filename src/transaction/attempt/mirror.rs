@@ -16,6 +16,7 @@ use crate::state::keyspace::{Held, ScratchPartitions};
 use crate::state::transaction::{
     CopiedKeys, Locks, Mode, Output, PartitionChange, Use, Values, Wanted, Work,
 };
+use crate::store::partial::SMALL_BYTES;
 use crate::transaction::participant::work::Runner;
 use std::rc::Rc;
 
@@ -49,7 +50,9 @@ impl Attempt {
     pub(in crate::transaction) async fn mirror(&mut self, db: usize, keys: &[&[u8]]) -> Result<(), Abort> {
         let elsewhere =
             self.locks.partitions().iter().filter(|partition| !self.is_here(*partition)).collect();
-        let slots = self.ask_for_copies(db, keys, elsewhere, MAX_VALUE_BYTES);
+        // By themselves, many of the combined requests would copy nothing.
+        let limit = if self.is_combined() { SMALL_BYTES } else { MAX_VALUE_BYTES };
+        let slots = self.ask_for_copies(db, keys, elsewhere, limit);
         self.flush(|_| true).await?;
         let copy = |slot| if let Some(Output::Copies(copy)) = self.output(slot) { Some(copy) } else { None };
         let copies = Vec::from_iter(slots.into_iter().filter_map(copy));

@@ -78,6 +78,11 @@ impl<'a> Operands<'a> {
         (is_understood && part.extent != Extent::Whole).then_some(part)
     }
 
+    /// Whether no large value is to be fetched whole.
+    pub(super) fn are_excerpts(&self) -> bool {
+        self.needed.patterns.is_empty() && self.needed.keys.iter().all(|key| self.part_of(key).is_some())
+    }
+
     /// Adds what a run has lacked.
     pub(super) fn add(&mut self, Lacking { keys, parts }: Lacking) -> Result<(), Abort> {
         // Position 0 stands for the keys that the request does not name.

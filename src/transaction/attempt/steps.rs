@@ -32,6 +32,11 @@ impl Attempt {
             let has_locks = !member.wanted.is_empty();
             if is_due(node) { has_locks || !member.work.is_empty() } else { has_locks && self.is_plan_due }
         });
+        if let Some(left) = self.rounds_left
+            && nodes.iter().any(|node| *node != self.state().cluster.me())
+        {
+            self.rounds_left = Some(left.checked_sub(1).ok_or(Abort::Unplanned)?);
+        }
         self.step_all(&nodes, End::Continue).await?;
         self.is_plan_due = false;
         Ok(())

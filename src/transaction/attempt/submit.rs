@@ -58,6 +58,8 @@ pub(in crate::transaction) enum Pending {
     Sent(Slot),
     /// The replies of several nodes, each with the places of its keys among all.
     Split(Merge, Proto, Vec<(Slot, Vec<usize>)>),
+    /// The reply of a postponed command, by its index.
+    Postponed(usize),
     /// Nobody wants it.
     Unwanted,
 }
@@ -76,10 +78,15 @@ impl Attempt {
     }
 
     /// Has a command on keys run after all that were submitted before.
-    pub(in crate::transaction) async fn submit(
-        &mut self,
-        mut request: Request<'_>,
-    ) -> Result<Pending, Abort> {
+    pub(in crate::transaction) async fn submit(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
+        match self.dispatch(request).await? {
+            Some(pending) => Ok(pending),
+            None => Box::pin(self.run_on_copies(request)).await,
+        }
+    }
+
+    /// Asks for the locks of a command, and queues it for the nodes of its keys; `None` if it has to run on copies instead.
+    pub(super) async fn dispatch(&mut self, mut request: Request<'_>) -> Result<Option<Pending>, Abort> {
         let (command, args) = (request.row.command, request.args);
         self.flush_long().await?;
         let locks = certain_uses(
@@ -109,9 +116,9 @@ impl Attempt {
         let is_open =
             self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
         if is_open || needs::moves_keys(&self.sharding, command, args) {
-            return Box::pin(self.run_on_copies(request)).await;
+            return Ok(None);
         }
-        match (command.spread, &*shares) {
+        let pending = match (command.spread, &*shares) {
             (Spread::Partitions(merge), _) if let Some(conclude) = command.inspect.conclude => {
                 Box::pin(self.run_in_rounds(request, (merge, conclude), &shares)).await
             }
@@ -124,8 +131,9 @@ impl Attempt {
             }
             (Spread::Partitions(merge), _) => self.call_all(request, merge, &shares).await,
             (Spread::Cursor, _) => Box::pin(self.scan(request, &shares)).await,
-            _ => Box::pin(self.run_on_copies(request)).await,
-        }
+            _ => return Ok(None),
+        };
+        pending.map(Some)
     }
 
     /// Queues a command for `node`, where it may use these `partitions`.
@@ -278,7 +286,7 @@ impl Attempt {
             Pending::Split(_, _, slots) => {
                 self.flush(|node| slots.iter().any(|(slot, _)| slot.node == node)).await?
             }
-            Pending::Ready(_) | Pending::Unwanted => {}
+            Pending::Ready(_) | Pending::Postponed(_) | Pending::Unwanted => {}
         }
         Ok(self.reply(pending))
     }
@@ -301,6 +309,7 @@ impl Attempt {
                 let answers = replies.into_iter().map(|reply| reply.bytes).collect();
                 Reply { bytes: merge::merge(how, &places, proto, answers), nanos }
             }
+            Pending::Postponed(index) => std::mem::take(&mut self.postponed_replies[index]),
             Pending::Unwanted => Reply::default(),
         }
     }

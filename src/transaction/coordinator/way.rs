@@ -41,6 +41,10 @@ impl Coordinator<'_> {
                     return Ok(decider);
                 }
             }
+            // Each by itself could share a contended key with other clients.
+            None if attempt.is_combined() && !plan.hot_keys(state).is_empty() => {
+                return Err(Abort::Unplanned);
+            }
             None => attempt.plan(plan.locks().chain(self.learned.iter())).await?,
         }
         // What cannot be undone must not happen before the watches are known to hold.

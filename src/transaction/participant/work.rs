@@ -88,6 +88,7 @@ impl Runner {
             Work::Under { .. } => PartitionSet::default(),
             Work::Check(partition, _)
             | Work::Require(partition, _)
+            | Work::RequireUnawaited { partition, .. }
             | Work::Defer(partition, _)
             | Work::Apply(partition, _)
             | Work::Filing(partition)
@@ -115,7 +116,12 @@ impl Runner {
                 Ok(Some(Output::Unchanged(self.check(number, &mut held[0].1, &watched))))
             }
             Work::Require(number, watched) if self.check(number, &mut held[0].1, &watched) => Ok(None),
-            Work::Require(..) => Err(Answer::Changed),
+            Work::RequireUnawaited { db, keys, .. }
+                if !keys.iter().any(|key| held[0].1.is_awaited(db, key)) =>
+            {
+                Ok(None)
+            }
+            Work::Require(..) | Work::RequireUnawaited { .. } => Err(Answer::Changed),
             Work::Copy { wanted, values, dbs } => {
                 self.copy(worker, &mut held[0].1, &wanted, &values, &dbs).map(Some)
             }

@@ -27,6 +27,8 @@ fn loops_over_many_keys_travel_in_bulk() {
     let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
     let lone = node(&[]);
     let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
+    let online = Vec::from_iter((0..5000).map(|n| format!("SADD online user{n}")));
+    assert_eq!(pipeline(&mut client, &online), pipeline(&mut oracle, &online));
     for shape in [
         "LPUSH feed# post; LTRIM feed# 0 9",
         "ZREMRANGEBYSCORE rate# 0 1; ZADD rate# # a; ZCARD rate#; EXPIRE rate# 600",
@@ -38,6 +40,14 @@ fn loops_over_many_keys_travel_in_bulk() {
         "MULTI; INCR {#}count; LPUSH {#}feed post; EXEC",
         "EVAL \"return redis.call('INCR', KEYS[1])\" 1 hits#; EXPIRE hits# 600",
         "INCR a#; MGET a# b# c# d#; INCR b#; PING",
+        "RPUSH body# text; ZADD due # body#",
+        "MGET a0 b0 c0 d0; INCR a0",
+        "SET draft# text; RENAME draft# page#; GET page#",
+        "MULTI; SADD queues default; LPUSH queue job#; PUBLISH news job#; EXEC",
+        "SADD one# a; SUNIONSTORE scratch one# two#; SCARD scratch; DEL scratch",
+        "EVAL \"return redis.call('INCR', KEYS[1])\" 1 a#; EVAL \"return redis.call('GET', KEYS[1])\" 1 b#; GET c#",
+        "EVAL \"return redis.call('INCRBY', KEYS[1], redis.call('INCR', KEYS[2]))\" 2 a# total",
+        "SADD friends# user# nobody; SINTER friends# online",
         "MSET a# 1 b# 2; LPUSH queue a#; DEL c# d#; GET a#",
     ] {
         let lines = turns(shape);
@@ -71,11 +81,18 @@ fn waves_change_no_reply() {
         "MULTI; LPUSH list# a; PING; EXEC",
         "MULTI; INCR {list1}count; RPUSH list1 #; EXEC",
         "MULTI; MGET n# n#; EXEC",
-        "WATCH list#; MULTI; INCR n#; EXEC",
+        "RPOPLPUSH list# list#",
+        "RENAME n# n#",
+        "ZINTERSTORE set# 2 set# set#",
+        "MULTI; ZDIFFSTORE set# 2 set# set#; LMOVE list# list# LEFT LEFT; ZCARD set#; LLEN n#; EXEC",
         "EVAL \"return redis.call('LLEN', KEYS[1])\" 1 list#",
+        "EVAL \"return redis.call('LPUSH', KEYS[1], redis.call('INCR', KEYS[2]))\" 2 list# n#",
+        "EVAL \"return redis.call('INCR', ARGV[1])\" 1 list# n#",
+        "SELECT 1; INCR n#; SELECT 0",
+        "WATCH list#; MULTI; INCR n#; EXEC",
     ];
     let (cluster, lone, mut random) = (Cluster::start(3), node(&[]), fastrand::Rng::with_seed(1));
-    for (node, kinds) in cluster.nodes.iter().zip([12, 14, STEPS.len()]) {
+    for (node, kinds) in cluster.nodes.iter().cycle().zip([12, 14, 19, 21, STEPS.len()]) {
         let steps = Vec::from_iter((0..800).map(|_| STEPS[random.usize(..kinds)])).join("; ");
         let steps = String::from_iter(steps.chars().map(|it| if it == '#' { random.digit(10) } else { it }));
         let [got, expected] = [node, &lone].map(|node| pipeline(&mut node.connect(), steps.split("; ")));

@@ -1,0 +1,79 @@
+//! Lets a batch go on after a request that all later ones have to wait for, such as a distributed transaction.
+//!
+//! The later ones form the next *stage*. It has waves of its own (`waves.rs`), and is forwarded as a whole, also what this node serves.
+//! By itself that saves nothing, but routing can then run many short stages as one transaction (`routing/combined.rs`). Where it
+//! could not, the batch ends instead.
+
+use super::distributed::Distributed;
+use super::forwarded::{Forwarded, Pipeline};
+use super::redirect;
+use super::waves::{self, Waves};
+use super::whole::shared;
+use crate::engine::client::Client;
+use crate::engine::run::script_run::is_unknown;
+use crate::engine::table::command::flag;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::{Row, spec};
+use crate::state::State;
+use crate::state::caches::bit;
+use shoal_protocol::resp::Args;
+
+/// Stage n has the waves from n times this number on.
+pub(super) const WAVES: u16 = 4;
+/// A longer stage is worth its own round trips.
+pub(crate) const MAX_REQUESTS: usize = 32;
+/// How many stages a batch has at most. If they run one by one, their replies and messages wait for the last.
+const MAX_STAGES: u16 = 256;
+/// For each request that could not be combined, so many further stages end their batches.
+const BACKOFF: usize = 4;
+
+/// Splits `requests`, which are sorted by their waves, into stages.
+pub(crate) fn split(requests: &[Forwarded]) -> impl Iterator<Item = &[Forwarded]> {
+    requests.chunk_by(|one, next| one.wave / WAVES == next.wave / WAVES)
+}
+
+/// Ends the present stage of the client's batch; false if the batch has to end instead.
+pub(super) fn begin_next(state: &State, client: &mut Client) -> bool {
+    let next = client.pipeline.waves.last / WAVES + 1;
+    client.pipeline.backoff = client.pipeline.backoff.saturating_sub(1);
+    let may_begin = next < MAX_STAGES && may_combine(state, client);
+    if may_begin {
+        client.pipeline.waves = Waves::of_stage(next * WAVES, client.pipeline.forwarded.len());
+    }
+    may_begin
+}
+
+/// Whether the requests of `client` do the same in one transaction as one by one.
+pub(crate) fn may_combine(state: &State, client: &Client) -> bool {
+    // Events, invalidations and monitors would show another order.
+    let is_observed = state.are_events_heard() || client.tracking.is_some() || state.monitors.any();
+    // Tombstones, lifetimes and fetches treat a transaction as one request.
+    let has_rules = state.caches_with_rules() & bit(client.db) != 0 || state.warm.is_on();
+    let is_ordinary =
+        !client.imports && !client.request.script_oom && !redirect::is_redirected(state, client);
+    client.pipeline.backoff == 0
+        && is_ordinary
+        && !is_observed
+        && !has_rules
+        && !state.cluster.may_have_old_nodes()
+}
+
+/// Whether a command uses only the keys that it names, and does the same in a transaction.
+pub(crate) fn is_combinable(state: &State, row: &Row, args: Args) -> bool {
+    let command = row.command;
+    if let Some(called) = Distributed::called(row, args) {
+        let mut has_keys = false;
+        spec::visit(command, args, &mut |_, _| has_keys = true);
+        return has_keys && state.scripts.wanders(called) == Some(false) && !is_unknown(state, command, args);
+    }
+    let publishes = command.flags.has(flag::SIGNAL) && command.keys.is_empty() && shared(command).is_some();
+    let is_on_keys = waves::is_plain(command, args) && !command.flags.any(flag::NO_MULTI | flag::PUBSUB);
+    is_on_keys || publishes || command.is(Fact::Anywhere)
+}
+
+impl Pipeline {
+    /// Notes that so many `requests` could not be combined. The next ones are likely to fail for the same reason.
+    pub(crate) fn note_failure_to_combine(&mut self, requests: usize) {
+        self.backoff = u16::try_from(BACKOFF * requests).unwrap_or(u16::MAX);
+    }
+}

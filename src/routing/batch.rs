@@ -1,0 +1,311 @@
+//! Gets the answers to all that one batch of a connection has forwarded, wave by wave.
+
+use super::flight::Flight;
+use super::outcome::{Failure, may_lack_script};
+use super::run::{self, Numbers};
+use super::{
+    Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script,
+    without_report,
+};
+use crate::command::connection::tracking::remember_elsewhere;
+use crate::command::script;
+use crate::engine::admit::cut_off;
+use crate::engine::client::{Client, Ending};
+use crate::engine::place::distributed::Distributed;
+use crate::engine::place::forwarded::{Form, Forwarded, Part};
+use crate::engine::place::stages;
+use crate::engine::record::report::Report;
+use crate::engine::settle::messages;
+use crate::engine::settle::unconfirmed::Answered;
+use crate::engine::table::command::{Merge, flag};
+use crate::engine::table::footprint::{self, Footprint};
+use crate::state::State;
+use crate::state::cluster::unknown::Cause;
+use crate::transaction::coordinator::Outcome;
+use crate::worker::Worker;
+use bytes::Bytes;
+use shoal_protocol::resp::OwnedArgs;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+/// A batch that is being answered. The *place* of a request is its index among the forwarded ones.
+struct Batch<'a> {
+    worker: &'a Rc<Worker>,
+    client: &'a mut Client,
+    answered: &'a mut Answered,
+    until: &'a mut Instant,
+    /// The transactions that are sent otherwise than the client has queued them, by place.
+    queues: BTreeMap<usize, SmallVec<[OwnedArgs; 1]>>,
+    /// The length of the answers so far.
+    bytes: usize,
+    has_failed: bool,
+    has_unknown: bool,
+}
+
+/// Has everything that `client` forwarded `answered`. Requests whose keys no node serves wait up to `until`. Time that
+/// a node took to answer extends `until`. If the requests have been sent, `flight` has them.
+pub(crate) async fn answer(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    flight: Option<Box<Flight>>,
+    answered: &mut Answered,
+    until: &mut Instant,
+) {
+    let mut forwarded = client.pipeline.take();
+    if !crate::broadcast::settings::known(worker, client, *until).await {
+        client.ending = Ending::Now;
+        return;
+    }
+    // The keys may change right after they are read.
+    track(&worker.state, &forwarded);
+    answered.answers = forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
+    let mut batch = Batch {
+        worker,
+        client,
+        answered,
+        until,
+        queues: BTreeMap::new(),
+        bytes: 0,
+        has_failed: false,
+        has_unknown: false,
+    };
+    let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
+    if forwarded.iter().all(|request| request.wave == 0) {
+        batch.answer_wave(&mut forwarded, &places, flight).await;
+    } else {
+        places.sort_by_key(|place| forwarded[*place].wave);
+        forwarded.sort_by_key(|request| request.wave);
+        Box::pin(batch.answer_stages(&mut forwarded, &places)).await;
+        let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
+        placed.sort_unstable_by_key(|(place, _)| *place);
+        forwarded = placed.into_iter().map(|(_, request)| request).collect();
+        batch.answered.unconfirmed.sort_unstable();
+    }
+    batch.end(forwarded);
+}
+
+impl Batch<'_> {
+    /// Answers `requests` that are sorted by their waves, and have these `places`.
+    async fn answer_stages(&mut self, requests: &mut [Forwarded], places: &[usize]) {
+        let mut at = 0;
+        while at < requests.len() {
+            let combinable = combined::count(&self.worker.state, self.client, &requests[at..], at);
+            let end = at
+                + combinable.unwrap_or_else(|| stages::split(&requests[at..]).next().map_or(0, <[_]>::len));
+            if combinable.is_none() || !self.answer_combined(&requests[at..end], &places[at..end]).await {
+                for wave in requests[at..end].chunk_by_mut(|one, next| one.wave == next.wave) {
+                    self.answer_wave(wave, &places[at..], None).await;
+                    at += wave.len();
+                }
+            }
+            at = end;
+        }
+    }
+
+    /// Answers the `requests` by one transaction; false if nothing was done.
+    async fn answer_combined(&mut self, requests: &[Forwarded], places: &[usize]) -> bool {
+        let mut placed = Vec::from_iter(places.iter().copied().zip(requests));
+        placed.sort_unstable_by_key(|(place, _)| *place);
+        let began = Instant::now();
+        let in_order = Vec::from_iter(placed.iter().map(|(_, request)| *request));
+        let outcomes = Box::pin(combined::run(self.worker, self.client, &in_order)).await;
+        *self.until += began.elapsed();
+        let Some(outcomes) = outcomes else { return false };
+        for ((place, request), outcome) in placed.into_iter().zip(outcomes) {
+            self.note_changes(request.distributed.as_deref());
+            let answer = if let Outcome::Answered(reply) = outcome {
+                crate::memory::set_aside(reply).into()
+            } else {
+                self.worker.state.cluster.unknown.note(Cause::Undecided);
+                count_error(self.worker, request, super::UNKNOWN);
+                self.note_failure(request, Failure::Unknown);
+                Bytes::from_static(super::UNKNOWN)
+            };
+            self.client.report.is_counted = true;
+            self.note_answer(request, place, answer);
+        }
+        true
+    }
+
+    /// Answers the `requests` of one wave. If they have been sent, `flight` has them.
+    async fn answer_wave(
+        &mut self,
+        mut requests: &mut [Forwarded],
+        places: &[usize],
+        mut flight: Option<Box<Flight>>,
+    ) {
+        for (request, place) in requests.iter_mut().zip(places) {
+            if let [part @ Part { form: Form::Transaction, .. }] = &mut *request.parts
+                && part.requests.iter().any(|args| script::digest(args.as_args()).is_some())
+            {
+                self.queues.insert(*place, part.requests.clone());
+                take_scripts_along(self.worker, part).await;
+            }
+        }
+        let mut places = places.iter().copied();
+        while !requests.is_empty() {
+            let len =
+                if flight.is_some() { requests.len() } else { run::sendable(&self.worker.state, requests) };
+            let mut sent = requests.split_off_mut(..len).expect("at most all are sendable");
+            let (mut asked, mut numbers): (Asks, Numbers) = match flight.take() {
+                Some(flight) => (flight.asked, flight.numbers),
+                None => ask_all(self.worker, sent, self.client.pipeline.routed_under),
+            };
+            let mut asked = &mut asked[..];
+            while let Some(request) = sent.split_off_first_mut() {
+                let parts = asked.split_off_mut(..request.parts.len()).expect("one for each part");
+                let place = places.next().expect("one for each request");
+                let answer = match ready_answer(request, parts, &mut self.client.report) {
+                    Some(answer) => answer,
+                    None => self.await_answer(request, place, parts, sent).await,
+                };
+                numbers.note_answer(&answer);
+                self.note_answer(request, place, answer);
+            }
+        }
+    }
+
+    /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests.
+    async fn await_answer(
+        &mut self,
+        request: &mut Forwarded,
+        place: usize,
+        asked: &mut [Option<Asked>],
+        later: &[Forwarded],
+    ) -> Bytes {
+        let (began, waits) = (Instant::now(), self.client.conditions.waits.additions());
+        let distributed = request.distributed.take();
+        self.note_changes(distributed.as_deref());
+        let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
+        let mut failure = None;
+        let mut pending = PendingRequest {
+            worker: self.worker,
+            client: self.client,
+            request,
+            // Nothing is sent to a node behind a request that was not.
+            later: if number.is_some() { later } else { &[] },
+            until: *self.until,
+            shares: Vec::new(),
+            given_up: Default::default(),
+            failure: &mut failure,
+        };
+        let answer = match distributed {
+            Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
+            None => Box::pin(pending.resolve_parts(asked)).await,
+        };
+        // This node may have answered parts of it.
+        let has_lapsed = !self.client.conditions.lease.end(&self.worker.state.cluster);
+        if has_lapsed || self.client.conditions.waits.additions() != waits {
+            self.answered.has_lapsed |= has_lapsed;
+            self.answered.unconfirmed.push(place);
+        }
+        if failure == Some(Failure::Unknown) && request.caller.holds {
+            // Nobody has reported its notices. If its number is not known, they are released after those of the others.
+            self.client.report.note_held(number.unwrap_or_default());
+        }
+        if let Some(failure) = failure {
+            self.note_failure(request, failure);
+        }
+        if failure != Some(Failure::Unserved) {
+            // The deadline limits only the time during which no node serves the keys.
+            *self.until += began.elapsed();
+        } else if !request.is_counted && !request.is_silent {
+            // A read that is sent again was counted when it first ran, but did not fail in this way then.
+            count_error(self.worker, request, &answer);
+        }
+        // A slow reader may keep it.
+        crate::memory::set_aside(answer).into()
+    }
+
+    /// Notes what a `distributed` request may change, if an earlier read may have to run again.
+    fn note_changes(&mut self, distributed: Option<&Distributed>) {
+        if let Some(distributed) = distributed
+            && (self.client.unconfirmed.has_reads() || !self.answered.unconfirmed.is_empty())
+        {
+            append_changes(&self.worker.state, distributed, &mut self.answered.footprints);
+        }
+    }
+
+    fn note_failure(&mut self, request: &Forwarded, failure: Failure) {
+        self.has_failed = true;
+        self.has_unknown |= failure == Failure::Unknown && !request.is_silent;
+    }
+
+    fn note_answer(&mut self, request: &Forwarded, place: usize, answer: Bytes) {
+        messages::answered(self.client, request, place);
+        let queue = self.queues.remove(&place);
+        self.answered.answers[place].1 =
+            account(self.worker, self.client, request, queue.as_deref(), answer, &mut self.bytes);
+    }
+
+    fn end(self, forwarded: Vec<Forwarded>) {
+        let Batch { worker, client, .. } = self;
+        // The invalidation of the client's own write has also ended the tracking of what it has read behind that.
+        if client.tracking.is_some()
+            && let Some(write) =
+                forwarded.iter().position(|request| request.parts.iter().any(|part| !part.is_repeatable))
+        {
+            track(&worker.state, &forwarded[write + 1..]);
+        }
+        client.pipeline.note_sizes(self.bytes, forwarded.len());
+        if self.has_failed {
+            cut_off::let_go(&worker.state, client);
+        }
+        if self.has_unknown && closes_unknown(worker) {
+            client.ending = Ending::Now;
+        }
+        self.answered.requests = forwarded;
+    }
+}
+
+/// Tracks the keys that these `requests` of a caching client read.
+fn track(state: &State, requests: &[Forwarded]) {
+    for request in requests {
+        if let Some(tracker) = &request.caller.tracker {
+            let all = request.parts.iter().flat_map(|part| &part.requests);
+            all.for_each(|args| remember_elsewhere(state, tracker, args.as_args()));
+        }
+    }
+}
+
+/// Appends what a distributed transaction may change.
+fn append_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprint>) {
+    for (row, args) in distributed.requests.iter().filter(|(row, _)| !footprint::only_reads(row.command)) {
+        if row.command.flags.has(flag::SCRIPT) {
+            all.push(Footprint::All);
+        } else {
+            footprint::of_request(&state.keyspace.sharding(), row.command, args.as_args(), all);
+        }
+    }
+}
+
+/// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
+/// of a batch, that is nearly always so.
+fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
+    let ([_], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
+        return None;
+    };
+    if request.is_silent {
+        return None;
+    }
+    match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(Ok(answer)) if !may_lack_script(&answer) => Some(without_report(answer, report)),
+        _ => None,
+    }
+}
+
+/// Replaces the digests in a transaction by the sources that this node knows: once the transaction runs, an
+/// unknown script can no longer be fetched.
+async fn take_scripts_along(worker: &Rc<Worker>, part: &mut Part) {
+    for args in &mut part.requests {
+        if let Some(digest) = script::digest(args.as_args())
+            && let Some(source) = own_script(worker, digest).await
+        {
+            *args = script::with_source(args.as_args(), &source);
+        }
+    }
+}

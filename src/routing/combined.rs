@@ -1,0 +1,104 @@
+//! Runs many short stages of a pipeline (`engine/place/stages.rs`) as one distributed transaction. That keeps their order, and takes
+//! the round trips of one. If it fails, nothing was done, and the stages run one by one.
+
+use super::network;
+use super::pending::as_distributed;
+use crate::engine::client::Client;
+use crate::engine::place::distributed::Distributed;
+use crate::engine::place::forwarded::{Form, Forwarded};
+use crate::engine::place::stages;
+use crate::engine::record::report;
+use crate::engine::table;
+use crate::engine::table::command::flag;
+use crate::state::State;
+use crate::transaction::coordinator::{Coordinator, Outcome};
+use crate::worker::Worker;
+use shoal_protocol::resp::Args;
+use std::rc::Rc;
+
+/// Stages are combined if they would cost as much as so many waves. A distributed transaction costs several.
+const MIN_WAVES: usize = 8;
+const WAVES_PER_TRANSACTION: usize = 3;
+/// How many commands one transaction combines at most, and how many of their bytes.
+const MAX_COMMANDS: usize = 768;
+const MAX_BYTES: usize = 512 << 10;
+
+/// How many of the first `requests` should be combined, if any. They begin with a stage, at this `place` of their batch.
+pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], place: usize) -> Option<usize> {
+    if !stages::may_combine(state, client) {
+        return None;
+    }
+    // The messages of a transaction are released together, so no PUBLISH may lie between them.
+    let may_publish = !client.has_steps_after(place);
+    let fits = |args: Args| {
+        table::find(args).is_ok_and(|row| {
+            stages::is_combinable(state, row, args)
+                && (may_publish || !row.command.flags.any(flag::PUBSUB | flag::SCRIPT))
+        })
+    };
+    let is_combinable = |request: &Forwarded| {
+        let is_whole = request.parts.iter().all(|part| matches!(part.form, Form::Single | Form::Transaction));
+        let is_like_first = request.db == client.db && request.proto == requests[0].proto;
+        let is_unwatched = request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
+        request.is_counted && is_whole && is_like_first && is_unwatched && commands_of(request).all(fits)
+    };
+    let (mut len, mut waves, mut commands, mut bytes) = (0, 0, 0, 0);
+    for stage in stages::split(requests) {
+        if stage.len() > stages::MAX_REQUESTS || !stage.iter().all(is_combinable) {
+            break;
+        }
+        for args in stage.iter().flat_map(commands_of) {
+            commands += 1;
+            bytes += args.extent();
+        }
+        if commands > MAX_COMMANDS || bytes > MAX_BYTES {
+            break;
+        }
+        len += stage.len();
+        waves += stage
+            .chunk_by(|one, next| one.wave == next.wave)
+            .filter(|wave| wave[0].distributed.is_none())
+            .count();
+        waves += WAVES_PER_TRANSACTION * stage.iter().filter(|request| request.distributed.is_some()).count();
+    }
+    (waves >= MIN_WAVES).then_some(len)
+}
+
+/// Runs `requests` that [`count`] has accepted, and returns their outcomes; `None` if nothing was done.
+pub(super) async fn run(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    requests: &[&Forwarded],
+) -> Option<Vec<Outcome>> {
+    let joined = Vec::from_iter(requests.iter().map(|request| join(request)));
+    let whole = requests
+        .iter()
+        .zip(&joined)
+        .map(|(request, joined)| request.distributed.as_deref().or(joined.as_ref()));
+    let whole: Vec<&Distributed> = whole.collect::<Option<_>>()?;
+    // The client may be queueing its next transaction.
+    let multi = client.multi.take();
+    let outcomes =
+        Coordinator::new(&network::of(worker), client, requests[0].proto, None).run_combined(&whole).await;
+    client.multi = multi;
+    if outcomes.is_none() {
+        client.pipeline.note_failure_to_combine(requests.len());
+    }
+    outcomes
+}
+
+/// The request whose parts these are, if it has any.
+fn join(request: &Forwarded) -> Option<Distributed> {
+    let first = request.parts.first()?;
+    if first.places.is_empty() {
+        return as_distributed(first);
+    }
+    let args = report::join(&request.parts);
+    Some(Distributed::single(table::find(args.as_args()).ok()?, args.as_args()))
+}
+
+fn commands_of(request: &Forwarded) -> impl Iterator<Item = Args<'_>> {
+    let distributed =
+        request.distributed.iter().flat_map(|distributed| &distributed.requests).map(|(_, args)| args);
+    request.parts.iter().flat_map(|part| &part.requests).chain(distributed).map(|args| args.as_args())
+}

@@ -1,0 +1,113 @@
+//! Runs several requests of a pipeline as one transaction (`routing/combined.rs`).
+//!
+//! That only saves round trips, so it gives up at anything that would make one request wait or fail for the sake of another.
+
+use super::{Coordinator, Done, Outcome};
+use crate::engine::client::Watching;
+use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::run::blocking::promises::each_forestalled;
+use crate::engine::table::command::Spread;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::Work;
+use crate::transaction::attempt::{Abort, Attempt, Committed, UsedKeys};
+use crate::transaction::plan::Plan;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// After a conflict, a further attempt can be ordered.
+const ATTEMPTS: usize = 3;
+/// All keys stay locked while commands fetch values. That may take so many round trips, and one more for so many requests.
+const BASE_ROUNDS: usize = 4;
+const REQUESTS_PER_ROUND: usize = 16;
+
+impl Coordinator<'_> {
+    /// Runs the `requests`, and returns their outcomes; `None` if nothing was done.
+    pub(crate) async fn run_combined(&mut self, requests: &[&Distributed]) -> Option<Vec<Outcome>> {
+        let mut whole = Distributed::transaction(&[], Watching::default());
+        whole.requests.extend(requests.iter().flat_map(|request| request.requests.iter().cloned()));
+        for _ in 0..ATTEMPTS {
+            let mut attempt = Attempt::new(Rc::clone(&self.origin));
+            attempt.rounds_left = Some(BASE_ROUNDS + requests.len() / REQUESTS_PER_ROUND);
+            let abort = match self.run_whole(&mut attempt, &whole).await {
+                Err(abort) => abort,
+                Ok(all) => match attempt.commit().await {
+                    Committed::Yes => return Some(self.answer_each(&mut attempt, &whole, requests, all)),
+                    Committed::No(abort) => abort,
+                    Committed::Unknown if whole.changes_nothing() => Abort::Unserved,
+                    Committed::Unknown => return Some(requests.iter().map(|_| Outcome::Unknown).collect()),
+                },
+            };
+            // The requests would meet their own locks.
+            if let Some(release) = attempt.abort() {
+                release.await;
+            }
+            if abort != Abort::Conflict {
+                break;
+            }
+            self.has_conflicted = true;
+        }
+        None
+    }
+
+    async fn run_whole(&mut self, attempt: &mut Attempt, whole: &Distributed) -> Result<Vec<Done>, Abort> {
+        if attempt.state().cluster.is_closing() {
+            return Err(Abort::Unserved);
+        }
+        let plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, whole);
+        self.report = Default::default();
+        let decider = self.begin(attempt, whole, &plan).await?;
+        debug_assert!(decider.is_none(), "only a single command is delegated");
+        require_unawaited(attempt, self.client.db, whole);
+        self.run_commands(attempt, whole, false).await
+    }
+
+    /// Splits the results of the committed `whole` into the replies to its `requests`.
+    fn answer_each(
+        &mut self,
+        attempt: &mut Attempt,
+        whole: &Distributed,
+        requests: &[&Distributed],
+        all: Vec<Done>,
+    ) -> Vec<Outcome> {
+        // Only keys that one request needs together are a reason for a region.
+        attempt.used = UsedKeys::default();
+        for request in requests {
+            report_used(attempt, self.client.db, request);
+        }
+        self.note_committed(attempt, whole);
+        let mut all = all.into_iter();
+        let answer = |request: &&Distributed| {
+            self.answer(attempt, request, all.by_ref().take(request.requests.len()).collect())
+        };
+        requests.iter().map(answer).collect()
+    }
+}
+
+/// Counts a `request` for the prefix of its keys, if it would be a distributed transaction by itself.
+fn report_used(attempt: &Attempt, db: usize, request: &Distributed) {
+    let (mut used, mut partitions) = (UsedKeys::default(), PartitionSet::default());
+    for (row, args) in &request.requests {
+        if request.kind == RequestKind::Transaction || !matches!(row.command.spread, Spread::Keys(..)) {
+            used.note(db, row.command, args.as_args());
+            partitions.extend(&attempt.reach(row, args.as_args(), db));
+        }
+    }
+    if partitions.iter().count() > 1 {
+        used.report(attempt.state());
+    }
+}
+
+/// Makes `attempt` fail if a client is blocked on a key that it reads or trims. Blocked clients are served only at the commit, but must
+/// get a pushed element before the next request can see it.
+fn require_unawaited(attempt: &mut Attempt, db: usize, whole: &Distributed) {
+    let mut all: BTreeMap<u8, BTreeSet<Vec<u8>>> = BTreeMap::new();
+    for (row, args) in whole.requests.iter().filter(|(row, _)| !runs_script(row.command)) {
+        each_forestalled(row.command, args.as_args(), |key| {
+            all.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
+        });
+    }
+    for (partition, keys) in all {
+        let node = attempt.node_of(partition).expect("the plan has all named keys");
+        attempt.queue(node, Work::RequireUnawaited { partition, db, keys: keys.into_iter().collect() });
+    }
+}
