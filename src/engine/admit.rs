@@ -154,7 +154,12 @@ fn check(
         stale::admit(context, command, args)?;
     }
     if is_full || features.any(Features::QUOTAS) {
-        memory::admit(context, command, args, is_full)?;
+        let admitted = memory::admit(context, command, args, is_full);
+        // Earlier requests that wait for their wave may free memory here.
+        if admitted.is_err() && context.client.pipeline.waves.last > 0 {
+            return Err(Stop::Hold(Flow::Contended));
+        }
+        admitted?;
     }
     if features.any(Features::MIN_REPLICAS) {
         min_replicas::admit(context, command, args)?;

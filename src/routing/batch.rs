@@ -90,19 +90,43 @@ pub(crate) async fn answer(
 
 impl Batch<'_> {
     /// Answers `requests` that are sorted by their waves, and have these `places`.
-    async fn answer_stages(&mut self, requests: &mut [Forwarded], places: &[usize]) {
-        let mut at = 0;
-        while at < requests.len() {
-            let combinable = combined::count(&self.worker.state, self.client, &requests[at..], at);
-            let end = at
-                + combinable.unwrap_or_else(|| stages::split(&requests[at..]).next().map_or(0, <[_]>::len));
-            if combinable.is_none() || !self.answer_combined(&requests[at..end], &places[at..end]).await {
-                for wave in requests[at..end].chunk_by_mut(|one, next| one.wave == next.wave) {
-                    self.answer_wave(wave, &places[at..], None).await;
-                    at += wave.len();
-                }
+    async fn answer_stages(&mut self, mut requests: &mut [Forwarded], places: &[usize]) {
+        while !requests.is_empty() && !self.has_ended() {
+            let stage = stages::split(requests).next().map_or(0, <[_]>::len);
+            let place = places.len() - requests.len();
+            let combinable = combined::count(&self.worker.state, self.client, requests, place);
+            let next =
+                requests.split_off_mut(..combinable.unwrap_or(stage)).expect("they are among the requests");
+            let mut places = &places[place..];
+            if combinable.is_some() && self.answer_combined(next, places).await {
+                continue;
             }
-            at = end;
+            for wave in next.chunk_by_mut(|one, next| one.wave == next.wave) {
+                if !self.has_ended() {
+                    self.answer_wave(wave, places, None).await;
+                }
+                places = &places[wave.len()..];
+            }
+        }
+    }
+
+    /// Whether the connection will be closed without further replies, so that no further request should run.
+    fn has_ended(&self) -> bool {
+        self.client.ending == Ending::Now || (self.has_unknown && closes_unknown(self.worker))
+    }
+
+    /// The version of the map under which the `requests` may be sent together.
+    fn routed_under(&self, requests: &[Forwarded]) -> u64 {
+        // Earlier waves have been answered, and under any map one partition has one node.
+        let fits_any_map = |request: &Forwarded| {
+            request.wave > 0
+                && request.merge == Merge::Only
+                && request.parts.iter().all(|part| part.form != Form::Memcached)
+        };
+        if requests.iter().all(fits_any_map) {
+            self.worker.state.cluster.version()
+        } else {
+            self.client.pipeline.routed_under
         }
     }
 
@@ -153,7 +177,7 @@ impl Batch<'_> {
             let mut sent = requests.split_off_mut(..len).expect("at most all are sendable");
             let (mut asked, mut numbers): (Asks, Numbers) = match flight.take() {
                 Some(flight) => (flight.asked, flight.numbers),
-                None => ask_all(self.worker, sent, self.client.pipeline.routed_under),
+                None => ask_all(self.worker, sent, self.routed_under(sent)),
             };
             let mut asked = &mut asked[..];
             while let Some(request) = sent.split_off_first_mut() {

@@ -25,7 +25,9 @@ const MAX_BYTES: usize = 512 << 10;
 
 /// How many of the first `requests` should be combined, if any. They begin with a stage, at this `place` of their batch.
 pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], place: usize) -> Option<usize> {
-    if !stages::may_combine(state, client) {
+    // During the first stage, the client may have changed its user, its database or the like.
+    let has_client_as_it_is = place > 0 || requests[0].distributed.is_some();
+    if !has_client_as_it_is || !stages::may_combine(state, client) {
         return None;
     }
     // The messages of a transaction are released together, so no PUBLISH may lie between them.
@@ -38,9 +40,8 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
     };
     let is_combinable = |request: &Forwarded| {
         let is_whole = request.parts.iter().all(|part| matches!(part.form, Form::Single | Form::Transaction));
-        let is_like_first = request.db == client.db && request.proto == requests[0].proto;
         let is_unwatched = request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
-        request.is_counted && is_whole && is_like_first && is_unwatched && commands_of(request).all(fits)
+        request.is_counted && is_whole && is_unwatched && commands_of(request).all(fits)
     };
     let (mut len, mut waves, mut commands, mut bytes) = (0, 0, 0, 0);
     for stage in stages::split(requests) {

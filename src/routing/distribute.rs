@@ -6,7 +6,7 @@ mod watch;
 
 use super::network;
 use super::outcome::Failure;
-use super::{PendingRequest, UNKNOWN, unserved_error};
+use super::{PendingRequest, UNKNOWN, is_overdue, unserved_error};
 use crate::command::script;
 use crate::engine::place::distributed::{Distributed, RequestKind};
 use crate::engine::run::{blocking::Vain, multi};
@@ -59,6 +59,8 @@ impl PendingRequest<'_> {
         let (net, request) = (network::of(self.worker), self.request);
         let mut coordinator =
             Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
+        // The stages of a batch share one deadline.
+        coordinator.is_overdue = request.wave > 0 && is_overdue(self.worker, self.until);
         match coordinator.run(distributed, distributed.has_waited).await {
             Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
                 self.note_failure(Failure::Unknown);

@@ -58,7 +58,8 @@ pub(super) fn keep(
     held: &mut usize,
 ) -> Bytes {
     // A read can be asked for again, but what a pop has taken is only here.
-    let writes = || request.parts.iter().any(|part| !part.is_repeatable);
+    let is_distributed = request.parts.is_empty();
+    let writes = || is_distributed || request.parts.iter().any(|part| !part.is_repeatable);
     let fits = |bytes| memory::may_copy(bytes) || (writes() && memory::has_room(bytes));
     if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) {
         *held += answer.len();

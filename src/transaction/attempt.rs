@@ -147,8 +147,8 @@ pub(super) struct Attempt {
     postponed_replies: Vec<Reply>,
     /// Whether it has held the copies for several commands at once.
     pub has_shared_rounds: bool,
-    /// If it combines requests: how many more round trips its commands may take.
-    pub rounds_left: Option<usize>,
+    /// Set if it combines requests.
+    pub budget: Option<Budget>,
     /// The keys that its commands have named.
     pub used: UsedKeys,
     pub messages: Messages,
@@ -158,6 +158,13 @@ pub(super) struct Attempt {
     refiles: bool,
     /// `None` if another attempt coordinates the transaction.
     pub running: Option<Rc<Running>>,
+}
+
+/// What the commands of combined requests may still take. The keys of all stay locked meanwhile.
+pub(super) struct Budget {
+    pub round_trips: usize,
+    /// Each round trip puts this off.
+    pub until_ns: u64,
 }
 
 /// A node that takes part.
@@ -241,7 +248,7 @@ impl Attempt {
             fetched: FetchedCopies::default(),
             postponed_replies: Vec::new(),
             has_shared_rounds: false,
-            rounds_left: None,
+            budget: None,
             used: UsedKeys::default(),
             messages: Messages::default(),
             index_decider: None,
@@ -258,7 +265,14 @@ impl Attempt {
 
     /// Whether it runs several requests of a pipeline (`coordinator/combined.rs`).
     pub(super) fn is_combined(&self) -> bool {
-        self.rounds_left.is_some()
+        self.budget.is_some()
+    }
+
+    /// Fails if it combines requests, and their commands have run for too long.
+    pub(super) fn check_budget(&self) -> Result<(), Abort> {
+        let is_late =
+            self.budget.as_ref().is_some_and(|budget| self.state().cluster.now_ns() > budget.until_ns);
+        if is_late { Err(Abort::Unplanned) } else { Ok(()) }
     }
 
     pub(super) fn net(&self) -> &Net {

@@ -99,6 +99,8 @@ pub struct Coordinator<'a> {
     report: Report,
     /// True if the last attempt may or may not have changed a search index.
     pub(crate) is_unconfirmed: bool,
+    /// True if earlier requests have waited long enough for keys that no node serves.
+    pub(crate) is_overdue: bool,
 }
 
 impl<'a> Coordinator<'a> {
@@ -134,6 +136,7 @@ impl<'a> Coordinator<'a> {
             shown: 0,
             report: Report::default(),
             is_unconfirmed: false,
+            is_overdue: false,
         }
     }
 
@@ -206,6 +209,7 @@ impl<'a> Coordinator<'a> {
                 Abort::Unfetched(why) => return self.refuse(request, &why.into()),
                 Abort::Unsaved => return self.refuse(request, &UNSAVED),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
+                Abort::Unserved if self.is_overdue => return Outcome::Unserved(needed),
                 Abort::Unserved => {
                     failures += 1;
                     self.has_lost_locks = true;
@@ -321,6 +325,7 @@ impl<'a> Coordinator<'a> {
         let mut all = Vec::with_capacity(request.requests.len());
         for (place, (row, owned)) in request.requests.iter().enumerate() {
             let (command, args) = (row.command, owned.as_args());
+            attempt.check_budget()?;
             let mut done = if let Err(why) = self.admit(place, row, args) {
                 Done::Refused(why)
             } else if is_keyless(command) {
@@ -359,7 +364,7 @@ impl<'a> Coordinator<'a> {
             all.push(done);
         }
         attempt.catch_up(&mut postponed, &mut held).await?;
-        Ok(all)
+        if attempt.is_combined() && held.has_dropped { Err(Abort::NoMemory) } else { Ok(all) }
     }
 
     /// Checks the client's rights for the command at `place` of the request, and shows it to the monitors once.

@@ -93,21 +93,19 @@ impl<'r> Plan<'r> {
                 }
             }
         }
-        if request.requests.len() > 1 && !plan.joined.is_empty() {
-            plan.join_neighbours(sharding, first_db, request);
+        if request.requests.len() > 1 {
+            plan.joined.sort_unstable();
+            plan.joined.dedup();
         }
         plan
     }
 
-    /// Also joins the other keys that the `request` has in the partitions of joined ones. A command on one of them would otherwise take
+    /// Also joins the other keys that a `request` in database `db` has in the partitions of joined ones. A command on one of them would otherwise take
     /// its partition out of the mirror.
-    fn join_neighbours(&mut self, sharding: &Sharding, db: usize, request: &'r Distributed) {
+    pub(super) fn join_neighbours(&mut self, sharding: &Sharding, db: usize, request: &'r Distributed) {
         let partitions =
             PartitionSet::from_iter(self.joined.iter().map(|key| sharding.partition_of(db, key)));
-        let is_neighbour = |key: &&[u8]| {
-            let lock = Use::of(sharding.partition_of(db, key), db, key, Mode::Read);
-            partitions.contains(lock.partition) && self.commands.mode_of(lock).is_some()
-        };
+        let is_neighbour = |key: &&[u8]| partitions.contains(sharding.partition_of(db, key));
         for (row, args) in &request.requests {
             let args = args.as_args();
             spec::visit(row.command, args, &mut |at, _| {

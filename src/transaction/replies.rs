@@ -9,19 +9,23 @@ const MAX_SHORT_BYTES: usize = 256;
 /// A node's replies take one part in this many of the coordinator's free memory: it copies them, and gets those of others too.
 const ROOM_DIVISOR: usize = 6;
 
-/// The bytes of the replies that are held together.
+/// The replies that are held together.
 #[derive(Default)]
-pub(super) struct HeldReplies(usize);
+pub(super) struct HeldReplies {
+    bytes: usize,
+    /// Whether one has been replaced by an error.
+    pub has_dropped: bool,
+}
 
 impl HeldReplies {
     /// Counts a `reply` that must not be lost.
     pub(super) fn keep(&mut self, reply: &[u8]) {
-        self.0 += reply.len();
+        self.bytes += reply.len();
     }
 
     /// Whether there is no memory to pass on more.
     pub(super) fn is_full(&self) -> bool {
-        self.0 > memory::ALWAYS_ALLOWED && !memory::has_room(4 * self.0)
+        self.bytes > memory::ALWAYS_ALLOWED && !memory::has_room(4 * self.bytes)
     }
 
     /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others. False if that
@@ -37,14 +41,15 @@ impl HeldReplies {
         reply: &mut Vec<u8>,
         room: impl FnOnce() -> Option<usize>,
     ) -> bool {
-        let all = self.0 + reply.len();
+        let all = self.bytes + reply.len();
         let is_small = reply.len() <= MAX_SHORT_BYTES || all <= memory::ALWAYS_ALLOWED;
         // A read can be asked for again, but what a pop has taken is only here.
         let is_kept = is_small || (command.may_change() && memory::has_room(2 * all));
         if is_kept || (memory::may_copy(all) && room().is_none_or(|room| all <= room / ROOM_DIVISOR)) {
-            self.0 = all;
+            self.bytes = all;
             return true;
         }
+        self.has_dropped = true;
         *reply = REPLY_TOO_LARGE.to_reply();
         !command.may_change()
     }

@@ -30,7 +30,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 /// A delegated script that pauses more often runs at its coordinator instead. There it can be found to be slow, while transactions wait
-/// for their turn without a limit. Combined requests then run one by one.
+/// for their turn without a limit.
 const MAX_DELEGATED_PAUSES: u32 = 20;
 
 /// The result of a script.
@@ -159,7 +159,7 @@ async fn prepare(
         }
     };
     // Each node has its own state of a library, and a call on several partitions gets that of its client's node.
-    if is_displaced(attempt) && !attempt.loans.is_empty() {
+    if (attempt.way == Way::Delegated || attempt.is_combined()) && !attempt.loans.is_empty() {
         return Err(Abort::Unplanned);
     }
     if undo == Undo::Partial {
@@ -169,11 +169,6 @@ async fn prepare(
         foresight.stop();
     }
     Ok(())
-}
-
-/// Whether the scripts of `attempt` would run on another node, were it not for the sake of speed.
-fn is_displaced(attempt: &Attempt) -> bool {
-    attempt.way == Way::Delegated || attempt.is_combined()
 }
 
 impl Scripted {
@@ -241,7 +236,8 @@ impl Remote for Scripted {
         let attempt = &mut *self.attempt.borrow_mut();
         self.pauses.set(self.pauses.get().saturating_add(1));
         let paused = async {
-            if is_displaced(attempt) && self.pauses.get() > MAX_DELEGATED_PAUSES {
+            attempt.check_budget()?;
+            if attempt.way == Way::Delegated && self.pauses.get() > MAX_DELEGATED_PAUSES {
                 return Err(Abort::Unplanned);
             }
             // A script that should have failed long ago must not run on for ever.

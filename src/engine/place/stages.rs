@@ -48,7 +48,11 @@ pub(crate) fn may_combine(state: &State, client: &Client) -> bool {
     // Events, invalidations and monitors would show another order.
     let is_observed = state.are_events_heard() || client.tracking.is_some() || state.monitors.any();
     // Tombstones, lifetimes and fetches treat a transaction as one request.
-    let has_rules = state.caches_with_rules() & bit(client.db) != 0 || state.warm.is_on();
+    let rules = (state.caches_with_rules() & bit(client.db) != 0).then(|| state.caches.rules(client.db));
+    let has_rules = state.warm.is_on()
+        || rules.is_some_and(|rules| {
+            rules.sliding || rules.ttl_ms > 0 || rules.tombstone_ms > 0 || rules.stale_ms > 0
+        });
     let is_ordinary =
         !client.imports && !client.request.script_oom && !redirect::is_redirected(state, client);
     client.pipeline.backoff == 0
@@ -68,7 +72,9 @@ pub(crate) fn is_combinable(state: &State, row: &Row, args: Args) -> bool {
     }
     let publishes = command.flags.has(flag::SIGNAL) && command.keys.is_empty() && shared(command).is_some();
     let is_on_keys = waves::is_plain(command, args) && !command.flags.any(flag::NO_MULTI | flag::PUBSUB);
-    is_on_keys || publishes || command.is(Fact::Anywhere)
+    // A transaction makes a dump in one piece, and touches the keys that it copies.
+    let would_differ = command.is(Fact::Dumps) || command.is(Fact::Introspects);
+    (is_on_keys && !would_differ) || publishes || command.is(Fact::Anywhere)
 }
 
 impl Pipeline {

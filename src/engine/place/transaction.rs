@@ -71,7 +71,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         && watching.keys.is_empty()
         && !wandering.contains(&None)
         && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
-    let stages =
+    let has_large_args =
         sent && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
     let node = waves::node_of(&state.cluster, route);
     // In its wave, it goes to whichever node serves it by then.
@@ -79,7 +79,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     match route {
         _ if wave.is_some() && !sent => return Some(Flow::Contended),
         Route::Reserved if stays => return Some(Flow::Reserved),
-        Route::Here if stays && !stages => {
+        Route::Here if stays && !has_large_args => {
             let passage = if locked::may_be_locked(held) {
                 locked::of_transaction(state, context.client, &multi.queue, held)
             } else {

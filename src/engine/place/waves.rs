@@ -133,7 +133,7 @@ pub(super) fn node_of(cluster: &Cluster, route: Route) -> Option<NodeId> {
 
 /// Whether a command need not wait for any request before it, as PING and MULTI.
 pub(super) fn is_inert(command: &Command) -> bool {
-    command.is(Fact::Anywhere) || command.group == Group::Transactions && command.keys.is_empty()
+    command.is(Fact::Anywhere) || (command.group == Group::Transactions && command.keys.is_empty())
 }
 
 /// When a request for the `held` partitions may run, if earlier ones of its batch were forwarded.
@@ -159,22 +159,29 @@ fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn 
     if is_stage_full || !state.keyspace.is_sharded_as(&pipeline.sharding) {
         return Turn::Afterwards;
     }
-    let is_forwarded = held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args));
+    let is_forwardable =
+        held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args));
     let is_combinable =
         || !held.is_empty() && commands.iter().all(|(row, args)| stages::is_combinable(state, row, *args));
-    let is_in_lanes = is_forwarded
+    let is_in_lanes = is_forwardable
         && commands.iter().all(|(row, args)| is_plain(row.command, *args) || is_inert(row.command))
         && !redirect::is_redirected(state, context.client);
-    let wave = match wave_in_stage(context, commands, held, is_in_lanes) {
-        Some(0) if !is_in_lanes || !context.client.pipeline.queues_own() => return Turn::Now,
-        Some(wave) if is_in_lanes => wave,
-        _ if !is_combinable() => return Turn::Afterwards,
-        _ if !is_forwarded && stages::may_combine(state, context.client) => return Turn::Distributed,
-        _ if !is_forwarded => return Turn::Afterwards,
-        Some(wave) => wave,
-        None if stages::begin_next(state, context.client) => context.client.pipeline.waves.first(),
-        None => return Turn::Afterwards,
-    };
+    let in_stage = wave_in_stage(context, commands, held, is_in_lanes);
+    if in_stage == Some(0) && !(is_in_lanes && context.client.pipeline.queues_own()) {
+        return Turn::Now;
+    }
+    // Anything but a plain request of this stage is put off only so that it can be combined.
+    let may_be_put_off = (is_in_lanes && in_stage.is_some()) || is_combinable();
+    if !may_be_put_off {
+        return Turn::Afterwards;
+    }
+    if !is_forwardable {
+        return if stages::may_combine(state, context.client) { Turn::Distributed } else { Turn::Afterwards };
+    }
+    if in_stage.is_none() && !stages::begin_next(state, context.client) {
+        return Turn::Afterwards;
+    }
+    let wave = in_stage.unwrap_or(context.client.pipeline.waves.first());
     context.client.pipeline.waves.last = context.client.pipeline.waves.last.max(wave);
     Turn::InWave(wave)
 }
@@ -209,7 +216,7 @@ fn wave_in_stage(
 pub(crate) fn of_items(context: &mut RequestContext, parts: &[Part]) -> u16 {
     let (state, db, mut wave) = (context.state, context.client.db, 0);
     let (waves, changes) = (&context.client.pipeline.waves, parts.iter().any(|part| !part.is_repeatable));
-    if !waves.has_wide || !changes && waves.last == 0 {
+    if !waves.has_wide || (!changes && waves.last == 0) {
         return 0;
     }
     let (order, sharding) = current_order(context);
@@ -222,6 +229,7 @@ pub(crate) fn of_items(context: &mut RequestContext, parts: &[Part]) -> u16 {
     wave
 }
 
+/// Whether a request has to wait for the scripts that were forwarded. If it is a script itself, its key is noted for the next one.
 fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &Held) -> bool {
     let db = context.client.db;
     let Some(order) = &mut context.client.pipeline.waves.order else { return false };
@@ -234,8 +242,8 @@ fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &He
             order.scripted = key;
             called.is_some() && called == Distributed::called(row, args)
         } else {
-            held.is_empty() && !table::is_whole(row.command)
-                || is_plain(row.command, args) && key.is_some() && key == order.scripted
+            let is_keyless = held.is_empty() && !table::is_whole(row.command);
+            is_keyless || (is_plain(row.command, args) && key.is_some() && key == order.scripted)
         };
         !may_go && !is_at_same_node
     })

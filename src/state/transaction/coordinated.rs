@@ -19,6 +19,8 @@ pub(crate) struct Coordinated {
     pub(crate) ordered: AtomicU64,
     /// How many attempts were given up for another request.
     pub(crate) conflicts: AtomicU64,
+    /// How many requests have shared a transaction with others of their pipeline.
+    pub(crate) combined: AtomicU64,
 }
 
 impl Coordinated {

@@ -141,7 +141,10 @@ pub enum Work {
     Require(u8, Vec<WatchedKey>),
     /// Run a command in this partition when the transaction has its turn. The step must vote.
     Defer(u8, Call),
-    /// Answer [`Answer::Changed`](super::Answer::Changed) if a client is blocked on one of these keys.
+    /// Nothing, but the commands are those of several requests. If memory is too short for one, the step fails, as it may suffice
+    /// for that request alone.
+    Combined,
+    /// Answer [`Answer::Refused`](super::Answer::Refused) if a client is blocked on one of these keys.
     RequireUnawaited {
         /// Their partition.
         partition: u8,
@@ -157,7 +160,11 @@ impl Work {
     pub(crate) fn has_output(&self) -> bool {
         match self {
             Work::Call(call) | Work::Defer(_, call) => call.expect == Expect::Reply,
-            Work::Apply(..) | Work::Under { .. } | Work::Require(..) | Work::RequireUnawaited { .. } => false,
+            Work::Apply(..)
+            | Work::Under { .. }
+            | Work::Require(..)
+            | Work::Combined
+            | Work::RequireUnawaited { .. } => false,
             Work::Check(..) | Work::Copy { .. } | Work::Filing(_) | Work::Leaving { .. } => true,
         }
     }

@@ -79,6 +79,7 @@ impl Attempt {
         self.has_shared_rounds |= asking.len() > 1;
         self.flush(|node| asking.iter().any(|(_, command)| command.has_asked(node))).await?;
         for (index, mut command) in asking {
+            self.check_budget()?;
             let Some(mut reply) = self.try_on_copies(&mut command).await? else {
                 // It goes on first, so that its copies do not pile up with those of others.
                 left.insert(0, (index, command));

@@ -32,12 +32,14 @@ impl Attempt {
             let has_locks = !member.wanted.is_empty();
             if is_due(node) { has_locks || !member.work.is_empty() } else { has_locks && self.is_plan_due }
         });
-        if let Some(left) = self.rounds_left
-            && nodes.iter().any(|node| *node != self.state().cluster.me())
-        {
-            self.rounds_left = Some(left.checked_sub(1).ok_or(Abort::Unplanned)?);
-        }
+        let cluster = &self.state().cluster;
+        let left_at_ns =
+            (self.is_combined() && nodes.iter().any(|node| *node != cluster.me())).then(|| cluster.now_ns());
         self.step_all(&nodes, End::Continue).await?;
+        if let (Some(budget), Some(left_at_ns)) = (&mut self.budget, left_at_ns) {
+            budget.round_trips = budget.round_trips.checked_sub(1).ok_or(Abort::Unplanned)?;
+            budget.until_ns += self.origin.net.worker().state.cluster.now_ns() - left_at_ns;
+        }
         self.is_plan_due = false;
         Ok(())
     }
@@ -125,7 +127,11 @@ impl Attempt {
             }
             _ => None,
         };
+        let is_combined = self.is_combined();
         let member = self.enlisted(node);
+        if is_combined {
+            member.work.insert(0, Work::Combined);
+        }
         if regions != 0 || refiles {
             member.work.insert(0, Work::Under { regions, refiles });
         }

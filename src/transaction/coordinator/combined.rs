@@ -4,21 +4,25 @@
 
 use super::{Coordinator, Done, Outcome};
 use crate::engine::client::Watching;
-use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
-use crate::engine::run::blocking::promises::each_forestalled;
-use crate::engine::table::command::Spread;
+use crate::engine::place::distributed::{Distributed, RequestKind};
+use crate::engine::table::command::{Group, Spread, flag};
+use crate::engine::table::spec;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::Work;
-use crate::transaction::attempt::{Abort, Attempt, Committed, UsedKeys};
+use crate::transaction::attempt::{Abort, Attempt, Budget, Committed, UsedKeys};
 use crate::transaction::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
 /// After a conflict, a further attempt can be ordered.
 const ATTEMPTS: usize = 3;
-/// All keys stay locked while commands fetch values. That may take so many round trips, and one more for so many requests.
-const BASE_ROUNDS: usize = 4;
-const REQUESTS_PER_ROUND: usize = 16;
+/// The round trips in which commands may fetch values.
+const ROUND_TRIPS: usize = 4;
+/// So many requests get one more.
+const REQUESTS_PER_ROUND_TRIP: usize = 16;
+/// How long the commands may run at the coordinator.
+const BUDGET_NS: u64 = 200_000_000;
 
 impl Coordinator<'_> {
     /// Runs the `requests`, and returns their outcomes; `None` if nothing was done.
@@ -27,7 +31,10 @@ impl Coordinator<'_> {
         whole.requests.extend(requests.iter().flat_map(|request| request.requests.iter().cloned()));
         for _ in 0..ATTEMPTS {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
-            attempt.rounds_left = Some(BASE_ROUNDS + requests.len() / REQUESTS_PER_ROUND);
+            attempt.budget = Some(Budget {
+                round_trips: ROUND_TRIPS + requests.len() / REQUESTS_PER_ROUND_TRIP,
+                until_ns: attempt.state().cluster.now_ns() + BUDGET_NS,
+            });
             let abort = match self.run_whole(&mut attempt, &whole).await {
                 Err(abort) => abort,
                 Ok(all) => match attempt.commit().await {
@@ -44,6 +51,7 @@ impl Coordinator<'_> {
             if abort != Abort::Conflict {
                 break;
             }
+            attempt.state().cluster.coordinated.conflicts.fetch_add(1, Ordering::Relaxed);
             self.has_conflicted = true;
         }
         None
@@ -53,7 +61,8 @@ impl Coordinator<'_> {
         if attempt.state().cluster.is_closing() {
             return Err(Abort::Unserved);
         }
-        let plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, whole);
+        let mut plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, whole);
+        plan.join_neighbours(&attempt.sharding, self.client.db, whole);
         self.report = Default::default();
         let decider = self.begin(attempt, whole, &plan).await?;
         debug_assert!(decider.is_none(), "only a single command is delegated");
@@ -75,6 +84,7 @@ impl Coordinator<'_> {
             report_used(attempt, self.client.db, request);
         }
         self.note_committed(attempt, whole);
+        attempt.state().cluster.coordinated.combined.fetch_add(requests.len() as u64, Ordering::Relaxed);
         let mut all = all.into_iter();
         let answer = |request: &&Distributed| {
             self.answer(attempt, request, all.by_ref().take(request.requests.len()).collect())
@@ -97,14 +107,21 @@ fn report_used(attempt: &Attempt, db: usize, request: &Distributed) {
     }
 }
 
-/// Makes `attempt` fail if a client is blocked on a key that it reads or trims. Blocked clients are served only at the commit, but must
+/// Makes `attempt` fail if a client is blocked on a key that it does more to than push. Blocked clients are served only at the commit, but must
 /// get a pushed element before the next request can see it.
 fn require_unawaited(attempt: &mut Attempt, db: usize, whole: &Distributed) {
     let mut all: BTreeMap<u8, BTreeSet<Vec<u8>>> = BTreeMap::new();
-    for (row, args) in whole.requests.iter().filter(|(row, _)| !runs_script(row.command)) {
-        each_forestalled(row.command, args.as_args(), |key| {
-            all.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
-        });
+    for (row, args) in &whole.requests {
+        let (command, args) = (row.command, args.as_args());
+        let may_use_queue =
+            matches!(command.group, Group::List | Group::SortedSet | Group::Stream | Group::Generic);
+        if may_use_queue && !command.flags.has(flag::SIGNAL) {
+            spec::visit(command, args, &mut |at, _| {
+                if let Some(key) = args.get(at) {
+                    all.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
+                }
+            });
+        }
     }
     for (partition, keys) in all {
         let node = attempt.node_of(partition).expect("the plan has all named keys");

@@ -49,6 +49,7 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
             Work::Apply(_, change) => change.keys.iter().for_each(|(db, key)| add(*db, key, Access::Replace)),
             Work::Check(..)
             | Work::Require(..)
+            | Work::Combined
             | Work::RequireUnawaited { .. }
             | Work::Under { .. }
             | Work::Filing(_)

@@ -32,6 +32,8 @@ pub(in crate::transaction) struct Runner {
     pub client: Client,
     out: resp::Output,
     replies: HeldReplies,
+    /// See [`Work::Combined`].
+    is_combined: bool,
     pub stepped: Stepped,
     /// What the results have to wait for.
     pub waits: Waits,
@@ -45,6 +47,7 @@ impl Runner {
             client: Client::for_participant(state, id.node, caller),
             out: resp::Output::default(),
             replies: HeldReplies::default(),
+            is_combined: false,
             stepped: Stepped::default(),
             waits: Waits::default(),
         })
@@ -85,7 +88,7 @@ impl Runner {
                 // Other nodes do the rest.
                 if table::is_whole(row.command) { all.without(&all.without(&own)) } else { all }
             }
-            Work::Under { .. } => PartitionSet::default(),
+            Work::Under { .. } | Work::Combined => PartitionSet::default(),
             Work::Check(partition, _)
             | Work::Require(partition, _)
             | Work::RequireUnawaited { partition, .. }
@@ -116,12 +119,17 @@ impl Runner {
                 Ok(Some(Output::Unchanged(self.check(number, &mut held[0].1, &watched))))
             }
             Work::Require(number, watched) if self.check(number, &mut held[0].1, &watched) => Ok(None),
+            Work::Require(..) => Err(Answer::Changed),
             Work::RequireUnawaited { db, keys, .. }
                 if !keys.iter().any(|key| held[0].1.is_awaited(db, key)) =>
             {
                 Ok(None)
             }
-            Work::Require(..) | Work::RequireUnawaited { .. } => Err(Answer::Changed),
+            Work::RequireUnawaited { .. } => Err(Answer::Refused),
+            Work::Combined => {
+                self.is_combined = true;
+                Ok(None)
+            }
             Work::Copy { wanted, values, dbs } => {
                 self.copy(worker, &mut held[0].1, &wanted, &values, &dbs).map(Some)
             }
@@ -158,6 +166,7 @@ impl Runner {
         self.client.request.in_script = call.in_script;
         self.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
         let (hits, misses) = (stats.hits.get(), stats.misses.get());
+        let mut lacks_undo = false;
         let (result, nanos) = worker.with_site_in_batch(&mut self.client, &mut self.out, |context| {
             let mut keys = context.keys(std::mem::take(held), Routed::new());
             keys.set_time(self.stepped.now_ms);
@@ -176,6 +185,7 @@ impl Runner {
             } else {
                 Ok(keys.holding_events(execute))
             };
+            lacks_undo = ran.is_err();
             let result = ran.inspect_err(|refusal| context.out.error(refusal.text())).flatten();
             if state.warm.is_on() {
                 state.warm.transactions.add(self.id, keys.take_waits());
@@ -202,6 +212,9 @@ impl Runner {
             self.replies.keep(&bytes);
         } else if !self.replies.add_for(row.command, &mut bytes, room) && !is_committed {
             return Err(Answer::RepliesTooLarge);
+        }
+        if self.is_combined && (lacks_undo || self.replies.has_dropped) {
+            return Err(Answer::NoMemory);
         }
         Ok(Some(Output::Reply { bytes, nanos }))
     }

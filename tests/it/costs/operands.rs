@@ -117,7 +117,7 @@ const SMALL: [usize; 3] = [20, 500, 99];
 
 /// Runs `line` in one `way` after `prepare`, away from the large value at A, and checks that this stays there.
 fn check_cheap(cluster: &Cluster, twins: &mut Twins, way: Way, line: &str, prepare: impl Fn(&mut Twins)) {
-    // On a busy machine, a count may include many heartbeats.
+    // A count may include the end of the preparation.
     let mut counts = Vec::new();
     while counts.last().is_none_or(|bytes| *bytes > 100_000) {
         assert!(counts.len() < 3, "{line} ({way:?}) has moved {counts:?} bytes");

@@ -6,10 +6,10 @@ use crate::harness::{eventually, node};
 use crate::once::{FOR_EVER, PRIMARY, Roles};
 use crate::scripts::pipeline;
 
-const TURNS: usize = 250;
+pub(super) const TURNS: usize = 250;
 
 /// The requests of a loop, with its counter in place of `#`.
-fn turns(shape: &str) -> Vec<String> {
+pub(super) fn turns(shape: &str) -> Vec<String> {
     (0..TURNS).flat_map(|n| shape.split("; ").map(move |line| line.replace('#', &n.to_string()))).collect()
 }
 

@@ -45,7 +45,9 @@ fn a_large_value_travels_only_to_its_reader() {
     ] {
         assert_travels(&cluster, lines, times, || {
             let replies = pipeline(&mut client, lines.replace('#', &key).split("; ")).concat();
-            assert!(replies.len() / BYTES == times && !replies.contains('-'), "{lines}: {replies:.100}");
+            // A run of one letter is shown as its length.
+            let values = replies.matches(&format!("*{BYTES}")).count() + replies.len() / BYTES;
+            assert!(values == times && !replies.contains('-'), "{lines}: {replies:.100}");
         });
     }
     for (times, lines, start) in [

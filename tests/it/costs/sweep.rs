@@ -8,6 +8,7 @@ mod findings;
 mod mended;
 mod shape;
 mod stage;
+mod times;
 mod values;
 
 use std::collections::BTreeSet;

@@ -138,13 +138,18 @@ pub fn cluster_port(node: &Server) -> u16 {
 }
 
 fn joined(seed: Option<String>, directives: &[&str]) -> Server {
+    joined_by(harness::node, seed, directives)
+}
+
+/// Has `start` start a node that founds a cluster, or joins that at the address `seed`.
+pub fn joined_by(start: impl Fn(&[&str]) -> Server, seed: Option<String>, directives: &[&str]) -> Server {
     let cluster_port = free_port().expect("a free port").to_string();
     let mut args = vec!["--cluster-port", &cluster_port];
     if let Some(seed) = &seed {
         args.extend(["--join", seed]);
     }
     args.extend(directives);
-    let node = harness::node(&args);
+    let node = start(&args);
     std::fs::write(node.dir().join("cluster-port"), &cluster_port).expect("its directory is there");
     node
 }

@@ -73,6 +73,16 @@ fn distant_hot_lists_are_strictly_serializable_under_faults() {
     run(Placement::Sharded, Mix::Hot, DISTANCE);
 }
 
+#[test]
+fn long_pipelines_are_strictly_serializable_under_faults() {
+    run(Placement::Sharded, Mix::Long, None);
+}
+
+#[test]
+fn long_pipelines_are_strictly_serializable_while_distant_regions_come_and_go_under_faults() {
+    run(Placement::Changing, Mix::Long, DISTANCE);
+}
+
 /// What the clients send.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mix {
@@ -80,6 +90,19 @@ enum Mix {
     Even,
     /// Mostly transactions and scripts, on fewer lists.
     Hot,
+    /// Pipelines that are long enough to be combined, mostly on lists of their own client.
+    Long,
+}
+
+impl Mix {
+    /// The field of INFO that shows that requests have gone the way that is to be tested.
+    fn way(self) -> &'static str {
+        match self {
+            Mix::Even => "total_commands_processed",
+            Mix::Hot => "shoal_transactions_ordered",
+            Mix::Long => "shoal_requests_combined",
+        }
+    }
 }
 
 /// Where the keys lie.
@@ -134,11 +157,12 @@ fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
     // However short the run, it has these three.
     let (mut due, mut faults) = (vec![Fault::Kill, Fault::Stop, Fault::Pause], Vec::new());
     rng.shuffle(&mut due);
-    let mut has_ordered = false;
+    let (way, mut has_taken_way) = (mix.way(), false);
+    let has_taken = |node: &Node| info(&mut Client::connect(node.place.addr).expect("it runs"), way) > 0;
     while !due.is_empty() || shared.began.elapsed().as_secs() < seconds {
         std::thread::sleep(Duration::from_millis(rng.u64(300..1000)));
         // A restart resets the counters of its node.
-        has_ordered |= nodes.iter().any(has_ordered_transactions);
+        has_taken_way |= nodes.iter().any(has_taken);
         let (fault, at_us) = (due.pop().unwrap_or_else(|| Fault::any(&mut rng)), shared.now_us());
         faults.push(format!("{} at {at_us}", fault.cause(&mut rng, &mut nodes)));
         await_whole(&nodes, &faults);
@@ -148,12 +172,8 @@ fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
     let changes = changing.map(|changing| changing.join().expect("it does not panic"));
     judge(&shared, &nodes, &format!("seed {seed}, {faults:?}, changes of regions: {changes:?}"));
     assert!(changes.is_none_or(|changes| changes > 2), "only {changes:?} regions were made or dissolved");
-    has_ordered |= nodes.iter().any(has_ordered_transactions);
-    assert!(has_ordered || mix != Mix::Hot, "no transaction was put in order");
-}
-
-fn has_ordered_transactions(node: &Node) -> bool {
-    info(&mut Client::connect(node.place.addr).expect("it runs"), "shoal_transactions_ordered") > 0
+    has_taken_way |= nodes.iter().any(has_taken);
+    assert!(has_taken_way, "{way} stayed 0");
 }
 
 /// Makes and dissolves regions until the clients stop; returns how often that has succeeded.
@@ -224,6 +244,7 @@ impl Shared {
     fn lists(&self) -> std::ops::Range<Key> {
         let (count, elements_each) = match self.mix {
             Mix::Even => (LISTS, ELEMENTS_PER_LIST),
+            Mix::Long => (LISTS, CLIENTS * ELEMENTS_PER_LIST),
             Mix::Hot => (HOT_LISTS, ELEMENTS_PER_HOT_LIST),
         };
         let oldest = self.elements.load(Ordering::Relaxed) as usize / elements_each;
@@ -367,6 +388,7 @@ impl Session {
             }
             let requests = match self.rng.u8(..10) {
                 0..3 => vec![self.request(0)],
+                3..6 if self.shared.mix == Mix::Long => self.long_pipeline(),
                 3..6 => (0..self.rng.usize(2..7)).map(|place| self.request(place)).collect(),
                 6 => self.watched().into_iter().collect(),
                 _ => vec![self.pop()],
@@ -398,8 +420,29 @@ impl Session {
         steps
     }
 
+    /// Requests on the lists of this client, of which some may also use a shared one.
+    fn long_pipeline(&mut self) -> Vec<Request> {
+        let (shares, has_scripts, len) = (self.rng.bool(), self.rng.bool(), self.rng.usize(8..24));
+        let request = |place| {
+            let mut steps = self.steps();
+            for step in &mut steps {
+                if let Step::Append { list, .. } | Step::Read { list, .. } = step
+                    && !(shares && self.rng.u8(..10) == 0)
+                {
+                    *list = FIRST_OWN_LIST + *list * CLIENTS + self.number;
+                }
+            }
+            match (self.rng.u8(..3), steps.len()) {
+                (0, _) => Request::plain(steps.remove(0)),
+                (1, declared) if has_scripts => Request::script(steps, declared, place),
+                _ => Request::multi(steps),
+            }
+        };
+        (0..len).map(request).collect()
+    }
+
     fn request(&mut self, place: usize) -> Request {
-        if self.shared.mix == Mix::Even {
+        if self.shared.mix != Mix::Hot {
             return self.even_request(place);
         }
         match self.rng.u8(..10) {

@@ -202,25 +202,16 @@ fn meets_own_promise(state: &State, client: &Client, command: &Command, args: Ar
         guest.standing() == Standing::Promised && guest.woken_by.load(Relaxed) == client.author.client
     };
     let mut meets = false;
-    each_forestalled(command, args, |key| {
-        if let Some(partition) = queue_of(held, state, client.db, key) {
+    spec::visit(command, args, &mut |at, usage| {
+        // A pipeline of pushes must not take a round trip for each.
+        if usage.iter().any(|usage| matches!(usage, Usage::RO | Usage::RM | Usage::OW | Usage::Delete))
+            && let Some(key) = args.get(at)
+            && let Some(partition) = queue_of(held, state, client.db, key)
+        {
             meets |= partition.waiters(client.db, key).flat_map(|waiter| &waiter.guest).any(is_own);
         }
     });
     meets
-}
-
-/// Visits the keys whose elements a command could see or remove before a blocked client gets them.
-pub(crate) fn each_forestalled(command: &Command, args: Args, mut visit: impl FnMut(&[u8])) {
-    spec::visit(command, args, &mut |at, usage| {
-        // A pipeline of pushes must not take a round trip for each.
-        if command.group != Group::String
-            && usage.iter().any(|usage| matches!(usage, Usage::RO | Usage::RM | Usage::OW | Usage::Delete))
-            && let Some(key) = args.get(at)
-        {
-            visit(key);
-        }
-    });
 }
 
 #[inline(never)]

@@ -1,6 +1,6 @@
-//! Sorts what the sweep finds: into what a command must cost (`inherent.txt`), known faults (`cliffs.txt`), and new ones.
+//! Sorts what the sweep finds: into the costs that `allowed.txt` explains, and faults.
 //!
-//! A finding reads `count layout shape request`, and the large keys are in capitals. A line of those files has the same four
+//! A finding reads `count layout shape request`, and the large keys are in capitals. A line of that file has the same four
 //! parts. Each is a pattern with `*`, or several with `|` between them.
 
 use shoal_testkit::notation::fits;
@@ -8,25 +8,23 @@ use shoal_testkit::notation::fits;
 use super::lines_of;
 
 pub struct Findings {
-    inherent: Vec<String>,
-    cliffs: Vec<String>,
+    allowed: Vec<String>,
     new: usize,
 }
 
 impl Findings {
     pub fn new() -> Findings {
-        Findings { inherent: lines_of("inherent.txt"), cliffs: lines_of("cliffs.txt"), new: 0 }
+        Findings { allowed: lines_of("allowed.txt"), new: 0 }
     }
 
     pub fn is_listed(&self, finding: &str) -> bool {
-        has(&self.inherent, finding) || has(&self.cliffs, finding)
+        has(&self.allowed, finding)
     }
 
     pub fn note(&mut self, finding: &str, details: &str) {
-        if !has(&self.inherent, finding) {
-            let is_new = !has(&self.cliffs, finding);
-            self.new += usize::from(is_new);
-            println!("{}: {finding}: {details}", if is_new { "NEW" } else { "known" });
+        if !self.is_listed(finding) {
+            self.new += 1;
+            println!("NEW: {finding}: {details}");
         }
     }
 

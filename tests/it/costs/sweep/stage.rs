@@ -13,6 +13,17 @@ use crate::costs::{Meter, Traffic};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::{node, text};
 
+/// The slow log is off, as the report of a script has the arguments of its slow commands.
+pub const CALM: &[&str] = &[
+    "--workers",
+    "1",
+    "--cluster-lease-time",
+    "5000",
+    "--region-auto",
+    "no",
+    "--slowlog-log-slower-than",
+    "-1",
+];
 const SMALL_ELEMENTS: usize = 4;
 /// The hash tags for each node: enough for each request of a pipeline to have its own.
 const TAGS: usize = 10;
@@ -53,30 +64,41 @@ pub struct Stage {
     number: usize,
     /// Where MIGRATE sends keys.
     other_server: Server,
-    _cluster: Cluster,
+    pub cluster: Cluster,
 }
 
 impl Stage {
     pub fn start(nodes: usize, large_elements: usize) -> Stage {
-        let calm = ["--workers", "1", "--cluster-lease-time", "5000", "--region-auto", "no"];
-        // The report of a script has the arguments of its slow commands.
-        let calm = [&calm[..], &["--slowlog-log-slower-than", "-1"]].concat();
         let cluster =
-            if nodes == 1 { Cluster { nodes: vec![node(&calm)] } } else { Cluster::start_with(nodes, &calm) };
+            if nodes == 1 { Cluster { nodes: vec![node(CALM)] } } else { Cluster::start_with(nodes, CALM) };
+        Stage::of_shoal(cluster, large_elements)
+    }
+
+    pub fn of_shoal(cluster: Cluster, large_elements: usize) -> Stage {
         let tags_at = |node: &Server| Vec::from_iter((0..TAGS).map(|n| key_at(node, &format!("{n}."))));
-        let mut clients = Clients::of(&cluster.nodes[0]);
+        let tags = cluster.nodes.iter().map(tags_at).collect();
+        Stage::new(cluster, tags, large_elements)
+    }
+
+    /// A stage with the same keys on other `servers`, of which the first takes the requests.
+    pub fn twin(&self, servers: Vec<Server>) -> Stage {
+        Stage::new(Cluster { nodes: servers }, self.tags.clone(), self.large_elements)
+    }
+
+    fn new(cluster: Cluster, tags: Vec<Vec<String>>, large_elements: usize) -> Stage {
+        let mut clients = Clients { resp: cluster.nodes[0].connect(), memcached: None };
         assert!(!clients.resp.call(&["FUNCTION", "LOAD", LIBRARY]).expect("a reply").is_error());
         Stage {
             clients,
             meter: Meter::new(&cluster.nodes),
-            tags: cluster.nodes.iter().map(tags_at).collect(),
+            tags,
             large_elements,
             dumps: HashMap::new(),
             stored: HashMap::new(),
             is_changed: false,
             number: 0,
-            other_server: node(&calm),
-            _cluster: cluster,
+            other_server: node(CALM),
+            cluster,
         }
     }
 
@@ -134,6 +156,22 @@ impl Stage {
         let keys = (0..length).map(|turn| self.names(example, layout, turn, 0, &[])).collect();
         let requests = self.prepare(example, shape, keys)?;
         self.count(example.protocol(), &requests)
+    }
+
+    /// Makes the values for `count` requests of `example` on different keys, of which these are `large`. Returns the requests.
+    pub fn prepare_many(
+        &mut self,
+        example: &Example,
+        large: &[usize],
+        count: usize,
+    ) -> Result<Vec<Words>, String> {
+        let first = large.first().copied().unwrap_or(0);
+        let all =
+            Vec::from_iter((0..count).map(|turn| self.names(example, Layout::Apart, turn, first, large)));
+        for keys in &all {
+            large.iter().try_for_each(|key| self.keep_large(example.type_of(*key), &keys[*key]))?;
+        }
+        self.prepare(example, Shape::Alone, all)
     }
 
     /// The keys for a request that has this `turn` in its pipeline.
@@ -216,6 +254,11 @@ impl Stage {
     }
 
     fn count(&mut self, protocol: Protocol, requests: &[Words]) -> Result<Cost, String> {
+        if protocol != Protocol::Resp && self.clients.memcached.is_none() {
+            let node = &self.cluster.nodes[0];
+            let binary = memcache_binary::Client::connect(node.memcached_addr()).expect("it runs");
+            self.clients.memcached = Some((node.connect_memcached(), binary));
+        }
         let mut reply_bytes = Ok(0);
         let traffic = self.meter.during(|| reply_bytes = self.clients.exchange(protocol, requests));
         let request_bytes = requests.iter().flatten().map(|word| word.len() as u64).sum();
@@ -225,16 +268,11 @@ impl Stage {
 
 struct Clients {
     resp: Client,
-    text: memcache::Client,
-    binary: memcache_binary::Client,
+    /// Those for the text and the binary protocol, once they are needed.
+    memcached: Option<(memcache::Client, memcache_binary::Client)>,
 }
 
 impl Clients {
-    fn of(node: &Server) -> Clients {
-        let binary = memcache_binary::Client::connect(node.memcached_addr()).expect("it runs");
-        Clients { resp: node.connect(), text: node.connect_memcached(), binary }
-    }
-
     /// Sends `requests` in one write. Fails if one of them does.
     fn call(&mut self, requests: &[Words]) -> Result<Vec<Value>, String> {
         let bytes = Vec::from_iter(requests.iter().map(|words| resp::encode(words))).concat();
@@ -254,13 +292,19 @@ impl Clients {
             Protocol::Resp => Ok(self.call(requests)?.iter().map(size).sum()),
             Protocol::Text => {
                 let lines = encoded(|words| [words.join(&b' '), b"\r\n".to_vec()].concat());
-                let reply = self.text.exchange(&lines).expect("a reply");
+                let reply = self.memcached.as_mut().expect("connected").0.exchange(&lines).expect("a reply");
                 let reply = String::from_utf8_lossy(&reply);
                 let is_error = |line: &&str| line.contains("ERROR") || ["EXISTS", "EX"].contains(line);
                 reply.lines().find(is_error).map_or(Ok(reply.len()), |line| Err(line.to_string()))
             }
             Protocol::Binary => {
-                let replies = self.binary.exchange(&encoded(packet)).expect("a reply");
+                let replies = self
+                    .memcached
+                    .as_mut()
+                    .expect("connected")
+                    .1
+                    .exchange(&encoded(packet))
+                    .expect("a reply");
                 // Status 1 is a miss, as when a deleted key is renewed.
                 match replies.iter().find(|reply| reply.status > 1) {
                     Some(reply) => Err(format!("status {}", reply.status)),

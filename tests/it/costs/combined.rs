@@ -1,0 +1,139 @@
+//! Nobody can tell that the requests of a pipeline have run as one transaction.
+
+use std::time::Duration;
+
+use shoal_testkit::{Server, Value};
+
+use super::pipelines::{TURNS, turns};
+use super::traffic;
+use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::{eventually, node, text};
+use crate::keyspace::info;
+use crate::scripts::pipeline;
+
+fn start() -> Cluster {
+    Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000", "--region-auto", "no"])
+}
+
+fn combined(node: &Server) -> usize {
+    info(&mut node.connect(), "shoal_requests_combined") as usize
+}
+
+#[test]
+fn each_request_is_answered_and_counted_as_on_one_node() {
+    let (cluster, lone) = (start(), node(&[]));
+    let lines = turns(
+        "MSET a# 1 b# x; RENAME a# c#; INCR b#; RENAME a# d#; MULTI; INCR c#; GET a#; EXEC; MGET a# b# c#",
+    );
+    let [got, expected] = [&cluster.nodes[0], &lone].map(|node| {
+        let mut client = node.connect();
+        pipeline(&mut client, ["CONFIG RESETSTAT"]);
+        let replies = pipeline(&mut client, &lines);
+        let all = text(&client.line("INFO commandstats errorstats stats").expect("a reply"));
+        let is_count =
+            |line: &&str| ["cmdstat_", "errorstat_", "keyspace_"].iter().any(|start| line.starts_with(start));
+        let counts = all
+            .lines()
+            .filter(is_count)
+            .flat_map(|line| line.split(','))
+            .filter(|field| !field.starts_with("usec"));
+        (Vec::from_iter(counts.map(String::from)), replies)
+    });
+    assert_eq!(got.0, expected.0);
+    assert_eq!(got.1, expected.1);
+    assert!(combined(&cluster.nodes[0]) > TURNS);
+}
+
+#[test]
+fn a_blocked_client_gets_its_element_before_the_pipeline_removes_it() {
+    let cluster = start();
+    let queue = key_at(&cluster.nodes[1], "queue");
+    for node in &cluster.nodes {
+        let mut worker = node.connect();
+        worker.send(&["BLPOP", &queue, "0"]).expect("sent");
+        eventually("it waits", || info(&mut node.connect(), "blocked_clients") == 1);
+        let mut lines = turns("SET a# 1; RENAME a# b#");
+        lines.splice(TURNS..TURNS, [format!("LPUSH {queue} job"), format!("DEL {queue}")]);
+        assert_eq!(pipeline(&mut cluster.nodes[0].connect(), lines)[TURNS + 1], ":0");
+        assert_eq!(text(&worker.recv().expect("a job").items()[1]), "job");
+    }
+}
+
+#[test]
+fn a_full_node_refuses_only_the_requests_that_need_its_memory() {
+    let cluster = start();
+    let (full, mut client) = (key_at(&cluster.nodes[1], "full"), cluster.nodes[0].connect());
+    pipeline(&mut client, turns("SADD a# x; SADD b# x"));
+    assert_eq!(
+        pipeline(&mut cluster.nodes[1].connect(), ["CONFIG SET maxmemory-policy noeviction maxmemory 1"]),
+        ["+OK"]
+    );
+    let mut lines = turns("SINTERCARD 2 a# b#");
+    lines.insert(50, format!("SET {full} x"));
+    let mut replies = pipeline(&mut client, lines);
+    assert!(replies.remove(50).contains("OOM"));
+    assert_eq!(replies, [":1"; TURNS]);
+}
+
+#[test]
+fn messages_come_in_the_order_of_the_requests() {
+    let (cluster, lone) = (start(), node(&[]));
+    for (events, shape, per_turn) in [
+        ("\"\"", "MULTI; INCR a#; INCR total; PUBLISH news #; EXEC", 1),
+        ("\"\"", "SET a# 1; RENAME a# b#; PUBLISH news #", 1),
+        ("\"\"", "MULTI; INCR a#; INCR total; PUBLISH news #; EXEC; PUBLISH news after#", 2),
+        ("KA", "MULTI; INCR a#; INCR total; EXEC", 2),
+    ] {
+        let [got, expected] = [[&cluster.nodes[0], &cluster.nodes[1]], [&lone; 2]].map(|nodes| {
+            let [mut client, mut subscriber] = nodes.map(Server::connect);
+            pipeline(&mut client, [format!("CONFIG SET notify-keyspace-events {events}")]);
+            pipeline(&mut subscriber, ["PSUBSCRIBE *"]);
+            let replies = pipeline(&mut client, turns(shape));
+            let heard = Vec::from_iter(
+                (0..per_turn * TURNS).map(|_| subscriber.recv().expect("a message").to_string()),
+            );
+            pipeline(&mut subscriber, ["PUNSUBSCRIBE"]);
+            (replies, heard)
+        });
+        assert_eq!(got, expected, "{shape}");
+    }
+    assert!(combined(&cluster.nodes[0]) > TURNS);
+}
+
+/// redis-py wraps a pipeline into MULTI.
+#[test]
+fn intersections_in_one_transaction_share_their_round_trips() {
+    let cluster = start();
+    let (online, mut client) = (key_at(&cluster.nodes[1], "online"), cluster.nodes[0].connect());
+    pipeline(&mut client, (0..5000).map(|n| format!("SADD {online} user{n}")));
+    pipeline(&mut client, turns("SADD friends# user# nobody"));
+    let lines =
+        [vec!["MULTI".into()], turns(&format!("SINTERCARD 2 friends# {online}")), vec!["EXEC".into()]]
+            .concat();
+    let cost = traffic(&cluster, || {
+        assert_eq!(pipeline(&mut client, lines)[TURNS + 1].matches(":1").count(), TURNS)
+    });
+    assert!(cost.round_trips < 25, "{cost:?}");
+}
+
+#[test]
+fn a_request_keeps_the_user_that_has_sent_it() {
+    let cluster = start();
+    let (mut client, secret) = (cluster.nodes[0].connect(), key_at(&cluster.nodes[1], "secret"));
+    pipeline(&mut client, ["ACL SETUSER limited on nopass +@all ~a* ~b*"]);
+    let lines =
+        [vec![format!("SET {secret} 1"), "AUTH limited x".into()], turns("SINTERCARD 2 a# b#")].concat();
+    assert_eq!(pipeline(&mut client, lines)[..3], ["+OK", "+OK", ":0"]);
+    assert!(combined(&cluster.nodes[0]) > 0);
+}
+
+#[test]
+fn the_transactions_of_a_batch_wait_for_lost_keys_only_once() {
+    let cluster = Cluster::start_with(3, &["--region-auto", "no"]);
+    let [one, other] = [1, 2].map(|at| key_at(&cluster.nodes[at], "set"));
+    let mut client = cluster.nodes[0].connect();
+    cluster.nodes[1..].iter().for_each(|node| signal(node, "KILL"));
+    client.send_raw(format!("SMOVE {one} {other} x\r\n").repeat(15).as_bytes()).expect("sent");
+    let reply = client.recv_within(Duration::from_secs(90));
+    assert!(reply.as_ref().map_or(true, |reply| reply.as_ref().is_some_and(Value::is_error)), "{reply:?}");
+}
