@@ -183,7 +183,7 @@ bench-compare-quick:
 	tests/clients/run --install
 	$(COMPARE) all --quick
 
-# Only the headline figures: ten minutes.
+# Only the headline figures.
 bench-targets:
 	cargo build --profile dist
 	tests/clients/run --install

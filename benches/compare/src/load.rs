@@ -60,7 +60,7 @@ pub struct Load {
     runtime: Runtime,
     /// For a cluster-aware load, the keys of each server.
     routes: Vec<&'static [u64]>,
-    /// What it sends in place of a workload's requests, to a server that needs more for the same promise.
+    /// What it sends in place of a workload's requests, if the two sides of a comparison differ in that.
     op: Option<Op>,
     /// The requests of all its runs, and the time from sending them to their last replies.
     answered: u64,
