@@ -9,7 +9,7 @@ use shoal_testkit::resp::Client;
 
 use crate::contender::{self, Contender, Kind, RIVALS, SERVER_CORE};
 use crate::forwarded::judged;
-use crate::load::{self, Keys, Load};
+use crate::load::{Keys, Load};
 use crate::targets::Row;
 use crate::workload::{CONNECTIONS, Op, Protocol, WORKLOADS, Workload};
 use crate::{Failure, Options, chart, collection};
@@ -229,8 +229,9 @@ pub fn in_turns(
 pub fn fill(addr: SocketAddr, workload: &Workload) -> Result<(), Failure> {
     let each = Keys::Each { from: 0, to: workload.keys };
     for (times, filling) in workload.filling() {
+        let mut load = Load::connect(addr, CONNECTIONS)?;
         for _ in 0..times {
-            load::run(addr, &filling, CONNECTIONS, 0, each)?;
+            load.run(&filling, 0, each)?;
         }
     }
     for line in workload.setup {
