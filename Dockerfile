@@ -1,11 +1,12 @@
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev make && rm -rf /var/lib/apt/lists/*
+RUN rustup component add llvm-tools
 WORKDIR /shoal
 COPY . .
 # The build does not see .git. For the commit in --version: --build-arg SHOAL_COMMIT=$(git rev-parse HEAD)
 ARG SHOAL_COMMIT
-# This profile strips the symbols.
-RUN cargo build --locked --profile dist --package shoal --bin shoal
+# This builds twice, and runs nodes on the loopback interface in between. The result has no symbols.
+RUN make dist
 
 FROM debian:bookworm-slim
 RUN groupadd --system --gid 999 shoal \

@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is for every change, and `make test-long` has the long tests.
 
-.PHONY: run cluster deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
+.PHONY: run cluster dist deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
 	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts bench-compare bench-compare-quick \
 	bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
 
@@ -15,9 +15,13 @@ cluster:
 	cargo build --release
 	conf/three-nodes target/release/shoal $(PORT)
 
+# What is measured and shipped: target/dist/shoal, with profile-guided optimisation. Needs llvm-profdata (rustup component add llvm-tools).
+dist:
+	benches/build-dist
+
 # A Debian package, in target/debian. Needs cargo-deb (cargo install --locked cargo-deb) and dpkg-dev.
-deb:
-	cargo deb --locked --package shoal --profile dist
+deb: dist
+	cargo deb --locked --package shoal --profile dist --no-build
 
 # The lints, and the tests that need no other program and start no cluster.
 check: lint test-docs
@@ -157,7 +161,7 @@ lint:
 
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff, mypy and eslint.
 lint-scripts: target/tools/python/bin/ruff
-	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
+	shellcheck -x .ci/run benches/build-dist tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
 	$< check --no-cache tests/clients/recipes benches/*.py
 	$< format --no-cache --check --line-length 110 tests/clients/recipes benches/*.py
 	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py
@@ -172,20 +176,17 @@ target/tools/python/bin/ruff:
 CHARTS ?= target/charts
 COMPARE := cargo run --release --package shoal-compare --
 
-bench-compare:
-	cargo build --profile dist
+bench-compare: dist
 	tests/clients/run --install
 	$(COMPARE) all --charts $(CHARTS) $(OPTIONS)
-	cargo bench --profile dist --bench embedded
+	cargo bench --profile dist --bench embedded --target-dir target/embedded
 
-bench-compare-quick:
-	cargo build --profile dist
+bench-compare-quick: dist
 	tests/clients/run --install
 	$(COMPARE) all --quick
 
 # Only the headline figures.
-bench-targets:
-	cargo build --profile dist
+bench-targets: dist
 	tests/clients/run --install
 	$(COMPARE) targets --charts $(CHARTS)
 

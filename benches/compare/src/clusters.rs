@@ -18,7 +18,7 @@ use crate::{Failure, Options};
 const GET: Workload = Workload { value: 1024, ..RESP };
 const SET: Workload = Workload { op: Op::Set, ..GET };
 /// The keys have no hash tag, so they mostly lie on different nodes.
-const TWO_KEYS: Op =
+pub const TWO_KEYS: Op =
     Op::Script { source: "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])", keys: 2 };
 
 /// Whether all clients connect to the first node, or to each in turn.

@@ -31,7 +31,8 @@ pub const OWN: &str = "########";
 
 const SET: &str = "JSON.SET @key $ @document";
 const DOCUMENTS: Workload = Workload { value: 1024, keys: 10_000, fill: &[(1, SET)], ..RESP };
-const COSTS: [Workload; 5] = [
+/// The rows that compare CPU time.
+pub const COSTS: [Workload; 5] = [
     Workload { name: "documents, JSON.GET 1 KB : Redis", op: Op::Line("JSON.GET @key"), ..DOCUMENTS },
     Workload {
         name: "documents, JSON.GET 1 KB x16 : Redis",

@@ -34,6 +34,7 @@ mod scraping;
 mod snapshots;
 mod tags;
 mod targets;
+mod training;
 mod valkey;
 mod workload;
 mod writers;
@@ -42,6 +43,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale|cluster|distance|patterns|log|snapshots|tags|all] [options]
+       shoal-compare train [--shoal FILE]    measures nothing: the training for `make dist`
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
@@ -93,6 +95,9 @@ fn main() -> ExitCode {
 /// Runs the measurements; returns false if a bound was not met.
 fn compare(args: &[String]) -> Result<bool, Failure> {
     let (what, options) = parse(args)?;
+    if what == "train" {
+        return training::run(&options).map(|()| true);
+    }
     if !options.shoal.exists() {
         if what == "targets" || what == "distance" {
             return Err(format!(
@@ -172,7 +177,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
             "targets" | "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
-            | "snapshots" | "tags" | "distance" | "all"
+            | "snapshots" | "tags" | "distance" | "all" | "train"
                 if what.is_none() =>
             {
                 what = Some(arg.clone());
