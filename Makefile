@@ -2,7 +2,7 @@
 
 .PHONY: run cluster dist deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
 	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts bench-compare bench-compare-quick \
-	bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
+	bench-targets bench-sweep bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
 
 # Where `.ci/run` and this file install tools.
 export PATH := $(PATH):$(CURDIR)/target/tools/bin
@@ -189,6 +189,10 @@ bench-compare-quick: dist
 bench-targets: dist
 	tests/clients/run --install
 	$(COMPARE) targets --charts $(CHARTS)
+
+# The CPU time of every command with keys on three nodes, beside Valkey with a replica.
+bench-sweep: dist
+	SHOAL_BINARY=$(CURDIR)/target/dist/shoal cargo test --test it costs::sweep::times -- --ignored --nocapture
 
 # The instructions and the messages that three nodes take per request; needs valgrind, cc, and root for real-time scheduling.
 bench-counts:

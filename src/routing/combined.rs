@@ -83,7 +83,7 @@ pub(super) async fn run(
         Coordinator::new(&network::of(worker), client, requests[0].proto, None).run_combined(&whole).await;
     client.multi = multi;
     if outcomes.is_none() {
-        client.pipeline.note_failure_to_combine(requests.len());
+        client.pipeline.note_failure_to_combine();
     }
     outcomes
 }

@@ -30,6 +30,7 @@ use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
 use crate::engine::place::rounds::Changes;
 use crate::ordered::VecMap;
+use crate::process::thread_cpu_ns;
 use crate::script::stateful::Loans;
 use crate::state::acl::User;
 use crate::state::cluster::awaited::Ticket;
@@ -163,8 +164,8 @@ pub(super) struct Attempt {
 /// What the commands of combined requests may still take. The keys of all stay locked meanwhile.
 pub(super) struct Budget {
     pub round_trips: usize,
-    /// Each round trip puts this off.
-    pub until_ns: u64,
+    /// In the CPU time of the worker, so that a busy machine makes no more work for itself. Each round trip puts it off.
+    pub until_cpu_ns: u64,
 }
 
 /// A node that takes part.
@@ -270,8 +271,7 @@ impl Attempt {
 
     /// Fails if it combines requests, and their commands have run for too long.
     pub(super) fn check_budget(&self) -> Result<(), Abort> {
-        let is_late =
-            self.budget.as_ref().is_some_and(|budget| self.state().cluster.now_ns() > budget.until_ns);
+        let is_late = self.budget.as_ref().is_some_and(|budget| thread_cpu_ns() > budget.until_cpu_ns);
         if is_late { Err(Abort::Unplanned) } else { Ok(()) }
     }
 

@@ -48,6 +48,14 @@ const EXTRA: &[(Workload, u64)] = &[
     (lines(&["SADD @key @all20", "SADD all @any1000", "SINTER @key all"]), 1000),
     (lines(&["ZADD @key @scored20", "ZINTERSTORE @any1000 2 @key @any1000"]), 1000),
     (Workload { keys: 10, ..lines(&["PFADD @key @run3000", "PFCOUNT @key other"]) }, 100),
+    (
+        Workload {
+            keys: 10,
+            fill: &[(1, "SET @key @value100000")],
+            ..lines(&["BITCOUNT @key", "BITPOS @key 0", "BITOP XOR bits @key @key"])
+        },
+        100,
+    ),
     (lines(&["INFO", "SCAN 0"]), 200),
 ];
 
@@ -55,6 +63,15 @@ const EXTRA: &[(Workload, u64)] = &[
 pub fn run(options: &Options) -> Result<(), Failure> {
     let mut node = Server::shoal(&options.shoal, &["--workers", "2"])?;
     train(&[node.resp_addr()], &[node.memcached_addr()])?;
+    ask(node.resp_addr(), "CONFIG SET maxmemory 0")?;
+    ask(node.resp_addr(), "DEBUG RELOAD")?;
+    search(node.resp_addr())?;
+    for (protocol, upstream) in [
+        (Protocol::Resp, format!("redis {}", node.resp_addr())),
+        (Protocol::Memcached, format!("memcached {}", node.memcached_addr())),
+    ] {
+        proxy(options, protocol, &upstream)?;
+    }
     shut_down(node.resp_addr())?;
     node.wait(TIMEOUT)?;
 
@@ -130,6 +147,51 @@ fn converse(first: SocketAddr, second: SocketAddr) -> Result<(), Failure> {
         worker.recv()?;
     }
     Ok(())
+}
+
+/// Indexes documents, and searches them by each kind of field.
+fn search(addr: SocketAddr) -> Result<(), Failure> {
+    let mut client = Client::connect(addr)?;
+    // Any four digits are a finite float.
+    let vector =
+        |seed: usize| String::from_iter((1..=128).map(|at| format!("{:04}", seed * at * 7919 % 10_000)));
+    for metric in ["COSINE", "L2", "IP"] {
+        ask(
+            addr,
+            &format!(
+                "FT.CREATE {metric} PREFIX 1 {metric}: SCHEMA tag TAG text TEXT n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 128 DISTANCE_METRIC {metric}"
+            ),
+        )?;
+        let documents = (0..3000).map(|n| {
+            format!(
+                "HSET {metric}:{n} tag t{} text \"word{} and more\" n {n} v {}",
+                n % 30,
+                n % 70,
+                vector(n)
+            )
+        });
+        let queries = (0..30).flat_map(|n| {
+            [format!("@tag:{{t{n}}}"), format!("word{n} @n:[100 900]"), "*=>[KNN 10 @v $v]".into()]
+                .map(|query| format!("FT.SEARCH {metric} \"{query}\" PARAMS 2 v {} DIALECT 2", vector(n)))
+        });
+        for line in documents.chain(queries) {
+            checked(&line, client.line(&line)?)?;
+        }
+    }
+    Ok(())
+}
+
+/// Trains a node in proxy mode, in front of `upstream`.
+fn proxy(options: &Options, protocol: Protocol, upstream: &str) -> Result<(), Failure> {
+    let mut node = Server::shoal(&options.shoal, &["--workers", "1"])?;
+    ask(node.resp_addr(), &format!("CONFIG SET upstream-mode proxy upstream '{upstream}'"))?;
+    let addr = if protocol == Protocol::Resp { node.resp_addr() } else { node.memcached_addr() };
+    for workload in [PLAIN, PIPELINED].map(|workload| Workload { protocol, ..workload }) {
+        cost::fill(addr, &workload)?;
+        Load::connect(addr, CONNECTIONS)?.run(&workload, 20_000, Keys::Drawn(0))?;
+    }
+    shut_down(node.resp_addr())?;
+    Ok(node.wait(TIMEOUT).map(drop)?)
 }
 
 /// Writes a snapshot. The one that begins the log may still be under way.

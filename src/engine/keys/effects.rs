@@ -215,7 +215,11 @@ impl<'a> Keys<'a> {
         // An answer is joined and kept, and travels like a change. Without its record, a retry gets UNKNOWN.
         let fits = out.len() < Output::SHARE_MIN
             || memory::has_room(out.len() * (3 + self.state.copies_of_a_change()));
-        if out.len() > Output::SHARE_MIN && fits && is_one && cover.is_none() {
+        if out.len() > Output::SHARE_MIN
+            && fits
+            && is_one
+            && cover.is_none_or(|cover| cover.contains(self.held[0].0))
+        {
             let has_changed =
                 self.dirty > 0 || self.held[0].1.replication.as_deref_mut().is_some_and(has_news);
             let is_wanted = has_changed || attempt.is_followed && out.len() <= MAX_READ_BYTES;

@@ -24,8 +24,8 @@ pub(super) const WAVES: u16 = 4;
 pub(crate) const MAX_REQUESTS: usize = 32;
 /// How many stages a batch has at most. If they run one by one, their replies and messages wait for the last.
 const MAX_STAGES: u16 = 256;
-/// For each request that could not be combined, so many further stages end their batches.
-const BACKOFF: usize = 4;
+/// After a failure to combine, so many stages end their batches.
+const BACKOFF: u16 = 256;
 
 /// Splits `requests`, which are sorted by their waves, into stages.
 pub(crate) fn split(requests: &[Forwarded]) -> impl Iterator<Item = &[Forwarded]> {
@@ -78,8 +78,8 @@ pub(crate) fn is_combinable(state: &State, row: &Row, args: Args) -> bool {
 }
 
 impl Pipeline {
-    /// Notes that so many `requests` could not be combined. The next ones are likely to fail for the same reason.
-    pub(crate) fn note_failure_to_combine(&mut self, requests: usize) {
-        self.backoff = u16::try_from(BACKOFF * requests).unwrap_or(u16::MAX);
+    /// Notes that its requests could not be combined. The next ones are likely to fail for the same reason.
+    pub(crate) fn note_failure_to_combine(&mut self) {
+        self.backoff = BACKOFF;
     }
 }

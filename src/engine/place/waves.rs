@@ -18,9 +18,10 @@ use super::{is_spread, redirect, stages};
 use crate::cluster::metadata::NodeId;
 use crate::engine::context::RequestContext;
 use crate::engine::memcache;
-use crate::engine::table::command::{Command, Databases, Group, Spread, flag};
+use crate::engine::table::command::{Command, Group, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::footprint::is_unrecordable_read;
+use crate::engine::table::needs::other_database;
 use crate::engine::table::{self, Row, spec};
 use crate::state::State;
 use crate::state::cluster::{Cluster, Route};
@@ -254,7 +255,7 @@ pub(super) fn is_plain(command: &Command, args: Args) -> bool {
     !command.flags.has(flag::SCRIPT)
         && !command.needs_attempts(args)
         && matches!(command.spread, Spread::Apart | Spread::Together | Spread::Keys(..))
-        && command.databases == Databases::None
+        && other_database(command, args).is_none()
         && !command.keys.is_empty()
         && !command.keys.iter().any(|spec| spec.is_open(args))
         && ![Fact::Watches, Fact::Transfers, Fact::Subscribes].into_iter().any(|fact| command.is(fact))

@@ -6,6 +6,7 @@
 use super::mirror::MIRROR;
 use super::{Abort, Attempt, Member, Way};
 use crate::cluster::metadata::NodeId;
+use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, Patience, Step, Stepped, Work};
 use crate::transaction::{ask, join_all};
@@ -34,11 +35,11 @@ impl Attempt {
         });
         let cluster = &self.state().cluster;
         let left_at_ns =
-            (self.is_combined() && nodes.iter().any(|node| *node != cluster.me())).then(|| cluster.now_ns());
+            (self.is_combined() && nodes.iter().any(|node| *node != cluster.me())).then(thread_cpu_ns);
         self.step_all(&nodes, End::Continue).await?;
         if let (Some(budget), Some(left_at_ns)) = (&mut self.budget, left_at_ns) {
             budget.round_trips = budget.round_trips.checked_sub(1).ok_or(Abort::Unplanned)?;
-            budget.until_ns += self.origin.net.worker().state.cluster.now_ns() - left_at_ns;
+            budget.until_cpu_ns += thread_cpu_ns() - left_at_ns;
         }
         self.is_plan_due = false;
         Ok(())

@@ -7,6 +7,7 @@ use crate::engine::client::Watching;
 use crate::engine::place::distributed::{Distributed, RequestKind};
 use crate::engine::table::command::{Group, Spread, flag};
 use crate::engine::table::spec;
+use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::Work;
 use crate::transaction::attempt::{Abort, Attempt, Budget, Committed, UsedKeys};
@@ -33,7 +34,7 @@ impl Coordinator<'_> {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
             attempt.budget = Some(Budget {
                 round_trips: ROUND_TRIPS + requests.len() / REQUESTS_PER_ROUND_TRIP,
-                until_ns: attempt.state().cluster.now_ns() + BUDGET_NS,
+                until_cpu_ns: thread_cpu_ns() + BUDGET_NS,
             });
             let abort = match self.run_whole(&mut attempt, &whole).await {
                 Err(abort) => abort,

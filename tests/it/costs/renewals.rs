@@ -72,7 +72,7 @@ fn a_large_value_travels_only_to_its_reader() {
 #[test]
 fn a_successor_answers_with_the_values_that_were_read() {
     let roles = Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[]);
-    let ([primary, _, other], value) = (roles.nodes(), format!("withheld{}", "x".repeat(5000)));
+    let ([primary, _, other], value) = (roles.nodes(), format!("withheld{}", "xy".repeat(2500)));
     let (mut observer, mut client, mut memcached) =
         (primary.connect(), other.connect(), raw(other.memcached_addr()));
     let hash = format!("HSET {{a}}hash sliding 1 data {value}!");
@@ -80,16 +80,18 @@ fn a_successor_answers_with_the_values_that_were_read() {
     pipeline(&mut client, [format!("{SCRIPT} {{a}}hash")]);
     roles.trap(PRIMARY, "withheld", FOR_EVER);
     let lines = format!(
-        "GETEX {{a}}text EX 600; GET {{a}}text; {SCRIPT} {{a}}hash; MULTI; GET {{a}}text; SETRANGE {{a}}text 0 W; \
+        "{SCRIPT} {{a}}hash; GETEX {{a}}text EX 600; GET {{a}}text; MULTI; GET {{a}}text; SETRANGE {{a}}text 0 W; \
          HGET {{a}}hash data; GET {{a}}text; EXEC; DEL {{a}}text {{a}}hash; "
     );
     client.send_raw(lines.replace("; ", "\r\n").as_bytes()).expect("sent");
     memcached.write_all(b"gat 600 {a}item\r\ndelete {a}item\r\n").expect("sent");
-    eventually("all have run", || pipeline(&mut observer, ["EXISTS {a}text {a}item"]) == [":0"]);
+    for line in ["EXISTS {a}text", "EXISTS {a}item"] {
+        eventually(line, || pipeline(&mut observer, [line]) == [":0"]);
+    }
     signal(primary, "KILL");
     let got =
         Vec::from_iter((0..10).map(|_| client.recv().expect("a reply").to_string().replace(&value[1..], "")));
-    assert_eq!(got[..3], [r#""w""#, r#""w""#, r#"["1" "w!"]"#]);
+    assert_eq!(got[..3], [r#"["1" "w!"]"#, r#""w""#, r#""w""#]);
     assert_eq!(got[8..], [r#"["w" :5008 "w!" "W"]"#, ":2"]);
     let expected = format!("VALUE {{a}}item 0 5008\r\n{value}\r\nEND\r\nDELETED\r\n");
     let mut got = vec![0; expected.len()];

@@ -59,7 +59,7 @@ fn a_small_change_of_a_large_value_saves_little() {
         "rename list other; lpop other; rename other list",
         "move list 1; select 1; lpop list; move list 0",
         "expire text 1000; setbit text 5 1",
-        "setnx text 0; getex text persist; append text 1",
+        "setnx text 0; persist text; append text 1",
     ] {
         // The first run may build an index, and the node allocates for other work, too.
         let grown = (0..3).map(|_| eval(MEASURE, lines)).min();
