@@ -219,7 +219,11 @@ impl Stage {
         restore.push(self.dumps[name].clone());
         self.clients.call(&[split(&format!("DEL {key}")), restore])?;
         self.stored.insert(key.into(), memory(&mut self.clients)?);
-        // The value has used up the buffers of links. The request that is counted must not be the one that renews them.
+        self.renew_buffers()
+    }
+
+    /// A large value uses up the buffers of links. The request that is counted must not be the one that renews them.
+    fn renew_buffers(&mut self) -> Result<(), String> {
         let writes = Vec::from_iter(self.tags.iter().flatten().map(|key| split(&format!("SET {key} x"))));
         self.clients.call(&writes).map(drop)
     }
@@ -245,6 +249,9 @@ impl Stage {
             let replies =
                 self.clients.call(&Vec::from_iter(fillings.iter().map(|it| example.fill(step, it))))?;
             fillings.iter_mut().zip(replies).for_each(|(filling, reply)| filling.last_reply = reply);
+        }
+        if !example.preparation.is_empty() {
+            self.renew_buffers()?;
         }
         let around = |(turn, filling): (usize, &Filling)| {
             let other = self.name(turn + 2, turn / 3 + TAGS / 2, "other");
