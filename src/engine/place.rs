@@ -222,6 +222,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
                 }
                 Passage::Run => {
                     count_for_regions(context, command, args, held, false);
+                    context.client.request.is_untried = wanders.is_none();
                     return None;
                 }
                 Passage::Wait => return Some(Flow::Reserved),

@@ -82,9 +82,6 @@ pub(super) async fn run(
     let outcomes =
         Coordinator::new(&network::of(worker), client, requests[0].proto, None).run_combined(&whole).await;
     client.multi = multi;
-    if outcomes.is_none() {
-        client.pipeline.note_failure_to_combine();
-    }
     outcomes
 }
 

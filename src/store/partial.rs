@@ -117,6 +117,12 @@ impl Part {
         matches!(self.extent, Extent::NoEnd | Extent::Front | Extent::Back)
     }
 
+    /// Makes a part [for moving](Part::is_for_moving) also serve a `next` one of the same extent.
+    pub(crate) fn extend(&mut self, next: &Part) {
+        self.ends = self.ends.saturating_add(next.ends);
+        self.names.extend(next.names.iter().cloned());
+    }
+
     /// About the memory that its names or its request take.
     pub(crate) fn weight(&self) -> usize {
         let request = if let Extent::Selected(request) = &self.extent { &request[..] } else { &[] };

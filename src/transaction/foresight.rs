@@ -36,6 +36,11 @@ impl Foresight {
         self.waits_for_all = true;
     }
 
+    /// Has no numbers guessed from now on.
+    pub(super) fn guess_nothing(&mut self) {
+        self.guesses_nothing = true;
+    }
+
     /// Records that an attempt has failed in a command that was only queued.
     pub(super) fn retreat(&mut self) {
         self.waits_for_all = !std::mem::take(&mut self.has_guessed);

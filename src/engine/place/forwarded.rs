@@ -82,8 +82,6 @@ pub struct Pipeline {
     pub answer_bytes: usize,
     /// Whether the answers of the last batch were so long that their records cost more than a round trip.
     pub(crate) has_long_answers: bool,
-    /// How many more stages end their batches, as the last ones could not be combined.
-    pub(super) backoff: u16,
 }
 
 impl Default for Pipeline {
@@ -99,7 +97,6 @@ impl Default for Pipeline {
             proxied,
             answer_bytes: 1 << 20,
             has_long_answers: false,
-            backoff: 0,
         }
     }
 }

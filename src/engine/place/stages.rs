@@ -5,7 +5,7 @@
 //! could not, the batch ends instead.
 
 use super::distributed::Distributed;
-use super::forwarded::{Forwarded, Pipeline};
+use super::forwarded::Forwarded;
 use super::redirect;
 use super::waves::{self, Waves};
 use super::whole::shared;
@@ -24,8 +24,8 @@ pub(super) const WAVES: u16 = 4;
 pub(crate) const MAX_REQUESTS: usize = 32;
 /// How many stages a batch has at most. If they run one by one, their replies and messages wait for the last.
 const MAX_STAGES: u16 = 256;
-/// After a failure to combine, so many stages end their batches.
-const BACKOFF: u16 = 256;
+/// The same after a PUBLISH. Subscribers' nodes wait for its turn only for some seconds.
+const MAX_STAGES_AFTER_MESSAGE: u16 = 32;
 
 /// Splits `requests`, which are sorted by their waves, into stages.
 pub(crate) fn split(requests: &[Forwarded]) -> impl Iterator<Item = &[Forwarded]> {
@@ -35,8 +35,8 @@ pub(crate) fn split(requests: &[Forwarded]) -> impl Iterator<Item = &[Forwarded]
 /// Ends the present stage of the client's batch; false if the batch has to end instead.
 pub(super) fn begin_next(state: &State, client: &mut Client) -> bool {
     let next = client.pipeline.waves.last / WAVES + 1;
-    client.pipeline.backoff = client.pipeline.backoff.saturating_sub(1);
-    let may_begin = next < MAX_STAGES && may_combine(state, client);
+    let limit = if client.has_steps() { MAX_STAGES_AFTER_MESSAGE } else { MAX_STAGES };
+    let may_begin = next < limit && may_combine(state, client);
     if may_begin {
         client.pipeline.waves = Waves::of_stage(next * WAVES, client.pipeline.forwarded.len());
     }
@@ -55,11 +55,7 @@ pub(crate) fn may_combine(state: &State, client: &Client) -> bool {
         });
     let is_ordinary =
         !client.imports && !client.request.script_oom && !redirect::is_redirected(state, client);
-    client.pipeline.backoff == 0
-        && is_ordinary
-        && !is_observed
-        && !has_rules
-        && !state.cluster.may_have_old_nodes()
+    is_ordinary && !is_observed && !has_rules && !state.cluster.may_have_old_nodes()
 }
 
 /// Whether a command uses only the keys that it names, and does the same in a transaction.
@@ -75,11 +71,4 @@ pub(crate) fn is_combinable(state: &State, row: &Row, args: Args) -> bool {
     // A transaction makes a dump in one piece, and touches the keys that it copies.
     let would_differ = command.is(Fact::Dumps) || command.is(Fact::Introspects);
     (is_on_keys && !would_differ) || publishes || command.is(Fact::Anywhere)
-}
-
-impl Pipeline {
-    /// Notes that its requests could not be combined. The next ones are likely to fail for the same reason.
-    pub(crate) fn note_failure_to_combine(&mut self) {
-        self.backoff = BACKOFF;
-    }
 }

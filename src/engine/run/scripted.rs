@@ -72,8 +72,15 @@ fn run<'s>(
         run_once(context, row, args, keys);
         return Flow::Next;
     }
+    let (is_untried, mark) = (std::mem::take(&mut context.client.request.is_untried), context.out.mark());
     match undoably(context, keys, way, |context, keys| run_once(context, row, args, keys)) {
-        Ok(()) => keys.order_messages_by(context.client.db, row.command, args),
+        Ok(()) => {
+            keys.order_messages_by(context.client.db, row.command, args);
+            // A script that has failed may have stopped before it reached an undeclared key.
+            if is_untried && !context.out.since(mark).is_some_and(|reply| reply.starts_with(b"-")) {
+                context.state.scripts.note_wandering(Scripts::fingerprint(&args[1]), false);
+            }
+        }
         Err(Stray::Partition) if is_in_cluster => place::strayed(context, Distributed::single(row, args)),
         Err(_) if is_in_cluster => return Flow::Contended,
         Err(_) => {

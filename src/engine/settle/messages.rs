@@ -114,7 +114,8 @@ impl Client {
         self.shared.set_flag(client_flag::RELIES_ON_MESSAGES, self.shared.is_subscribed());
     }
 
-    fn has_steps(&self) -> bool {
+    /// Whether requests that have run have messages that wait for the end of the batch.
+    pub(crate) fn has_steps(&self) -> bool {
         self.conditions.messages.as_ref().is_some_and(|messages| !messages.steps.is_empty())
     }
 

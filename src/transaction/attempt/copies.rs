@@ -26,7 +26,7 @@ use crate::store::db::Shelf;
 use crate::store::hasher::hash;
 use crate::store::partial::{self, Outline, Part};
 use crate::transaction::ask;
-use shoal_protocol::resp;
+use shoal_protocol::resp::{self, Args};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,7 +38,8 @@ const DECODED_PER_BYTE: usize = 4;
 
 /// The result of a run on copies.
 struct Ran {
-    reply: Reply,
+    /// That of the command, and those of its repeats.
+    replies: Vec<Reply>,
     changes: BTreeMap<u8, PartitionChange>,
     lacking: Lacking,
     /// Whether the changes may have an excerpt in place of its value.
@@ -66,6 +67,8 @@ impl Request<'_> {
 /// A command that runs on copies, again and again until these suffice.
 pub(super) struct OnCopies<'a> {
     pub request: Request<'a>,
+    /// The arguments of the commands that follow it, and run on the same copies.
+    repeats: Vec<Args<'a>>,
     pub operands: Operands<'a>,
     /// By partition, in ascending order.
     copies: Vec<Copied>,
@@ -78,9 +81,21 @@ impl<'a> OnCopies<'a> {
         OnCopies {
             request,
             operands: Operands::of(request, way == Way::Protocol7),
+            repeats: Vec::new(),
             copies: Vec::new(),
             asked: Vec::new(),
         }
+    }
+
+    /// Takes the `next` command along if it repeats this one, as in a loop of LMOVE; false otherwise.
+    pub(super) fn repeat(&mut self, next: Request<'a>) -> bool {
+        // A node that is full may only give away, so the source must be the same.
+        let repeats =
+            next.args.get(1) == self.request.args.get(1) && self.operands.extend(&Operands::of(next, false));
+        if repeats {
+            self.repeats.push(next.args);
+        }
+        repeats
     }
 
     pub(super) fn has_asked(&self, node: NodeId) -> bool {
@@ -102,26 +117,26 @@ impl Attempt {
         loop {
             self.ask_for_operands(&mut command).await?;
             self.flush(|node| command.has_asked(node)).await?;
-            if let Some(reply) = self.try_on_copies(&mut command).await? {
+            if let Some(reply) = self.try_on_copies(&mut command).await?.pop() {
                 return Ok(Pending::Ready(reply));
             }
         }
     }
 
-    /// Runs a `command` whose copies have arrived, and queues its changes; `None` if it has to ask for more.
-    pub(super) async fn try_on_copies(&mut self, command: &mut OnCopies<'_>) -> Result<Option<Reply>, Abort> {
+    /// Runs a `command` whose copies have arrived, and queues its changes. Returns its reply and those of its repeats, or none if it has to ask for more.
+    pub(super) async fn try_on_copies(&mut self, command: &mut OnCopies<'_>) -> Result<Vec<Reply>, Abort> {
         self.take_operands(command)?;
         let ran = self.decode_and_run(command).await?;
         if !ran.lacking.is_empty() {
-            return command.operands.add(ran.lacking).map(|()| None);
+            return command.operands.add(ran.lacking).map(|()| Vec::new());
         }
         command.copies.clear();
         if ran.stores_excerpt {
             command.operands.need_whole();
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let (request, Ran { reply, changes, .. }) = (command.request, ran);
-        if reply.nanos > LONG_NS {
+        let (request, Ran { replies, changes, .. }) = (command.request, ran);
+        if replies.iter().map(|reply| reply.nanos).sum::<u64>() > LONG_NS {
             self.renew_links().await;
         }
         for (partition, change) in
@@ -136,12 +151,12 @@ impl Attempt {
             self.note_demands(node, share, grows, request.writes());
             self.queue(node, Work::Apply(partition, change));
         }
-        Ok(Some(reply))
+        Ok(replies)
     }
 
     async fn decode_and_run(
         &mut self,
-        OnCopies { request, operands, copies, .. }: &mut OnCopies<'_>,
+        OnCopies { request, repeats, operands, copies, .. }: &mut OnCopies<'_>,
     ) -> Result<Ran, Abort> {
         let (command, args) = (request.row.command, request.args);
         let state = Arc::clone(&self.net().worker().state);
@@ -165,7 +180,7 @@ impl Attempt {
         let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
         // The command asks for its own.
         drop(memory);
-        let ran = self.run_on_scratch(request, operands, copies, shelf.as_ref());
+        let ran = self.run_on_scratch(request, repeats, operands, copies, shelf.as_ref());
         let unused = shelf.and_then(|(_, shelf)| shelf.lock().copy.take());
         drop(unused.and_then(|unused| state.lazyfree.dispose(unused, true)));
         drop((kept, offers));
@@ -275,12 +290,13 @@ impl Attempt {
     fn run_on_scratch(
         &mut self,
         request: &Request,
+        repeats: &[Args],
         operands: &Operands,
         copies: &[Copied],
         shelf: Option<&(u8, Shelf)>,
     ) -> Ran {
         let worker = self.origin.net.worker();
-        let (state, stats, began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
+        let (state, stats, mut began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
         // There must be at least one partition to look into.
         let numbers = copies.iter().map(|copy| copy.keys.partition).chain(copies.is_empty().then_some(0));
         let scratch = ScratchPartitions::new(numbers, state.keyspace.max_databases());
@@ -306,7 +322,7 @@ impl Attempt {
         client.user = Arc::clone(&self.origin.user);
         (client.db, client.request.in_script, client.request.waiting) =
             (request.db, request.in_script, request.waiting);
-        let mut out = resp::Output::new(request.proto);
+        let (mut out, mut replies) = (resp::Output::new(request.proto), Vec::new());
         let cache = stats.cache(request.db);
         let counts =
             [&stats.hits, &stats.misses, &stats.expired, &cache.hits, &cache.misses, &cache.expiries]
@@ -316,7 +332,13 @@ impl Attempt {
             keys.set_time(self.now_ms);
             keys.run_in(self.id);
             recording(|| {
-                let _written = run::execute(context, request.row, request.args, &mut keys);
+                for args in [request.args].iter().chain(repeats) {
+                    let _written = run::execute(context, request.row, *args, &mut keys);
+                    keys.forget_routed();
+                    let now_ns = state.cluster.now_ns();
+                    replies.push(Reply { bytes: context.out.take_bytes(), nanos: now_ns - began_ns });
+                    began_ns = now_ns;
+                }
                 keys.into_copies()
             })
         });
@@ -354,8 +376,7 @@ impl Attempt {
             changes.entry(number).or_insert_with(|| empty.clone()).events.push(event);
         }
         self.would_wait = client.request.would_wait.take();
-        let reply = Reply { bytes: out.take_bytes(), nanos: state.cluster.now_ns() - began_ns };
-        Ran { reply, changes, lacking, stores_excerpt }
+        Ran { replies, changes, lacking, stores_excerpt }
     }
 
     /// Lets the links to all members fail that have ended while this worker was busy, so that the next step gets new

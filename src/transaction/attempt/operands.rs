@@ -83,6 +83,23 @@ impl<'a> Operands<'a> {
         self.needed.patterns.is_empty() && self.needed.keys.iter().all(|key| self.part_of(key).is_some())
     }
 
+    /// Also covers the `next` command, if that is the same move or pop on the same keys; false otherwise.
+    pub(super) fn extend(&mut self, next: &Operands) -> bool {
+        let is_alike = |(key, part): (&Box<[u8]>, &Part)| {
+            part.is_for_moving() && next.parts.get(key).is_some_and(|other| other.extent == part.extent)
+        };
+        let repeats = self.request.row.id == next.request.row.id
+            && !self.parts.is_empty()
+            && self.needed.keys == next.needed.keys
+            && self.parts.iter().all(is_alike);
+        if repeats {
+            for (key, part) in &mut self.parts {
+                part.extend(&next.parts[key]);
+            }
+        }
+        repeats
+    }
+
     /// Adds what a run has lacked.
     pub(super) fn add(&mut self, Lacking { keys, parts }: Lacking) -> Result<(), Abort> {
         // Position 0 stands for the keys that the request does not name.

@@ -1,4 +1,5 @@
-//! Lets the commands of a transaction that run on copies share their round trips, as a hundred intersections with one large set do.
+//! Lets the commands of a transaction that run on copies share their round trips, as a hundred intersections with one large set do,
+//! or a hundred moves from one long queue.
 //!
 //! Invariant: no command runs before a postponed one with which it conflicts on a key.
 
@@ -14,10 +15,12 @@ const MAX_KEYS: usize = 256;
 /// Commands that have been submitted, but have not run.
 #[derive(Default)]
 pub(in crate::transaction) struct Postponed<'a> {
-    /// Each with the index of its reply.
+    /// Each with the index of its reply, which those of its repeats follow.
     commands: Vec<(usize, OnCopies<'a>)>,
     locks: Locks,
     keys: usize,
+    /// Whether no other command has been submitted since the last of them.
+    is_latest: bool,
 }
 
 impl Attempt {
@@ -28,6 +31,17 @@ impl Attempt {
         postponed: &mut Postponed<'a>,
         held: &mut HeldReplies,
     ) -> Result<Pending, Abort> {
+        let index = self.postponed_replies.len();
+        if postponed.is_latest
+            && postponed.keys < MAX_KEYS
+            && postponed.commands.last_mut().is_some_and(|(_, last)| last.repeat(request))
+        {
+            self.postponed_replies.push(Reply::default());
+            self.has_shared_rounds = true;
+            postponed.keys += 1;
+            return Ok(Pending::Postponed(index));
+        }
+        postponed.is_latest = false;
         let locks = |this: &Attempt| {
             uses(this.state(), &this.sharding, request.db, request.row.command, request.args)
         };
@@ -39,7 +53,8 @@ impl Attempt {
         if let Some(pending) = self.dispatch(request).await? {
             return Ok(pending);
         }
-        let (index, locks) = (self.postponed_replies.len(), locks(self));
+        let locks = locks(self);
+        postponed.is_latest = true;
         self.postponed_replies.push(Reply::default());
         postponed.commands.push((index, OnCopies::new(request, self.way)));
         postponed.keys += locks.len();
@@ -80,15 +95,18 @@ impl Attempt {
         self.flush(|node| asking.iter().any(|(_, command)| command.has_asked(node))).await?;
         for (index, mut command) in asking {
             self.check_budget()?;
-            let Some(mut reply) = self.try_on_copies(&mut command).await? else {
+            let replies = self.try_on_copies(&mut command).await?;
+            if replies.is_empty() {
                 // It goes on first, so that its copies do not pile up with those of others.
                 left.insert(0, (index, command));
                 continue;
-            };
-            if !held.add(command.request.row.command, &mut reply.bytes) {
-                return Err(Abort::RepliesTooLarge);
             }
-            self.postponed_replies[index] = reply;
+            for (index, mut reply) in (index..).zip(replies) {
+                if !held.add(command.request.row.command, &mut reply.bytes) {
+                    return Err(Abort::RepliesTooLarge);
+                }
+                self.postponed_replies[index] = reply;
+            }
         }
         Ok(left)
     }

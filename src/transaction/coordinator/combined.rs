@@ -30,6 +30,8 @@ impl Coordinator<'_> {
     pub(crate) async fn run_combined(&mut self, requests: &[&Distributed]) -> Option<Vec<Outcome>> {
         let mut whole = Distributed::transaction(&[], Watching::default());
         whole.requests.extend(requests.iter().flat_map(|request| request.requests.iter().cloned()));
+        // Equal replies in separate requests say little about the next.
+        self.foresight.guess_nothing();
         for _ in 0..ATTEMPTS {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
             attempt.budget = Some(Budget {

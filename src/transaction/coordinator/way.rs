@@ -12,6 +12,9 @@ use crate::transaction::plan::{Order, Plan};
 use crate::transaction::script;
 use shoal_protocol::resp::Proto;
 
+/// Fewer combined commands do not lock a contended key. One by one they share it with other clients, and more get done.
+const WORTH_A_HOT_KEY: usize = 32;
+
 impl Coordinator<'_> {
     /// Chooses the way of `attempt`, and does what precedes its commands. Returns the partition to delegate it to, if any.
     pub(super) async fn begin(
@@ -41,8 +44,10 @@ impl Coordinator<'_> {
                     return Ok(decider);
                 }
             }
-            // Each by itself could share a contended key with other clients.
-            None if attempt.is_combined() && !plan.hot_keys(state).is_empty() => {
+            None if attempt.is_combined()
+                && request.requests.len() < WORTH_A_HOT_KEY
+                && !plan.hot_keys(state).is_empty() =>
+            {
                 return Err(Abort::Unplanned);
             }
             None => attempt.plan(plan.locks().chain(self.learned.iter())).await?,

@@ -137,3 +137,36 @@ fn the_transactions_of_a_batch_wait_for_lost_keys_only_once() {
     let reply = client.recv_within(Duration::from_secs(90));
     assert!(reply.as_ref().map_or(true, |reply| reply.as_ref().is_some_and(Value::is_error)), "{reply:?}");
 }
+
+#[test]
+fn repeated_moves_do_the_same_as_on_one_node() {
+    let (cluster, lone, mut random) = (start(), node(&[]), fastrand::Rng::with_seed(1));
+    let [from, to] = [1, 2].map(|at| key_at(&cluster.nodes[at], "key"));
+    for (add, step, show) in [
+        ("RPUSH @ #", "RPOPLPUSH A B", "LRANGE @ 0 -1"),
+        ("RPUSH @ #", "LMOVE A B LEFT RIGHT", "LRANGE @ 0 -1"),
+        ("RPUSH @ #", "LMPOP 2 A B LEFT COUNT 3", "LRANGE @ 0 -1"),
+        ("ZADD @ 1 #", "ZMPOP 2 A B MAX COUNT 2", "ZRANGE @ 0 -1"),
+        ("SADD @ #", "SMOVE A B #", "SORT @ ALPHA"),
+    ] {
+        for lens in [[60, 0], [40, 60], [41, 1], [39, 100], [200, 200]] {
+            // Such elements keep the values out of a mirror.
+            let fill = |line: &str, key: &str, n: usize| {
+                line.replace('@', key).replace('#', &format!("{n}{}", "x".repeat(1000)))
+            };
+            let mut lines = vec![format!("DEL {from} {to}")];
+            for (key, len) in [&from, &to].into_iter().zip(lens) {
+                lines.extend((0..len).map(|n| fill(add, key, n)));
+            }
+            lines.push("MULTI".into());
+            lines.extend(
+                (0..40)
+                    .map(|_| fill(&step.replace(" A B", &format!(" {from} {to}")), "", random.usize(..70))),
+            );
+            lines.extend(["EXEC".into(), fill(show, &from, 0), fill(show, &to, 0)]);
+            let [got, expected] =
+                [&cluster.nodes[0], &lone].map(|node| pipeline(&mut node.connect(), &lines));
+            assert!(got == expected, "{step} on {lens:?}");
+        }
+    }
+}

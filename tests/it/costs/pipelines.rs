@@ -27,7 +27,9 @@ fn loops_over_many_keys_travel_in_bulk() {
     let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
     let lone = node(&[]);
     let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
-    let online = Vec::from_iter((0..5000).map(|n| format!("SADD online user{n}")));
+    let online = Vec::from_iter(
+        (0..5000).flat_map(|n| [format!("SADD online user{n}"), format!("LPUSH waiting job{n}")]),
+    );
     assert_eq!(pipeline(&mut client, &online), pipeline(&mut oracle, &online));
     for shape in [
         "LPUSH feed# post; LTRIM feed# 0 9",
@@ -48,6 +50,9 @@ fn loops_over_many_keys_travel_in_bulk() {
         "EVAL \"return redis.call('INCR', KEYS[1])\" 1 a#; EVAL \"return redis.call('GET', KEYS[1])\" 1 b#; GET c#",
         "EVAL \"return redis.call('INCRBY', KEYS[1], redis.call('INCR', KEYS[2]))\" 2 a# total",
         "SADD friends# user# nobody; SINTER friends# online",
+        "SMOVE online away user#",
+        "RPOPLPUSH waiting active",
+        "EVAL \"return redis.call('INCRBY', KEYS[1], 1)\" 1 limit; SET draft# text; RENAME draft# page#",
         "MSET a# 1 b# 2; LPUSH queue a#; DEL c# d#; GET a#",
     ] {
         let lines = turns(shape);
