@@ -5,12 +5,15 @@
 
 use crate::engine::client::Multi;
 use crate::engine::error::{self, CmdError};
+use crate::engine::keys::Keys;
+use crate::engine::place::watch::write_seen;
 use crate::engine::run::multi;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
 use crate::memory::{self, Grant};
-use crate::state::keyspace::partition::DbKey;
+use crate::state::State;
+use crate::state::keyspace::partition::{DbKey, Partition};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 
@@ -83,25 +86,42 @@ fn discard(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// WATCH key [key ...]
 fn watch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if cx.client.is_peer() {
+        let (state, db, key) = (cx.state, cx.keys.db, &args[1]);
+        let seen =
+            with_watched(cx.keys, state, key, |number, partition| partition.see(state, number, db, key));
+        write_seen(cx.out, seen);
+        return Ok(());
+    }
     let _memory = grant_for_watching(cx, args.from(1))?;
     let db = cx.keys.db;
     for key in args.from(1) {
         let watching = &mut cx.client.watching;
-        if !watching.keys.insert((db, key.into())) {
-            continue;
+        if watching.keys.insert((db, key.into())) {
+            with_watched(cx.keys, cx.state, key, |_, partition| partition.watch(db, key, &watching.changed));
         }
-        // An expired key is removed now, so that its removal is not treated as a change.
-        cx.keys.exists(key);
-        let (flag, may_end_stale, now_ms) = (&watching.changed, cx.keys.may_end_stale(), cx.keys.now_ms);
-        cx.keys.with_partition(cx.keys.partition_of(key), |partition| {
-            if may_end_stale {
-                partition.end_stale_for_watch(cx.state, db, key, now_ms);
-            }
-            partition.watch(db, key, flag);
-        });
     }
     cx.out.ok();
     Ok(())
+}
+
+/// Calls `begin` with the partition of a `key` that is about to be watched, and its number.
+fn with_watched<R>(
+    keys: &mut Keys,
+    state: &State,
+    key: &[u8],
+    begin: impl FnOnce(u8, &mut Partition) -> R,
+) -> R {
+    // An expired key is removed now, so that its removal is not treated as a change.
+    keys.exists(key);
+    let (db, number, may_end_stale, now_ms) =
+        (keys.db, keys.partition_of(key), keys.may_end_stale(), keys.now_ms);
+    keys.with_partition(number, |partition| {
+        if may_end_stale {
+            partition.end_stale_for_watch(state, db, key, now_ms);
+        }
+        begin(number, partition)
+    })
 }
 
 /// Memory for the tables of the connection and of the partitions to take these `keys`.

@@ -55,10 +55,18 @@ pub struct Watching {
     pub changed: Arc<AtomicBool>,
     /// The keys, by database.
     pub keys: HashSet<DbKey>,
-    /// Keys that other nodes serve, with their versions at the time of WATCH.
+    /// Keys that other nodes serve, with their versions at the time of WATCH. A peer's client has those that came with its EXEC.
     pub elsewhere: Vec<WatchedKey>,
     /// Whether it has asked an upstream server to watch keys.
     pub(crate) is_upstream: bool,
+}
+
+impl Watching {
+    /// All keys, wherever they are, each with its database.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        let elsewhere = self.elsewhere.iter().map(|watched| (watched.db, &*watched.key));
+        self.keys.iter().map(|(db, key)| (*db, &**key)).chain(elsewhere)
+    }
 }
 
 /// Which replies a connection wants (CLIENT REPLY).

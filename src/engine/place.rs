@@ -19,6 +19,7 @@ pub(crate) mod rounds;
 pub(crate) mod stages;
 mod transaction;
 pub(crate) mod upstream;
+pub(crate) mod watch;
 pub(crate) mod waves;
 mod whole;
 
@@ -48,6 +49,7 @@ use locked::Passage;
 use messages::Placement;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
+use watch::Watch;
 use waves::Turn;
 use whole::{is_refiling_stuck, shared, waits_for_transactions, whole};
 
@@ -78,6 +80,10 @@ fn forward_in_turn(
         }
     }
     let asked = context.client.pipeline.forwarded.len();
+    // MULTI waits here too, so that EXEC finds all watches.
+    if asked > 0 && context.client.pipeline.waves.waits_for_watch(row.command, held) {
+        return Some(Flow::Contended);
+    }
     if asked > 0 && held.is_empty() && waves::is_inert(row.command) {
         return None;
     }
@@ -226,6 +232,9 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
                     return None;
                 }
                 Passage::Wait => return Some(Flow::Reserved),
+                Passage::Refuse if command.is(Fact::Watches) && context.client.is_peer() => {
+                    return Some(Flow::Reserved);
+                }
                 Passage::Refuse => context.answer_error(&script_run::busy_elsewhere()),
                 Passage::Distribute => distribute(context, Distributed::single(row, args)),
             }
@@ -242,7 +251,13 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             if context.client.multi.is_some() {
                 return None;
             }
-            push_distributed(context, Distributed::watch(args));
+            if args.len() == 2 && watch::may_forward(context.state, context.client, args.from(1).iter()) {
+                let part = Part::new(Target::Partition(held[0].0), command, args);
+                push(context, smallvec![part], Merge::Only).caller.watch = Some(Box::new(Watch::Begins));
+                context.client.pipeline.waves.note_watch(held[0].0);
+            } else {
+                push_distributed(context, Distributed::watch(args));
+            }
         }
         Route::Nowhere if held.len() > 1 && !matches!(command.spread, Spread::Keys(..)) => {
             push_distributed(context, Distributed::single(row, args));

@@ -42,7 +42,9 @@ impl PendingRequest<'_> {
         let mut pending = self.with(&request);
         match as_distributed(part) {
             _ if part.places.len() > 1 => pending.resolve_each(part).await,
-            Some(distributed) if reach.len() > 1 => pending.distribute_instead(distributed).await,
+            Some(distributed) if reach.len() > 1 || request.required().is_some() => {
+                pending.distribute_instead(distributed).await
+            }
             _ => {
                 let target = Target::Partition(reach.first().copied().unwrap_or(before));
                 let (requests, places) = (part.requests.clone(), part.places.clone());

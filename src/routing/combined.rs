@@ -40,7 +40,8 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
     };
     let is_combinable = |request: &Forwarded| {
         let is_whole = request.parts.iter().all(|part| matches!(part.form, Form::Single | Form::Transaction));
-        let is_unwatched = request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
+        let is_unwatched = request.caller.watch.is_none()
+            && request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
         request.is_counted && is_whole && is_unwatched && commands_of(request).all(fits)
     };
     let (mut len, mut waves, mut commands, mut bytes) = (0, 0, 0, 0);

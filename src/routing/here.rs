@@ -5,10 +5,11 @@ use super::network;
 use super::{Run, proto, why_refused};
 use crate::cluster::link::CallError;
 use crate::engine::client::{Caller, Peer};
-use crate::engine::client::{Client, Multi};
+use crate::engine::client::{Client, Multi, Watching};
 use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
+use crate::engine::place::watch;
 use crate::engine::record::report::{self, Detail};
 use crate::engine::{self, table};
 use crate::state::replication::completions::Attempt;
@@ -60,6 +61,7 @@ pub(super) async fn run_here(
     // Whether an earlier write is still to be checked.
     let was_due = client.conditions.lease.is_due;
     let horizon = client.request.horizon;
+    let with_head = request.head().map(|head| [&[head], &part.requests[..]].concat());
     let mut is_forgotten = false;
     let mut earlier = std::mem::take(&mut client.report);
     loop {
@@ -81,7 +83,11 @@ pub(super) async fn run_here(
             Ok(None) => worker.with_site(client, &mut out, |context| {
                 report::capture(context, part.form == Form::Memcached, |context| match part.form {
                     Form::Memcached => run_memcache::run_one(context, &part.requests[0].as_args()[0]),
-                    form => run_all(context, form == Form::Transaction, &part.requests),
+                    form => run_all(
+                        context,
+                        form == Form::Transaction,
+                        with_head.as_deref().unwrap_or(&part.requests),
+                    ),
                 })
             }),
             Err(Forgotten) => {
@@ -149,6 +155,7 @@ async fn run_as_proxy(
     part: &Part,
     out: &mut Output,
 ) -> Flow {
+    debug_assert!(request.required().is_none(), "a watched script is a distributed transaction");
     let mut proxy = Client::for_peer(&worker.state);
     (proxy.db, proxy.author) = (request.db, client.author);
     // If its keys have moved apart since it was placed, it needs a distributed transaction.
@@ -206,8 +213,10 @@ pub(crate) fn run_all(context: &mut RequestContext, is_transaction: bool, reques
             .first()
             .map_or(Flow::Next, |args| engine::call(context, args.as_args(), &Prefetched::default()));
     }
-    let mut multi = Multi::default();
-    for args in requests {
+    let split = watch::split_required(requests);
+    let mut multi = Multi { aborted: split.is_none(), ..Multi::default() };
+    let (elsewhere, queue) = split.unwrap_or_default();
+    for args in queue {
         multi.bytes += args.memory();
         match table::find(args.as_args()) {
             Ok(row) => multi.queue.push((row, args.clone())),
@@ -216,7 +225,11 @@ pub(crate) fn run_all(context: &mut RequestContext, is_transaction: bool, reques
     }
     context.client.multi = Some(multi);
     let exec = OwnedArgs::from_iter([b"EXEC".as_slice()]);
+    // At its own node, the client may have begun to watch keys for its next transaction.
+    let later =
+        std::mem::replace(&mut context.client.watching, Watching { elsewhere, ..Watching::default() });
     let flow = engine::call(context, exec.as_args(), &Prefetched::default());
+    context.client.watching = later;
     if flow != Flow::Next {
         // The transaction runs again from the start. Meanwhile `client` may act for other clients, whose
         // requests would be queued.

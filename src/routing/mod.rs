@@ -35,6 +35,7 @@ use crate::command::script;
 use crate::config::id;
 use crate::engine::client::{Client, Peer};
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
+use crate::engine::place::watch;
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, memcached_errors};
 use crate::engine::run::walk;
@@ -140,6 +141,7 @@ fn account(
     answer: Bytes,
     held: &mut usize,
 ) -> Bytes {
+    let answer = if request.begins_watch() { watch::note_seen(client, request, answer) } else { answer };
     let sent =
         request.parts.first().filter(|part| part.form == Form::Transaction).map(|part| &*part.requests);
     let queue = queue.or(sent).unwrap_or_default();
@@ -245,7 +247,12 @@ fn send(
     let size = part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
     let write = |out: &mut Vec<u8>| match &*part.requests {
         [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
-        requests => requests.iter().for_each(|args| args.write_request(out)),
+        requests => {
+            if let Some(head) = request.head() {
+                head.write_request(out);
+            }
+            requests.iter().for_each(|args| args.write_request(out));
+        }
     };
     let with_header = |out: &mut Vec<u8>| {
         header.write(out);

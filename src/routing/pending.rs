@@ -40,6 +40,7 @@ use shoal_protocol::resp::{OwnedArgs, Proto};
 use smallvec::smallvec;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 /// The client's reply to a request that was refused as [`Refusal::NotUnderstood`].
@@ -212,7 +213,7 @@ impl PendingRequest<'_> {
                 return Box::pin(self.place_anew(part)).await;
             }
             if std::mem::replace(&mut is_again, true) && run.attempt.before == 0 {
-                let distributed = as_distributed(part);
+                let distributed = as_distributed(part).filter(|_| !self.request.begins_watch());
                 if let Some(distributed) =
                     distributed.filter(|own| has_scattered(worker, self.request.db, part, own))
                 {
@@ -252,6 +253,10 @@ impl PendingRequest<'_> {
                 Ok(bytes) => return into_vec(bytes),
                 Err(error) => error,
             };
+            if self.request.begins_watch() && !error.is_harmless() && !self.later.is_empty() {
+                // The reads behind it may have been answered, and their keys may change before it runs again.
+                self.client.watching.changed.store(true, Ordering::Relaxed);
+            }
             let refusal = Refusal::of(&error);
             if refusal == Some(Refusal::Strays)
                 && let Some(distributed) = as_distributed(part)
@@ -349,6 +354,7 @@ impl PendingRequest<'_> {
     async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
         let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
         let asked = if large::is_large(part) {
+            debug_assert!(self.request.required().is_none(), "watches do not travel this way");
             let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
             Asked::new(&sender, reply.with_veto(size::veto(part)), run)
         } else {
@@ -443,7 +449,8 @@ impl PendingRequest<'_> {
     }
 
     /// Runs a part as a distributed transaction, which counts itself.
-    pub(super) async fn distribute_instead(&mut self, distributed: Distributed) -> Vec<u8> {
+    pub(super) async fn distribute_instead(&mut self, mut distributed: Distributed) -> Vec<u8> {
+        distributed.watching.elsewhere.extend(self.request.required().into_iter().flatten().cloned());
         let shown = distributed.requests.len();
         let answer = Box::pin(self.distribute_counting(Distributed { shown, ..distributed })).await;
         self.client.report.is_counted = true;

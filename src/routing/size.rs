@@ -59,8 +59,8 @@ pub(super) fn keep(
 ) -> Bytes {
     // A read can be asked for again, but what a pop has taken is only here.
     let is_distributed = request.parts.is_empty();
-    let writes = || is_distributed || request.parts.iter().any(|part| !part.is_repeatable);
-    let fits = |bytes| memory::may_copy(bytes) || (writes() && memory::has_room(bytes));
+    let may_write = || is_distributed || request.parts.iter().any(|part| !part.is_repeatable);
+    let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));
     if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) {
         *held += answer.len();
         return answer;

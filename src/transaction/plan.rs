@@ -74,9 +74,7 @@ impl<'r> Plan<'r> {
         first_db: usize,
         request: &'r Distributed,
     ) -> Plan<'r> {
-        let watching = &request.watching;
-        let here = watching.keys.iter().map(|(db, key)| (*db, &**key));
-        let all = here.chain(watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key)));
+        let all = request.watching.all();
         let watched =
             all.map(|(db, key)| Use::of(sharding.partition_of(db, key), db, key, Mode::Read)).collect();
         let (mut plan, mut db) =

@@ -6,6 +6,7 @@ mod pipelines;
 mod renewals;
 mod sweep;
 mod undo;
+mod watch;
 mod without_requests;
 
 use shoal_testkit::Server;

@@ -2,6 +2,7 @@
 
 use super::distributed::Distributed;
 use super::upstream::Proxied;
+use super::watch::Watch;
 use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::engine::client::Client;
@@ -232,6 +233,8 @@ pub struct Requester {
     pub imports: bool,
     /// Whether the messages of the request wait for a release: see `settle/messages.rs`.
     pub(crate) holds: bool,
+    /// Its watches, as far as the request concerns them.
+    pub(crate) watch: Option<Box<Watch>>,
 }
 
 impl Requester {
@@ -245,6 +248,7 @@ impl Requester {
             no_touch: client.no_touch,
             imports: client.imports,
             holds: false,
+            watch: None,
         }
     }
 }

@@ -87,8 +87,8 @@ pub(super) fn of_transaction(
             }
         }
     }
-    let watched = client.watching.keys.iter();
-    all.extend(watched.map(|(db, key)| Use::of(state.keyspace.partition_of(*db, key), *db, key, Mode::Read)));
+    let watched = client.watching.all();
+    all.extend(watched.map(|(db, key)| Use::of(state.keyspace.partition_of(db, key), db, key, Mode::Read)));
     let is_by_key = is_one_key(&all) && !queue.iter().any(|(row, _)| row.command.flags.has(flag::SCRIPT));
     pass(state, client, &all, if is_by_key { Manner::KeyByKey } else { Manner::Atomic }, held)
 }

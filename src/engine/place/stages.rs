@@ -36,7 +36,7 @@ pub(crate) fn split(requests: &[Forwarded]) -> impl Iterator<Item = &[Forwarded]
 pub(super) fn begin_next(state: &State, client: &mut Client) -> bool {
     let next = client.pipeline.waves.last / WAVES + 1;
     let limit = if client.has_steps() { MAX_STAGES_AFTER_MESSAGE } else { MAX_STAGES };
-    let may_begin = next < limit && may_combine(state, client);
+    let may_begin = next < limit && !client.pipeline.waves.has_watch() && may_combine(state, client);
     if may_begin {
         client.pipeline.waves = Waves::of_stage(next * WAVES, client.pipeline.forwarded.len());
     }

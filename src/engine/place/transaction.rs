@@ -3,11 +3,13 @@
 use super::distributed::{Distributed, runs_script};
 use super::forwarded::{Form, Part, Target};
 use super::locked::{self, Passage};
+use super::watch::{self, Watch};
 use super::waves::{self, Turn};
 use super::{
     count_for_regions, distribute, is_late, is_misrouted, is_staged, messages, note_written, push,
     push_distributed, wanders,
 };
+use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::record;
@@ -20,6 +22,7 @@ use crate::engine::table::{self, Row};
 use crate::state::cluster::Route;
 use crate::state::keyspace::Held;
 use smallvec::{SmallVec, smallvec};
+use std::sync::atomic::Ordering;
 
 /// Forwards a transaction, or runs it across nodes, if it must not run here as it is.
 pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Option<Flow> {
@@ -66,7 +69,11 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         && queued().any(|(row, _)| writes(row))
         && !is_peer
         && state.cluster.is_any_copied(held);
-    let stays = !wanders && !several && watching.elsewhere.is_empty();
+    let takes_watches_along = !watching.elsewhere.is_empty()
+        && matches!(route, Route::At(_))
+        && held.len() == 1
+        && may_take_watches_along(context, multi);
+    let stays = !wanders && !several && (watching.elsewhere.is_empty() || is_peer || takes_watches_along);
     let sent = stays
         && watching.keys.is_empty()
         && !wandering.contains(&None)
@@ -130,7 +137,10 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
             let publishes = queued().any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
             let holds = publishes && messages::holds_published(context);
             let was_owed = context.client.pipeline.is_owed;
-            push(context, smallvec![part], Merge::Only).caller.holds |= holds;
+            let watched = std::mem::take(&mut context.client.watching.elsewhere);
+            let caller = &mut push(context, smallvec![part], Merge::Only).caller;
+            caller.holds |= holds;
+            caller.watch = takes_watches_along.then(|| Box::new(Watch::Requires(watched)));
             if let Some(wave) = wave {
                 context.client.pipeline.defer_last(wave, was_owed);
             }
@@ -145,6 +155,28 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         }
     }
     Some(Flow::Next)
+}
+
+/// Whether the node to which a transaction goes can check the client's watches.
+fn may_take_watches_along(context: &RequestContext, multi: &Multi) -> bool {
+    let watching = &context.client.watching;
+    // Scripts and large requests are sent in other ways, and UNWATCH concerns the connection.
+    let is_plain = multi.bytes < LARGE_BYTES / 2
+        && !multi
+            .queue
+            .iter()
+            .any(|(row, _)| row.command.flags.has(flag::SCRIPT) || row.command.group == Group::Transactions);
+    let has_keys = multi.queue.iter().any(|(row, _)| !row.command.keys.is_empty());
+    is_plain
+        && has_keys
+        // Monitors are shown forwarded commands before it is known whether they run.
+        && !context.state.monitors.any()
+        && !watching.changed.load(Ordering::Relaxed)
+        && watch::may_forward(
+            context.state,
+            context.client,
+            watching.elsewhere.iter().map(|watched| &*watched.key),
+        )
 }
 
 /// When a transaction may run, given the requests that its batch has forwarded.

@@ -26,7 +26,7 @@ use crate::engine::table::{self, Row, spec};
 use crate::state::State;
 use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::{Sharding, hash_tag};
+use crate::state::keyspace::partition::{PartitionSet, Sharding, hash_tag};
 use hashbrown::HashMap;
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
@@ -58,6 +58,8 @@ struct Order {
     scripts: Option<(Option<u64>, Option<NodeId>)>,
     /// The only key of the latest script.
     scripted: Option<u64>,
+    /// The partitions of the forwarded WATCH commands.
+    watched: PartitionSet,
 }
 
 #[derive(Default)]
@@ -111,6 +113,27 @@ impl Waves {
     /// The first wave of the stage.
     fn first(&self) -> u16 {
         self.last - self.last % stages::WAVES
+    }
+
+    /// Records that a WATCH was forwarded to this `partition`.
+    pub(super) fn note_watch(&mut self, partition: u8) {
+        self.order.get_or_insert_default().watched.insert(partition);
+    }
+
+    /// Whether the answer to a WATCH is outstanding.
+    pub(super) fn has_watch(&self) -> bool {
+        self.order.as_ref().is_some_and(|order| !order.watched.is_empty())
+    }
+
+    /// Whether a request for the `held` partitions has to wait for a forwarded WATCH. A read in the same partition runs after it anyway.
+    #[inline]
+    pub(super) fn waits_for_watch(&self, command: &Command, held: &Held) -> bool {
+        self.order.as_ref().is_some_and(|order| {
+            let is_in_same_partition = || matches!(**held, [(only, _)] if order.watched.iter().eq([only]));
+            let follows =
+                || command.flags.has(flag::READONLY) && !runs_script(command) && is_in_same_partition();
+            !order.watched.is_empty() && !command.is(Fact::Watches) && !follows()
+        })
     }
 
     /// Records that a request, which may be a script, was forwarded to `node` for database `db`.

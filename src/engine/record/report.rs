@@ -458,9 +458,8 @@ impl<'t> Tally<'t> {
             }
             Form::Transaction => {
                 // The answer was found in a record, or comes from a node that sends no reports.
-                while answer.starts_with(b"*")
-                    && let Some(args) = self.queue.next()
-                {
+                let has_run = answer.starts_with(b"*") && !answer.starts_with(b"*-1");
+                while has_run && let Some(args) = self.queue.next() {
                     self.call_named(args.as_args(), Cost { nanos: 0, reply: 0 });
                 }
                 joined = OwnedArgs::from_iter([b"exec".as_slice()]);

@@ -53,9 +53,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
         all |= !sharding.is_default() && row.is(Fact::Selects) && !context.client.is_free();
         db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
     }
-    let watching = &context.client.watching;
-    let elsewhere = watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key));
-    for (db, key) in watching.keys.iter().map(|(db, key)| (*db, &**key)).chain(elsewhere) {
+    for (db, key) in context.client.watching.all() {
         partitions.push(sharding.partition_of(db, key));
     }
     partitions.sort_unstable();
@@ -100,7 +98,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     let multi = context.client.multi.take().unwrap_or_default();
     let queue = &multi.queue;
     // A write of a watched key is not blind.
-    watching.keys.iter().for_each(|(db, key)| keys.waive_tombstone(*db, key));
+    watching.all().for_each(|(db, key)| keys.waive_tombstone(db, key));
     if let Err(refusal) = admitted {
         context.answer_error(&error::exec_refused(&refusal.into()));
     } else if !valid {

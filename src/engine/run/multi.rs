@@ -39,7 +39,12 @@ pub fn leave(state: &State, client: &mut Client) {
 /// keys.
 pub fn watches_hold(watching: &Watching, keys: &Keys<'_>) -> bool {
     let unchanged = |flag: &AtomicBool| !flag.load(Ordering::Relaxed);
-    unchanged(&watching.changed) && watching.keys.iter().all(|(db, key)| !keys.is_expired_in(*db, key))
+    // These have come with a forwarded transaction, which has one partition.
+    let holds =
+        |watched| matches!(&**keys.held(), [(number, partition)] if partition.is_unchanged(*number, watched));
+    unchanged(&watching.changed)
+        && watching.elsewhere.iter().all(holds)
+        && watching.keys.iter().all(|(db, key)| !keys.is_expired_in(*db, key))
 }
 
 /// Removes the watches of a connection, possibly with a delay. The caller must not hold a partition.

@@ -19,11 +19,9 @@ impl PendingRequest<'_> {
     pub(super) async fn watch(&mut self, distributed: &mut Distributed) -> Vec<u8> {
         let (worker, db, net) = (self.worker, self.request.db, network::of(self.worker));
         let watching = &self.client.watching;
-        let elsewhere = watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key));
-        let known = watching.keys.iter().map(|(db, key)| (*db, &**key)).chain(elsewhere);
         let mut new: HashSet<Vec<u8>> =
             distributed.watching.elsewhere.iter().map(|watched| watched.key.clone()).collect();
-        for (_, key) in known.filter(|(other, _)| *other == db) {
+        for (_, key) in watching.all().filter(|(other, _)| *other == db) {
             new.remove(key);
         }
         let Some(grant) = Grant::of(memory::list_growth(&watching.elsewhere, new.len())) else {

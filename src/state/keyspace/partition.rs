@@ -30,6 +30,7 @@ mod sharding;
 mod slots;
 mod uncommitted;
 mod warm;
+mod watched;
 
 pub use crate::cluster::metadata::PARTITIONS;
 pub(crate) use cached::Timed;

@@ -89,7 +89,7 @@ impl<'a> OnCopies<'a> {
 
     /// Takes the `next` command along if it repeats this one, as in a loop of LMOVE; false otherwise.
     pub(super) fn repeat(&mut self, next: Request<'a>) -> bool {
-        // A node that is full may only give away, so the source must be the same.
+        // The parts for SMOVE do not tell its direction, and a node that is full may only give away.
         let repeats =
             next.args.get(1) == self.request.args.get(1) && self.operands.extend(&Operands::of(next, false));
         if repeats {

@@ -6,7 +6,7 @@ use super::{Coordinator, Done, Outcome};
 use crate::engine::client::Watching;
 use crate::engine::place::distributed::{Distributed, RequestKind};
 use crate::engine::table::command::{Group, Spread, flag};
-use crate::engine::table::spec;
+use crate::engine::table::spec::{self, Usage};
 use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::Work;
@@ -118,13 +118,13 @@ fn require_unawaited(attempt: &mut Attempt, db: usize, whole: &Distributed) {
         let (command, args) = (row.command, args.as_args());
         let may_use_queue =
             matches!(command.group, Group::List | Group::SortedSet | Group::Stream | Group::Generic);
-        if may_use_queue && !command.flags.has(flag::SIGNAL) {
-            spec::visit(command, args, &mut |at, _| {
-                if let Some(key) = args.get(at) {
-                    all.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
-                }
-            });
-        }
+        spec::visit(command, args, &mut |at, usage| {
+            let is_replaced = usage.contains(&Usage::OW) && command.group != Group::String;
+            let is_disturbed = is_replaced || (may_use_queue && !command.flags.has(flag::SIGNAL));
+            if is_disturbed && let Some(key) = args.get(at) {
+                all.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
+            }
+        });
     }
     for (partition, keys) in all {
         let node = attempt.node_of(partition).expect("the plan has all named keys");

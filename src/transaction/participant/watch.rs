@@ -3,7 +3,7 @@
 use super::{RETRY_DELAY, Response, enter, serves, warm};
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
-use crate::state::transaction::{Answer, Clash, Mode, Place, Seen, WatchedKey, fingerprint};
+use crate::state::transaction::{Answer, Clash, Mode, Place, Seen, fingerprint};
 use crate::state::unix_ms;
 use crate::store::hasher::hash;
 use crate::transaction::{Net, within};
@@ -65,7 +65,6 @@ fn see(
 ) -> Vec<Seen> {
     let (state, now_ms) = (response.state(), unix_ms());
     let mut expiry = Expiry::new(state, response.net.worker().stats(), now_ms);
-    let epoch = watch_epoch(number, partition);
     // The later removal of a key that has expired would count as a change.
     for key in keys {
         let h = hash(key);
@@ -74,48 +73,8 @@ fn see(
         }
         partition.end_stale_for_watch(state, db, key, now_ms);
     }
-    let mut see = |key: &Vec<u8>| {
-        let (h, mut is_new) = (hash(key), false);
-        let version = partition.dbs[db].version(h, key, || {
-            is_new = true;
-            state.versions.next(number)
-        });
-        // Clients that ask for the version later get this one, so it has to outlast a failover.
-        if is_new {
-            partition.note_attachment(db, key);
-        }
-        match version {
-            Some(version) => Seen::Version { epoch, version },
-            None => Seen::Absent { epoch, removals: partition.dbs[db].count_removals(h) },
-        }
-    };
-    let seen = keys.iter().map(&mut see).collect();
+    let seen = keys.iter().map(|key| partition.see(state, number, db, key)).collect();
     response.ready.append(&mut expiry.ready);
     partition.tell_copies(number);
     seen
-}
-
-/// What changes whenever a watch of a key in partition `number` may have missed something: its epoch, and its stamp, as a key
-/// that a region has moved has no history in its new partition.
-pub(super) fn watch_epoch(number: u8, partition: &Partition) -> u64 {
-    let epoch = partition.replication.as_ref().map_or(0, |own| own.epoch);
-    if partition.filing.has == 0 {
-        epoch
-    } else {
-        epoch ^ partition.filing.has.rotate_left(16) ^ u64::from(number) << 56
-    }
-}
-
-/// Whether a key has not changed since WATCH.
-pub(super) fn is_unchanged(partition: &Partition, epoch: u64, watched: &WatchedKey) -> bool {
-    let Some(db) = partition.dbs.get(watched.db) else { return false };
-    let h = hash(&watched.key);
-    let entry = db.find(h, &watched.key).filter(|entry| !entry.is_expired(unix_ms()));
-    match (watched.seen, entry) {
-        (Seen::Absent { epoch: then, removals }, None) => then == epoch && Some(removals) == db.removals(h),
-        (Seen::Version { epoch: then, version }, Some(entry)) => {
-            then == epoch && entry.extras().cas == version
-        }
-        _ => false,
-    }
 }

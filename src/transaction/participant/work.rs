@@ -1,7 +1,6 @@
 //! Does the work of a transaction, undoably: on the partitions of a participant, or on a coordinator's copies of them.
 
 use super::copy::{are_small, copy_keys, touch_keys, wanted_of};
-use super::watch::{is_unchanged, watch_epoch};
 use crate::engine::client::Client;
 use crate::engine::error::TAKES_TOO_MUCH;
 use crate::engine::keys::Routed;
@@ -232,8 +231,7 @@ impl Runner {
             replication.add_durable_wait(&mut self.waits);
             replication.add_all_waits(&mut self.waits);
         }
-        let epoch = watch_epoch(number, partition);
-        watched.iter().all(|watched| is_unchanged(partition, epoch, watched))
+        watched.iter().all(|watched| partition.is_unchanged(number, watched))
     }
 
     fn copy(
