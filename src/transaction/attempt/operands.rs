@@ -85,13 +85,13 @@ impl<'a> Operands<'a> {
 
     /// Also covers the `next` command, if that is the same move or pop on the same keys; false otherwise.
     pub(super) fn extend(&mut self, next: &Operands) -> bool {
-        let is_alike = |(key, part): (&Box<[u8]>, &Part)| {
+        let is_alike = |key: &[u8], part: &Part| {
             part.is_for_moving() && next.parts.get(key).is_some_and(|other| other.extent == part.extent)
         };
         let repeats = self.request.row.id == next.request.row.id
             && !self.parts.is_empty()
             && self.needed.keys == next.needed.keys
-            && self.parts.iter().all(is_alike);
+            && self.parts.iter().all(|(key, part)| is_alike(key, part));
         if repeats {
             for (key, part) in &mut self.parts {
                 part.extend(&next.parts[key]);
