@@ -10,7 +10,7 @@ fn empty_source(args: &[&str]) -> Option<Server> {
 }
 
 fn run_script(redis: &Server, script: &str) {
-    assert!(!redis.connect().call(&["EVAL", script, "0"]).unwrap().is_error());
+    assert!(!patiently(&mut redis.connect(), &format!("EVAL \"{script}\" 0")).is_error());
 }
 
 /// A Redis with a string of 300 MB, which it compresses well unless `args` say otherwise.
