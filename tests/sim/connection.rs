@@ -5,6 +5,7 @@
 //!
 //! - A batch also ends before a request that would run here after one that was forwarded.
 //! - There are no waves, so a pipeline may have pushes only if all its changes are pushes.
+//! - There are no stages: a distributed request ends its batch.
 //! - A read that cannot be confirmed is not sent again, but has an unknown outcome.
 //! - A script always runs as a distributed transaction, even if one partition has all its keys.
 //! - The engine does not split a flush, as it would look for partitions that the simulated map lacks.
@@ -17,7 +18,7 @@ use shoal::engine::client::{Client, Multi, Watching};
 use shoal::engine::context::Flow;
 use shoal::engine::place::distributed::{Distributed, RequestKind};
 use shoal::engine::table;
-use shoal::state::transaction::Place;
+use shoal::state::transaction::{Place, WatchedKey};
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::VecDeque;
 
@@ -56,6 +57,8 @@ fn run_batch(w: &mut World, mut this: Connection) {
     let mut client = Client::detached(&w.nodes[at].state);
     (client.multi, client.watching) = (this.multi.take(), std::mem::take(&mut this.watching));
     client.request.horizon = this.horizon;
+    // What the client watched before each forwarded request.
+    let mut watched = Vec::new();
     while let Some(command) = this.input.front().filter(|_| !client.pipeline.is_barred) {
         if command.as_args()[0].starts_with(b"FLUSH") {
             assert!(this.replies.is_empty(), "a flush comes first in its pipeline");
@@ -73,7 +76,7 @@ fn run_batch(w: &mut World, mut this: Connection) {
             this.replies.push(Said::Nobody);
             return run_distributed(w, this, script);
         }
-        let asked = client.pipeline.forwarded.len();
+        let (asked, watching) = (client.pipeline.forwarded.len(), client.watching.elsewhere.clone());
         let (flow, reply) = data::call(w, at, &mut client, command);
         if flow == Flow::Reserved {
             this.horizon.get_or_insert_with(|| w.nodes[at].state.cluster.horizon());
@@ -103,26 +106,45 @@ fn run_batch(w: &mut World, mut this: Connection) {
         this.replies.push(if client.pipeline.forwarded.len() == asked {
             Said::Reply(reply)
         } else {
+            watched.push(watching);
             Said::Nobody
         });
+        if client.pipeline.forwarded.last().is_some_and(|request| request.distributed.is_some()) {
+            break;
+        }
     }
     (this.multi, this.watching) = (client.multi.take(), std::mem::take(&mut client.watching));
     if this.replies.len() == first {
         return w.on_node(at, RESERVED, |w| run_batch(w, this));
     }
-    await_nodes(w, this, client, first);
+    await_nodes(w, this, client, first, watched);
 }
 
 /// Waits for all that the replies from `first` on depend on.
-fn await_nodes(w: &mut World, mut this: Connection, mut client: Client, first: usize) {
+fn await_nodes(
+    w: &mut World,
+    mut this: Connection,
+    mut client: Client,
+    first: usize,
+    watched: Vec<Vec<WatchedKey>>,
+) {
     let (at, waits) = (this.at, std::mem::take(&mut client.conditions.waits));
-    // A distributed request ends its batch.
     let distributed = client.pipeline.forwarded.last_mut().and_then(|request| request.distributed.take());
-    let parts = client.pipeline.forwarded.drain(..).flat_map(|request| request.parts);
-    let requests = parts.map(|part| Request::new(this.id, part)).collect();
+    let mut requests = Vec::new();
+    for (request, watched) in client.pipeline.forwarded.drain(..).zip(watched) {
+        for part in request.parts {
+            let mut request = Request::new(this.id, part);
+            request.watched.clone_from(&watched);
+            requests.push(request);
+        }
+    }
+    let watches = Vec::from_iter(requests.iter().map(Request::watches));
     routing::answer(w, at, requests, move |w, answers| {
         data::confirm(w, at, waits, move |w, arrived| {
-            let mut answers = answers.into_iter();
+            let mut answers = answers.into_iter().zip(watches).map(|(answer, watches)| match watches {
+                Some(key) => note_seen(&mut this.watching, key, answer),
+                None => answer,
+            });
             for reply in &mut this.replies[first..] {
                 match reply {
                     Said::Nobody => *reply = answers.next().unwrap_or(Said::Nobody),
@@ -136,6 +158,14 @@ fn await_nodes(w: &mut World, mut this: Connection, mut client: Client, first: u
             }
         });
     });
+}
+
+/// Remembers the `answer` to a forwarded WATCH of `key`, and returns the reply.
+fn note_seen(watching: &mut Watching, key: Vec<u8>, answer: Said) -> Said {
+    let Said::Reply(answer) = answer else { return answer };
+    let seen = postcard::from_bytes(answer.strip_prefix(b"+").expect("no error")).expect("the key's state");
+    watching.elsewhere.push(WatchedKey { db: 0, key, seen });
+    Said::Reply(b"+OK\r\n".to_vec())
 }
 
 fn run_distributed(w: &mut World, mut this: Connection, mut request: Distributed) {

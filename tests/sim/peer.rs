@@ -133,6 +133,8 @@ fn call_all(w: &mut World, at: usize, client: &mut Client, request: &Request) ->
         assert_eq!(data::call(w, at, client, command).0, Flow::Next);
     }
     *attempt_of(client) = attempt;
+    client.watching.elsewhere.clone_from(&request.watched);
+    planted::miss_watched_changes(w, at, &mut client.watching);
     data::call(w, at, client, &OwnedArgs::from_iter(["EXEC"]))
 }
 

@@ -25,7 +25,7 @@ use shoal::routing::dedup::Again;
 use shoal::state::cluster::awaited::Ticket;
 use shoal::state::keyspace::partition::{PartitionSet, partition_of};
 use shoal::state::replication::completions::Attempt;
-use shoal::state::transaction::Place;
+use shoal::state::transaction::{Place, WatchedKey};
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -47,6 +47,8 @@ pub struct Request {
     pub commands: Rc<[OwnedArgs]>,
     pub form: Form,
     pub target: Target,
+    /// The keys that must be unchanged for a transaction to run.
+    pub watched: Vec<WatchedKey>,
     is_repeatable: bool,
     is_recorded: bool,
 }
@@ -60,6 +62,7 @@ impl Request {
             commands: requests.into_iter().collect(),
             form,
             target,
+            watched: Vec::new(),
             is_repeatable,
             is_recorded,
         }
@@ -75,6 +78,12 @@ impl Request {
     /// Whether it is an attempt of a blocking request.
     pub fn is_attempt(&self) -> bool {
         self.commands[0].as_args()[0].starts_with(b"BL")
+    }
+
+    /// The key that it begins to watch, if it is a WATCH.
+    pub fn watches(&self) -> Option<Vec<u8>> {
+        let args = self.commands[0].as_args();
+        (args[0] == *b"WATCH").then(|| args[1].to_vec())
     }
 
     /// The partition whose primary is asked.
@@ -260,6 +269,8 @@ fn after(w: &mut World, at: usize, mut this: Pending, heard: Heard, done: Then<S
         }
         Heard::Answer(other) => panic!("{other:?} is no reply"),
         Heard::Refused | Heard::NotSent => resolve_again(w, at, this, done),
+        // The read behind it may have been answered. A real node lets the watch fail.
+        Heard::Unknown if this.request.watches().is_some() => end(w, at, this, Said::Unknown, done),
         Heard::Unknown if this.request.is_repeatable && !this.is_overtaken => {
             resolve_again(w, at, this, done)
         }
@@ -317,8 +328,10 @@ fn scatter(w: &mut World, at: usize, request: &Request, done: Then<Said>) {
     }
     let with_row = |args: &OwnedArgs| (table::find(args.as_args()).expect("a command"), args.clone());
     let queue: Vec<_> = request.commands.iter().map(with_row).collect();
+    let mut watching = Watching::default();
+    watching.elsewhere.clone_from(&request.watched);
     let distributed = match request.form {
-        Form::Transaction => Distributed::transaction(&queue, Watching::default()),
+        Form::Transaction => Distributed::transaction(&queue, watching),
         _ => Distributed::single(queue[0].0, queue[0].1.as_args()),
     };
     distribute::coordinate(w, at, distributed, done);
