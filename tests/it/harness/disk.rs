@@ -241,7 +241,7 @@ fn copy_log(from: &Path, to: &Path) {
 
 /// The reply to `line`, as transcripts show it.
 pub fn says(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
+    client.line(line).unwrap_or_else(|error| panic!("{line:.200}: {error}")).to_string()
 }
 
 /// A field of INFO persistence.

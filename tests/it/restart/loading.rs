@@ -3,7 +3,7 @@
 use super::{KEYS, Three};
 use crate::harness::aspnet::{self, Site};
 use crate::harness::disk::{Host, says};
-use crate::harness::{eventually, eventually_within};
+use crate::harness::{eventually, eventually_within, patiently};
 use crate::scripts::pipeline;
 use shoal_testkit::memcache_binary::{self, Packet};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -63,7 +63,7 @@ fn requests_of_all_kinds_are_forwarded() {
         (LONG_SCRIPT, ":1"),
         ("KEYS key599", "[\"key599\"]"),
     ] {
-        assert_eq!(says(&mut client, line), reply, "{line}");
+        assert_eq!(patiently(&mut client, line).to_string(), reply, "{line}");
     }
     for line in ["SAVE", "CLUSTER STATUS", "CONFIG SET maxmemory-policy allkeys-lru"] {
         assert!(says(&mut client, line).starts_with("-LOADING"), "{line}");
