@@ -509,6 +509,7 @@ fn run_worker(
             spawn_local(eviction::run(worker.clone()));
             spawn_local(persistence::jobs::run(worker.clone()));
             spawn_local(sentinel::run(worker.clone()));
+            spawn_local(sentinel::list_clients(worker.clone()));
             spawn_local(crate::connection::cut_off::run(Arc::clone(&state)));
             spawn_local(crate::broadcast::announced::run(worker.clone()));
             spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));

@@ -20,6 +20,7 @@ mod map;
 mod proposals;
 pub(crate) mod protection;
 pub(crate) mod sealed;
+pub(crate) mod sentinel;
 mod traffic;
 pub(crate) mod unknown;
 
@@ -138,6 +139,8 @@ pub struct Cluster {
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
     pub contact: Contact,
+    /// The clients that use this node as a sentinel.
+    pub(crate) sentinel_clients: sentinel::RecentClients,
     /// For CLUSTER STATUS: the nodes whose disks the partitions of this one wait for, a line each.
     pub(crate) missing_disks: Mutex<Vec<String>>,
     /// Where moves are expected to end.

@@ -26,7 +26,7 @@ pub mod tracking;
 pub(crate) mod upkeep;
 
 use super::clients::{ClientShared, Mail, client_flag};
-use crate::state::cluster::announced::Approach;
+use crate::ordered::VecSet;
 use crate::store::hasher::hash;
 use crate::text::glob::Reading;
 use crate::text::number::parse_i64;
@@ -226,10 +226,21 @@ impl PubSub {
             })
     }
 
-    /// Publishes an event of a sentinel to the clients of one `approach`. The subscribers on `sentinel-port` get
+    /// Publishes an event of a sentinel to the clients with these `ids`. The subscribers on `sentinel-port` get
     /// nothing else.
-    pub(crate) fn announce(&self, approach: Approach, channel: &[u8], text: &[u8]) {
-        self.send(Kind::Channel, channel, text, |client, _| Approach::of(client) == approach);
+    pub(crate) fn announce(&self, ids: &VecSet<u64>, channel: &[u8], text: &[u8]) {
+        self.send(Kind::Channel, channel, text, |client, _| ids.contains(&client.id));
+    }
+
+    /// The clients that get the messages of `channel`, once for each of their subscriptions that matches.
+    pub(crate) fn subscribers_of(&self, channel: &[u8]) -> Vec<Arc<ClientShared>> {
+        let mut all = self.channels.read().get(channel).cloned().unwrap_or_default();
+        for (pattern, (reading, clients)) in self.patterns.read().iter() {
+            if reading.matches(pattern, channel) {
+                all.extend_from_slice(clients);
+            }
+        }
+        all
     }
 
     /// Sends `text` to the subscribers for which it `is_meant`, who have subscribed by name or by a pattern.

@@ -244,7 +244,9 @@ fn clients_set_up_for_sentinel_find_another_node() {
         reply.expect("a reply").to_string()
     };
     let of = |node: &Server| format!("[\"127.0.0.1\" \"{}\"]", node.resp_addr().port());
-    cluster.nodes.iter().for_each(|node| assert_eq!(address(node), of(node)));
+    // Of the nodes on a client's machine, the one with the lowest port is its master.
+    cluster.nodes.sort_by_key(|node| node.resp_addr().port());
+    cluster.nodes.iter().for_each(|node| assert_eq!(address(node), of(&cluster.nodes[0])));
     let (victim, other) = (cluster.nodes.remove(0), &cluster.nodes[0]);
     let ports = [&victim, other].map(|node| node.resp_addr().port());
     let mut client = other.connect();

@@ -1,5 +1,7 @@
 //! `sentinel-port`, compared with a Redis Sentinel, and what StackExchange.Redis is told on the usual port.
 
+mod agreement;
+
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
@@ -232,16 +234,16 @@ fn sentinels_name_each_other_and_announce_a_new_master() {
     ] {
         assert!(!client.line(line).expect("a reply").is_error(), "{line}");
     }
+    // Of the nodes on a client's machine, the one with the lowest port is its master.
+    let usual = [0, 1, 2].map(|at| cluster.nodes[at].resp_addr().port());
+    let master = usual.into_iter().min().expect("a node");
     cluster.await_that("it names their usual ports", || {
         let replicas = client.line("SENTINEL REPLICAS mymaster").expect("a reply").to_string();
-        cluster.nodes[1..]
-            .iter()
-            .all(|node| replicas.contains(&format!(r#""port" "{}""#, node.resp_addr().port())))
+        usual.iter().all(|port| replicas.contains(&format!(r#""port" "{port}""#)) == (*port != master))
     });
     listener.line("SUBSCRIBE +switch-master").expect("a reply");
     signal(&cluster.nodes[1], "KILL");
-    let [own, gone] = [0, 1].map(|at| cluster.nodes[at].resp_addr().port());
-    let expected = format!("mymaster 127.0.0.1 {gone} 127.0.0.1 {own}");
+    let expected = format!("mymaster 127.0.0.1 {} 127.0.0.1 {}", usual[1], usual[0].min(usual[2]));
     while text(&listener.recv().expect("a message").items()[2]) != expected {}
     assert_eq!(ports(&mut client), [""; 0]);
 }

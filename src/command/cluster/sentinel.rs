@@ -1,9 +1,9 @@
 //! SENTINEL: lets clients that are set up for Redis Sentinel find a node, and another one when that fails.
 //!
 //! Such clients ask a list of sentinels for the address of a master by its name. Here every node acts as a sentinel,
-//! and names itself: it serves all keys. When a node stops serving, the others tell their clients to switch, as a
-//! sentinel does after a failover (`broadcast/sentinel.rs`). For clients that insist on a server which is only a
-//! sentinel, there is `sentinel-port` (`sentinel/port.rs`).
+//! and any can be a master, as it serves all keys. All name the same one to a client (`state/cluster/sentinel.rs`). When
+//! that stops serving, they tell the client to switch, as after a failover (`broadcast/sentinel.rs`). For clients that
+//! insist on a server which is only a sentinel, there is `sentinel-port` (`sentinel/port.rs`).
 
 mod monitoring;
 pub(crate) mod port;
@@ -11,6 +11,7 @@ pub(crate) mod port;
 use super::stackexchange;
 use super::view::{Place, View};
 use crate::cluster::lease::LEASE_MS;
+use crate::cluster::metadata::NodeId;
 use crate::command::server::container;
 use crate::config::id;
 use crate::engine::error::CmdError;
@@ -19,6 +20,7 @@ use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, fl
 use crate::engine::table::facts::Fact;
 use crate::state::State;
 use crate::state::cluster::announced;
+use crate::state::cluster::sentinel::{Masters, Origin};
 use shoal_protocol::resp::{Args, Output};
 
 const NO_SUCH_MASTER: CmdError = CmdError::new("ERR No such master with that name");
@@ -141,12 +143,30 @@ fn check_name(cx: &Cx, name: &[u8]) -> Result<(), CmdError> {
     if is_known { Ok(()) } else { Err(NO_SUCH_MASTER) }
 }
 
-/// The other nodes that a client may ask.
-fn usable(view: &View) -> impl Iterator<Item = &Place> {
-    view.places.iter().filter(|place| place.id != view.me && place.is_up && !place.is_doubted)
+/// The master to name to this client, which it then keeps. A node outside a cluster names itself.
+fn assign_master(cx: &Cx) -> NodeId {
+    let cluster = &cx.state.cluster;
+    let (map, me) = (cluster.map(), cluster.me());
+    if !map.members.contains_key(&me) {
+        return me;
+    }
+    let origin = Origin::of(&cx.client.shared, &map, me);
+    cluster.sentinel_clients.note(origin, cluster.now_ns());
+    let masters = Masters::under(&map);
+    // A client asks as soon as its master dies, which is before the map says so.
+    let master = masters.avoiding(origin, &cluster.lost());
+    if master != masters.of(origin) {
+        cluster.sentinel_clients.note_diverted(origin);
+    }
+    master.unwrap_or(me)
 }
 
-/// These, with ports of the kind that it uses here.
+/// The nodes that a client may ask, other than `except`.
+fn usable(view: &View, except: NodeId) -> impl Iterator<Item = &Place> {
+    view.places.iter().filter(move |place| place.id != except && place.is_up && !place.is_doubted)
+}
+
+/// The other sentinels, with ports of the kind that the client uses here.
 fn others(cx: &Cx, view: &View) -> Vec<Place> {
     let map = cx.state.cluster.map();
     let port = |place: &Place| {
@@ -156,14 +176,16 @@ fn others(cx: &Cx, view: &View) -> Vec<Place> {
             Some(place.port)
         }
     };
-    usable(view).filter_map(|place| Some(Place { port: port(place)?, ..place.clone() })).collect()
+    usable(view, view.me).filter_map(|place| Some(Place { port: port(place)?, ..place.clone() })).collect()
 }
 
 /// The lines of INFO for each name: what a sentinel knows of that master.
 pub(crate) fn summaries(cx: &Cx) -> Vec<String> {
     let view = View::for_sentinel(cx);
     let (status, sentinels) = (if view.is_leased { "ok" } else { "odown" }, others(cx, &view).len() + 1);
-    let address = view.place(view.me).map_or_else(String::new, |me| format!("{}:{}", me.host, me.port));
+    let address = view
+        .place(assign_master(cx))
+        .map_or_else(String::new, |master| format!("{}:{}", master.host, master.port));
     let line = |name| format!("name={name},status={status},address={address},slaves=0,sentinels={sentinels}");
     names(cx.state).into_iter().map(line).collect()
 }
@@ -179,14 +201,14 @@ pub(super) fn write_role(cx: &mut Cx) {
 
 fn get_master_addr(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let view = View::for_sentinel(cx);
-    match view.place(view.me).filter(|_| view.is_leased && check_name(cx, &args[2]).is_ok()) {
-        Some(me) => {
+    match view.place(assign_master(cx)) {
+        Some(master) if view.is_leased && check_name(cx, &args[2]).is_ok() => {
             cx.out.array(2);
-            cx.out.bulk(me.host.as_bytes());
-            cx.out.bulk(me.port.to_string().as_bytes());
+            cx.out.bulk(master.host.as_bytes());
+            cx.out.bulk(master.port.to_string().as_bytes());
         }
         // The client asks the next one.
-        None => cx.out.null_array(),
+        _ => cx.out.null_array(),
     }
     Ok(())
 }
@@ -214,7 +236,7 @@ fn instance(out: &mut Output, place: &Place, name: &str, flags: &str, further: &
 }
 
 fn write_master(cx: &mut Cx, view: &View, name: &str) {
-    let Some(me) = view.place(view.me) else { return cx.out.null() };
+    let Some(master) = view.place(assign_master(cx)) else { return cx.out.null() };
     let others = others(cx, view).len();
     let further = [
         ("info-refresh", "0".into()),
@@ -227,7 +249,7 @@ fn write_master(cx: &mut Cx, view: &View, name: &str) {
         ("failover-timeout", "0".into()),
         ("parallel-syncs", "1".into()),
     ];
-    instance(cx.out, me, name, if view.is_leased { "master" } else { "s_down,o_down,master" }, &further);
+    instance(cx.out, master, name, if view.is_leased { "master" } else { "s_down,o_down,master" }, &further);
 }
 
 fn master(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
@@ -250,16 +272,22 @@ fn masters(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// There are none, as every node answers reads and writes alike: clients that read from replicas would check their role.
 ///
 /// But StackExchange.Redis connects ahead only to the servers that are listed. For a master that it does not know, it asks all
-/// sentinels once more, and waits for the dead one again. So it is given the other nodes.
+/// sentinels once more, and waits for the dead one again. So it is given all nodes but its master.
 fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
-    let (view, is_told) = (View::for_sentinel(cx), stackexchange::is_behind(cx.client));
-    let (others, me): (Vec<_>, _) = (usable(&view).filter(|_| is_told).collect(), view.place(view.me));
+    if !stackexchange::is_behind(cx.client) {
+        cx.out.array(0);
+        return Ok(());
+    }
+    let view = View::for_sentinel(cx);
+    let master = assign_master(cx);
+    let others: Vec<_> = usable(&view, master).collect();
+    let master = view.place(master);
     let further = [
         ("role-reported", "master".into()),
         ("master-link-status", "ok".into()),
-        ("master-host", me.map(|me| me.host.clone()).unwrap_or_default()),
-        ("master-port", me.map_or(0, |me| me.port).to_string()),
+        ("master-host", master.map(|master| master.host.clone()).unwrap_or_default()),
+        ("master-port", master.map_or(0, |master| master.port).to_string()),
     ];
     cx.out.array(others.len());
     for place in others {
@@ -315,13 +343,13 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "FLUSHCONFIG",
             "    Accepted; what nodes agree on is saved at once.",
             "GET-MASTER-ADDR-BY-NAME <master-name>",
-            "    Return the ip and port number of this node, if it serves.",
+            "    Return the ip and port number of the node that is this client's master.",
             "INFO-CACHE <master-name> [<master-name> ...]",
-            "    Return the INFO of this node as that of the specified masters.",
+            "    Return the INFO of this node, if it is this client's master.",
             "IS-MASTER-DOWN-BY-ADDR <ip> <port> <current-epoch> <runid>",
             "    Check if the node at this address is down.",
             "MASTER <master-name>",
-            "    Show the state of this node as that of the specified master.",
+            "    Show the state of the node that is this client's master.",
             "MASTERS",
             "    Show that state for each name in sentinel-master-names.",
             "MYID",

@@ -102,6 +102,18 @@ impl View {
         for place in &mut view.places {
             place.host = preferred.host(std::mem::take(&mut place.host), place.hostname.take());
         }
+        // All sentinels must give one address for this node, whichever of its addresses the client has used.
+        let map = cx.state.cluster.map();
+        if map.members.len() > 1
+            && let Some(member) = map.members.get(&view.me)
+            && let Some(place) = view.places.iter_mut().find(|place| place.id == member.id)
+        {
+            let addresses =
+                Addresses { state: cx.state, map: &map, approach: Approach::of(&cx.client.shared) };
+            let (host, port) = addresses.of(member);
+            place.host = host;
+            place.port = port.into();
+        }
         view
     }
 

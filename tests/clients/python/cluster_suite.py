@@ -109,6 +109,10 @@ class BySentinel(unittest.TestCase):
     def setUp(self):
         configure(redirect="forward", cluster_view="standalone")
 
+    def test_all_sentinels_name_one_master(self):
+        named = {Sentinel([("127.0.0.1", port)]).discover_master("mymaster") for port in PORTS}
+        self.assertEqual(len(named), 1, named)
+
     def test_a_node_is_found(self):
         sentinel = Sentinel([("127.0.0.1", port) for port in PORTS], min_other_sentinels=2)
         self.assertIn(sentinel.discover_master("mymaster"), [("127.0.0.1", port) for port in PORTS])

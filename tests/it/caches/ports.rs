@@ -44,7 +44,9 @@ fn database_0_is_the_cache_for_commands_rights_and_events() {
 
 #[test]
 fn every_address_that_a_cluster_names_there_leads_to_the_cache() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000", "--cluster-view", "cluster"]);
+    let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000", "--cluster-view", "cluster"]);
+    // Of the nodes on a client's machine, the one with the lowest port is its master.
+    cluster.nodes.sort_by_key(|node| node.resp_addr().port());
     let mut ports = [(); 3].map(|()| free_port().expect("a port"));
     ports.sort_unstable();
     for (node, port) in cluster.nodes.iter().zip(ports) {

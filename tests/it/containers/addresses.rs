@@ -80,7 +80,9 @@ fn a_client_is_told_addresses_of_the_kind_that_it_uses() {
 
 #[test]
 fn nodes_send_clients_to_what_the_others_announce() {
-    let cluster = Cluster::start_with(3, &["--cluster-view", "cluster", "--cluster-lease-time", "3000"]);
+    let mut cluster = Cluster::start_with(3, &["--cluster-view", "cluster", "--cluster-lease-time", "3000"]);
+    // Of the nodes on a client's machine, the one with the lowest port is its master.
+    cluster.nodes.sort_by_key(|node| node.resp_addr().port());
     let get = format!("GET {}", key_at(&cluster.nodes[1], "key"));
     cluster.nodes.iter().zip(1..).for_each(|(node, number)| announce(&mut node.connect(), number));
     let (mut client, mut listener) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());

@@ -1,7 +1,7 @@
 //! The subcommands of SENTINEL that inspect or steer how a sentinel monitors its masters. A node monitors none: the
 //! cluster's leader decides which nodes are down, and any other can take their clients.
 
-use super::{check_name, names};
+use super::{assign_master, check_name, names};
 use crate::command::cluster::view::View;
 use crate::command::server::info;
 use crate::config::id;
@@ -62,18 +62,23 @@ pub(super) fn flushconfig(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// SENTINEL INFO-CACHE master-name [master-name ...]: for each name, the age and the text of its master's INFO.
+/// SENTINEL INFO-CACHE master-name [master-name ...]: for each name, the age and the text of its master's INFO. A node has
+/// only its own. For another master it gives null, as a sentinel does that has no INFO yet.
 pub(super) fn info_cache(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut names = names(cx.state);
     names.retain(|name| args.from(2).iter().any(|wanted| wanted == name.as_bytes()));
-    let text = info::of_master(cx);
+    let is_master = assign_master(cx) == cx.state.cluster.me();
+    let text = is_master.then(|| info::of_master(cx));
     cx.out.array(2 * names.len());
     for name in names {
         cx.out.bulk(name.as_bytes());
         cx.out.array(1);
         cx.out.array(2);
         cx.out.int(0);
-        cx.out.bulk(&text);
+        match &text {
+            Some(text) => cx.out.bulk(text),
+            None => cx.out.null(),
+        }
     }
     Ok(())
 }
