@@ -2,16 +2,19 @@
 //! clients when their master changes, so that they connect elsewhere at once: as Redis Sentinel does, and as
 //! StackExchange.Redis expects. And it tells the other nodes which masters they have (`state/cluster/sentinel.rs`).
 
+use crate::cluster::key::{Family, Key};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::cluster::sentinel;
 use crate::ordered::{VecMap, VecSet};
 use crate::process::until_due;
 use crate::state::State;
+use crate::state::clients::ClientShared;
 use crate::state::cluster::announced::{Addresses, Approach};
-use crate::state::cluster::sentinel::{List, Masters, Origin, list_key};
+use crate::state::cluster::sentinel::{List, Masters, Origin};
 use crate::state::pubsub::Kind;
 use crate::worker::Worker;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the recent clients are compared with this node's list in the map.
@@ -19,7 +22,9 @@ const LIST_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the subscribers are noted as recent clients.
 const SUBSCRIBERS_INTERVAL_NS: u64 = 5_000_000_000;
 
-const CHANNEL: &[u8] = b"+switch-master";
+const SWITCH_CHANNEL: &[u8] = b"+switch-master";
+/// node-redis does not hear of switches. It asks for its master again after a message on this channel.
+const DOWN_CHANNEL: &[u8] = b"+sdown";
 /// StackExchange.Redis asks for the slots again after a message on this channel. The message names no server to blame.
 const STACKEXCHANGE_CHANNEL: &[u8] = b"__Booksleeve_MasterChanged";
 const STACKEXCHANGE_MESSAGE: &[u8] = b"*";
@@ -71,17 +76,29 @@ pub(crate) async fn list_clients(worker: Rc<Worker>) {
             has_inherited = true;
         }
         if now_ns >= subscribers_due_ns {
-            for client in worker.state.pubsub.subscribers_of(CHANNEL) {
+            for client in subscribers(&worker.state) {
                 recent.note(Origin::of(&client, &map, me), now_ns);
             }
             subscribers_due_ns = now_ns + SUBSCRIBERS_INTERVAL_NS;
         }
         let origins = recent.current(now_ns);
         let list = if origins.is_empty() { None } else { Masters::under(&map).list(&origins) };
-        if list.as_deref() != map.value(list_key(me)) {
-            cluster.agree_on(vec![list_key(me).entry(list)]).await;
+        let mut settings: Vec<_> = map.of_former_members(Family::SentinelClients).collect();
+        if list.as_deref() != map.value(Key::SentinelClients(me)) {
+            settings.push(Key::SentinelClients(me).entry(list));
+        }
+        if !settings.is_empty() {
+            cluster.agree_on(settings).await;
         }
     }
+}
+
+/// The clients that listen for changes of their master. Some appear more than once.
+fn subscribers(state: &State) -> Vec<Arc<ClientShared>> {
+    [DOWN_CHANNEL, SWITCH_CHANNEL]
+        .into_iter()
+        .flat_map(|channel| state.pubsub.subscribers_of(channel))
+        .collect()
 }
 
 /// Whether each partition that has a copy on a running node has its primary on one.
@@ -92,13 +109,13 @@ fn has_taken_over(map: &Metadata) -> bool {
 
 /// Tells the subscribers who have to leave a node their master under `map`. Each is given addresses of its own kind.
 fn announce(state: &State, before: &Metadata, map: &Metadata, gone: &[NodeId]) {
-    let subscribers = state.pubsub.subscribers_of(CHANNEL);
+    let subscribers = subscribers(state);
     if subscribers.is_empty() {
         return;
     }
     let old_masters = Masters::under(before);
     let new_masters = Masters::under(map);
-    let mut switches: VecMap<String, VecSet<u64>> = VecMap::new();
+    let mut switches: VecMap<(String, String), VecSet<u64>> = VecMap::new();
     for client in subscribers {
         let origin = Origin::of(&client, map, state.cluster.me());
         let Some(master) = new_masters.of(origin) else { continue };
@@ -109,11 +126,13 @@ fn announce(state: &State, before: &Metadata, map: &Metadata, gone: &[NodeId]) {
         let approach = Approach::of(&client);
         let (old_host, old_port) = Addresses { state, map: before, approach }.of(&before.members[&left]);
         let (host, port) = Addresses { state, map, approach }.of(&map.members[&master]);
-        switches.entry(format!("{old_host} {old_port} {host} {port}")).or_default().insert(client.id);
+        let switch = (format!("{old_host} {old_port}"), format!("{host} {port}"));
+        switches.entry(switch).or_default().insert(client.id);
     }
-    for (switch, ids) in &switches {
+    for ((old, new), ids) in &switches {
         for name in sentinel::names(state) {
-            state.pubsub.announce(ids, CHANNEL, format!("{name} {switch}").as_bytes());
+            state.pubsub.announce(ids, DOWN_CHANNEL, format!("master {name} {old}").as_bytes());
+            state.pubsub.announce(ids, SWITCH_CHANNEL, format!("{name} {old} {new}").as_bytes());
         }
     }
 }

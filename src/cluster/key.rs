@@ -65,6 +65,8 @@ pub(crate) enum Key<'a> {
     Disk(NodeId),
     /// What a node's snapshots or log hold: `saved.rs`.
     Saved(NodeId),
+    /// The clients that use a node as a sentinel, and their masters: `state/cluster/sentinel.rs`.
+    SentinelClients(NodeId),
     /// Set once all links of a node are encrypted: `state/cluster/protection.rs`.
     TlsMark(NodeId),
     /// A node's own value of a directive that tells clients where to connect: `state/cluster/announced.rs`.
@@ -92,6 +94,7 @@ pub(crate) enum Family {
     Probation,
     Disk,
     Saved,
+    SentinelClients,
     TlsMark,
     Envelope,
     /// Indexes and aliases.
@@ -154,6 +157,7 @@ impl<'a> Key<'a> {
             | Key::Probation(node)
             | Key::Disk(node)
             | Key::Saved(node)
+            | Key::SentinelClients(node)
             | Key::TlsMark(node)
             | Key::Announced { node, .. } => Some(node),
             _ => None,
@@ -189,6 +193,7 @@ impl fmt::Display for Key<'_> {
             Key::Probation(node) => write!(f, "{}{node}", Family::Probation.prefix()),
             Key::Disk(node) => write!(f, "{}{node}", Family::Disk.prefix()),
             Key::Saved(node) => write!(f, "{}{node}", Family::Saved.prefix()),
+            Key::SentinelClients(node) => write!(f, "{}{node}", Family::SentinelClients.prefix()),
             Key::TlsMark(node) => write!(f, "{}{node}", Family::TlsMark.prefix()),
             Key::Announced { directive, node } => write!(f, "{directive}@{node:016x}"),
             Key::Envelope { password, secret } => {
@@ -206,7 +211,7 @@ impl fmt::Display for Key<'_> {
 }
 
 impl Family {
-    const ALL: [Family; 14] = [
+    const ALL: [Family; 15] = [
         Family::Capacity,
         Family::Shortage,
         Family::WrittenOff,
@@ -217,6 +222,7 @@ impl Family {
         Family::Probation,
         Family::Disk,
         Family::Saved,
+        Family::SentinelClients,
         Family::TlsMark,
         Family::Envelope,
         Family::Search,
@@ -240,6 +246,7 @@ impl Family {
             Family::Probation => "probation of ",
             Family::Disk => "disk of ",
             Family::Saved => "files of ",
+            Family::SentinelClients => "sentinel clients of ",
             Family::TlsMark => "tls-cluster@",
             Family::Envelope => "envelope ",
             Family::Search => "search ",
@@ -260,6 +267,7 @@ impl Family {
             Family::Probation => Key::Probation(rest.parse().ok()?),
             Family::Disk => Key::Disk(rest.parse().ok()?),
             Family::Saved => Key::Saved(rest.parse().ok()?),
+            Family::SentinelClients => Key::SentinelClients(rest.parse().ok()?),
             Family::TlsMark => Key::TlsMark(rest.parse().ok()?),
             Family::Envelope => {
                 let (password, secret) = rest.split_once(' ')?;
@@ -319,7 +327,7 @@ mod tests {
     use crate::state::cluster::announced::TOLD;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 30] = [
+    const STORED: [(Key, &str); 31] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -344,6 +352,7 @@ mod tests {
         (Key::Probation(26), "probation of 26"),
         (Key::Disk(26), "disk of 26"),
         (Key::Saved(u64::MAX), "files of 18446744073709551615"),
+        (Key::SentinelClients(26), "sentinel clients of 26"),
         // With 16 digits it looks like an announced directive.
         (Key::TlsMark(1234567890123456), "tls-cluster@1234567890123456"),
         (Key::Announced { directive: "sentinel-port", node: 26 }, "sentinel-port@000000000000001a"),

@@ -29,11 +29,6 @@ const ORIGIN_BYTES: usize = 17;
 /// An entry of a list is an origin, its number of moves and its master. A list is sorted by origin.
 const ENTRY_BYTES: usize = ORIGIN_BYTES + size_of::<u32>() + size_of::<NodeId>();
 
-/// The key of the list of `node`. It has the form of an announced directive, which older versions also take for that node's.
-pub(crate) fn list_key(node: NodeId) -> Key<'static> {
-    Key::Announced { directive: "sentinel-clients", node }
-}
-
 /// What all nodes see alike of a client: its address as one of IPv6, and a byte that is 1 if it uses TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin([u8; ORIGIN_BYTES]);
@@ -83,7 +78,7 @@ pub(crate) struct List<'a>(&'a [[u8; ENTRY_BYTES]]);
 
 impl<'a> List<'a> {
     pub(crate) fn of(map: &'a Metadata, node: NodeId) -> List<'a> {
-        List(map.value(list_key(node)).unwrap_or_default().as_chunks::<ENTRY_BYTES>().0)
+        List(map.value(Key::SentinelClients(node)).unwrap_or_default().as_chunks::<ENTRY_BYTES>().0)
     }
 
     pub(crate) fn origins(self) -> Vec<Origin> {

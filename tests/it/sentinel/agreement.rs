@@ -78,10 +78,16 @@ fn clients_move_when_their_master_goes_and_not_when_a_node_comes() {
     for listener in &mut listeners {
         listener.line("SUBSCRIBE +switch-master").expect("a reply");
     }
+    // Of node-redis' patterns, none matches +switch-master.
+    let mut node_redis =
+        connect_as(first.iter().position(|master| *master == gone).expect("a client"), sentinel);
+    node_redis.line("PSUBSCRIBE [-+]sdown").expect("a reply");
 
     let victim = cluster.nodes.remove(2);
     signal(&victim, "STOP");
     cluster.settle(2);
+    let down = text(&node_redis.recv().expect("a message").items()[3]);
+    assert_eq!(down, format!("master mymaster 127.0.0.1 {gone}"));
     let second = masters(sentinel);
     for ((listener, old), new) in listeners.iter_mut().zip(&first).zip(&second) {
         assert_eq!(old == new, *old != gone);

@@ -27,7 +27,7 @@ fn named(map: &Metadata) -> Vec<NodeId> {
 
 fn list_at(map: &mut Metadata, node: NodeId) {
     let list = Masters::under(map).list(&origins(300));
-    map.settings.insert(list_key(node).setting(), list);
+    map.settings.insert(Key::SentinelClients(node).setting(), list);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn clients_are_spread_and_move_only_when_their_master_is_down() {
     edit(&mut map, 3).standing = Standing::Up;
     assert_eq!(named(&map), second);
     list_at(&mut map, 3);
-    assert_eq!(map.value(list_key(3)), map.value(list_key(1)));
+    assert_eq!(map.value(Key::SentinelClients(3)), map.value(Key::SentinelClients(1)));
 }
 
 #[test]
