@@ -288,6 +288,12 @@ impl Config {
         self.named_caches().overriding(value::databases_with(&self.text(id::ACK), "primary"), at_once)
     }
 
+    /// The databases that replicas may read, likewise. Where writes do not wait for them, they might give stale replies.
+    pub(crate) fn read_locally(&self) -> u64 {
+        let all = if self.choice(id::READ_FROM) == "local" { u64::MAX } else { 0 };
+        self.named_caches().overriding(all, |cache| cache.reads_locally) & !self.acknowledged_at_once()
+    }
+
     /// The unsharded databases, one bit each; the last bit stands for all databases from 63 on.
     pub(crate) fn unsharded(&self) -> u64 {
         self.unsharded_with(None, &self.named_caches()).expect("stored values are valid")

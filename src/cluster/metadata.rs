@@ -14,7 +14,7 @@
 //! primaries never share one.
 
 mod change;
-pub(super) mod raw;
+pub(crate) mod raw;
 
 pub use change::{Change, Outcome, Refusal, size_of_settings};
 

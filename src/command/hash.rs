@@ -63,7 +63,7 @@ pub const COMMANDS: &[Command] = &[
         "key field increment",
         "Increments the floating point value of a field by a number. Uses 0 as initial value if the field doesn't exist.",
     ),
-    command("hkeys", 2, Group::Hash, hkeys)
+    command("hkeys", 2, Group::Hash, hkeys).fact(Fact::DiffersByCopy)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(ORDERLESS)
@@ -121,7 +121,7 @@ pub const COMMANDS: &[Command] = &[
         "key field",
         "Returns the length of the value of a field.",
     ),
-    command("hvals", 2, Group::Hash, hvals)
+    command("hvals", 2, Group::Hash, hvals).fact(Fact::DiffersByCopy)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(ORDERLESS)

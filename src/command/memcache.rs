@@ -27,8 +27,8 @@ use crate::config::features::Features;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
-use crate::engine::place::locked;
 use crate::engine::place::{is_late, is_misrouted};
+use crate::engine::place::{leased, locked};
 use crate::engine::record::memcached_errors;
 use crate::engine::settle;
 use crate::engine::table::needs::located;
@@ -103,8 +103,8 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     {
         return flow;
     }
-    if forward::text(context, request, raw, progress) {
-        return Flow::Next;
+    if let Some(flow) = forward::text(context, request, raw, progress) {
+        return flow;
     }
     if context.client.would_overtake(context.state) {
         return Flow::Contended;
@@ -284,15 +284,20 @@ fn on_key<'s>(
         return Flow::Contended;
     };
     let cluster = &context.state.cluster;
-    let is_stale = || is_late(context.client, &guard) || is_misrouted(context.state, context.client);
-    if cluster.is_on() && (!guard.is_led() || is_stale() || !cluster.has_lease() || cluster.is_stuck(&guard))
-    {
+    let held = Held::from_buf([(located.partition, guard)]);
+    let partition = &held[0].1;
+    let is_copy = cluster.is_on() && !partition.is_led();
+    let may_run = if is_copy {
+        context.client.request.item_read.is_some_and(|read| leased::may_read_item(context, key, read, &held))
+    } else {
+        let is_stale = || is_late(context.client, partition) || is_misrouted(context.state, context.client);
+        !cluster.is_on() || (!is_stale() && cluster.has_lease() && !cluster.is_stuck(partition))
+    };
+    if !may_run {
         context.client.refuse();
         return Flow::Contended;
     }
-    let held = Held::from_buf([(located.partition, guard)]);
     let mode = if access == Access::Read { Mode::Read } else { Mode::Write };
-    let partition = &held[0].1;
     let is_locked =
         partition.ledger().is_some() && !locked::admits_item(context.state, context.client, key, mode, &held);
     if is_locked || partition.is_misfiled() {
@@ -311,7 +316,16 @@ fn on_key<'s>(
     if watchers.want(Topic::Fetchers) {
         watchers.fetched(&context.client.shared, key, keys.peek(key));
     }
+    let mut before = None;
+    if is_copy {
+        debug_assert!(access == Access::Read);
+        context.stats.local_reads.add(1);
+        (keys.looks_only, before) = (true, keys.item_use(key));
+    }
     work(&mut keys, context.out);
+    if let Some(before) = before {
+        keys.report_item_use(key, before);
+    }
     keys.note_states();
     if context.client.is_peer() && context.out.len() > Output::SHARE_MIN {
         keys.note_read(context.client, key, Args::new(&[], &[]));

@@ -46,6 +46,8 @@ pub(crate) struct Cache {
     pub sliding: bool,
     /// Whether writes are acknowledged before replicas have them.
     pub acks_at_once: Option<bool>,
+    /// Whether replicas answer reads.
+    pub reads_locally: Option<bool>,
     pub sharded: Option<bool>,
     pub replicated: bool,
     /// For how long plain writes of a deleted key are dropped.
@@ -67,9 +69,10 @@ impl Cache {
     }
 
     /// All settings but those of `upstream`, with their values as they are written.
-    pub(crate) fn settings(&self) -> [(&'static str, String); 14] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 15] {
         let switch = |on: bool| if on { "yes" } else { "no" };
         let ack = |at_once: bool| if at_once { "primary" } else { "copy" };
+        let reader = |is_local: bool| if is_local { "local" } else { "primary" };
         [
             ("db", self.db.to_string()),
             ("maxmemory", print_memory(self.max_bytes as u64)),
@@ -85,6 +88,7 @@ impl Cache {
             ("memcached-port", self.memcached_port.to_string()),
             ("keys", self.keys.to_string()),
             ("state-server-port", self.state_server_port.to_string()),
+            ("read-from", self.reads_locally.map_or(DEFAULT, reader).into()),
         ]
     }
 
@@ -138,6 +142,9 @@ impl Cache {
             ("ack", DEFAULT) => self.acks_at_once = None,
             ("ack", "copy" | "primary") => self.acks_at_once = Some(value == "primary"),
             ("ack", _) => return Err(must_be("copy or primary")),
+            ("read-from", DEFAULT) => self.reads_locally = None,
+            ("read-from", "primary" | "local") => self.reads_locally = Some(value == "local"),
+            ("read-from", _) => return Err(must_be("primary or local")),
             ("sharded", DEFAULT) => self.sharded = None,
             ("sharded", _) => self.sharded = Some(switch()?),
             ("replicated", _) => self.replicated = switch()?,
@@ -164,6 +171,9 @@ impl Cache {
         }
         if !self.replicated && self.acks_at_once == Some(false) {
             return Err("ack=copy needs a copy, and replicated=no keeps none".into());
+        }
+        if self.reads_locally == Some(true) && (!self.replicated || self.acks_at_once == Some(true)) {
+            return Err("read-from=local needs replicated=yes and ack=copy, or reads could be stale".into());
         }
         if self.port != 0 && self.port == self.memcached_port {
             return Err(format!("port and memcached-port are both {}", self.port));

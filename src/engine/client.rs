@@ -62,6 +62,12 @@ pub struct Watching {
 }
 
 impl Watching {
+    /// Whether there is any key, here or on another node.
+    #[inline]
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.keys.is_empty() || !self.elsewhere.is_empty()
+    }
+
     /// All keys, wherever they are, each with its database.
     pub(crate) fn all(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let elsewhere = self.elsewhere.iter().map(|watched| (watched.db, &*watched.key));

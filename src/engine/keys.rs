@@ -21,6 +21,7 @@ mod hooks;
 mod long;
 pub(crate) mod messages;
 mod quotes;
+mod reported;
 mod restored;
 mod scripted;
 mod text;
@@ -173,6 +174,8 @@ struct Rare {
     waits: Waits,
     /// Whether it has left a debt to upstream. The log must have that before the reply, even if no key has changed.
     has_debt: bool,
+    /// Whether it may have used other databases than its last, whose replies wait for replicas.
+    has_other_databases: bool,
     /// Whether its partitions have messages of it, which the reply waits for.
     has_notices: bool,
     /// What it has published without holding a partition of this node.
@@ -437,6 +440,9 @@ impl<'a> Keys<'a> {
         self.stats.hits.add(1);
         if self.is_cache() {
             self.note_hit(key, at, place, touch);
+        }
+        if touch && self.looks_only {
+            return self.touch_copy(key, at, place);
         }
         let (recorder, now_ms) = (self.recorder(), self.now_ms);
         let dbs = &mut self.held[at].1.dbs;

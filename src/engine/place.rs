@@ -11,6 +11,7 @@
 mod copies;
 pub mod distributed;
 pub mod forwarded;
+pub(crate) mod leased;
 pub(crate) mod locked;
 pub(crate) mod merge;
 pub(crate) mod messages;
@@ -126,7 +127,7 @@ fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Hel
     if let [(partition, _)] = **held {
         let mut part = Part::new(Target::Partition(partition), command, args);
         part.is_recorded = command.may_change();
-        push_command(context, row, args, part, context.state.cluster.route(held));
+        push_command(context, row, args, part, held);
     } else {
         context.client.pipeline.waves.has_wide = true;
         scatter(context, command, args);
@@ -197,6 +198,16 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
     }
     let several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
     let route = context.state.cluster.route(held);
+    if matches!(route, Route::At(_) | Route::Scattered) && leased::may_run(context, command, args, held) {
+        context.client.request.is_untried = wanders.is_none();
+        note_local_read(context);
+        return None;
+    }
+    if command.is(Fact::Introspects)
+        && args.get(row.only_key).is_some_and(|key| leased::awaits_report(context, key, &held[0].1))
+    {
+        return Some(Flow::Reserved);
+    }
     if !matches!(route, Route::Here | Route::Reserved) && copies::may_read(context, command, held) {
         context.client.request.reads_copy = true;
         return None;
@@ -210,7 +221,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
         Route::Here if is_staged(context, command, args, held) => {
             let mut part = Part::new(Target::Partition(held[0].0), command, args);
             part.is_recorded = true;
-            push_command(context, row, args, part, route);
+            push_command(context, row, args, part, held);
         }
         // Each partition sends its own events, and only those of a forwarded request are put in order.
         Route::Here if held.len() > 1 && has_split_events(context, command, args, held) => {
@@ -281,13 +292,20 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             let mut part = Part::of_command(Target::Partition(first), command, request);
             part.is_recorded = held.len() == 1 && command.may_change();
             let untried = wanders.is_none().then(|| Distributed::called(row, args)).flatten();
-            push_command(context, row, args, part, route).untried = untried;
+            push_command(context, row, args, part, held).untried = untried;
             context.client.pipeline.is_barred |= untried.is_some();
         }
         Route::Scattered if is_spread(command, args) => scatter(context, command, args),
         Route::Scattered => push_distributed(context, Distributed::single(row, args)),
     }
     Some(Flow::Next)
+}
+
+/// Has the request run on this node's copies, under their leases.
+#[inline]
+fn note_local_read(context: &mut RequestContext) {
+    context.client.request.reads_copy = true;
+    context.stats.local_reads.add(1);
 }
 
 /// Whether a request is a script that uses keys beyond the partitions of those it declares, or that this node lacks;
@@ -417,19 +435,19 @@ fn has_split_events(context: &RequestContext, command: &Command, args: Args, hel
         && context.state.cluster.is_any_copied(held)
 }
 
-/// Forwards a command or a script by this `route`, as one `part`.
+/// Forwards a command or a script for the `held` partitions, as one `part`.
 #[inline]
 fn push_command<'c>(
     context: &'c mut RequestContext,
     row: &'static Row,
     args: Args,
     part: Part,
-    route: Route,
+    held: &Held<'_>,
 ) -> &'c mut Forwarded {
     let mut holds = false;
     if runs_script(row.command) {
         holds = messages::holds_published(context);
-        let node = waves::node_of(&context.state.cluster, route);
+        let node = waves::node_of(&context.state.cluster, context.state.cluster.route(held));
         context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
     }
     let forwarded = push(context, Parts::from_buf([part]), Merge::Only);

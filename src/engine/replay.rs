@@ -28,6 +28,7 @@ use crate::store::undo::Part;
 use shoal_protocol::resp::{Args, Output, Proto};
 
 pub(crate) mod ahead;
+mod dirty;
 mod staged;
 #[cfg(test)]
 mod tests;
@@ -176,7 +177,11 @@ impl Replayer {
     ) -> Option<Held<'s>> {
         let mut effects = Effects::within(effects, state.keyspace.max_databases());
         while let Some(effect) = effects.next() {
-            match effect.ok()? {
+            let effect = effect.ok()?;
+            if let Some(own) = held[0].1.replication.as_deref_mut().filter(|own| own.read_lease.is_some()) {
+                dirty::note(own, &effect);
+            }
+            match effect {
                 Effect::Command { db, now_ms, args } => {
                     clock.unix_ms = now_ms;
                     held = self.run(state, stats, held, clock, db, args.as_args())?;

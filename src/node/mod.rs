@@ -518,6 +518,7 @@ fn run_worker(
         let freed = Arc::clone(&state);
         spawn_local(async move { freed.lazyfree.take_back().await });
         spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
+        spawn_local(crate::replication::read_leases::keep(network::of(&worker), index, jobs.workers()));
         spawn_local(tick::run(worker.clone(), jobs.workers()));
         spawn_local(crate::worker::indexing::run(worker.clone(), jobs.workers()));
         if index == 0 {

@@ -96,13 +96,18 @@ impl Follower {
                 let are_others = map.partitions[usize::from(head.partition)].in_sync.len() > 2;
                 let epoch = if head.origin == 0 { head.epoch } else { head.origin };
                 note_applied(own, EntryId { epoch, sequence: head.sequence }, effects, are_others);
-                self.changes += u64::from(!effects.is_empty());
+                if effects.is_empty() {
+                    // See `Replication::make_all_dirty`.
+                    own.note_dirty(None);
+                } else {
+                    self.changes += 1;
+                }
                 self.replay_entry(state, guard, head.partition, effects)
             }
             Record::Begin(_) => {
                 guard.begin_resync(&state.lazyfree);
                 if let Some(own) = &mut guard.replication {
-                    (own.is_whole, own.stream) = (false, head.stream);
+                    (own.is_whole, own.stream, own.read_lease) = (false, head.stream, None);
                     own.staged.clear(&state.lazyfree);
                     own.completions.restart(state.cluster.now_ns());
                     own.forget_notices();

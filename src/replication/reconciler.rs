@@ -18,6 +18,7 @@ mod leaving;
 mod maintenance;
 mod pace;
 mod promoting;
+mod readers;
 mod refused;
 mod restoring;
 mod roles;
@@ -153,6 +154,7 @@ pub struct Reconciler {
     /// The databases without replicas, by the latest map.
     unreplicated: u64,
     holding: holding::Holding,
+    readers: readers::Readers,
     room: room::Room,
     disk: disk::Watch,
     actions: Vec<Action>,
@@ -233,6 +235,7 @@ impl Reconciler {
             copied_bytes: 0,
             unreplicated: 0,
             holding: holding::Holding::default(),
+            readers: readers::Readers::default(),
             room: room::Room::default(),
             disk: disk::Watch::default(),
             actions: Vec::new(),
@@ -244,7 +247,7 @@ impl Reconciler {
         let moves = |(number, a): (u8, &Assignment)| {
             a.primary() == Some(self.me) && a.is_moving() && !self.restoring.has(number)
         };
-        !self.promoting.is_empty() || map.numbered().any(moves)
+        !self.promoting.is_empty() || self.readers.are_awaited() || map.numbered().any(moves)
     }
 
     /// The parts of full syncs after whose acknowledgement [`Reconciler::look`] may send others.

@@ -31,6 +31,7 @@ pub use proposals::SettingsProposal;
 use super::keyspace::Held;
 use super::keyspace::partition::Partition;
 use super::replication::ReplicationStream;
+use super::replication::read_leases::ReadLeases;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use super::transaction::contention::Contention;
@@ -63,6 +64,8 @@ pub struct Cluster {
     /// The version of the map, readable without locking the map.
     version: EventCount,
     lease: Lease,
+    /// The leases under which replicas answer reads.
+    pub read_leases: ReadLeases,
     /// How often distributed transactions released locks.
     releases: EventCount,
     /// Distributed transactions that wait for locks here.
@@ -302,7 +305,8 @@ impl Cluster {
     /// Whether writes in database `db` are acknowledged before replicas have them.
     #[inline]
     pub fn acknowledges_at_once(&self, db: usize) -> bool {
-        self.at_once.load(Ordering::Relaxed) & 1 << db.min(63) != 0
+        let bit = super::caches::bit(db);
+        self.at_once.load(Ordering::Relaxed) & bit != 0 && self.read_leases.promises.databases() & bit == 0
     }
 
     /// The leader, as far as this node knows.
@@ -345,9 +349,14 @@ impl Cluster {
 
     /// How many records `node` has not acknowledged, if this node sends it any.
     pub(crate) fn unacknowledged_by(&self, node: NodeId) -> Option<u64> {
+        self.stream_to(node).map(|stream| stream.in_all_lanes(ReplicationStream::behind))
+    }
+
+    /// The present stream to `node`, if there is one.
+    pub(crate) fn stream_to(&self, node: NodeId) -> Option<Arc<ReplicationStream>> {
         let streams = self.streams.lock();
         let mut open = streams.iter().filter_map(Weak::upgrade).filter(|stream| !stream.is_over());
-        open.rfind(|stream| stream.node == node).map(|stream| stream.in_all_lanes(ReplicationStream::behind))
+        open.rfind(|stream| stream.node == node)
     }
 
     /// What is known of the requests that the members wait for.

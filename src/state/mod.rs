@@ -165,6 +165,7 @@ impl State {
         cluster.workers = workers;
         cluster.awaited = cluster::awaited::Awaited::new(workers);
         cluster.acknowledge_at_once(config.acknowledged_at_once());
+        cluster.read_leases.allow(config.read_locally());
         let log = Arc::new(log::Log::new(workers));
         log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
@@ -377,7 +378,8 @@ impl State {
         if [id::PRIMARYAUTH, id::PRIMARYUSER, id::TLS_REPLICATION].into_iter().any(|id| change.touches(id)) {
             self.import.login_set_ms.store(unix_ms(), Ordering::Relaxed);
         }
-        if change.touches(id::ACK) || change.touches(id::CACHE) {
+        if [id::ACK, id::READ_FROM, id::CACHE].into_iter().any(|id| change.touches(id)) {
+            self.cluster.read_leases.allow(self.config.read_locally());
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
         }
         if self.log.is_on() && self.keyspace.sharding().unsharded != unsharded {

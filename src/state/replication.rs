@@ -20,6 +20,7 @@ mod link;
 pub(crate) mod logged;
 mod notices;
 pub(crate) mod quotes;
+pub mod read_leases;
 pub mod recent;
 mod record;
 pub mod restored;
@@ -93,6 +94,8 @@ pub struct Replication {
     pub since: u64,
     /// At the primary: the replicas that entries are sent to.
     pub replicas: Vec<ReplicaLink>,
+    /// At a replica: its right to answer reads, while that is being renewed.
+    pub(crate) read_lease: Option<Box<read_leases::ReadLease>>,
     /// Effects of the command that holds the partition's lock.
     effects: Vec<u8>,
     /// Keys changed since the last effect was written, by database.
@@ -144,6 +147,7 @@ impl Replication {
             recent: Recent::default(),
             completions: Completions::default(),
             replicas: Vec::new(),
+            read_lease: None,
             is_recording: false,
             changed: Vec::new(),
             touched: None,
@@ -190,6 +194,7 @@ impl Replication {
     #[inline]
     pub(crate) fn prefetch_buffers(&self, changes: bool) {
         self.replicas.iter().for_each(|replica| prefetch(std::ptr::from_ref(replica).cast()));
+        self.read_lease.iter().for_each(|lease| prefetch_lines(std::ptr::from_ref(&**lease).cast(), 2));
         if changes {
             self.completions.prefetch();
             prefetch(self.changed.as_ptr().cast());
@@ -304,6 +309,12 @@ impl Replication {
         }
     }
 
+    /// Has replicas forward all reads, until they are told that this empty entry is committed.
+    pub(crate) fn make_all_dirty(&mut self, partition: u8) {
+        debug_assert!(self.effects.is_empty(), "no command is running");
+        self.send(partition, None, Haste::Beside);
+    }
+
     /// Makes all replies wait for all entries so far, whatever their haste.
     pub(crate) fn await_all(&mut self) {
         self.replicas.iter_mut().for_each(|replica| replica.awaited = replica.last);
@@ -385,7 +396,7 @@ impl Replication {
     }
 
     /// Adds the entries that would not yet outlive this node.
-    fn add_unsafe_entries(&self, waits: &mut Waits) {
+    pub(crate) fn add_unsafe_entries(&self, waits: &mut Waits) {
         for replica in self.replicas.iter().filter(|it| it.in_sync && !it.lane().is_safe(it.last)) {
             waits.add(replica.lane(), replica.last);
         }

@@ -125,6 +125,8 @@ pub struct WorkerStats {
     pub hits: Counter,
     /// Keys not found by reads.
     pub misses: Counter,
+    /// Requests that were answered from copies of other nodes' keys, under read leases.
+    pub(crate) local_reads: Counter,
     /// Keys that expired.
     pub expired: Counter,
     /// Expired keys that housekeeping found.
@@ -305,6 +307,7 @@ impl Stats {
                 &worker.misses,
                 &worker.expired,
                 &worker.expired_unasked,
+                &worker.local_reads,
                 &worker.expired_fields,
                 &worker.evicted,
                 &worker.errors,

@@ -17,6 +17,7 @@ pub(crate) mod guests;
 mod lock;
 mod measure;
 mod overdue;
+mod read_leases;
 mod step;
 mod vote;
 mod warm;
@@ -90,6 +91,10 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             Answer::Done
         }
         Ask::Await { id, partitions, .. } => Box::pin(protocol7::pause_blocked(net, id, partitions)).await,
+        Ask::Renew(renewal) => {
+            let grant = Box::pin(read_leases::grant(net, *renewal)).await;
+            grant.map_or(Answer::Refused, |grant| Answer::Granted(Box::new(grant)))
+        }
         Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Answer::Refused,
     }
 }

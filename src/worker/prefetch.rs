@@ -165,8 +165,10 @@ impl<'a> Ahead<'a> {
             if state.cluster.is_on() && !self.reads_copies {
                 let (map, me) = (state.cluster.local_map(), state.cluster.me());
                 for found in &mut self.found {
-                    found.is_elsewhere =
-                        found.foreseen.key.is_some_and(|key| map.is_elsewhere(key.partition, me));
+                    let may_read_copy = state.cluster.read_leases.allows(found.db)
+                        && found.foreseen.row.is_none_or(|row| row.command.flags.has(flag::READONLY));
+                    found.is_elsewhere = !may_read_copy
+                        && found.foreseen.key.is_some_and(|key| map.is_elsewhere(key.partition, me));
                 }
             }
             fetch(state, &mut self.found, self.bytes, &self.spans);

@@ -152,6 +152,7 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("master_repl_offset", ("redis_master_repl_offset", "The position of replication.")),
     ("shoal_keys_served", ("shoal_keys_served", "Keys in the partitions that this node serves.")),
     ("shoal_requests_served_for_others", ("shoal_forwarded_requests_total", "Requests that other nodes forwarded here.")),
+    ("shoal_local_reads", ("shoal_local_reads_total", "Reads that this node answered from its copies of other nodes' keys.")),
     ("shoal_without_lease_ms", ("shoal_without_lease_seconds", "Time since this node's lease ended.")),
     ("shoal_clock_offset_ms", ("shoal_clock_offset_seconds", "How far this node's clock is ahead of the cluster's time.")),
     ("shoal_cluster_wrong_clocks", ("shoal_cluster_wrong_clocks", "Members whose clocks are over a second off.")),

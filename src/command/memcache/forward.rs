@@ -8,8 +8,10 @@ use crate::cluster::metadata::NodeId;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::part;
 use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, by_primary};
+use crate::engine::place::leased::{self, ItemRead};
 use crate::engine::place::{owes, waves};
 use crate::engine::table::command::Merge;
+use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::memcache::Count;
 use crate::state::replication::staging::is_worth_staging;
@@ -18,13 +20,52 @@ use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::Proto;
 use smallvec::smallvec;
 
-/// Forwards a request of the text protocol, whose bytes are `raw`, if it must not run on this node; returns
-/// whether it did. Keys that this node has already answered are not forwarded.
+/// Forwards a request of the text protocol, whose bytes are `raw`; `None` if it is to run on this node. Keys that this node has
+/// already answered are not forwarded.
 #[inline]
-pub(super) fn text(context: &mut RequestContext, request: &Request, raw: &[u8], progress: &Progress) -> bool {
-    context.state.cluster.is_on()
-        && !context.client.is_peer()
-        && route(context, request, raw, progress.answered())
+pub(super) fn text(
+    context: &mut RequestContext,
+    request: &Request,
+    raw: &[u8],
+    progress: &Progress,
+) -> Option<Flow> {
+    if !context.state.cluster.is_on() || context.client.is_peer() {
+        return None;
+    }
+    if tells_of_use(request) && awaits_report(context, request) {
+        return Some(Flow::Reserved);
+    }
+    context.client.request.item_read = item_read(request);
+    route(context, request, raw, progress.answered()).then_some(Flow::Next)
+}
+
+/// What a request shows of its items, if a copy may answer it.
+fn item_read(request: &Request) -> Option<ItemRead> {
+    let with_cas = match request {
+        Request::Get { with_cas, .. } => *with_cas,
+        Request::MetaGet(meta) if !meta.has(b'R') && !super::writes(request) && !tells_of_use(request) => {
+            meta.has(b'c')
+        }
+        _ => return None,
+    };
+    Some(if with_cas { ItemRead::Version } else { ItemRead::Value })
+}
+
+/// Whether a request tells if, or when, its item was read.
+fn tells_of_use(request: &Request) -> bool {
+    match request {
+        Request::MetaGet(meta) => meta.has(b'h') || meta.has(b'l'),
+        _ => matches!(request, Request::MetaDebug(_)),
+    }
+}
+
+#[cold]
+fn awaits_report(context: &RequestContext, request: &Request) -> bool {
+    let (keyspace, mut scratch) = (&context.state.keyspace, KeyScratch::default());
+    request.key(&mut scratch).is_some_and(|key| {
+        let partition = keyspace.try_enter(keyspace.partition_of(context.client.db, key));
+        partition.is_some_and(|partition| leased::awaits_report(context, key, &partition))
+    })
 }
 
 #[cold]
@@ -67,6 +108,8 @@ pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) ->
 
 #[cold]
 fn route_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
+    let is_read = matches!(frame.request, binary::Request::Get { .. });
+    context.client.request.item_read = is_read.then_some(ItemRead::Version);
     match (&frame.request, frame.request.key()) {
         (_, Some(key)) => one(context, key, raw, super::binary::writes(&frame.request)),
         (binary::Request::TooLarge { key, evict: true }, None) => {
@@ -85,10 +128,16 @@ fn note_too_large(context: &RequestContext) {
     [Count::Requests, Count::StoreTooLarge].into_iter().for_each(|count| context.stats.memcache.add(count));
 }
 
-/// Whether this node currently serves the partition, and no forwarded request has to run here first.
-fn is_served(context: &RequestContext, partition: u8) -> bool {
-    context.state.cluster.leads(partition)
-        && !context.client.pipeline.queues_own()
+/// Whether this node currently serves `key` of this `partition`, and no forwarded request has to run first.
+fn is_served(context: &RequestContext, partition: u8, key: &[u8]) -> bool {
+    if !context.state.cluster.leads(partition) {
+        return context.client.request.item_read.is_some_and(|read| {
+            let held =
+                context.state.keyspace.try_enter(partition).map(|guard| Held::from_buf([(partition, guard)]));
+            held.is_some_and(|held| leased::may_read_item(context, key, read, &held))
+        });
+    }
+    !context.client.pipeline.queues_own()
         // A locked partition may be served here; this is checked again when it is entered.
         && context.state.keyspace.try_enter(partition).is_none_or(|guard| guard.is_led() && !context.state.cluster.is_stuck(&guard))
         && context.state.cluster.has_lease()
@@ -98,7 +147,7 @@ fn is_served(context: &RequestContext, partition: u8) -> bool {
 fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bool {
     let partition = context.state.keyspace.partition_of(context.client.db, key);
     // A large value is staged at the replicas on the way of a forwarded request.
-    let elsewhere = !is_served(context, partition) || is_worth_staging(raw.len());
+    let elsewhere = !is_served(context, partition, key) || is_worth_staging(raw.len());
     if elsewhere {
         let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
         push(context, smallvec![part], Merge::Only);
@@ -132,7 +181,7 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
     if let (0, Some(only), None) = (answered, rest.next(), rest.next()) {
         return one(context, only, raw, !reads);
     }
-    if keys.skip(answered).all(|key| is_served(context, state.keyspace.partition_of(db, key))) {
+    if keys.skip(answered).all(|key| is_served(context, state.keyspace.partition_of(db, key), key)) {
         return false;
     }
     let (map, mut count) = (state.cluster.local_map(), 0);

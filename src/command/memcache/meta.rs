@@ -76,6 +76,8 @@ fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room
     if !touches && !meta.has(b'N') && !meta.has(b'u') {
         keys.purpose = Purpose::Read;
     }
+    let is_won = |keys: &Keys| keys.peek(key).is_some_and(|entry| entry.is_marked(Mark::Won));
+    let may_win = meta.has(b'R') && !is_won(keys);
     let (fetched, created) = match keys.read_untouched(key) {
         Some(entry) => (answer_hit(out, meta, entry, false, now_ms, recorder)?, false),
         None if meta.has(b'N') && has_room => {
@@ -98,6 +100,8 @@ fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room
     hit.into_iter().for_each(|count| counts.add(count));
     if touches || created {
         item::expire(keys, key, fetched);
+    } else if may_win && is_won(keys) {
+        keys.replicate_marks(key);
     }
     Ok(())
 }

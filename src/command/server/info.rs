@@ -570,6 +570,7 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     cx.keys.look_at_each(|partition| keys += partition.dbs.used().map(|db| db.len()).sum::<usize>());
     line(text, "shoal_keys_served", keys);
     line(text, "shoal_requests_served_for_others", cx.state.stats.sum(|worker| &worker.reported));
+    line(text, "shoal_local_reads", cx.state.stats.sum(|worker| &worker.local_reads));
 }
 
 fn sentinel(cx: &mut Cx, text: &mut Vec<u8>) {

@@ -47,6 +47,7 @@ pub const COMMANDS: &[Command] = &[command("memory", -2, Group::Server, containe
             "Returns details about memory usage.",
         ),
         sub("memory|usage", -3, usage)
+            .fact(Fact::DiffersByCopy)
             .flags(flag::READONLY)
             .keys(spec::SUB_READ_META)
             .complexity("O(N)")

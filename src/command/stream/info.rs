@@ -4,6 +4,7 @@ use super::{no_group, reply_entry, reply_id};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Group as Family, command, flag, flags};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::stream::{Group, Stream, StreamId};
@@ -14,6 +15,7 @@ pub const COMMANDS: &[Command] = &[command("xinfo", -2, Family::Stream, crate::c
     .doc("5.0.0", "", "A container for stream introspection commands.")
     .subcommands(&[
         command("xinfo|consumers", 4, Family::Stream, consumers)
+            .fact(Fact::DiffersByCopy)
             .in_resp3(&ReplyShape::MAPS)
             .flags(flag::READONLY)
             .keys(spec::SUB_READ)
@@ -32,6 +34,7 @@ pub const COMMANDS: &[Command] = &[command("xinfo", -2, Family::Stream, crate::c
             "Returns helpful text about the different subcommands.",
         ),
         command("xinfo|stream", -3, Family::Stream, stream)
+            .fact(Fact::DiffersByCopy)
             .in_resp3(&ReplyShape::STREAM_INFO)
             .flags(flag::READONLY)
             .keys(spec::SUB_READ)

@@ -126,6 +126,14 @@ pub(super) const CLUSTER: Group = Group {
         )
         .shared(),
         row(
+            "read-from",
+            Kind::Enum(&["primary", "local"]),
+            "local",
+            "Which node answers a read: the client's own if it has a copy of the key (local), or always the key's \
+             primary. Reads are never stale in either way.",
+        )
+        .shared(),
+        row(
             "sharded",
             Kind::Words(value::shardings),
             "yes",

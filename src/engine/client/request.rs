@@ -47,6 +47,8 @@ pub struct InFlight {
     pub horizon: Option<crate::state::transaction::Place>,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
+    /// Set if it is a read of memcached that a copy may answer.
+    pub(crate) item_read: Option<crate::engine::place::leased::ItemRead>,
     /// Whether a script runs its current command.
     pub in_script: bool,
     /// Whether memory was used up when its script began.

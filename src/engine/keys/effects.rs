@@ -5,6 +5,7 @@ use crate::config::notify;
 use crate::engine::replay;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Databases};
+use crate::engine::table::facts::Fact;
 use crate::memory;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
@@ -35,6 +36,9 @@ impl<'a> Keys<'a> {
 
     #[inline(never)]
     fn note_changes(&mut self, command: &Command, args: Args) {
+        if command.databases != Databases::None || command.is(Fact::NamesCache) {
+            self.rare().has_other_databases = true;
+        }
         if self.has_changed() {
             let sees_all = self.sees_more_than_replicas();
             let sharding = self.state.keyspace.sharding();
@@ -102,6 +106,13 @@ impl<'a> Keys<'a> {
         }
         let db = self.db;
         self.enter(key).0.note_attachment(db, key);
+    }
+
+    /// Sends replicas the marks of `key`, which their readers are shown, although the key has not changed.
+    pub(crate) fn replicate_marks(&mut self, key: &[u8]) {
+        let db = self.db;
+        self.enter(key).0.note_change(db, key);
+        self.amend(key, &[], false);
     }
 
     /// Tells replicas of a memcached request that has left a long string as it was, but for the bytes `added` `in_front` or
@@ -256,7 +267,8 @@ impl<'a> Keys<'a> {
     /// Ends a command, transaction or script: sends its effects, and adds to `waits` what its answer has to
     /// wait for.
     pub(super) fn commit(&mut self, waits: &mut Waits) {
-        let at_once = self.state.cluster.acknowledges_at_once(self.db);
+        let at_once = self.state.cluster.acknowledges_at_once(self.db)
+            && !self.rare.as_ref().is_some_and(|rare| rare.has_other_databases);
         if self.held.len() > 1 && self.state.exports.taps.is_on() {
             exported::tie_together(&mut self.held);
         }

@@ -123,7 +123,10 @@ impl Keys<'_> {
                 return result;
             }
             replication.commit(partition);
-            let at_once = self.state.cluster.acknowledges_at_once(self.db);
+            // The visit may have changed any database, also one that replicas read.
+            let cluster = &self.state.cluster;
+            let at_once =
+                cluster.acknowledges_at_once(self.db) && cluster.read_leases.promises.databases() == 0;
             replication.add_waits_of(&mut self.rare().waits, at_once, is_change);
             entered.add_unconfirmed(&mut self.rare().waits);
         }

@@ -1,4 +1,4 @@
-//! Which reads a node answers from its own copies, instead of forwarding them.
+//! Which reads a node answers from its copies after READONLY, although they may be stale.
 
 use crate::engine::context::RequestContext;
 use crate::engine::table::command::{Command, flag};
@@ -17,6 +17,8 @@ pub(super) fn may_read(context: &RequestContext, command: &Command, held: &Held<
         || command.may_change()
         || command.flags.has(flag::BLOCKING)
         || command.is(Fact::NeedsPrimary)
+        // Clients that spread their reads take a cursor from one node to the next.
+        || command.is(Fact::ScansKey)
         // EXEC compares with what the primary had at WATCH, so the reads in between must not be older.
         || command.is(Fact::Watches)
         || context.client.pipeline.waves.has_watch()

@@ -82,7 +82,7 @@ impl Distributed {
 
     /// Whether it is WATCH, or depends on watched keys.
     pub(crate) fn watches(&self) -> bool {
-        !self.watching.keys.is_empty() || !self.watching.elsewhere.is_empty()
+        self.watching.has_keys()
     }
 
     /// Whether it may block for long.

@@ -71,6 +71,8 @@ pub struct Pipeline {
     pub(crate) routed_under: u64,
     /// The same for the sharding.
     pub(crate) sharding: Sharding,
+    /// The partitions that they go to.
+    targets: PartitionSet,
     /// In which order they are sent.
     pub(crate) waves: Waves,
     /// Whether one of them has a part for this node. Further requests must wait until that has run.
@@ -92,6 +94,7 @@ impl Default for Pipeline {
             forwarded,
             routed_under,
             sharding,
+            targets: PartitionSet::default(),
             waves,
             is_owed,
             is_barred,
@@ -106,7 +109,7 @@ impl Pipeline {
     /// Takes the forwarded requests, to have them answered.
     #[inline]
     pub(crate) fn take(&mut self) -> Vec<Forwarded> {
-        (self.is_owed, self.waves) = Default::default();
+        (self.is_owed, self.targets, self.waves) = Default::default();
         std::mem::take(&mut self.forwarded)
     }
 
@@ -114,10 +117,25 @@ impl Pipeline {
     #[inline]
     pub(crate) fn push(&mut self, request: Forwarded) -> &mut Forwarded {
         let request = self.forwarded.push_mut(request);
+        match *request.parts {
+            // A transaction that is not recorded has further partitions.
+            [Part { target: Target::Partition(only), form, is_recorded, .. }]
+                if form != Form::Transaction || is_recorded =>
+            {
+                self.targets.insert(only);
+            }
+            _ => self.targets = PartitionSet::ALL,
+        }
         if !self.sharding.is_first() {
             request.sharding = self.sharding.clone();
         }
         request
+    }
+
+    /// Whether any of them may use `partition`, so that a read of this node's copy might overtake it.
+    #[inline]
+    pub(super) fn may_use(&self, partition: u8) -> bool {
+        !self.forwarded.is_empty() && (self.targets.contains(partition) || !self.waves.are_simple())
     }
 
     /// Puts the last request into this `wave`. Later requests wait for it only as far as `waves.rs` says, so the pipeline

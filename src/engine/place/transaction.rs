@@ -6,8 +6,8 @@ use super::locked::{self, Passage};
 use super::watch::{self, Watch};
 use super::waves::{self, Turn};
 use super::{
-    count_for_regions, distribute, is_late, is_misrouted, is_staged, messages, note_written, push,
-    push_distributed, wanders,
+    count_for_regions, distribute, is_late, is_misrouted, is_staged, leased, messages, note_local_read,
+    note_written, push, push_distributed, wanders,
 };
 use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
@@ -62,7 +62,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         note_written(context, row.command, held);
     }
     let watching = &context.client.watching;
-    let watches = !watching.keys.is_empty() || !watching.elsewhere.is_empty();
+    let watches = watching.has_keys();
     let route = state.cluster.route(held);
     let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
     let several = held.len() > 1
@@ -80,11 +80,13 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
     let has_large_args =
         sent && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
-    let node = waves::node_of(&state.cluster, route);
-    // In its wave, it goes to whichever node serves it by then.
-    let route = if wave.is_some() { Route::Nowhere } else { route };
     match route {
         _ if wave.is_some() && !sent => return Some(Flow::Contended),
+        _ if wave.is_some() => send(context, multi, held, route, wave),
+        Route::At(_) | Route::Scattered if !wanders && leased::may_exec(context, &multi.queue, held) => {
+            note_local_read(context);
+            return None;
+        }
         Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !has_large_args => {
             let passage = if locked::may_be_locked(held) {
@@ -126,28 +128,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         Route::Here | Route::At(_) | Route::Nowhere
             if sent && (route != Route::Nowhere || held.len() == 1) =>
         {
-            let part = Part {
-                target: Target::Partition(held[0].0),
-                requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),
-                form: Form::Transaction,
-                is_repeatable: !multi.queue.iter().any(|(row, _)| row.command.may_change()),
-                is_recorded: held.len() == 1,
-                places: Vec::new(),
-            };
-            let publishes = queued().any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
-            let holds = publishes && messages::holds_published(context);
-            let was_owed = context.client.pipeline.is_owed;
-            let watched = std::mem::take(&mut context.client.watching.elsewhere);
-            let caller = &mut push(context, smallvec![part], Merge::Only).caller;
-            caller.holds |= holds;
-            caller.watch = takes_watches_along.then(|| Box::new(Watch::Requires(watched)));
-            if let Some(wave) = wave {
-                context.client.pipeline.defer_last(wave, was_owed);
-            }
-            for (row, args) in queued() {
-                record::passed_on(context, row, args);
-                context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
-            }
+            send(context, multi, held, route, None);
         }
         _ => {
             let watching = std::mem::take(&mut context.client.watching);
@@ -155,6 +136,34 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         }
     }
     Some(Flow::Next)
+}
+
+/// Forwards a transaction with the client's watches. In a later `wave`, it goes to whichever node serves it by then.
+fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, route: Route, wave: Option<u16>) {
+    let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
+    let node = waves::node_of(&context.state.cluster, route);
+    let part = Part {
+        target: Target::Partition(held[0].0),
+        requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),
+        form: Form::Transaction,
+        is_repeatable: !multi.queue.iter().any(|(row, _)| row.command.may_change()),
+        is_recorded: held.len() == 1,
+        places: Vec::new(),
+    };
+    let publishes = queued().any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
+    let holds = publishes && messages::holds_published(context);
+    let was_owed = context.client.pipeline.is_owed;
+    let watched = std::mem::take(&mut context.client.watching.elsewhere);
+    let caller = &mut push(context, smallvec![part], Merge::Only).caller;
+    caller.holds |= holds;
+    caller.watch = (!watched.is_empty()).then(|| Box::new(Watch::Requires(watched)));
+    if let Some(wave) = wave {
+        context.client.pipeline.defer_last(wave, was_owed);
+    }
+    for (row, args) in queued() {
+        record::passed_on(context, row, args);
+        context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
+    }
 }
 
 /// Whether the node to which a transaction goes can check the client's watches.
@@ -190,7 +199,7 @@ fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
     commands.retain(|(row, _)| !row.command.flags.has(flag::PUBSUB));
     let would_be_heard = commands.len() < multi.queue.len() && !context.state.orders_messages();
     // The waves know nothing of watched keys.
-    let watches = !context.client.watching.keys.is_empty() || !context.client.watching.elsewhere.is_empty();
+    let watches = context.client.watching.has_keys();
     if would_be_heard || (watches && context.client.pipeline.waves.last > 0) {
         return Turn::Afterwards;
     }

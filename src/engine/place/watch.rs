@@ -49,7 +49,7 @@ pub(crate) fn write_seen(out: &mut Output, seen: Seen) {
 pub(crate) fn note_seen(client: &mut Client, request: &Forwarded, answer: Bytes) -> Bytes {
     let Some(seen) = answer.strip_prefix(SEEN).and_then(|seen| postcard::from_bytes(seen).ok()) else {
         // A retry may have marked the watch as failed, which must not outlive it.
-        if client.watching.all().next().is_none() {
+        if !client.watching.has_keys() {
             client.watching = Default::default();
         }
         return answer;

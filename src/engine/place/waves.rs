@@ -27,11 +27,11 @@ use crate::state::State;
 use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{PartitionSet, Sharding, hash_tag};
+use crate::state::transaction::fingerprint;
 use hashbrown::HashMap;
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// What the forwarded requests of the present stage mean for those that follow.
 #[derive(Default)]
@@ -118,6 +118,14 @@ impl Waves {
     /// Records that a WATCH was forwarded to this `partition`.
     pub(super) fn note_watch(&mut self, partition: u8) {
         self.order.get_or_insert_default().watched.insert(partition);
+    }
+
+    /// Whether their targets tell all that later requests have to wait for.
+    #[inline]
+    pub(super) fn are_simple(&self) -> bool {
+        !self.has_wide
+            && self.last == 0
+            && self.order.as_ref().is_none_or(|order| order.scripts.is_none() && order.watched.is_empty())
     }
 
     /// Whether the answer to a WATCH is outstanding.
@@ -383,10 +391,6 @@ impl Kind {
 /// by partition would be too few: unrelated keys would meet in them, and push each other into ever later waves.
 fn lane(sharding: &Sharding, db: usize, key: &[u8]) -> u64 {
     sharding.home_of(db, key).map_or_else(|| fingerprint(0, hash_tag(key)), u64::from)
-}
-
-fn fingerprint(db: usize, key: &[u8]) -> u64 {
-    xxh3_64_with_seed(key, db as u64)
 }
 
 /// The fingerprint of the key of these `commands`, if they name exactly one.

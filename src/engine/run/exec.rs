@@ -90,6 +90,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
         }
     }
     let mut keys = context.keys(held, Routed::new());
+    keys.looks_only = std::mem::take(&mut context.client.request.reads_copy);
     let admitted = if context.state.warm.is_on() { fetch_keys(context, &mut keys) } else { Some(Ok(())) };
     let Some(admitted) = admitted else { return Flow::Reserved };
     let valid = super::multi::watches_hold(&context.client.watching, &keys);

@@ -13,7 +13,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Stray;
 use crate::engine::place::distributed::runs_script;
-use crate::engine::place::locked;
+use crate::engine::place::{leased, locked};
 use crate::engine::table::command::{Command, Cx, Databases, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{is_keyless, reach};
@@ -271,7 +271,7 @@ impl Run<'_, '_, '_> {
         let is_remote = self.remote.is_some() && self.cx.pause.is_some() && !is_keyless(command);
         // Only a distributed transaction can take a change of indexes back.
         let is_final = command.redefines_indexes() && self.cx.keys.is_tentative();
-        if !is_remote && (is_final || !self.hold_partitions(row, args) || self.meets_transaction(row, args)) {
+        if !is_remote && (is_final || !self.hold_partitions(row, args) || !self.may_use_keys(row, args)) {
             self.cx.keys.stray(Stray::Partition);
             return Err(GIVEN_UP.into());
         }
@@ -321,12 +321,15 @@ impl Run<'_, '_, '_> {
         })
     }
 
-    /// Whether a distributed transaction keeps a command from its keys, whose partitions are held.
+    /// Whether a command may use its keys, whose partitions are held. A distributed transaction may keep it from them, and copies may be dirty.
     #[inline]
-    fn meets_transaction(&mut self, row: &Row, args: Args) -> bool {
+    fn may_use_keys(&mut self, row: &Row, args: Args) -> bool {
         let cx = &mut *self.cx;
-        locked::may_be_locked(cx.keys.held())
-            && !locked::admits_scripted(cx.state, cx.client, row.command, args, cx.keys.held())
+        if cx.keys.looks_only {
+            return leased::may_call(cx.keys, row.command, args);
+        }
+        !locked::may_be_locked(cx.keys.held())
+            || locked::admits_scripted(cx.state, cx.client, row.command, args, cx.keys.held())
     }
 
     /// Locks another partition. A long script may have it: the wait counts as running time, so this one pauses, too.
@@ -480,6 +483,17 @@ pub(crate) fn promises_no_writes(state: &State, command: &Command, args: Args) -
         script_flags(&args[1]).ok().map(|(flags, _)| flags)
     };
     flags.is_some_and(|flags| flags.no_writes)
+}
+
+/// Whether a request calls a function whose library may keep something between calls, which differs between nodes.
+pub(crate) fn may_keep_state(state: &State, command: &Command, args: Args) -> bool {
+    command.is(Fact::CallsFunction) && {
+        let (libraries, name) = (state.scripts.functions(), str::from_utf8(&args[1]).unwrap_or_default());
+        libraries
+            .as_ref()
+            .and_then(|all| all.library_of(name))
+            .is_none_or(|library| library.stateful.is_some())
+    }
 }
 
 /// Whether a request is to run a script by a digest that is unknown on this node.

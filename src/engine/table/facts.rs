@@ -87,6 +87,8 @@ pub(crate) enum Fact {
     ScansKey,
     /// Tells how its key is stored or used, in which a copy of the key may differ.
     Introspects,
+    /// Clients compare its replies, which may differ between copies: HKEYS and HVALS must list a hash in one order.
+    DiffersByCopy,
     /// It stands for the commands that only upstream servers know.
     Foreign,
     /// It exists on `sentinel-port`.

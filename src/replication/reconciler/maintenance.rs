@@ -45,6 +45,7 @@ impl Reconciler {
         let map = state.cluster.map();
         state.hints.expire(now_ns);
         if map.is_founded() {
+            self.outlast_readers(state, &map, now_ns);
             self.catch_up(state, &map, now_ns);
             self.tidy_completions(state, now_ns);
             let calls = state.stats.commands_processed();
@@ -357,6 +358,10 @@ impl Reconciler {
     fn demote(&mut self, state: &State, number: u8, assignment: &Assignment, now_ns: u64) -> Option<Change> {
         let to = assignment.hand_over?;
         self.move_unreplicated(state, number, assignment, now_ns)?;
+        // The next primary would not know of the promises.
+        if state.cluster.read_leases.promises.is_read(number, now_ns) {
+            return None;
+        }
         let mut partition = state.keyspace.enter_unless_scripted(number)?;
         let is_in_use = partition.ledger().is_some_and(|ledger| ledger.is_in_use(now_ns));
         let own = partition.replication.as_mut().filter(|own| own.epoch == assignment.epoch)?;

@@ -5,6 +5,7 @@ use super::{Action, Reconciler, restoring};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
 use crate::ordered::VecSet;
 use crate::state::State;
+use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::Partition;
 use crate::state::log::item::Item;
 use crate::state::replication::restored::{Restored, Source};
@@ -14,15 +15,37 @@ use std::sync::Arc;
 impl Reconciler {
     /// Gives each partition its role under `map`, then publishes the map.
     pub fn adopt(&mut self, state: &State, map: Arc<Metadata>, now_ns: u64) -> Vec<Action> {
-        let (mut was_deposed, mut receivers) = (false, VecSet::new());
         let before = state.cluster.map();
         self.unreplicated = unreplicated::databases(&map);
+        state.cluster.read_leases.promises.follow(&map, self.unreplicated);
+        self.readers.note_dropped(state, &before, &map, now_ns);
+        self.assign_all(state, &before, &map, now_ns);
+        self.cut.clear();
+        self.is_overtaken = true;
+        self.reported
+            .retain(|(partition, period, _)| map.partitions[usize::from(*partition)].period() == *period);
+        // Parts of new copies are applied as soon as the map is published.
+        self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
+        state.cluster.publish(map);
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Gives all partitions their roles as far as that is possible now, and ends the streams that they no longer need.
+    pub(super) fn assign_all(&mut self, state: &State, before: &Metadata, map: &Metadata, now_ns: u64) {
+        let (mut was_deposed, mut receivers) = (false, VecSet::new());
+        self.readers.held_back.clear();
+        self.readers.streams.clear();
         for (number, assignment) in map.numbered() {
             let old = before.partitions.get(usize::from(number));
             let leads = |a: &Assignment| a.primary() == Some(self.me) && a.epoch == assignment.epoch;
             let stays = old.is_some_and(|old| old == assignment || leads(old) && leads(assignment));
-            // A script may hold the partition for long, and this thread must not wait: it also renews leases.
-            let entered = if stays {
+            let is_read =
+                stays && leads(assignment) && state.cluster.read_leases.promises.hold_back(number, now_ns);
+            let entered = if is_read {
+                self.readers.held_back.insert(number);
+                None
+            } else if stays {
+                // A script may hold the partition for long, and this thread must not wait: it also renews leases.
                 state.keyspace.enter_unless_scripted(number)
             } else {
                 Some(state.keyspace.enter(number))
@@ -33,33 +56,25 @@ impl Reconciler {
                 continue;
             };
             self.deferred.remove(&number);
-            was_deposed |= self.assign(state, &mut partition, number, &map, now_ns);
+            was_deposed |= self.assign(state, &mut partition, number, map, now_ns);
             if let Some(own) = &partition.replication {
                 receivers.extend(own.replicas.iter().map(|replica| replica.stream.node));
             }
         }
         if was_deposed {
-            self.lose_streams(state, &map, now_ns);
+            self.lose_streams(state, map, now_ns);
         } else {
-            self.keep_streams(&map, &receivers);
+            self.keep_streams(state, map, &receivers);
         }
-        self.cut.clear();
-        self.is_overtaken = true;
-        self.reported
-            .retain(|(partition, period, _)| map.partitions[usize::from(*partition)].period() == *period);
         for promotion in self.promoting.values_mut() {
             promotion.asking.get_or_insert_with(|| state.cluster.rely_on_keepers());
         }
-        // Parts of new copies are applied as soon as the map is published.
-        self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
-        state.cluster.publish(map);
-        std::mem::take(&mut self.actions)
     }
 
     /// Applies the map to the partitions that [`Reconciler::adopt`] skipped because a script was using them.
     pub(super) fn catch_up(&mut self, state: &State, map: &Metadata, now_ns: u64) {
         for number in std::mem::take(&mut self.deferred) {
-            match state.keyspace.enter_unless_scripted(number) {
+            match self.enter_unless_deferred(state, number) {
                 Some(mut partition) => {
                     self.assign(state, &mut partition, number, map, now_ns);
                 }
@@ -67,6 +82,15 @@ impl Reconciler {
                     self.deferred.insert(number);
                 }
             }
+        }
+    }
+
+    /// Locks a partition, unless a script or a read lease keeps the map from taking effect in it.
+    fn enter_unless_deferred<'s>(&self, state: &'s State, number: u8) -> Option<Guard<'s>> {
+        if self.readers.held_back.contains(&number) {
+            None
+        } else {
+            state.keyspace.enter_unless_scripted(number)
         }
     }
 
@@ -109,6 +133,9 @@ impl Reconciler {
         }
         if own.epoch != assignment.epoch || !assignment.involves(self.me) {
             own.staged.clear(&state.lazyfree);
+        }
+        if own.epoch != assignment.epoch || !assignment.replicas().contains(&self.me) {
+            own.read_lease = None;
         }
         own.follow_unreplicated(number, self.unreplicated);
         self.restoring.spares.remove(&number);
@@ -241,7 +268,10 @@ impl Reconciler {
     ) {
         own.replicas.clear();
         let promotion = Promotion::new(own.epoch, own.last_entry(), now_ns, hint_holders);
-        if assignment.replicas().is_empty() && !promotion.may_lack(self.me, now_ns) {
+        if assignment.replicas().is_empty()
+            && !promotion.may_lack(self.me, now_ns)
+            && !self.readers.delay_promotion(number, assignment, now_ns)
+        {
             own.begin_to_serve(number);
             self.promoting.remove(&number);
         } else {
@@ -252,11 +282,15 @@ impl Reconciler {
 
     /// Ends the streams that are no longer needed: those to nodes without a copy, and broken ones that no
     /// partition uses.
-    fn keep_streams(&mut self, map: &Metadata, receivers: &VecSet<NodeId>) {
+    fn keep_streams(&mut self, state: &State, map: &Metadata, receivers: &VecSet<NodeId>) {
         let me = self.me;
         self.streams.retain(|node, progress| {
             let involved = map.partitions.iter().any(|a| a.primary() == Some(me) && a.involves(*node));
             let stays = involved && (receivers.contains(node) || !progress.stream.is_broken());
+            if !stays && state.cluster.read_leases.promises.has_any(*node) {
+                self.readers.streams.insert(*node);
+                return true;
+            }
             if !stays {
                 progress.stream.release();
             }
@@ -275,7 +309,7 @@ impl Reconciler {
         self.finished.clear();
         for number in (0..=u8::MAX).take(map.partitions.len()) {
             // Until then, the script's changes go to a lost stream and are not acknowledged.
-            let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else {
+            let Some(mut partition) = self.enter_unless_deferred(state, number) else {
                 self.deferred.insert(number);
                 continue;
             };

@@ -352,6 +352,18 @@ impl Tracking {
         prefixes
     }
 
+    /// Whether a client of any node listens to a prefix of `key`.
+    #[inline]
+    pub(crate) fn is_broadcast(&self, key: &[u8]) -> bool {
+        self.broadcasting.load(Ordering::Relaxed) > 0
+            && self
+                .all
+                .read()
+                .values()
+                .flat_map(|tracker| &tracker.prefixes)
+                .any(|prefix| key.starts_with(prefix))
+    }
+
     /// The tracker of the connection `id`.
     pub fn of(&self, id: u64) -> Option<Arc<Tracker>> {
         if !self.is_active() {

@@ -7,6 +7,7 @@ use super::{
     Delegation, Place, Queued, Queueing, Status, Step, Stepped, TransactionId, WaitId, protocol7, wire,
 };
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::replication::read_leases::{Grant, Renewal};
 use crate::store::partial::Part;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -270,6 +271,8 @@ pub enum Ask {
     Queue(Queueing),
     /// Take a blocking request out of all queues.
     Leave(WaitId),
+    /// From a replica: renew its read leases.
+    Renew(Box<Renewal>),
 }
 
 /// How much of their values the copies of keys have.
@@ -376,6 +379,8 @@ pub enum Answer {
     Queued(Queued),
     /// There is no memory to replicate the changes, so the transaction must be undone.
     ChangesTooLarge,
+    /// The read leases are renewed.
+    Granted(Box<Grant>),
 }
 
 impl Answer {

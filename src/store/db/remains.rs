@@ -78,6 +78,11 @@ impl Db {
         });
     }
 
+    /// Whether `key` has a stale value, which may have ended.
+    pub(crate) fn has_stale(&self, h: u32, key: &[u8]) -> bool {
+        self.remains().and_then(|remains| remains.find(h, key)).is_some_and(is_stale)
+    }
+
     /// The stale value of `key`, if it has one at `now_ms`.
     pub(crate) fn stale(&mut self, h: u32, key: &[u8], now_ms: i64) -> Option<&mut Entry> {
         self.remains_mut()?.find_mut(h, key).filter(|found| !found.is_expired(now_ms) && is_stale(found))

@@ -120,7 +120,9 @@ fn require_unawaited(attempt: &mut Attempt, db: usize, whole: &Distributed) {
             matches!(command.group, Group::List | Group::SortedSet | Group::Stream | Group::Generic);
         spec::visit(command, args, &mut |at, usage| {
             let is_replaced = usage.contains(&Usage::OW) && command.group != Group::String;
-            let is_disturbed = is_replaced || (may_use_queue && !command.flags.has(flag::SIGNAL));
+            // XADD may trim what an earlier one has added.
+            let only_pushes = command.flags.has(flag::SIGNAL) && command.group != Group::Stream;
+            let is_disturbed = is_replaced || (may_use_queue && !only_pushes);
             if is_disturbed && let Some(key) = args.get(at) {
                 all.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
             }

@@ -40,10 +40,10 @@ pub(super) async fn poll(
     gives_up: bool,
 ) -> Answer {
     let cluster = &net.worker().state.cluster;
-    if let Some(place) = place {
-        cluster.sequencer.raise(place);
-    }
     let (mut response, mut statuses) = (Response::new(net), Vec::new());
+    if let Some(place) = place {
+        response.raise(place);
+    }
     for (number, mut partition) in enter_served(net, partitions).await {
         let has_moved = place.is_some_and(|place| partition.ledger_mut().put_at(id, place));
         let has_ended = gives_up && partition.release(id);
@@ -64,7 +64,7 @@ pub(super) async fn poll(
         }
         statuses.push((number, status));
     }
-    if statuses.is_empty() {
+    if statuses.is_empty() && response.waits.is_empty() {
         Answer::Statuses(statuses)
     } else {
         response.confirm(Answer::Statuses(statuses)).await
@@ -73,14 +73,19 @@ pub(super) async fn poll(
 
 /// Answers [`Ask::Earlier`](crate::state::transaction::Ask::Earlier).
 pub(super) async fn earlier(net: &Net, place: Place, partitions: PartitionSet) -> Answer {
-    let state = &net.worker().state;
-    state.cluster.sequencer.raise(place);
+    let (state, mut response) = (&net.worker().state, Response::new(net));
+    response.raise(place);
     let held = enter(net, partitions).await;
     let all = held
         .iter()
         .filter_map(|(_, partition)| partition.ledger())
         .flat_map(|ledger| ledger.partitions_before(place).iter());
-    if serves(state, &held) { Answer::Earlier(all.collect()) } else { Answer::Elsewhere }
+    if !serves(state, &held) {
+        return Answer::Elsewhere;
+    }
+    let answer = Answer::Earlier(all.collect());
+    drop(held);
+    response.confirm(answer).await
 }
 
 /// Locks those of the `partitions` that this node serves, once no transaction that may come before `place` is left for the keys of `id`. `None` if
@@ -140,6 +145,15 @@ pub(super) async fn commit(
 }
 
 impl<'n> Response<'n> {
+    /// Raises the horizon to `place`. The answer waits until the replicas that read know of all transactions below it.
+    fn raise(&mut self, place: Place) {
+        let cluster = &self.state().cluster;
+        cluster.sequencer.raise(place);
+        if let Some(proposals) = cluster.read_leases.promises.proposals() {
+            proposals.add_waits(place, &mut self.waits);
+        }
+    }
+
     /// Commits `id` in a partition that has voted for it. `decided` is what its decider has worked out. `None` if that or the prepared
     /// change cannot be decoded.
     fn commit(

@@ -75,6 +75,7 @@ pub(super) fn propose(
     stepped: Stepped,
 ) -> Answer {
     let (cluster, mut shared) = (&response.state().cluster, Vec::new());
+    let mut proposals = cluster.read_leases.promises.proposals();
     // Partitions get their roles before the map is published.
     let place = cluster.sequencer.propose(cluster.version().max(step.known), response.net.unix_ns());
     for (number, partition) in held {
@@ -85,6 +86,11 @@ pub(super) fn propose(
         claim.age = u64::MAX;
         if ballot.decider == Some(*number) {
             claim.delegated = Some(Box::new(ballot.partitions));
+            // It casts no vote, from which replicas would learn its locks.
+            if let Some(own) = partition.replication.as_mut().filter(|_| proposals.is_some()) {
+                own.make_all_dirty(*number);
+                own.add_unsafe_entries(&mut response.waits);
+            }
         } else {
             let share = deferred.remove(number).map(|calls| Share { caller: step.caller, calls });
             response.prepare(
@@ -98,6 +104,7 @@ pub(super) fn propose(
                 }),
             );
         }
+        proposals.iter_mut().for_each(|proposals| proposals.add(place, &response.waits));
         let claim = partition.ledger_mut().claim_mut(step.id).expect("it has just been placed");
         claim.waits = Some(Box::new(std::mem::take(&mut response.waits)));
     }

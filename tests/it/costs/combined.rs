@@ -60,6 +60,19 @@ fn a_blocked_client_gets_its_element_before_the_pipeline_removes_it() {
 }
 
 #[test]
+fn a_blocked_reader_gets_an_entry_before_the_pipeline_trims_it() {
+    let cluster = start();
+    let (stream, mut reader) = (key_at(&cluster.nodes[1], "stream"), cluster.nodes[1].connect());
+    reader.send(&["XREAD", "BLOCK", "0", "STREAMS", &stream, "0"]).expect("sent");
+    eventually("it waits", || info(&mut cluster.nodes[1].connect(), "blocked_clients") == 1);
+    let mut lines = turns("SET a# 1; RENAME a# b#");
+    lines.splice(TURNS..TURNS, [1, 2].map(|id| format!("XADD {stream} MAXLEN 1 {id}-0 field value")));
+    pipeline(&mut cluster.nodes[0].connect(), lines);
+    let read = reader.recv().expect("an entry");
+    assert_eq!(text(&read.items()[0].items()[1].items()[0].items()[0]), "1-0");
+}
+
+#[test]
 fn a_full_node_refuses_only_the_requests_that_need_its_memory() {
     let cluster = start();
     let (full, mut client) = (key_at(&cluster.nodes[1], "full"), cluster.nodes[0].connect());

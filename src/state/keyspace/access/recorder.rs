@@ -80,6 +80,18 @@ impl<'a> Recorder<'a> {
         }
     }
 
+    /// How many reads it takes, on average, to change the bits from `old` to `new`.
+    #[inline]
+    pub(crate) fn reads_between(self, old: u32, new: u32, now_ms: i64) -> u16 {
+        if !self.is(LFU_POLICIES) {
+            return 1;
+        }
+        let clock = self.clock();
+        let [old, new] = [old, new].map(|bits| clock.frequency(bits, now_ms));
+        let base = if new > old { old.saturating_sub(LFU_START) } else { 0 };
+        u16::try_from(i64::from(base) * clock.log_factor + 1).unwrap_or(u16::MAX)
+    }
+
     /// The new bits of a key that had `bits` and is used.
     #[inline(always)]
     pub(crate) fn next(self, bits: u32, expires: bool, now_ms: i64) -> u32 {

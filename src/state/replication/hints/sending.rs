@@ -5,6 +5,7 @@ use crate::cluster::hint_holders::suffices;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::ordered::{VecMap, VecSet};
 use crate::state::cluster::Cluster;
+use crate::state::replication::read_leases::Promises;
 use crate::state::replication::{ReplicationStream, append_entries};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,6 +26,10 @@ pub struct HintSender {
     period: u64,
     /// Held while replies may rest on what hint holders have.
     relying: Option<Arc<()>>,
+    /// The position up to which enough hint holders have all entries.
+    kept: u64,
+    /// Those of the node, from the first period on.
+    promises: Arc<Promises>,
 }
 
 /// What a hint holder was sent of the stream.
@@ -51,7 +56,17 @@ pub struct Hint {
 impl HintSender {
     /// For a stream of node `me`.
     pub fn new(me: NodeId, stream: Arc<ReplicationStream>) -> HintSender {
-        HintSender { me, stream, end: 0, hint_holders: VecMap::new(), last: 0, period: 0, relying: None }
+        HintSender {
+            me,
+            stream,
+            end: 0,
+            hint_holders: VecMap::new(),
+            last: 0,
+            period: 0,
+            relying: None,
+            kept: 0,
+            promises: Arc::default(),
+        }
     }
 
     /// What each message of the present period begins with.
@@ -73,8 +88,12 @@ impl HintSender {
         self.end = self.stream.end();
         if is_late && !self.is_on() {
             self.relying = Some(cluster.rely_on_keepers());
-            self.period += 1;
-        } else if !is_late && self.is_on() && self.stream.has_all_kept() {
+            self.promises = Arc::clone(&cluster.read_leases.promises);
+            (self.period, self.kept) = (self.period + 1, 0);
+        } else if is_late {
+            self.promises.expire(cluster.now_ns());
+            self.stand_in();
+        } else if self.is_on() && self.stream.has_all_kept() {
             self.relying = None;
             let message = self.head();
             let told = std::mem::take(&mut self.hint_holders).into_keys();
@@ -141,7 +160,15 @@ impl HintSender {
             suffices(&hint_holders, &holders, map.copies)
         };
         if let Some(position) = reached.iter().rev().find(is_enough) {
-            self.stream.keep(*position);
+            self.kept = *position;
+            self.stand_in();
+        }
+    }
+
+    /// Lets replies rest on what the hint holders have, unless the replica may be reading. A later lease begins only when it has these entries.
+    fn stand_in(&self) {
+        if !self.promises.has_any(self.stream.node) {
+            self.stream.keep(self.kept);
         }
     }
 }

@@ -1,0 +1,216 @@
+//! Which reads a node answers from its copies under read leases (`state/replication/read_leases.rs`).
+//!
+//! Such a read has the reply that the primary would give. If the primary would also change anything but the key's access bits, it is forwarded.
+
+use super::distributed::runs_script;
+use super::redirect;
+use crate::config::notify;
+use crate::engine::context::RequestContext;
+use crate::engine::keys::Keys;
+use crate::engine::run::script_run;
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::uses::has_unnamed_keys;
+use crate::engine::table::{Row, spec};
+use crate::state::State;
+use crate::state::caches::bit;
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::Role;
+use crate::state::replication::read_leases::ReadLease;
+use crate::state::transaction::{Clash, Mode, Place, fingerprint};
+use crate::store::entry::{Entry, Mark};
+use crate::store::hasher::hash;
+use shoal_protocol::resp::{Args, OwnedArgs};
+
+/// What keeps a command that only reads at the primary.
+const OF_PRIMARY: [Fact; 6] = [
+    Fact::NeedsPrimary,
+    Fact::ChangesReadKeys,
+    Fact::Introspects,
+    Fact::ScansKey,
+    Fact::DiffersByCopy,
+    Fact::Dumps,
+];
+
+/// What a read of memcached shows of its item.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ItemRead {
+    Value,
+    /// Also its version, which only the primary can give it.
+    Version,
+}
+
+/// Whether this node may answer a command or a script from the `held` partitions.
+#[inline]
+pub(super) fn may_run(context: &RequestContext, command: &Command, args: Args, held: &Held) -> bool {
+    command.flags.any(flag::READONLY.or(flag::SCRIPT))
+        && may_run_all(context, [(command, args)].into_iter(), held)
+}
+
+/// The same for a transaction with this `queue`.
+pub(super) fn may_exec(context: &RequestContext, queue: &[(&'static Row, OwnedArgs)], held: &Held) -> bool {
+    let all = queue.iter().filter(|(row, _)| !row.is(Fact::Anywhere));
+    may_run_all(context, all.map(|(row, args)| (row.command, args.as_args())), held)
+}
+
+fn may_run_all<'a>(
+    context: &RequestContext,
+    mut all: impl Iterator<Item = (&'a Command, Args<'a>)> + Clone,
+    held: &Held,
+) -> bool {
+    let (state, db, now_ms) = (context.state, context.client.db, context.clock.unix_ms);
+    has_copies(context, held)
+        && all.clone().all(|(command, args)| only_reads(state, command, args))
+        && !redirect::is_redirected(state, context.client)
+        && has_leases(context, held)
+        && all.all(|(command, args)| are_clean(state, db, command, args, held, now_ms))
+}
+
+/// Whether a script that has begun on copies may run a command. It holds their locks, so it need not look at the leases again.
+pub(crate) fn may_call(keys: &Keys, command: &Command, args: Args) -> bool {
+    command.is(Fact::Anywhere)
+        || (only_reads(keys.state(), command, args)
+            && are_clean(keys.state(), keys.db, command, args, keys.held(), keys.now_ms))
+}
+
+/// Whether this node may answer a `read` of memcached from the `held` partition.
+pub(crate) fn may_read_item(context: &RequestContext, key: &[u8], read: ItemRead, held: &Held) -> bool {
+    // The primary chooses which reader refreshes an item.
+    let suits = |item: &Entry| {
+        (read == ItemRead::Value || item.cas() != 0)
+            && !item.is_marked(Mark::Stale)
+            && !item.is_marked(Mark::Won)
+    };
+    has_copies(context, held)
+        && has_leases(context, held)
+        && is_clean(context.state, context.client.db, key, &held[0].1, context.clock.unix_ms, suits)
+}
+
+/// Whether a request that tells how `key` was used has to wait: its primary has yet to hear of a read of it here.
+pub(crate) fn awaits_report(context: &RequestContext, key: &[u8], partition: &Partition) -> bool {
+    let (cluster, db) = (&context.state.cluster, context.client.db);
+    let waits = lease_of(partition).is_some_and(|lease| {
+        lease.covers(db, cluster.now_ns()) && lease.reads.iter().any(|read| (read.db, read.key) == (db, key))
+    });
+    if waits {
+        cluster.read_leases.haste.ring();
+    }
+    waits
+}
+
+#[inline]
+fn lease_of(partition: &Partition) -> Option<&ReadLease> {
+    partition.replication.as_ref()?.read_lease.as_deref()
+}
+
+/// Whether all `held` partitions are here, and the client's database may be read from copies.
+#[inline]
+fn has_copies(context: &RequestContext, held: &Held) -> bool {
+    context.state.cluster.read_leases.allows(context.client.db)
+        && held.iter().all(|(_, partition)| {
+            partition
+                .replication
+                .as_ref()
+                .is_some_and(|own| matches!(own.role, Role::Primary | Role::Replica))
+        })
+}
+
+/// Whether a request only reads the keys that it names, in the same way at every copy.
+#[inline]
+fn only_reads(state: &State, command: &Command, args: Args) -> bool {
+    if runs_script(command) {
+        return (command.flags.has(flag::READONLY) || script_run::promises_no_writes(state, command, args))
+            && !script_run::may_keep_state(state, command, args);
+    }
+    command.flags.has(flag::READONLY)
+        && !command.may_change()
+        && !command.keys.is_empty()
+        && !command.needs_attempts(args)
+        && !OF_PRIMARY.into_iter().any(|fact| command.is(fact))
+        && !has_unnamed_keys(command, args)
+}
+
+/// Whether the client may read the `held` partitions now. If only a lease is missing, it is asked for.
+#[inline]
+fn has_leases(context: &RequestContext, held: &Held) -> bool {
+    let (state, client) = (context.state, &*context.client);
+    let needs_primary = client.is_peer()
+        || client.imports
+        // An invalidation may arrive before its write does.
+        || client.tracking.is_some()
+        // WATCH may have seen a write that is not here yet, and EXEC would not fail for it.
+        || client.watching.has_keys()
+        || state.is_warming(client.db)
+        || state.notifies(notify::KEY_MISS);
+    if needs_primary || client.would_overtake(state) {
+        return false;
+    }
+    let now_ns = state.cluster.now_ns();
+    let is_leased = |partition: &Partition| match lease_of(partition) {
+        Some(lease) => {
+            lease.is_used.set(true);
+            lease.covers(client.db, now_ns)
+        }
+        None if partition.is_led() => true,
+        None => {
+            state.cluster.read_leases.demand.ring();
+            false
+        }
+    };
+    state.cluster.has_lease_at(now_ns)
+        && held.iter().all(|(number, partition)| {
+            is_leased(partition) && !partition.is_misfiled() && !client.pipeline.may_use(*number)
+        })
+}
+
+#[inline]
+fn are_clean(state: &State, db: usize, command: &Command, args: Args, held: &Held, now_ms: i64) -> bool {
+    let mut are_all = true;
+    let fits = spec::visit(command, args, &mut |at, _| {
+        let index = match held.len() {
+            1 => Ok(0),
+            _ => {
+                held.binary_search_by_key(&state.keyspace.partition_of(db, &args[at]), |(number, _)| *number)
+            }
+        };
+        are_all = are_all
+            && index.is_ok_and(|index| is_clean(state, db, &args[at], &held[index].1, now_ms, |_| true));
+    });
+    fits && are_all
+}
+
+/// Whether `key` is committed as `partition` has it, and a read would leave it so. If it exists, it must also be one that `suits`.
+#[inline]
+fn is_clean(
+    state: &State,
+    db: usize,
+    key: &[u8],
+    partition: &Partition,
+    now_ms: i64,
+    suits: impl Fn(&Entry) -> bool,
+) -> bool {
+    let (h, table) = (hash(key), &partition.dbs[db]);
+    let is_locked = partition.ledger().is_some_and(|ledger| {
+        !ledger.claims.is_empty()
+            && ledger.clash(Some(fingerprint(db, key)), Mode::Read, Place::LAST) != Clash::None
+    });
+    if is_locked || lease_of(partition).is_some_and(|lease| lease.is_dirty(h) || !lease.reads.has_room(key)) {
+        state.cluster.read_leases.haste.ring();
+        return false;
+    }
+    // Such a client may cache what any of its connections reads.
+    if state.tracking.is_broadcast(key) {
+        return false;
+    }
+    let Some(entry) = table.find(h, key) else {
+        // The primary chooses which reader of a stale value refills it.
+        return !table.has_stale(h, key);
+    };
+    // Only the primary's clock ends a lifetime.
+    let is_due = entry.expires_at().into_iter().chain(entry.field_expiry()).any(|at_ms| at_ms <= now_ms);
+    let slides = state.caches.named() & bit(db) != 0
+        && state.caches.rules(db).renewal(entry.expires_at(), now_ms).is_some()
+        && state.caches.rules_for(db, key).sliding;
+    !is_due && !slides && suits(entry)
+}

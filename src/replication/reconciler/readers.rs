@@ -1,0 +1,62 @@
+//! What the reconciler puts off for replicas that may be reading (`state/replication/read_leases/promises.rs`).
+
+use super::Reconciler;
+use crate::cluster::metadata::{Assignment, Metadata, NodeId};
+use crate::ordered::{VecMap, VecSet};
+use crate::state::State;
+use crate::state::replication::read_leases::{longest_ns, with_margin};
+
+/// What waits for read leases to end.
+#[derive(Default)]
+pub(super) struct Readers {
+    /// The partitions in which the map has yet to take effect.
+    pub(super) held_back: VecSet<u8>,
+    /// The nodes whose streams have yet to end.
+    pub(super) streams: VecSet<NodeId>,
+    /// For other nodes' partitions that have lost a running replica: when its lease has surely ended.
+    dropped_ns: VecMap<u8, u64>,
+}
+
+impl Readers {
+    /// Whether the map has yet to take effect anywhere.
+    pub(super) fn are_awaited(&self) -> bool {
+        !self.held_back.is_empty() || !self.streams.is_empty()
+    }
+
+    /// Notes the replicas that the `map` has dropped since the one `before`.
+    pub(super) fn note_dropped(&mut self, state: &State, before: &Metadata, map: &Metadata, now_ns: u64) {
+        self.dropped_ns.retain(|_, until_ns| now_ns < *until_ns);
+        if state.cluster.read_leases.databases() == 0 {
+            return;
+        }
+        for ((number, new), old) in map.numbered().zip(&before.partitions) {
+            let is_dropped = |node: &NodeId| {
+                let is_same_process =
+                    before.members.get(node).is_some_and(|it| map.runs(*node, it.incarnation));
+                !new.in_sync.contains(node) && map.is_up(*node) && is_same_process
+            };
+            if old.primary() != Some(state.cluster.me()) && old.replicas().iter().any(is_dropped) {
+                self.dropped_ns.insert(number, now_ns + with_margin(longest_ns(map)));
+            }
+        }
+    }
+
+    /// Whether a new primary has to wait before it serves. If its predecessor has restarted or left, nobody has waited for that one's lease.
+    /// In-sync replicas learn of the new epoch when they are asked what they have, but one that was just dropped may still be reading.
+    pub(super) fn delay_promotion(&self, number: u8, assignment: &Assignment, now_ns: u64) -> bool {
+        !assignment.was_handed_over && self.dropped_ns.get(&number).is_some_and(|until_ns| now_ns < *until_ns)
+    }
+}
+
+impl Reconciler {
+    /// Applies the `map` again if a promise has ended that has held it back.
+    pub(super) fn outlast_readers(&mut self, state: &State, map: &Metadata, now_ns: u64) {
+        let promises = &state.cluster.read_leases.promises;
+        promises.expire(now_ns);
+        if self.readers.held_back.iter().any(|number| !promises.hold_back(*number, now_ns))
+            || self.readers.streams.iter().any(|node| !promises.has_any(*node))
+        {
+            self.assign_all(state, map, map, now_ns);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Read leases, under which a replica answers reads that are never stale (`read-from local`).
+//!
+//! A primary *promises* a replica that, for a short time, no reply will rest on an entry which that replica lacks (`promises.rs`). So the
+//! replica has every write that a client may know of. It may have others, which are not committed yet. As in CRAQ (Terrace and Freedman, 2009), their
+//! keys are *dirty*, and reads of them are forwarded (`lease.rs`).
+//!
+//! One exchange does all the rest. The replica's [`Renewal`] reports what was read, for eviction. The primary's [`Grant`] extends the leases,
+//! and says which entries are committed. `replication/read_leases.rs` sends the one, and `transaction/participant/read_leases.rs` the other.
+
+mod lease;
+mod promises;
+pub(crate) mod reads;
+
+pub(crate) use lease::ReadLease;
+pub(crate) use promises::{Promises, longest_ns, with_margin};
+
+use super::recent::EntryId;
+use crate::cluster::metadata::NodeId;
+use crate::state::caches::bit;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::sync::event_count::EventCount;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// A replica's request for leases on all that it has of one primary.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Renewal {
+    pub(crate) replica: NodeId,
+    pub(crate) length_ns: u64,
+    /// The partitions that have dirty keys, or no lease.
+    pub(crate) unsure: PartitionSet,
+    pub(crate) reads: Vec<(u8, reads::Reads)>,
+}
+
+/// The answer to a [`Renewal`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Grant {
+    /// How long the leases last, counted from the request.
+    pub length_ns: u64,
+    /// The databases that may be read, one bit each. They change only after all leases have ended.
+    pub(crate) databases: u64,
+    /// The partitions whose leases go on, unless they have lapsed.
+    pub(crate) partitions: PartitionSet,
+    /// For those that the replica was unsure of: the last entry when the promise was made. It is committed, and the replica has it.
+    pub committed: Vec<(u8, EntryId)>,
+}
+
+/// A node's part in read leases, beyond that of its partitions.
+#[derive(Default)]
+pub struct ReadLeases {
+    /// The databases with `read-from local`, one bit each.
+    databases: AtomicU64,
+    /// What it has promised as a primary.
+    pub(crate) promises: Arc<Promises>,
+    /// Rung by a read of a copy whose lease nobody renews.
+    pub(crate) demand: Bell,
+    /// Rung by a request that the next renewal would have helped.
+    pub(crate) haste: Bell,
+}
+
+impl ReadLeases {
+    /// Sets the databases that replicas may read: one bit each, the last for all from 63 on.
+    pub fn allow(&self, databases: u64) {
+        self.databases.store(databases, Ordering::Relaxed);
+    }
+
+    /// The databases that replicas may read.
+    #[inline]
+    pub(crate) fn databases(&self) -> u64 {
+        self.databases.load(Ordering::Relaxed)
+    }
+
+    /// Whether replicas may read database `db`.
+    #[inline]
+    pub(crate) fn allows(&self, db: usize) -> bool {
+        self.databases() & bit(db) != 0
+    }
+}
+
+/// Wakes tasks. Every request may ring it, as only the first one writes to shared memory.
+#[derive(Default)]
+pub(crate) struct Bell {
+    is_awaited: AtomicBool,
+    rings: EventCount,
+}
+
+impl Bell {
+    #[inline]
+    pub(crate) fn ring(&self) {
+        if self.is_awaited.load(Ordering::Relaxed) && self.is_awaited.swap(false, Ordering::AcqRel) {
+            self.rings.increase();
+        }
+    }
+
+    /// Ready once it has rung since this call.
+    pub(crate) fn next(&self) -> impl Future<Output = ()> {
+        let seen = self.rings.get();
+        self.is_awaited.store(true, Ordering::Release);
+        self.rings.wait_for(move |rings| rings != seen)
+    }
+}

@@ -1,0 +1,126 @@
+//! A replica's lease on one partition, and its dirty keys.
+//!
+//! Invariant: each change of an entry after `committed` is covered by `dirty` or by `all_dirty_at`.
+
+use super::Grant;
+use super::reads::Reads;
+use crate::state::caches::bit;
+use crate::state::replication::Replication;
+use crate::store::hasher::hash;
+use hashbrown::HashMap;
+use std::cell::Cell;
+
+/// Beyond so many dirty keys, all count as dirty.
+const MAX_DIRTY: usize = 4096;
+
+/// A replica's right to answer reads of its copy. It ends with the epoch, and with a full sync.
+#[derive(Default)]
+pub(crate) struct ReadLease {
+    /// When it ends, by this node's clock.
+    until_ns: u64,
+    databases: u64,
+    /// The number of the last entry that is known to be committed.
+    committed: u64,
+    /// The last entry that may have changed any key.
+    all_dirty_at: u64,
+    /// The last entry that has changed a key, by the key's hash, whatever its database.
+    dirty: HashMap<u32, u64>,
+    /// Whether a read has asked for it since the last renewal.
+    pub(crate) is_used: Cell<bool>,
+    /// What the primary has yet to hear of.
+    pub(crate) reads: Reads,
+}
+
+impl ReadLease {
+    /// A lease that has yet to be granted, on a copy that ends with entry `sequence`.
+    pub(crate) fn new(sequence: u64) -> ReadLease {
+        ReadLease { all_dirty_at: sequence, ..ReadLease::default() }
+    }
+
+    /// Whether clean keys of database `db` may be read at `now_ns`.
+    #[inline]
+    pub(crate) fn covers(&self, db: usize, now_ns: u64) -> bool {
+        now_ns < self.until_ns && self.databases & bit(db) != 0
+    }
+
+    /// Whether the key with hash `h` may have a change that is not committed.
+    #[inline]
+    pub(crate) fn is_dirty(&self, h: u32) -> bool {
+        self.all_dirty_at > self.committed || (!self.dirty.is_empty() && self.dirty.contains_key(&h))
+    }
+
+    /// Whether a grant that arrives at `at_ns` has to name an entry: to clean keys, or as the lease has lapsed by then.
+    pub(crate) fn is_unsure(&self, at_ns: u64) -> bool {
+        at_ns >= self.until_ns || self.all_dirty_at > self.committed || !self.dirty.is_empty()
+    }
+
+    /// Takes a `grant` for its partition, which may name the `committed` entry.
+    pub(crate) fn renew(&mut self, grant: &Grant, committed: Option<u64>, asked_ns: u64, now_ns: u64) {
+        match committed {
+            Some(committed) => {
+                self.committed = committed;
+                self.dirty.retain(|_, sequence| *sequence > committed);
+            }
+            // The promise may have lapsed too, and clients may know of writes that this copy lacks.
+            None if now_ns >= self.until_ns => return,
+            None => self.dirty.shrink_to_fit(),
+        }
+        (self.until_ns, self.databases) = (asked_ns + grant.length_ns, grant.databases);
+    }
+
+    fn note_dirty(&mut self, key: Option<&[u8]>, sequence: u64) {
+        match key.filter(|_| self.dirty.len() < MAX_DIRTY) {
+            Some(key) => _ = self.dirty.insert(hash(key), sequence),
+            None => {
+                self.all_dirty_at = sequence;
+                self.dirty.clear();
+            }
+        }
+    }
+}
+
+impl Replication {
+    /// At a replica: notes that the last entry changes `key`, or any key.
+    pub(crate) fn note_dirty(&mut self, key: Option<&[u8]>) {
+        if let Some(lease) = &mut self.read_lease {
+            lease.note_dirty(key, self.sequence);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn grant() -> Grant {
+        Grant { length_ns: 100, databases: bit(1), partitions: Default::default(), committed: Vec::new() }
+    }
+
+    #[test]
+    fn a_lease_that_has_lapsed_goes_on_only_from_a_named_entry() {
+        let mut lease = ReadLease::new(0);
+        lease.renew(&grant(), Some(0), 0, 10);
+        lease.renew(&grant(), None, 50, 99);
+        assert!(lease.covers(1, 149) && !lease.covers(1, 150) && !lease.covers(0, 149));
+        lease.renew(&grant(), None, 100, 150);
+        assert!(!lease.covers(1, 150) && lease.is_unsure(150));
+    }
+
+    #[test]
+    fn a_key_is_dirty_until_its_last_change_is_committed() {
+        let mut lease = ReadLease::new(3);
+        [(b"a", 4), (b"b", 5), (b"a", 6)].iter().for_each(|(key, at)| lease.note_dirty(Some(*key), *at));
+        let dirty = [2, 3, 5, 6].map(|committed| {
+            lease.renew(&grant(), Some(committed), 0, 0);
+            [b"a", b"b", b"c"].iter().filter(|key| lease.is_dirty(hash(**key))).count()
+        });
+        assert_eq!(dirty, [3, 2, 1, 0]);
+    }
+
+    #[test]
+    fn too_many_dirty_keys_make_all_dirty() {
+        let mut lease = ReadLease::new(0);
+        (1..3 * MAX_DIRTY as u64).for_each(|at| lease.note_dirty(Some(&at.to_le_bytes()), at));
+        assert!(lease.dirty.len() <= MAX_DIRTY && lease.is_dirty(hash(b"other")));
+    }
+}
