@@ -289,7 +289,8 @@ impl Config {
     }
 
     /// The databases that replicas may read, likewise. Where writes do not wait for them, they might give stale replies.
-    pub(crate) fn read_locally(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn read_locally(&self) -> u64 {
         let all = if self.choice(id::READ_FROM) == "local" { u64::MAX } else { 0 };
         self.named_caches().overriding(all, |cache| cache.reads_locally) & !self.acknowledged_at_once()
     }

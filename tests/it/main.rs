@@ -38,6 +38,7 @@ mod keyspace;
 mod large_values;
 mod lifecycle;
 mod limits;
+mod local_reads;
 mod log_format;
 mod machine;
 mod many_workers;

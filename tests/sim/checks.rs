@@ -2,7 +2,7 @@
 //! clients received.
 //!
 //! - At no time can two nodes serve the same partition, including paused ones.
-//! - In each epoch of a partition, only one node replies.
+//! - In each epoch of a partition, only one node replies, apart from reads under read leases.
 //! - After the cluster has settled, the map is as intended and in-sync copies are equal.
 //! - For each key, some order of operations explains all replies ([`history`](crate::history)); therefore no
 //!   acknowledged write is lost.
@@ -46,7 +46,7 @@ pub fn serves(w: &World, at: usize, number: u8) -> bool {
     }
 }
 
-fn leads(w: &World, at: usize, number: u8) -> bool {
+pub fn leads(w: &World, at: usize, number: u8) -> bool {
     let partition = w.nodes[at].state.keyspace.enter(number);
     partition.replication.as_ref().is_some_and(|own| own.role == replication::Role::Primary)
 }

@@ -98,9 +98,9 @@ pub fn ask(w: &mut World, client: usize, home: usize, key: usize, call: Call) {
 }
 
 fn heard(w: &mut World, number: u64, said: Said) {
-    let Some((client, key, at, owner)) = w.clients.open.remove(&number) else { return };
+    let Some((client, index, at, owner)) = w.clients.open.remove(&number) else { return };
     let now = w.now;
-    let key = &mut w.clients.keys[key];
+    let key = &mut w.clients.keys[index];
     let op = &mut key.history[at];
     let call = format!("{} {:?}", key.name, op.call);
     match &said {
@@ -124,6 +124,9 @@ fn heard(w: &mut World, number: u64, said: Said) {
     let pause = if w.chance(30) { w.rng.u64(MS..5 * MS) } else { w.between_ms(5, 60) };
     if client != usize::MAX {
         w.after(pause, move |w| next(w, client));
+        if w.setting.reads_locally {
+            w.after(1, move |w| crate::local_reads::echo(w, index));
+        }
     }
 }
 

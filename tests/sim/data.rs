@@ -12,6 +12,7 @@ use shoal::engine::clock::Clock;
 use shoal::engine::context::{Flow, Prefetched, RequestContext};
 use shoal::engine::run::blocking;
 use shoal::state::clients::Mail;
+use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication::Waits;
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::collections::BTreeMap;
@@ -85,7 +86,12 @@ pub fn call(w: &mut World, at: usize, client: &mut Client, command: &OwnedArgs) 
         && client.multi.is_none()
         && client.pipeline.forwarded.len() == asked;
     if let Some(key) = keys_of(command).next().filter(|_| has_run) {
-        checks::after_serving(w, at, key);
+        let reads = !engine::table::find(command.as_args()).expect("a command").command.may_change();
+        if reads && w.setting.reads_locally && !checks::leads(w, at, partition_of(key)) {
+            w.ways.insert(Way::ReadLocally);
+        } else {
+            checks::after_serving(w, at, key);
+        }
         let mut waits = std::mem::take(&mut client.conditions.waits);
         if w.errs(Fault::AcknowledgesEarly, 100) {
             waits = Waits::default();

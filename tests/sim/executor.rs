@@ -277,6 +277,8 @@ fn brief(ask: &Ask, answer: &Answer) -> String {
         Ask::Commit { id, partitions, place, .. } => {
             format!("Commit({id:?}, {:?}, {place:?})", list(partitions))
         }
+        // Which reads are reported depends on the real time.
+        Ask::Renew(_) => "Renew".into(),
         Ask::Delegate(it) => format!("Delegate({:?}, {}, {:?})", it.id, it.decider, it.place),
         Ask::Decide { id, decider, prepared, .. } => format!("Decide({id:?}, {decider}, {prepared:?})"),
         other => format!("{other:?}"),

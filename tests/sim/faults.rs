@@ -43,6 +43,9 @@ fn strike(w: &mut World) {
     if w.setting.has_disks && w.chance(30) {
         return crate::disks::cut_power(w);
     }
+    if w.setting.reads_locally && w.setting.copies == 3 && w.chance(15) {
+        return crate::local_reads::drop_reader(w);
+    }
     let at = w.rng.usize(..w.nodes.len());
     let other = w.rng.usize(..w.nodes.len());
     // It comes on top of the other faults, and stays until another clock goes wrong.

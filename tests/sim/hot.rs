@@ -5,6 +5,7 @@
 use crate::consensus::place;
 use crate::histories::checker::{Key, Outcome, Step};
 use crate::lists::{self, Request, name, new_element, perform};
+use crate::network;
 use crate::sessions::{self, Session};
 use crate::world::{MS, World};
 use shoal::state::keyspace::partition::partition_of;
@@ -130,7 +131,17 @@ fn await_lull(w: &mut World) {
 /// and then the late node's list. If it has seen the second transaction and misses the first, the hot list must have them in that order.
 fn overtake(w: &mut World) {
     let Some([(home, hot), (late, behind), (third, ahead)]) = lists_on_three_nodes(w) else { return };
-    w.ambushes.late_proposal = Some((late, 70 * MS));
+    let partition = partition_of(name(w, "list", behind).as_bytes());
+    let replica = w.group.last().partitions[usize::from(partition)].replicas().first().copied().map(place);
+    // Or the first is in time there, but late at a replica that answers the read.
+    let late = if let Some(replica) = replica.filter(|_| w.setting.reads_locally && w.rng.bool()) {
+        network::hold(w, late, replica, partition, 0);
+        w.after(70 * MS, network::release);
+        replica
+    } else {
+        w.ambushes.late_proposal = Some((late, 70 * MS));
+        late
+    };
     for (delay, list) in [(0, behind), (5 * MS, ahead)] {
         let steps = vec![append(w, hot), append(w, list)];
         let request = Request::transaction(w, steps);

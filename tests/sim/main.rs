@@ -25,6 +25,7 @@ mod history;
 mod hot;
 mod leaving;
 mod lists;
+mod local_reads;
 mod network;
 mod node;
 mod operator;
@@ -274,8 +275,8 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
     first..first + number("SHOAL_SIM_SEEDS").unwrap_or(count)
 }
 
-/// Runs the [`seeds`] on two threads.
-fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
+/// Runs the [`seeds`] on two threads, and returns the sum of their results.
+fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
     let seeds = seeds(count);
     let has_default_seeds = seeds == (1..1 + count);
     let (first, count) = (seeds.start, seeds.end - seeds.start);
@@ -313,6 +314,7 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
             assert!(missing.is_empty(), "too little was tested: no request was {missing:?}");
         }
     }
+    total
 }
 
 #[test]

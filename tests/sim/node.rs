@@ -284,6 +284,9 @@ fn begin(w: &mut World, at: usize) {
     if w.setting.accounts > 0 || w.setting.workload.is_some() {
         executor::begin(w, at);
     }
+    if w.setting.reads_locally {
+        crate::local_reads::begin(w, at);
+    }
     if w.setting.persistence.is_some() {
         crate::snapshots::begin(w, at);
     }

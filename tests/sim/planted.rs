@@ -25,6 +25,8 @@ pub enum Fault {
     AcknowledgesEarly,
     /// A node continues to serve after its lease has expired.
     OutstaysItsLease,
+    /// A replica answers reads after its primary's promise has ended.
+    OutstaysItsReadLease,
     /// A node that is not in sync becomes primary.
     PromotesAnyone,
     /// A new primary continues in the previous epoch.
@@ -94,9 +96,10 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 31] = [
+const FAULTS: [(Fault, &[&str]); 32] = [
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
+    (Fault::OutstaysItsReadLease, &["no order explains"]),
     (Fault::PromotesAnyone, &["no order explains"]),
     (Fault::KeepsEpochs, &["two nodes answer in epoch"]),
     (Fault::AppliesTwice, &["copies differ", "no order explains"]),
@@ -178,6 +181,10 @@ pub fn forget_results(w: &World, at: usize, ask: &Ask) {
 /// What node `at` takes the `answer` to a message of a distributed transaction for.
 pub fn mishear(w: &mut World, at: usize, ask: &Ask, answer: Answer) -> Answer {
     match (w.setting.planted, ask, answer) {
+        (Some(Fault::OutstaysItsReadLease), _, Answer::Granted(mut grant)) => {
+            grant.length_ns *= 3;
+            Answer::Granted(grant)
+        }
         (Some(Fault::PresumesAbort), Ask::Outcome { .. }, _) => Answer::Aborted,
         (Some(Fault::SettlesByAborting), Ask::Poll { id, partitions, .. }, _)
             if id.node != w.nodes[at].id =>
@@ -318,6 +325,7 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         Fault::ForgetsServedPops | Fault::RepeatsFollowedReads => {
             losing_answers(Setting::with_workload(seed, Workload::Lists))
         }
+        Fault::OutstaysItsReadLease => Setting { copies: 2, ..crate::local_reads::setting(seed) },
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
         Fault::FlushesTwice => losing_answers(Setting::with_workload(seed, Workload::Flushes)),
         Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),
@@ -340,7 +348,7 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         },
         _ => usual,
     };
-    Setting { planted: Some(fault), ..setting }
+    Setting { planted: Some(fault), reads_locally: fault == Fault::OutstaysItsReadLease, ..setting }
 }
 
 /// The failure of a run with `fault`, if it has any of these `words`. A bug may also make something else fail first.

@@ -24,10 +24,12 @@ pub enum Way {
     /// A plain request has waited for its key.
     ReadWaited,
     WriteWaited,
+    /// A replica has answered a read.
+    ReadLocally,
 }
 
 impl Way {
-    pub const ALL: [Way; 13] = {
+    pub const ALL: [Way; 14] = {
         use Way::*;
         [
             Locked,
@@ -43,6 +45,7 @@ impl Way {
             Strayed,
             ReadWaited,
             WriteWaited,
+            ReadLocally,
         ]
     };
 

@@ -79,6 +79,8 @@ pub struct Setting {
     pub persistence: Option<Persistence>,
     /// The limit of each node's memory: see `full.rs`.
     pub memory: Option<Memory>,
+    /// Whether replicas answer reads: see `local_reads.rs`.
+    pub reads_locally: bool,
     /// A bug planted on purpose.
     pub planted: Option<Fault>,
 }
@@ -112,6 +114,7 @@ impl Setting {
             has_disks: false,
             persistence: None,
             memory: None,
+            reads_locally: seed % 5 < 3,
             planted: None,
         }
     }

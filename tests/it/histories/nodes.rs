@@ -197,7 +197,9 @@ pub fn await_whole(nodes: &[Node], faults: &[String]) {
     let until = Instant::now() + HEALS;
     let is_whole = |node: &Node| {
         let status = node.ask("CLUSTER STATUS").map(|status| status.to_string()).unwrap_or_default();
-        let is_so = status.contains("(2 possible now); 0 with fewer, 0 moving")
+        let copies =
+            node.directives.iter().skip_while(|word| *word != "--copies").nth(1).map_or("2", String::as_str);
+        let is_so = status.contains(&format!("({copies} possible now); 0 with fewer, 0 moving"))
             && status.contains(" 0 that nobody serves");
         is_so.then_some(()).ok_or(status)
     };

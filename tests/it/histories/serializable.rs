@@ -83,6 +83,22 @@ fn long_pipelines_are_strictly_serializable_while_distant_regions_come_and_go_un
     run(Placement::Changing, Mix::Long, DISTANCE);
 }
 
+#[test]
+fn local_reads_are_strictly_serializable_under_faults() {
+    run(Placement::Sharded, Mix::Reading, None);
+}
+
+#[test]
+fn local_reads_are_strictly_serializable_while_distant_regions_come_and_go_under_faults() {
+    run(Placement::Changing, Mix::Reading, DISTANCE);
+}
+
+#[test]
+#[should_panic = "Cycle"]
+fn planted_stale_reads_are_found() {
+    run(Placement::Sharded, Mix::Stale, DISTANCE);
+}
+
 /// What the clients send.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mix {
@@ -92,6 +108,10 @@ enum Mix {
     Hot,
     /// Pipelines that are long enough to be combined, mostly on lists of their own client.
     Long,
+    /// Mostly reads, with a copy on each node.
+    Reading,
+    /// The same after READONLY, while writes wait for no replica. There are no faults.
+    Stale,
 }
 
 impl Mix {
@@ -99,6 +119,7 @@ impl Mix {
     fn way(self) -> &'static str {
         match self {
             Mix::Even => "total_commands_processed",
+            Mix::Reading | Mix::Stale => "shoal_local_reads",
             Mix::Hot => "shoal_transactions_ordered",
             Mix::Long => "shoal_requests_combined",
         }
@@ -133,7 +154,12 @@ fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
     let base = TempDir::new().expect("a directory");
     // A lease that lapses on a busy machine would be a second fault at the same time.
     let lease_ms = setting("SHOAL_HISTORY_LEASE_MS", 1500);
-    let directives = ["--region-auto", "no", "--sharded", if is_sharded { "yes" } else { "no" }];
+    let mut directives = vec!["--region-auto", "no", "--sharded", if is_sharded { "yes" } else { "no" }];
+    match mix {
+        Mix::Reading => directives.extend(["--copies", "3"]),
+        Mix::Stale => directives.extend(["--copies", "3", "--ack", "primary"]),
+        Mix::Even | Mix::Hot | Mix::Long => {}
+    }
     let mut nodes = nodes::start(&base, lease_ms, delay.map(Speed::new).as_ref(), &directives);
     let shared = Arc::new(Shared {
         nodes: nodes.iter().map(|node| (node.place.addr, Arc::clone(&node.lives))).collect(),
@@ -164,7 +190,9 @@ fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
         // A restart resets the counters of its node.
         has_taken_way |= nodes.iter().any(has_taken);
         let (fault, at_us) = (due.pop().unwrap_or_else(|| Fault::any(&mut rng)), shared.now_us());
-        faults.push(format!("{} at {at_us}", fault.cause(&mut rng, &mut nodes)));
+        if mix != Mix::Stale {
+            faults.push(format!("{} at {at_us}", fault.cause(&mut rng, &mut nodes)));
+        }
         await_whole(&nodes, &faults);
     }
     drop(stop);
@@ -243,7 +271,7 @@ impl Shared {
     /// The lists that all clients use now.
     fn lists(&self) -> std::ops::Range<Key> {
         let (count, elements_each) = match self.mix {
-            Mix::Even => (LISTS, ELEMENTS_PER_LIST),
+            Mix::Even | Mix::Reading | Mix::Stale => (LISTS, ELEMENTS_PER_LIST),
             Mix::Long => (LISTS, CLIENTS * ELEMENTS_PER_LIST),
             Mix::Hot => (HOT_LISTS, ELEMENTS_PER_HOT_LIST),
         };
@@ -318,7 +346,9 @@ impl Request {
         // go to their nodes at once, in no order for undeclared keys. So a pipeline must not have such a script twice.
         let source =
             if declared < steps.len() { format!("{SCRIPT} -- strays {place}") } else { SCRIPT.into() };
-        let mut command = vec!["EVAL".into(), source, declared.to_string()];
+        let only_reads = steps.iter().all(|step| matches!(step, Step::Read { .. }));
+        let mut command =
+            vec![if only_reads { "EVAL_RO" } else { "EVAL" }.into(), source, declared.to_string()];
         command.extend(steps[..declared].iter().map(|step| operands(step).0));
         for (key, element) in steps.iter().map(operands) {
             command.extend([key, element.map_or("-".into(), |element| element.to_string())]);
@@ -385,6 +415,9 @@ impl Session {
                 let (addr, lives) = &self.shared.nodes[node];
                 let life = lives.load(Ordering::SeqCst);
                 self.connection = Client::connect(*addr).ok().map(|client| Connection { client, node, life });
+                if let (Mix::Stale, Some(connection)) = (self.shared.mix, &mut self.connection) {
+                    connection.client.line("READONLY").expect("its node runs");
+                }
             }
             let requests = match self.rng.u8(..10) {
                 0..3 => vec![self.request(0)],
@@ -402,6 +435,7 @@ impl Session {
         let element = || self.shared.elements.fetch_add(1, Ordering::Relaxed);
         match self.rng.u8(..20) {
             0 => Step::Push { queue: self.rng.usize(..QUEUES), element: element() },
+            3..11 if self.shared.mix == Mix::Reading => Step::Read { list, seen: None },
             1..11 => Step::Append { list, element: element(), len: None },
             _ => Step::Read { list, seen: None },
         }
