@@ -174,7 +174,7 @@ struct Rare {
     waits: Waits,
     /// Whether it has left a debt to upstream. The log must have that before the reply, even if no key has changed.
     has_debt: bool,
-    /// Whether it may have used other databases than its last, whose replies wait for replicas.
+    /// Whether it may have changed another database than `db`, which replicas may be reading.
     has_other_databases: bool,
     /// Whether its partitions have messages of it, which the reply waits for.
     has_notices: bool,

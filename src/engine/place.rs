@@ -88,7 +88,11 @@ fn forward_in_turn(
     if asked > 0 && held.is_empty() && waves::is_inert(row.command) {
         return None;
     }
-    match if asked > 0 { waves::turn(context, &[(row, args)], held) } else { Turn::Now } {
+    match if asked > 0 || waves::has_own_changes(context.client, held) {
+        waves::turn(context, &[(row, args)], held)
+    } else {
+        Turn::Now
+    } {
         Turn::Now => {}
         Turn::InWave(wave) => {
             defer(context, row, args, held, wave);
@@ -116,6 +120,9 @@ fn forward_in_turn(
     if flow.is_none() && context.client.would_overtake(context.state) {
         context.client.request.reads_copy = false;
         return Some(Flow::Contended);
+    }
+    if flow.is_none() && row.command.may_change() {
+        waves::note_own_change(context, &[(row, args)], held);
     }
     flow
 }
@@ -236,6 +243,13 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             match passage {
                 Passage::Run if !promises::take_turn(context.state, context.client, command, args, held) => {
                     return Some(Flow::Reserved);
+                }
+                Passage::Run
+                    if leased::is_atomic(command)
+                        && leased::sees_uncommitted(context.state, held)
+                        && !command.flags.any(flag::WRITE.or(flag::BLOCKING).or(flag::PUBSUB)) =>
+                {
+                    distribute(context, Distributed::single(row, args));
                 }
                 Passage::Run => {
                     count_for_regions(context, command, args, held, false);

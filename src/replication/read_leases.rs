@@ -5,7 +5,7 @@
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
-use crate::state::replication::read_leases::{Grant, ReadLease, Renewal};
+use crate::state::replication::read_leases::{Grant, Renewal};
 use crate::state::replication::{Replication, Role};
 use crate::state::transaction::{Answer, Ask};
 use crate::transaction::{Net, within};
@@ -113,7 +113,8 @@ impl Copies<'_> {
         let (replica, length_ns) = (self.state.cluster.me(), LENGTH_NS + 2 * took_ns);
         let (mut renewal, mut is_used) = (Renewal { replica, length_ns, ..Renewal::default() }, false);
         self.each(|number, own| {
-            let lease = own.read_lease.get_or_insert_with(|| Box::new(ReadLease::new(own.sequence)));
+            let lease = own.read_lease.get_or_insert_default();
+            lease.prepare(own.sequence, now_ns);
             is_used |= lease.is_used.take();
             if lease.is_unsure(now_ns + 2 * took_ns) {
                 renewal.unsure.insert(number);

@@ -98,15 +98,32 @@ impl Batch<'_> {
             let next =
                 requests.split_off_mut(..combinable.unwrap_or(stage)).expect("they are among the requests");
             let mut places = &places[place..];
-            if combinable.is_some() && self.answer_combined(next, places).await {
-                continue;
+            if combinable.is_some() {
+                self.await_own_changes().await;
+                if self.answer_combined(next, places).await {
+                    continue;
+                }
             }
             for wave in next.chunk_by_mut(|one, next| one.wave == next.wave) {
+                if wave[0].wave > 0 {
+                    self.await_own_changes().await;
+                }
                 if !self.has_ended() {
                     self.answer_wave(wave, places, None).await;
                 }
                 places = &places[wave.len()..];
             }
+        }
+    }
+
+    /// Waits until the changes that this node has made for the batch can be read everywhere, as those of other nodes can once they are answered.
+    async fn await_own_changes(&mut self) {
+        if self.worker.state.cluster.read_leases.are_granted() && self.client.conditions.waits.is_pending() {
+            let mut waits = self.client.conditions.waits.of_replicas();
+            // The replies wait for the same, and tell of a failure.
+            let _ =
+                tokio::time::timeout_at((*self.until).into(), std::future::poll_fn(|task| waits.poll(task)))
+                    .await;
         }
     }
 
@@ -204,6 +221,10 @@ impl Batch<'_> {
         let (began, waits) = (Instant::now(), self.client.conditions.waits.additions());
         let distributed = request.distributed.take();
         self.note_changes(distributed.as_deref());
+        if distributed.iter().flat_map(|it| &it.requests).any(|(row, _)| row.command.flags.has(flag::SIGNAL))
+        {
+            Box::pin(self.await_own_changes()).await;
+        }
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
         let mut failure = None;
         let mut pending = PendingRequest {

@@ -53,10 +53,14 @@ impl Network for Links {
             let Some(sender) = link(&self.0, node).await else { return Answer::Elsewhere };
             let payload = encode(&ask);
             let question = if let Ask::Queue(asked) = &ask { Some(asked.question) } else { None };
+            let is_periodic = matches!(ask, Ask::Renew(_));
             drop(ask);
             let sent = match question {
                 // Its `Leave` must not overtake it.
                 Some(_) => sender.try_request(kind::GUEST, &payload),
+                None if is_periodic => {
+                    sender.as_chatter(|| sender.try_request_in_parts(kind::TWO_PHASE, payload.into()))
+                }
                 None => sender.try_request_in_parts(kind::TWO_PHASE, payload.into()),
             };
             let Ok(reply) = sent else {

@@ -186,8 +186,12 @@ fn keep(state: &State, node: NodeId, sender: &Sender, frame: &Frame) {
 async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
     match postcard::from_bytes(&frame.payload) {
         Ok(ask) => {
+            let is_periodic = matches!(ask, Ask::Renew(_));
             let answer = participant::answer(&network::of(&worker), ask).await;
-            sender.reply_from(frame.id, std::io::Cursor::new(crate::memory::aside(|| encode(&answer))));
+            let reply = || {
+                sender.reply_from(frame.id, std::io::Cursor::new(crate::memory::aside(|| encode(&answer))))
+            };
+            if is_periodic { sender.as_chatter(reply) } else { reply() }
         }
         Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
     }

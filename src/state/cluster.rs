@@ -306,7 +306,7 @@ impl Cluster {
     #[inline]
     pub fn acknowledges_at_once(&self, db: usize) -> bool {
         let bit = super::caches::bit(db);
-        self.at_once.load(Ordering::Relaxed) & bit != 0 && self.read_leases.promises.databases() & bit == 0
+        self.at_once.load(Ordering::Relaxed) & bit != 0 && self.read_leases.pledges.databases() & bit == 0
     }
 
     /// The leader, as far as this node knows.

@@ -83,6 +83,11 @@ fn commands_transactions_and_scripts_read_copies() {
         println!("{lines}");
         assert_eq!(read_locally(node, || ask(&mut client, &lines)), ask(&mut lone.connect(), &lines));
     }
+    for script in ["for i = 1, 2e7 do end return 1", "return redis.call('OBJECT', 'REFCOUNT', KEYS[1]) and 1"]
+    {
+        await_lease(node, &mut client, &b);
+        assert_eq!(ask(&mut client, &format!("EVAL_RO \"{script}\" 1 {b}")), ":1");
+    }
     let strays = format!("EVAL_RO \"return redis.call('STRLEN', ARGV[1])\" 1 {b} {c}");
     assert_eq!(ask(&mut client, &strays), ":1");
 }

@@ -25,7 +25,7 @@ pub enum Fault {
     AcknowledgesEarly,
     /// A node continues to serve after its lease has expired.
     OutstaysItsLease,
-    /// A replica answers reads after its primary's promise has ended.
+    /// A replica answers reads after its primary's pledge has ended.
     OutstaysItsReadLease,
     /// A node that is not in sync becomes primary.
     PromotesAnyone,

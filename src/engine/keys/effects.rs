@@ -36,7 +36,9 @@ impl<'a> Keys<'a> {
 
     #[inline(never)]
     fn note_changes(&mut self, command: &Command, args: Args) {
-        if command.databases != Databases::None || command.is(Fact::NamesCache) {
+        if (command.databases != Databases::None || command.is(Fact::NamesCache))
+            && self.state.cluster.read_leases.are_granted()
+        {
             self.rare().has_other_databases = true;
         }
         if self.has_changed() {

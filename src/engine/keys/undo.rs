@@ -30,6 +30,8 @@ pub(crate) enum Stray {
     Partition,
     /// The claim, or a library with state, which another request had.
     Claim,
+    /// The primaries of its keys, as it has run on copies.
+    Primary,
 }
 
 /// The state of a run that may yet be given up.
@@ -53,7 +55,9 @@ impl Keys<'_> {
     /// Makes all changes of the held partitions undoable, and confines the run to them. It ends with
     /// [`Keys::end_undoable`].
     pub(crate) fn begin_undoable(&mut self, known: u64) {
-        self.held.iter_mut().for_each(|(number, partition)| partition.begin_undoable(*number, None));
+        if !self.looks_only {
+            self.held.iter_mut().for_each(|(number, partition)| partition.begin_undoable(*number, None));
+        }
         self.cover(self.held_set(), known);
         self.rare().tentative = Some(Tentative::default());
     }
@@ -156,6 +160,7 @@ impl Keys<'_> {
 
     /// Gives up the run of a script: it must run again, in a way that gives it what it lacks.
     pub(crate) fn stray(&mut self, stray: Stray) {
+        let stray = if self.looks_only { Stray::Primary } else { stray };
         self.tentative_mut().into_iter().for_each(|tentative| _ = tentative.stray.get_or_insert(stray));
     }
 

@@ -125,8 +125,7 @@ impl Keys<'_> {
             replication.commit(partition);
             // The visit may have changed any database, also one that replicas read.
             let cluster = &self.state.cluster;
-            let at_once =
-                cluster.acknowledges_at_once(self.db) && cluster.read_leases.promises.databases() == 0;
+            let at_once = cluster.acknowledges_at_once(self.db) && !cluster.read_leases.are_granted();
             replication.add_waits_of(&mut self.rare().waits, at_once, is_change);
             entered.add_unconfirmed(&mut self.rare().waits);
         }

@@ -8,7 +8,7 @@ use crate::config::notify;
 use crate::engine::context::RequestContext;
 use crate::engine::keys::Keys;
 use crate::engine::run::script_run;
-use crate::engine::table::command::{Command, flag};
+use crate::engine::table::command::{Command, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::uses::has_unnamed_keys;
 use crate::engine::table::{Row, spec};
@@ -16,8 +16,9 @@ use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
-use crate::state::replication::Role;
 use crate::state::replication::read_leases::ReadLease;
+use crate::state::replication::{Role, Waits};
+use crate::state::scripts::Scripts;
 use crate::state::transaction::{Clash, Mode, Place, fingerprint};
 use crate::store::entry::{Entry, Mark};
 use crate::store::hasher::hash;
@@ -33,6 +34,9 @@ const OF_PRIMARY: [Fact; 6] = [
     Fact::Dumps,
 ];
 
+/// More than the members' times differ.
+const CLOCK_MARGIN_MS: i64 = 100;
+
 /// What a read of memcached shows of its item.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ItemRead {
@@ -46,12 +50,31 @@ pub(crate) enum ItemRead {
 pub(super) fn may_run(context: &RequestContext, command: &Command, args: Args, held: &Held) -> bool {
     command.flags.any(flag::READONLY.or(flag::SCRIPT))
         && may_run_all(context, [(command, args)].into_iter(), held)
+        && !(is_atomic(command) && sees_uncommitted(context.state, held))
 }
 
 /// The same for a transaction with this `queue`.
 pub(super) fn may_exec(context: &RequestContext, queue: &[(&'static Row, OwnedArgs)], held: &Held) -> bool {
     let all = queue.iter().filter(|(row, _)| !row.is(Fact::Anywhere));
     may_run_all(context, all.map(|(row, args)| (row.command, args.as_args())), held)
+        && !sees_uncommitted(context.state, held)
+}
+
+/// Whether a command sees all its keys at one instant.
+#[inline]
+pub(super) fn is_atomic(command: &Command) -> bool {
+    !matches!(command.spread, Spread::Keys(..)) && !command.is(Fact::Watches)
+}
+
+/// Whether a read of the `held` partitions might see a write in one of them that replicas' readers do not see yet, and miss a later one in
+/// another. It then has to keep its keys locked until the first has arrived, as only a distributed transaction can.
+#[inline]
+pub(super) fn sees_uncommitted(state: &State, held: &Held) -> bool {
+    held.len() > 1 && state.cluster.read_leases.are_granted() && {
+        let mut waits = Waits::default();
+        held.iter().for_each(|(_, partition)| partition.add_uncommitted(&mut waits));
+        waits.is_pending()
+    }
 }
 
 fn may_run_all<'a>(
@@ -121,7 +144,8 @@ fn has_copies(context: &RequestContext, held: &Held) -> bool {
 fn only_reads(state: &State, command: &Command, args: Args) -> bool {
     if runs_script(command) {
         return (command.flags.has(flag::READONLY) || script_run::promises_no_writes(state, command, args))
-            && !script_run::may_keep_state(state, command, args);
+            && !script_run::may_keep_state(state, command, args)
+            && !state.cluster.read_leases.is_unfit(Scripts::fingerprint(&args[1]), state.cluster.now_ns());
     }
     command.flags.has(flag::READONLY)
         && !command.may_change()
@@ -208,7 +232,11 @@ fn is_clean(
         return !table.has_stale(h, key);
     };
     // Only the primary's clock ends a lifetime.
-    let is_due = entry.expires_at().into_iter().chain(entry.field_expiry()).any(|at_ms| at_ms <= now_ms);
+    let is_due = entry
+        .expires_at()
+        .into_iter()
+        .chain(entry.field_expiry())
+        .any(|at_ms| at_ms <= now_ms + CLOCK_MARGIN_MS);
     let slides = state.caches.named() & bit(db) != 0
         && state.caches.rules(db).renewal(entry.expires_at(), now_ms).is_some()
         && state.caches.rules_for(db, key).sliding;

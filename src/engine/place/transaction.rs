@@ -89,7 +89,9 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         }
         Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !has_large_args => {
-            let passage = if locked::may_be_locked(held) {
+            let passage = if leased::sees_uncommitted(state, held) {
+                Passage::Distribute
+            } else if locked::may_be_locked(held) {
                 locked::of_transaction(state, context.client, &multi.queue, held)
             } else {
                 Passage::Run
@@ -105,6 +107,9 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
                 Passage::Run => {
                     queued()
                         .for_each(|(row, args)| count_for_regions(context, row.command, args, held, true));
+                    if queued().any(|(row, _)| writes(row)) {
+                        waves::note_own_change(context, &queued().collect::<SmallVec<[_; 4]>>(), held);
+                    }
                     return context.client.would_overtake(state).then_some(Flow::Contended);
                 }
                 Passage::Wait => return Some(Flow::Reserved),
@@ -190,7 +195,7 @@ fn may_take_watches_along(context: &RequestContext, multi: &Multi) -> bool {
 
 /// When a transaction may run, given the requests that its batch has forwarded.
 fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
-    if context.client.pipeline.forwarded.is_empty() {
+    if context.client.pipeline.forwarded.is_empty() && !waves::has_own_changes(context.client, held) {
         return Turn::Now;
     }
     let mut commands: SmallVec<[_; 4]> =

@@ -16,6 +16,7 @@ use super::distributed::{Distributed, runs_script};
 use super::forwarded::{Form, Forwarded, Part, Target};
 use super::{is_spread, redirect, stages};
 use crate::cluster::metadata::NodeId;
+use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
 use crate::engine::memcache;
 use crate::engine::table::command::{Command, Group, Spread, flag};
@@ -43,6 +44,9 @@ pub(crate) struct Waves {
     /// How many of them are in earlier stages.
     start: usize,
     order: Option<Box<Order>>,
+    /// What the changes that have run in place have in common, if replicas read: their kind, and their partition. They count as part of the
+    /// first wave until the replicas have them.
+    own: Option<(Kind, Option<u8>)>,
 }
 
 #[derive(Default)]
@@ -168,14 +172,43 @@ pub(super) fn is_inert(command: &Command) -> bool {
     command.is(Fact::Anywhere) || (command.group == Group::Transactions && command.keys.is_empty())
 }
 
+/// Notes that a request is about to change the `held` partitions of this node.
+#[inline]
+pub(super) fn note_own_change(context: &mut RequestContext, commands: &Commands, held: &Held) {
+    let client = &mut *context.client;
+    if !context.state.cluster.read_leases.are_granted() || client.is_peer() || held.is_empty() {
+        return;
+    }
+    let (kind, partition) = (Kind::of_signal(client.db, commands).unwrap_or_default(), only_partition(held));
+    let earlier = client.pipeline.waves.own.filter(|_| !client.conditions.waits.is_empty());
+    let (of_all, in_all) = earlier.unwrap_or((kind, partition));
+    client.pipeline.waves.own =
+        Some((if kind == of_all { kind } else { Kind::Plain }, partition.filter(|_| partition == in_all)));
+}
+
+/// Whether a request for the `held` partitions follows changes in others of this node that their replicas may lack.
+#[inline]
+pub(super) fn has_own_changes(client: &Client, held: &Held) -> bool {
+    client.pipeline.waves.own.is_some_and(|(_, partition)| {
+        !held.is_empty()
+            && (partition.is_none() || partition != only_partition(held))
+            && client.conditions.waits.is_pending()
+    })
+}
+
+fn only_partition(held: &Held) -> Option<u8> {
+    if let [(only, _)] = **held { Some(only) } else { None }
+}
+
 /// When a request for the `held` partitions may run, if earlier ones of its batch were forwarded.
 #[inline]
 pub(super) fn turn(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
     let pipeline = &context.client.pipeline;
-    let is_free = pipeline.waves.last == 0
-        && pipeline.waves.order.is_none()
-        && !pipeline.waves.has_wide
-        && !pipeline.has_long_answers;
+    let is_free = pipeline.forwarded.is_empty()
+        || pipeline.waves.last == 0
+            && pipeline.waves.order.is_none()
+            && !pipeline.waves.has_wide
+            && !pipeline.has_long_answers;
     if is_free && !commands.iter().any(|(row, _)| row.command.flags.has(flag::SIGNAL)) {
         return Turn::Now;
     }
@@ -233,10 +266,11 @@ fn wave_in_stage(
     let changes = commands.iter().any(|(row, _)| row.command.may_change());
     let mut wave = first;
     if changes || last > first {
+        let own = waves.own.filter(|_| has_own_changes(context.client, held));
         let (order, sharding) = current_order(context);
-        let partition = if let [(only, _)] = **held { Some(only) } else { None };
         if let Some(kind) = Kind::of_signal(db, commands) {
-            wave = wave.max(order.wave_of_signal(kind, partition));
+            wave = wave.max(order.wave_of_signal(kind, only_partition(held)));
+            wave = wave.max(own.is_some_and(|(other, _)| kind.waits_for(other)).into());
         }
         each_key(commands, |key| wave = wave.max(order.wave_of_key(sharding, db, key, changes)));
     }
@@ -364,7 +398,7 @@ impl Order {
             let is_apart = partition.is_none() || changes.partition != partition;
             changes.last_wave + u16::from(is_apart)
         };
-        let awaited = self.changes.iter().filter(|(other, _)| **other != kind || kind == Kind::Mixed);
+        let awaited = self.changes.iter().filter(|(other, _)| kind.waits_for(**other));
         awaited.map(after).max().unwrap_or(0)
     }
 
@@ -376,6 +410,11 @@ impl Order {
 }
 
 impl Kind {
+    /// Whether a signal of this kind waits for a change of the `other`.
+    fn waits_for(self, other: Kind) -> bool {
+        self != other || self == Kind::Mixed
+    }
+
     /// `None` if there is no signal among the `commands`.
     fn of_signal(db: usize, commands: &Commands) -> Option<Kind> {
         let (row, _) = commands.iter().find(|(row, _)| {

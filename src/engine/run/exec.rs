@@ -109,8 +109,8 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     } else if let Err(stray) =
         undoably(context, &mut keys, Way::Claimed, |context, keys| run_queue(context, queue, keys))
     {
-        // Another request has the state of a function. Anywhere else, the transaction would get that of another node.
-        if matches!(stray, Stray::Claim) {
+        // If another request has the state of a function, it waits here: anywhere else it would get that of another node.
+        if matches!(stray, Stray::Claim | Stray::Primary) {
             (context.client.multi, context.client.watching) = (Some(multi), watching);
             release(context, &mut keys);
             return Flow::Contended;

@@ -25,7 +25,7 @@ use crate::script::stateful::Stateful;
 use crate::script::{Compiled, Host, Style, Verdict, Vm};
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
-use crate::state::scripts::{Claim, Machines, Running, Slow};
+use crate::state::scripts::{Claim, Machines, Running, Scripts, Slow};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::Expect;
 use crate::text::number::parse_i64;
@@ -36,6 +36,8 @@ use std::sync::Arc;
 
 /// How much time may pass before the script's duration is checked again, in ns.
 const LOOK_NS: u64 = 5_000_000;
+/// How long a script may run on copies, whose changes wait meanwhile. It then starts again at the primaries.
+const MAX_ON_COPIES_MS: i64 = 10;
 /// What a script is told whose run is given up. No client sees this.
 pub(crate) const GIVEN_UP: &str = "The script starts again.";
 
@@ -165,6 +167,9 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     let ended =
         script.vm.call(&mut run, script.function, script.name, script.style, (keys, args), &mut reply);
     drop(run);
+    if cx.keys.looks_only && cx.keys.has_strayed() {
+        state.cluster.read_leases.note_unfit(Scripts::fingerprint(&request[1]), state.cluster.now_ns());
+    }
     *cx.out = reply;
     cx.client.request.waiting = waiting;
     cx.client.request.in_script = false;
@@ -424,11 +429,13 @@ impl Host for Run<'_, '_, '_> {
         // busy are done.
         let is_slow = !self.note_overrun() && self.running.has_overrun();
         let cx = &mut *self.cx;
+        let holds_up_replication = cx.keys.looks_only && cx.clock.unix_ms - self.began_ms > MAX_ON_COPIES_MS;
         let goes_on = !cx.keys.has_strayed()
+            && !holds_up_replication
             && match (&self.remote, cx.pause) {
                 (Some(remote), Some(suspend)) => remote.pause(is_slow, suspend).is_ok(),
                 // Another node may serve the keys afterwards.
-                (None, Some(pause)) if is_slow => cx.keys.pause(pause),
+                (None, Some(pause)) if is_slow => !cx.keys.looks_only && cx.keys.pause(pause),
                 _ => true,
             };
         if !goes_on {

@@ -358,8 +358,8 @@ impl Reconciler {
     fn demote(&mut self, state: &State, number: u8, assignment: &Assignment, now_ns: u64) -> Option<Change> {
         let to = assignment.hand_over?;
         self.move_unreplicated(state, number, assignment, now_ns)?;
-        // The next primary would not know of the promises.
-        if state.cluster.read_leases.promises.is_read(number, now_ns) {
+        // The next primary would not know of the pledges.
+        if state.cluster.read_leases.pledges.is_read(number, now_ns) {
             return None;
         }
         let mut partition = state.keyspace.enter_unless_scripted(number)?;

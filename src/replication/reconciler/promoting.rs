@@ -153,7 +153,10 @@ impl Reconciler {
         let map = state.cluster.map();
         let assignment = &map.partitions[usize::from(number)];
         let Some(promotion) = self.promoting.get(&number) else { return };
-        if promotion.may_lack(self.me, now_ns) || self.readers.delay_promotion(number, assignment, now_ns) {
+        if promotion.may_lack(self.me, now_ns)
+            || self.readers.delay_promotion(number, assignment, now_ns)
+            || self.readers.held_back.contains(&number)
+        {
             return;
         }
         let told = |node: &NodeId| Some((*node, (*promotion.told.get(node)?)?.last));

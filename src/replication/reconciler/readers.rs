@@ -1,4 +1,4 @@
-//! What the reconciler puts off for replicas that may be reading (`state/replication/read_leases/promises.rs`).
+//! What the reconciler puts off for replicas that may be reading (`state/replication/read_leases/pledges.rs`).
 
 use super::Reconciler;
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
@@ -49,12 +49,12 @@ impl Readers {
 }
 
 impl Reconciler {
-    /// Applies the `map` again if a promise has ended that has held it back.
+    /// Applies the `map` again if a pledge has ended that has held it back.
     pub(super) fn outlast_readers(&mut self, state: &State, map: &Metadata, now_ns: u64) {
-        let promises = &state.cluster.read_leases.promises;
-        promises.expire(now_ns);
-        if self.readers.held_back.iter().any(|number| !promises.hold_back(*number, now_ns))
-            || self.readers.streams.iter().any(|node| !promises.has_any(*node))
+        let pledges = &state.cluster.read_leases.pledges;
+        pledges.expire(now_ns);
+        if self.readers.held_back.iter().any(|number| !pledges.hold_back(*number, now_ns))
+            || self.readers.streams.iter().any(|node| !pledges.has_any(*node))
         {
             self.assign_all(state, map, map, now_ns);
         }

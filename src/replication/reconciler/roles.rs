@@ -17,7 +17,7 @@ impl Reconciler {
     pub fn adopt(&mut self, state: &State, map: Arc<Metadata>, now_ns: u64) -> Vec<Action> {
         let before = state.cluster.map();
         self.unreplicated = unreplicated::databases(&map);
-        state.cluster.read_leases.promises.follow(&map, self.unreplicated);
+        state.cluster.read_leases.pledges.follow(&map, self.unreplicated);
         self.readers.note_dropped(state, &before, &map, now_ns);
         self.assign_all(state, &before, &map, now_ns);
         self.cut.clear();
@@ -40,7 +40,7 @@ impl Reconciler {
             let leads = |a: &Assignment| a.primary() == Some(self.me) && a.epoch == assignment.epoch;
             let stays = old.is_some_and(|old| old == assignment || leads(old) && leads(assignment));
             let is_read =
-                stays && leads(assignment) && state.cluster.read_leases.promises.hold_back(number, now_ns);
+                stays && leads(assignment) && state.cluster.read_leases.pledges.hold_back(number, now_ns);
             let entered = if is_read {
                 self.readers.held_back.insert(number);
                 None
@@ -287,7 +287,7 @@ impl Reconciler {
         self.streams.retain(|node, progress| {
             let involved = map.partitions.iter().any(|a| a.primary() == Some(me) && a.involves(*node));
             let stays = involved && (receivers.contains(node) || !progress.stream.is_broken());
-            if !stays && state.cluster.read_leases.promises.has_any(*node) {
+            if !stays && state.cluster.read_leases.pledges.has_any(*node) {
                 self.readers.streams.insert(*node);
                 return true;
             }

@@ -4,6 +4,7 @@
 
 use super::lazyfree::{Garbage, Lazyfree};
 use crate::cluster::metadata::NodeId;
+use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
 use crate::state::pubsub::tracking::Reader;
 use crate::state::replication::effect;
@@ -475,6 +476,11 @@ impl Partition {
     pub(crate) fn waiters(&self, db: usize, key: &[u8]) -> impl Iterator<Item = &Arc<Waiter>> + use<'_> {
         let queue = if self.waiting.is_empty() { None } else { self.waiting.get(&DbKeyRef(db, key)) };
         queue.into_iter().flatten()
+    }
+
+    /// Whether an element is promised to a client of another node.
+    pub(crate) fn has_promised(&self) -> bool {
+        self.waiting.values().flatten().any(|waiter| waiter.standing() == Some(Standing::Promised))
     }
 
     /// The keys of `db` that requests wait for.

@@ -1,6 +1,6 @@
 //! Read leases, under which a replica answers reads that are never stale (`read-from local`).
 //!
-//! A primary *promises* a replica that, for a short time, no reply will rest on an entry which that replica lacks (`promises.rs`). So the
+//! A primary *pledges* to a replica that, for a short time, no reply will rest on an entry which that replica lacks (`pledges.rs`). So the
 //! replica has every write that a client may know of. It may have others, which are not committed yet. As in CRAQ (Terrace and Freedman, 2009), their
 //! keys are *dirty*, and reads of them are forwarded (`lease.rs`).
 //!
@@ -8,11 +8,11 @@
 //! and says which entries are committed. `replication/read_leases.rs` sends the one, and `transaction/participant/read_leases.rs` the other.
 
 mod lease;
-mod promises;
+mod pledges;
 pub(crate) mod reads;
 
 pub(crate) use lease::ReadLease;
-pub(crate) use promises::{Promises, longest_ns, with_margin};
+pub(crate) use pledges::{Pledges, longest_ns, with_margin};
 
 use super::recent::EntryId;
 use crate::cluster::metadata::NodeId;
@@ -22,6 +22,9 @@ use crate::state::sync::event_count::EventCount;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// How often a script that has failed on copies gets another try.
+const UNFIT_PERIOD_NS: u64 = 10_000_000_000;
 
 /// A replica's request for leases on all that it has of one primary.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -42,7 +45,7 @@ pub struct Grant {
     pub(crate) databases: u64,
     /// The partitions whose leases go on, unless they have lapsed.
     pub(crate) partitions: PartitionSet,
-    /// For those that the replica was unsure of: the last entry when the promise was made. It is committed, and the replica has it.
+    /// For those that the replica was unsure of: the last entry when the pledge was made. It is committed, and the replica has it.
     pub committed: Vec<(u8, EntryId)>,
 }
 
@@ -51,12 +54,14 @@ pub struct Grant {
 pub struct ReadLeases {
     /// The databases with `read-from local`, one bit each.
     databases: AtomicU64,
-    /// What it has promised as a primary.
-    pub(crate) promises: Arc<Promises>,
+    /// What it has pledged as a primary.
+    pub(crate) pledges: Arc<Pledges>,
     /// Rung by a read of a copy whose lease nobody renews.
     pub(crate) demand: Bell,
     /// Rung by a request that the next renewal would have helped.
     pub(crate) haste: Bell,
+    /// Marks of the scripts that have lately needed more than copies can give.
+    unfit_scripts: [AtomicU64; 32],
 }
 
 impl ReadLeases {
@@ -75,6 +80,31 @@ impl ReadLeases {
     #[inline]
     pub(crate) fn allows(&self, db: usize) -> bool {
         self.databases() & bit(db) != 0
+    }
+
+    /// Whether replicas may be reading this node's partitions. A write then takes effect only when they all have it.
+    #[inline]
+    pub(crate) fn are_granted(&self) -> bool {
+        self.pledges.databases() != 0
+    }
+
+    /// Keeps the script with this `fingerprint` off copies for a while.
+    pub(crate) fn note_unfit(&self, fingerprint: u64, now_ns: u64) {
+        let (slot, mark) = self.mark_of(fingerprint, now_ns);
+        slot.store(mark, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_unfit(&self, fingerprint: u64, now_ns: u64) -> bool {
+        let (slot, mark) = self.mark_of(fingerprint, now_ns);
+        slot.load(Ordering::Relaxed) == mark
+    }
+
+    /// Where the mark of a script goes, and what it is in the present period.
+    fn mark_of(&self, fingerprint: u64, now_ns: u64) -> (&AtomicU64, u64) {
+        (
+            &self.unfit_scripts[fingerprint as usize % self.unfit_scripts.len()],
+            fingerprint ^ (now_ns / UNFIT_PERIOD_NS),
+        )
     }
 }
 

@@ -110,7 +110,7 @@ impl Waits {
     }
 
     /// A copy of what it awaits of replicas.
-    pub(super) fn of_replicas(&self) -> Waits {
+    pub(crate) fn of_replicas(&self) -> Waits {
         Waits { replicas: self.replicas.clone(), ..Waits::default() }
     }
 

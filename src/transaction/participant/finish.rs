@@ -149,7 +149,7 @@ impl<'n> Response<'n> {
     fn raise(&mut self, place: Place) {
         let cluster = &self.state().cluster;
         cluster.sequencer.raise(place);
-        if let Some(proposals) = cluster.read_leases.promises.proposals() {
+        if let Some(proposals) = cluster.read_leases.pledges.proposals() {
             proposals.add_waits(place, &mut self.waits);
         }
     }

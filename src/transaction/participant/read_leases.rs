@@ -1,6 +1,6 @@
 //! A primary's answer to a replica that asks for read leases (`state/replication/read_leases.rs`).
 //!
-//! The answer waits until the replica has all that it was sent before the promise. A replica asks again only then, so one that
+//! The answer waits until the replica has all that it was sent before the pledge. A replica asks again only then, so one that
 //! answers reads but applies no entries loses its leases, too.
 
 use crate::state::keyspace::partition::Partition;
@@ -19,19 +19,19 @@ const SLICE_NS: u64 = 250_000;
 /// Answers [`Ask::Renew`](crate::state::transaction::Ask::Renew); `None` if nothing is granted.
 pub(super) async fn grant(net: &Net, renewal: Renewal) -> Option<Grant> {
     let (state, replica) = (&*net.worker().state, renewal.replica);
-    let (cluster, promises) = (&state.cluster, &state.cluster.read_leases.promises);
+    let (cluster, pledges) = (&state.cluster, &state.cluster.read_leases.pledges);
     record_reads(net, &renewal).await;
     let stream = cluster.stream_to(replica).filter(|stream| !stream.is_broken())?;
     let wanted_ns = renewal.length_ns.min(longest_ns(&cluster.local_map()));
-    // A promise to a replica that is too slow to use it would only delay writes.
-    if !promises.has_any(replica)
+    // A pledge to a replica that is too slow to use it would only delay writes.
+    if !pledges.has_any(replica)
         && !within(net, Duration::from_nanos(wanted_ns / 3), has_caught_up(&stream)).await?
     {
         return None;
     }
     // A successor waits only for this node's own lease.
     let length_ns = Some(wanted_ns.min(cluster.lease_left_ms() * 1_000_000)).filter(|ns| *ns > 0)?;
-    let (partitions, databases) = promises.make(
+    let (partitions, databases) = pledges.make(
         (cluster.me(), replica),
         cluster.read_leases.databases(),
         length_ns,
@@ -44,7 +44,7 @@ pub(super) async fn grant(net: &Net, renewal: Renewal) -> Option<Grant> {
         committed.extend(last.map(|last| (number, last)));
     }
     let arrived = async { has_caught_up(&stream).await && poll_fn(|task| waits.poll(task)).await };
-    // By then the promise has ended, so the next request of a slow replica is tested above.
+    // By then the pledge has ended, so the next request of a slow replica is tested above.
     let patience = Duration::from_nanos(2 * length_ns);
     within(net, patience, arrived).await?.then_some(Grant { length_ns, databases, partitions, committed })
 }
@@ -77,6 +77,10 @@ fn last_entry(
     // Replicas do not know the keys of a delegated transaction, so all stay dirty until it has run.
     let decides = partition.claims().iter().any(|claim| claim.delegated.is_some() && claim.holds());
     if own.role != Role::Primary || !is_awaited || decides || own.unreplicated & databases != 0 {
+        return None;
+    }
+    // Whoever has pushed an element for a blocked client must not see it in the queue.
+    if partition.has_promised() {
         return None;
     }
     own.add_unsafe_entries(waits);

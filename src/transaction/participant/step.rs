@@ -71,7 +71,11 @@ async fn lock_and_work(net: &Net, step: &mut Step, read: usize) -> Result<(Box<R
         runner.client.request.fetches = Box::pin(warm::fetch_for(net, step)).await?;
     }
     let _moving = ahead::work_for(net, step).await;
+    let locked = step.wanted.partitions();
     runner.stepped.waited_ns = lock::acquire(net, step).await?;
+    if state.cluster.read_leases.are_granted() && matches!(step.end, End::Continue | End::Release) {
+        Box::pin(await_earlier_writes(net, locked)).await?;
+    }
     // Others could change the values until now. The next attempt asks for more memory.
     if copy::has_outgrown(net, step, read).await {
         return Err(Answer::Refused);
@@ -97,6 +101,14 @@ async fn lock_and_work(net: &Net, step: &mut Step, read: usize) -> Result<(Box<R
         }
     }
     Ok((runner, deferred))
+}
+
+/// Waits until replicas' readers see what a transaction is about to read in the partitions that it has `locked`. One that only reads casts no
+/// votes, which would ensure that before any lock is released.
+async fn await_earlier_writes(net: &Net, locked: PartitionSet) -> Result<(), Answer> {
+    let mut response = Response::new(net);
+    enter(net, locked).await.iter().for_each(|(_, partition)| partition.add_uncommitted(&mut response.waits));
+    if response.confirm(Answer::Done).await == Answer::Done { Ok(()) } else { Err(Answer::Refused) }
 }
 
 /// What does the work of `step`, unless this node has to refuse it.

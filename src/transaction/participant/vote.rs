@@ -75,7 +75,7 @@ pub(super) fn propose(
     stepped: Stepped,
 ) -> Answer {
     let (cluster, mut shared) = (&response.state().cluster, Vec::new());
-    let mut proposals = cluster.read_leases.promises.proposals();
+    let mut proposals = cluster.read_leases.pledges.proposals();
     // Partitions get their roles before the map is published.
     let place = cluster.sequencer.propose(cluster.version().max(step.known), response.net.unix_ns());
     for (number, partition) in held {

@@ -56,7 +56,7 @@ fn are_free(partition: &Partition, db: usize, keys: &[Vec<u8>], horizon: Place, 
     clash <= Clash::Unconfirmed && !partition.is_misfiled()
 }
 
-/// The state of `keys`. The answer need not wait for replicas: if they lack what was seen and take over, the epoch changes.
+/// The state of `keys`. The answer waits only for replicas that read: if they lack what was seen and take over, the epoch changes.
 fn see(
     response: &mut Response,
     (number, partition): (u8, &mut Partition),
@@ -76,5 +76,8 @@ fn see(
     let seen = keys.iter().map(|key| partition.see(state, number, db, key)).collect();
     response.ready.append(&mut expiry.ready);
     partition.tell_copies(number);
+    if state.cluster.read_leases.are_granted() {
+        partition.add_uncommitted(&mut response.waits);
+    }
     seen
 }

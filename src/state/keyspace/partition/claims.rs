@@ -80,6 +80,12 @@ impl Partition {
         }
     }
 
+    /// Adds the changes that a read of any key may see here, but not yet at a replica.
+    pub(crate) fn add_uncommitted(&self, waits: &mut Waits) {
+        self.replication.iter().for_each(|own| own.add_waits_of(waits, false, false));
+        self.add_unconfirmed(waits);
+    }
+
     /// Whether this node is its primary, and transaction `id` may run commands in it.
     pub(crate) fn is_open_to(&self, id: TransactionId) -> bool {
         self.is_led() && self.claim(id).is_some_and(Claim::is_open)

@@ -5,7 +5,7 @@ use crate::cluster::hint_holders::suffices;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::ordered::{VecMap, VecSet};
 use crate::state::cluster::Cluster;
-use crate::state::replication::read_leases::Promises;
+use crate::state::replication::read_leases::Pledges;
 use crate::state::replication::{ReplicationStream, append_entries};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub struct HintSender {
     relying: Option<Arc<()>>,
     /// The position up to which enough hint holders have all entries.
     kept: u64,
-    /// Those of the node, from the first period on.
-    promises: Arc<Promises>,
+    /// What this node has pledged to its replicas. It is set when a period begins.
+    pledges: Arc<Pledges>,
 }
 
 /// What a hint holder was sent of the stream.
@@ -65,7 +65,7 @@ impl HintSender {
             period: 0,
             relying: None,
             kept: 0,
-            promises: Arc::default(),
+            pledges: Arc::default(),
         }
     }
 
@@ -88,10 +88,10 @@ impl HintSender {
         self.end = self.stream.end();
         if is_late && !self.is_on() {
             self.relying = Some(cluster.rely_on_keepers());
-            self.promises = Arc::clone(&cluster.read_leases.promises);
+            self.pledges = Arc::clone(&cluster.read_leases.pledges);
             (self.period, self.kept) = (self.period + 1, 0);
         } else if is_late {
-            self.promises.expire(cluster.now_ns());
+            self.pledges.expire(cluster.now_ns());
             self.stand_in();
         } else if self.is_on() && self.stream.has_all_kept() {
             self.relying = None;
@@ -167,7 +167,7 @@ impl HintSender {
 
     /// Lets replies rest on what the hint holders have, unless the replica may be reading. A later lease begins only when it has these entries.
     fn stand_in(&self) {
-        if !self.promises.has_any(self.stream.node) {
+        if !self.pledges.has_any(self.stream.node) {
             self.stream.keep(self.kept);
         }
     }

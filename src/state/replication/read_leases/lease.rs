@@ -12,6 +12,8 @@ use std::cell::Cell;
 
 /// Beyond so many dirty keys, all count as dirty.
 const MAX_DIRTY: usize = 4096;
+/// For how many it keeps room.
+const USUAL_DIRTY: usize = 28;
 
 /// A replica's right to answer reads of its copy. It ends with the epoch, and with a full sync.
 #[derive(Default)]
@@ -32,9 +34,11 @@ pub(crate) struct ReadLease {
 }
 
 impl ReadLease {
-    /// A lease that has yet to be granted, on a copy that ends with entry `sequence`.
-    pub(crate) fn new(sequence: u64) -> ReadLease {
-        ReadLease { all_dirty_at: sequence, ..ReadLease::default() }
+    /// Call it before each renewal. If it is new or has lapsed, all keys count as dirty up to entry `sequence`, which takes no memory.
+    pub(crate) fn prepare(&mut self, sequence: u64, now_ns: u64) {
+        if now_ns >= self.until_ns {
+            (self.all_dirty_at, self.dirty) = (sequence, HashMap::new());
+        }
     }
 
     /// Whether clean keys of database `db` may be read at `now_ns`.
@@ -61,10 +65,11 @@ impl ReadLease {
                 self.committed = committed;
                 self.dirty.retain(|_, sequence| *sequence > committed);
             }
-            // The promise may have lapsed too, and clients may know of writes that this copy lacks.
+            // The pledge may have lapsed too, and clients may know of writes that this copy lacks.
             None if now_ns >= self.until_ns => return,
-            None => self.dirty.shrink_to_fit(),
+            None => {}
         }
+        self.dirty.shrink_to(USUAL_DIRTY);
         (self.until_ns, self.databases) = (asked_ns + grant.length_ns, grant.databases);
     }
 
@@ -98,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_lease_that_has_lapsed_goes_on_only_from_a_named_entry() {
-        let mut lease = ReadLease::new(0);
+        let mut lease = ReadLease::default();
         lease.renew(&grant(), Some(0), 0, 10);
         lease.renew(&grant(), None, 50, 99);
         assert!(lease.covers(1, 149) && !lease.covers(1, 150) && !lease.covers(0, 149));
@@ -108,7 +113,8 @@ mod tests {
 
     #[test]
     fn a_key_is_dirty_until_its_last_change_is_committed() {
-        let mut lease = ReadLease::new(3);
+        let mut lease = ReadLease::default();
+        lease.prepare(3, 0);
         [(b"a", 4), (b"b", 5), (b"a", 6)].iter().for_each(|(key, at)| lease.note_dirty(Some(*key), *at));
         let dirty = [2, 3, 5, 6].map(|committed| {
             lease.renew(&grant(), Some(committed), 0, 0);
@@ -119,7 +125,7 @@ mod tests {
 
     #[test]
     fn too_many_dirty_keys_make_all_dirty() {
-        let mut lease = ReadLease::new(0);
+        let mut lease = ReadLease::default();
         (1..3 * MAX_DIRTY as u64).for_each(|at| lease.note_dirty(Some(&at.to_le_bytes()), at));
         assert!(lease.dirty.len() <= MAX_DIRTY && lease.is_dirty(hash(b"other")));
     }

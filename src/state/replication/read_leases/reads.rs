@@ -12,7 +12,7 @@ use crate::store::table::Place;
 use arrayvec::ArrayVec;
 use serde::{Deserialize, Serialize};
 
-/// How many bytes a partition keeps. Further reads are forwarded, so none goes unseen.
+/// How many bytes a partition keeps. Further reads are forwarded.
 const MAX_BYTES: usize = 64 << 10;
 /// How many entries the primary prefetches at once.
 const AHEAD: usize = 16;

@@ -1,13 +1,16 @@
-//! What a primary has promised the replicas that read: no reply rests on an entry that they lack.
+//! What a primary has pledged to the replicas that read: no reply rests on an entry that they lack.
 //!
-//! Replies wait for in-sync replicas anyway, so a promise only puts off what would end that:
+//! Replies wait for in-sync replicas anyway, so a pledge only puts off what would end that:
 //!
-//! | until the promise has ended | kept by |
+//! | until the pledge has ended | kept by |
 //! |---|---|
 //! | hint holders do not stand in for the replica | `hints/sending.rs` |
 //! | a map without the replica does not take effect, and the partition is not handed over | `replication/reconciler/` |
 //! | its databases do not change to `ack primary` | `Cluster::acknowledges_at_once` |
-//! | no ordered transaction takes effect before the replica knows of it | [`Promises::proposals`] |
+//! | no ordered transaction takes effect before the replica knows of it | [`Pledges::proposals`] |
+//!
+//! A write also takes effect later: not when its primary has run it, but when the replicas have it. So the following wait for that, too: WATCH,
+//! an atomic read of several partitions while it has its locks, and a push behind the write in its pipeline.
 
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Metadata, NodeId, PARTITIONS};
@@ -30,9 +33,9 @@ pub(crate) fn with_margin(length_ns: u64) -> u64 {
     length_ns + length_ns / 8
 }
 
-/// The promises of a node.
+/// The pledges of a node.
 #[derive(Default)]
-pub(crate) struct Promises {
+pub(crate) struct Pledges {
     inner: Mutex<Inner>,
     /// The databases that they are for; 0 if there are none. It changes under the lock.
     databases: AtomicU64,
@@ -64,14 +67,14 @@ impl Proposals {
     }
 }
 
-impl Promises {
-    /// Makes further promises by this `map`. Call it before partitions get their roles.
+impl Pledges {
+    /// Makes further pledges by this `map`. Call it before partitions get their roles.
     pub(crate) fn follow(&self, map: &Arc<Metadata>, unreplicated: u64) {
         let mut inner = self.inner.lock();
         (inner.map, inner.unreplicated) = (Arc::clone(map), unreplicated);
     }
 
-    /// Has the primary `me` promise `replica` what it can of these `databases`. Returns the partitions and databases, if any.
+    /// Has the primary `me` pledge to `replica` what it can of these `databases`. Returns the partitions and databases, if any.
     pub(crate) fn make(
         &self,
         (me, replica): (NodeId, NodeId),
@@ -81,7 +84,7 @@ impl Promises {
     ) -> Option<(PartitionSet, u64)> {
         let mut inner = self.current(now_ns);
         let (map, databases) = (&inner.map, databases & !inner.unreplicated);
-        // Writes would wait for a replica that stops or stalls, and hand-overs for each of their promises.
+        // Writes would wait for a replica that stops or stalls, and hand-overs for each of their pledges.
         let is_steady = map.serves(replica)
             && !map.is_draining(replica)
             && !probation::is_on(map, replica)
@@ -105,13 +108,13 @@ impl Promises {
         Some((partitions, databases))
     }
 
-    /// The databases that replicas may be reading. Under a partition's lock, this includes all promises on which a lease for it rests.
+    /// The databases that replicas may be reading. Under a partition's lock, this includes all pledges on which a lease for it rests.
     #[inline]
     pub(crate) fn databases(&self) -> u64 {
         self.databases.load(Ordering::Acquire)
     }
 
-    /// Forgets the replicas whose promises have all ended.
+    /// Forgets the replicas whose pledges have all ended.
     pub(crate) fn expire(&self, now_ns: u64) {
         if self.databases() != 0 {
             drop(self.current(now_ns));
@@ -127,7 +130,7 @@ impl Promises {
         inner
     }
 
-    /// Whether `replica` has a promise that has not been [expired](Promises::expire).
+    /// Whether `replica` has a pledge that has not been [expired](Pledges::expire).
     pub(crate) fn has_any(&self, replica: NodeId) -> bool {
         self.inner.lock().until_ns.contains_key(&replica)
     }
@@ -137,7 +140,7 @@ impl Promises {
         self.inner.lock().until_ns.values().any(|all| now_ns < all[usize::from(partition)])
     }
 
-    /// Whether the map would break a promise if it took effect in `partition` now.
+    /// Whether the map would break a pledge if it took effect in `partition` now.
     pub(crate) fn hold_back(&self, partition: u8, now_ns: u64) -> bool {
         let (inner, number) = (self.inner.lock(), usize::from(partition));
         let is_left_out = |replica| {
