@@ -73,6 +73,7 @@ pub const COMMANDS: &[Command] = &[
         .history(&[("3.2.0", "Equal names are no longer an error.")])
         .doc("1.0.0", "key newkey", "Renames a key only when the target key name doesn't exist."),
     row("touch", -2, touch).fact(Fact::FitsItems)
+        .fact(Fact::NeedsPrimary)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(READ)
         .keys(spec::READ_META_ALL)

@@ -12,7 +12,7 @@ pub const COMMANDS: &[Command] = &[command("object", -2, Group::Generic, contain
     .doc("2.2.3", "", "A container for object introspection commands.")
     .subcommands(&[
         sub("object|encoding", encoding).doc("2.2.3", "key", "Returns the internal encoding of an object."),
-        sub("object|freq", freq).doc(
+        sub("object|freq", freq).fact(Fact::NeedsPrimary).doc(
             "4.0.0",
             "key",
             "Returns the logarithmic access frequency counter of an object.",
@@ -21,7 +21,7 @@ pub const COMMANDS: &[Command] = &[command("object", -2, Group::Generic, contain
             .flags(flags([flag::LOADING, flag::STALE]))
             .categories(category::KEYSPACE)
             .doc("6.2.0", "", "Returns helpful text about the different subcommands."),
-        sub("object|idletime", idletime).doc(
+        sub("object|idletime", idletime).fact(Fact::NeedsPrimary).doc(
             "2.2.3",
             "key",
             "Returns the time since the last access to an object.",

@@ -49,8 +49,8 @@ pub(crate) fn named_uses(
     command: &Command,
     args: Args,
 ) -> Uses {
-    // A read that needs the primary may give its key a version.
-    let writes = (command.may_change() && !command.flags.has(flag::SCRIPT)) || command.is(Fact::NeedsPrimary);
+    let may_give_version = command.is(Fact::NeedsPrimary) && command.is(Fact::UsesExtras);
+    let writes = (command.may_change() && !command.flags.has(flag::SCRIPT)) || may_give_version;
     let (mut all, read) = (Uses::new(), read_mode(state, db));
     spec::visit(command, args, &mut |at, usage| {
         let is_source = command.keys.len() > 1 && usage.contains(&Usage::RO);
