@@ -3,7 +3,7 @@
 //! In Redis, a node is either a primary or a replica. In Shoal, each node is both, for different partitions.
 //! Each serving node therefore reports itself as the primary of the slots it serves, and CLUSTER SHARDS and
 //! REPLICAS list the nodes with copies of these slots as its replicas. A standalone node appears as a cluster
-//! with one member.
+//! with one member. Client libraries are shown one shard instead (`shard.rs`).
 
 mod admin;
 mod disks;
@@ -19,6 +19,7 @@ mod region;
 pub mod replication;
 pub(crate) mod safety;
 pub mod sentinel;
+pub(super) mod shard;
 pub(super) mod slots;
 pub(crate) mod stackexchange;
 mod status;
@@ -367,7 +368,7 @@ fn myid(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// CLUSTER NODES
 fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     check_map_is_shown(cx)?;
-    let view = View::of(cx);
+    let (view, only_primary) = shard::shown(cx);
     let mut text = String::new();
     for place in &view.places {
         let own = view.served_by(place.id);
@@ -375,7 +376,11 @@ fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         let (fail, link) = place.health();
         let (name, address) = (&place.name, place.listed_address());
         let epoch = own.iter().map(|(_, _, epoch)| *epoch).max().unwrap_or(0);
-        text += &format!("{name} {address} {myself}master{fail} - 0 0 {epoch} {link}");
+        let (role, of) = match only_primary {
+            Some(primary) if primary != place.id => ("slave", name_of(primary)),
+            _ => ("master", "-".to_string()),
+        };
+        text += &format!("{name} {address} {myself}{role}{fail} {of} 0 0 {epoch} {link}");
         own.iter().for_each(|(first, last, _)| text += &format!(" {first}-{last}"));
         text.push('\n');
     }
@@ -384,10 +389,11 @@ fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 }
 
 /// CLUSTER SLOTS. Clients that use this command expect a node to be either a primary or a replica, never
-/// both, so replicas are listed only by CLUSTER SHARDS.
+/// both, so it lists replicas only if there is one primary.
 fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     check_map_is_shown(cx)?;
-    let (view, preferred) = (View::of(cx), Preferred::of(&cx.state.config));
+    let (view, only_primary) = shard::shown(cx);
+    let preferred = Preferred::of(&cx.state.config);
     let mut served: Vec<(u16, u16, &Place)> = Vec::new();
     for range in &view.ranges {
         let Some(place) = range.holders.first().and_then(|id| view.place(*id)) else { continue };
@@ -398,12 +404,19 @@ fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             _ => served.push((range.first, range.last, place)),
         }
     }
+    let replicas: Vec<&Place> = match only_primary {
+        Some(_) => view.ranges[0].holders[1..].iter().filter_map(|id| view.place(*id)).collect(),
+        None => Vec::new(),
+    };
     cx.out.array(served.len());
     for (first, last, place) in served {
-        cx.out.array(3);
+        cx.out.array(3 + replicas.len());
         cx.out.int(first.into());
         cx.out.int(last.into());
         write_slots_node(cx.out, place, preferred);
+        for replica in &replicas {
+            write_slots_node(cx.out, replica, preferred);
+        }
     }
     Ok(())
 }
@@ -430,7 +443,8 @@ fn write_slots_node(out: &mut Output, place: &Place, preferred: Preferred) {
 /// CLUSTER SHARDS
 fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     check_map_is_shown(cx)?;
-    let (view, preferred) = (View::of(cx), Preferred::of(&cx.state.config));
+    let (view, only_primary) = shard::shown(cx);
+    let preferred = Preferred::of(&cx.state.config);
     let mut shards: Vec<(&[NodeId], Vec<&Range>)> = Vec::new();
     for range in &view.ranges {
         match shards.iter_mut().find(|(holders, _)| *holders == range.holders) {
@@ -439,7 +453,9 @@ fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         }
     }
     let idle = view.places.iter().filter(|place| !view.ranges.iter().any(|r| r.holders.contains(&place.id)));
-    shards.extend(idle.map(|place| (std::slice::from_ref(&place.id), Vec::new())));
+    if only_primary.is_none() {
+        shards.extend(idle.map(|place| (std::slice::from_ref(&place.id), Vec::new())));
+    }
     let out = &mut *cx.out;
     out.array(shards.len());
     for (holders, ranges) in shards {
@@ -510,7 +526,7 @@ fn links(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// CLUSTER REPLICAS node-id
 fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let view = View::of(cx);
+    let (view, _) = shard::shown(cx);
     let Some(primary) = view.places.iter().find(|place| place.name.as_bytes() == &args[2]) else {
         let name = String::from_utf8_lossy(&args[2]);
         return Err(CmdError::with(format!("ERR Unknown node {name}")));

@@ -4,6 +4,7 @@ mod clients;
 mod each;
 mod hot_keys;
 mod meeting;
+mod shard;
 mod zones;
 
 use shoal_testkit::resp::Client;

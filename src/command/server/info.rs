@@ -435,7 +435,10 @@ fn replication(cx: &mut Cx, text: &mut Vec<u8>) {
         None => line(text, "role", "master"),
     }
     let progress = import.map(|(_, progress)| progress);
-    let (offset, replicas) = crate::command::cluster::replication::replicas_and_followers(cx);
+    let (mut offset, replicas) = crate::command::cluster::replication::replicas_and_followers(cx);
+    if replicas.is_empty() {
+        offset = offset.max(crate::command::cluster::shard::least_offset(cx));
+    }
     line(text, "connected_slaves", replicas.len());
     for (at, (replica, lag)) in replicas.iter().enumerate() {
         let state = if replica.is_online { "online" } else { "send_bulk" };

@@ -118,6 +118,14 @@ pub(super) const CLUSTER: Group = Group {
             "Whether INFO and HELLO report a cluster. Clients that see one may use only database 0.",
         ),
         row(
+            "cluster-map",
+            Kind::Enum(&["auto", "one-shard", "primaries"]),
+            "auto",
+            "What cluster-aware clients are shown: one shard, so that they count each key once and can read \
+             from any node, or the primary of each slot, which saves forwarding. With auto, clients that name \
+             their library get one shard, unless cluster-view is cluster. With redirect moved, none does.",
+        ),
+        row(
             "ack",
             Kind::Words(value::acks),
             "copy",

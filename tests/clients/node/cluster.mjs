@@ -69,6 +69,20 @@ for (const redirect of ["forward", "moved"]) {
   });
 }
 
+it("cluster clients count each key once by default, beside a plain client", async (test) => {
+  await configure("forward", "standalone");
+  const plain = new Redis(ports[1], "127.0.0.1");
+  const io = new Redis.Cluster([{ host: "127.0.0.1", port: ports[0] }]);
+  test.after(() => [plain, io].forEach((client) => client.disconnect()));
+  const cluster = await createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${ports[2]}` }] }).connect();
+  test.after(() => cluster.close());
+  await plain.flushall();
+  await Promise.all(Array.from({ length: 200 }, (_, i) => io.set(`k${i}`, i)));
+  assert.deepEqual(await Promise.all(io.nodes("master").map((node) => node.dbsize())), [200]);
+  assert.deepEqual(await Promise.all(cluster.masters.map(async (node) => (await cluster.nodeClient(node)).dbSize())), [200]);
+  assert.equal(await plain.dbsize(), 200);
+});
+
 it("ioredis finds a node that acts as a sentinel", async () => {
   await configure("forward", "standalone");
   const sentinels = ports.map((port) => ({ host: "127.0.0.1", port }));

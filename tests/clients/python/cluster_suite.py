@@ -20,13 +20,20 @@ def configure(**directives):
         node.close()
 
 
+def of_each(replies):
+    """The replies of the primaries. redis-py gives that of a single one without its address."""
+    return list(replies.values()) if isinstance(replies, dict) else [replies]
+
+
 class Cluster:
     """The tests, for each way to treat requests for keys of other nodes."""
 
     redirect = None
+    view = "cluster"
+    primaries = 3
 
     def setUp(self):
-        configure(redirect=self.redirect, cluster_view="cluster")
+        configure(redirect=self.redirect, cluster_view=self.view)
         self.r = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", PORTS[0])], decode_responses=True)
         self.r.flushall()
 
@@ -34,7 +41,8 @@ class Cluster:
         self.r.close()
 
     def test_all_nodes_are_known(self):
-        self.assertEqual({node.port for node in self.r.get_primaries()}, set(PORTS))
+        self.assertEqual({node.port for node in self.r.get_nodes()}, set(PORTS))
+        self.assertEqual(len(self.r.get_primaries()), self.primaries)
         self.assertEqual(len(self.r.cluster_nodes()), 3)
         self.assertEqual(self.r.cluster_info()["cluster_state"], "ok")
         self.assertTrue(self.r.cluster_shards())
@@ -64,11 +72,11 @@ class Cluster:
 
     def test_functions_are_changed_at_every_node(self):
         code = "#!lua name=lib\nredis.register_function('add', function(k, a) return redis.call('incrby', k[1], a[1]) end)"
-        self.assertEqual(list(self.r.function_load(code).values()), 3 * ["lib"])
+        self.assertEqual(of_each(self.r.function_load(code)), self.primaries * ["lib"])
         self.assertEqual([self.r.fcall("add", 1, f"f{i}", i) for i in range(10)], list(range(10)))
         with self.assertRaisesRegex(redis.ResponseError, "already exists"):
             self.r.function_load(code)
-        self.assertEqual(list(self.r.function_delete("lib").values()), 3 * [True])
+        self.assertEqual(of_each(self.r.function_delete("lib")), self.primaries * [True])
         with self.assertRaisesRegex(redis.ResponseError, "not found"):
             self.r.function_delete("lib")
 
@@ -88,6 +96,28 @@ class Cluster:
                 return await asyncio.gather(*[r.get(f"a{i}") for i in range(50)])
 
         self.assertEqual(asyncio.run(talk()), [str(i) for i in range(50)])
+
+
+class ByDefault(Cluster, unittest.TestCase):
+    redirect = "forward"
+    view = "standalone"
+    primaries = 1
+
+    def test_each_key_counts_once_beside_plain_clients(self):
+        keys = sorted(f"k{i}" for i in range(200))
+        self.r.mset_nonatomic(dict.fromkeys(keys, 1))
+        self.assertEqual(self.r.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
+        self.assertEqual(sorted(self.r.scan_iter(count=20)), keys)
+        self.assertEqual(sorted(self.r.keys(target_nodes=RedisCluster.PRIMARIES)), keys)
+        for port in PORTS:
+            with redis.Redis("127.0.0.1", port, decode_responses=True) as plain:
+                self.assertEqual(sorted(plain.keys()), keys)
+
+    def test_a_subscriber_counts_once(self):
+        with redis.Redis(port=PORTS[0]) as plain, plain.pubsub() as subscriber:
+            subscriber.subscribe("counted")
+            self.assertTrue(subscriber.get_message(timeout=30))
+            self.assertEqual(self.r.pubsub_numsub("counted", target_nodes=RedisCluster.PRIMARIES), [("counted", 1)])
 
 
 class Forwarding(Cluster, unittest.TestCase):

@@ -24,9 +24,10 @@ await_status() { # what, pattern
     done
     holds "$1" "$2" "$status"
 }
-configure() { # redirect, view
+configure() { # redirect, view, [map]
     for port in $first $second $third; do
         redis-cli -p "$port" config set redirect "$1" cluster-view "$2" >/dev/null
+        redis-cli -p "$port" config set cluster-map "${3:-auto}" >/dev/null
     done
 }
 trap 'configure forward standalone' EXIT
@@ -45,6 +46,12 @@ done
 without=$(redis-cli -p "$first" set k1 x; redis-cli -p "$second" set k1 x; redis-cli -p "$third" set k1 x)
 holds 'without -c' 'MOVED 12706 127.0.0.1:' "$without"
 holds 'one of them serves it' 'OK' "$without"
+
+configure forward cluster one-shard
+report=$(redis-cli --cluster check 127.0.0.1:"$first" 2>&1)
+holds 'one shard: each key counts once' ' 30 keys in 1 ' "$report"
+holds 'one shard: the nodes agree' 'All nodes agree' "$report"
+check 'one shard: a plain client sees all keys' 30 "$(redis-cli -p "$second" dbsize)"
 
 # Administrators.
 configure forward standalone
