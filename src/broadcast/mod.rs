@@ -5,6 +5,7 @@
 
 pub(crate) mod announced;
 pub(crate) mod awaited;
+pub(crate) mod aware;
 pub(crate) mod clients;
 pub(crate) mod import;
 pub(crate) mod key_counts;

@@ -3,7 +3,7 @@
 //! In Redis, a node is either a primary or a replica. In Shoal, each node is both, for different partitions.
 //! Each serving node therefore reports itself as the primary of the slots it serves, and CLUSTER SHARDS and
 //! REPLICAS list the nodes with copies of these slots as its replicas. A standalone node appears as a cluster
-//! with one member. Client libraries are shown one shard instead (`shard.rs`).
+//! with one member. `cluster-map one-shard` shows another map (`shard.rs`).
 
 mod admin;
 mod disks;
@@ -29,6 +29,7 @@ use super::server::container;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::engine::error::CmdError;
+use crate::engine::place::aware::{self, Asking};
 use crate::engine::table::command::{
     Command, Cx, Flags, Group, Spread, category, command, flag, flags, reply_help,
 };
@@ -295,9 +296,11 @@ pub fn mode(state: &State) -> &'static str {
     state.config.choice(id::CLUSTER_VIEW)
 }
 
-/// Fails for a client that would take the node for part of a cluster, although INFO says otherwise.
-fn check_map_is_shown(cx: &Cx) -> Result<(), CmdError> {
-    if !is_shown(cx.state) && stackexchange::is_behind(cx.client) {
+/// Notes that a client asks for the slots. Fails for one that would take the node for part of a cluster, although INFO says otherwise.
+fn admit_to_map(cx: &mut Cx, asking: Asking) -> Result<(), CmdError> {
+    if !stackexchange::is_behind(cx.client) {
+        aware::note_asking(cx.state, cx.client, asking);
+    } else if !is_shown(cx.state) {
         return Err(CmdError::new("ERR This instance has cluster support disabled"));
     }
     Ok(())
@@ -367,7 +370,7 @@ fn myid(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// CLUSTER NODES
 fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    check_map_is_shown(cx)?;
+    admit_to_map(cx, Asking::Nodes)?;
     let (view, only_primary) = shard::shown(cx);
     let mut text = String::new();
     for place in &view.places {
@@ -391,7 +394,7 @@ fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// CLUSTER SLOTS. Clients that use this command expect a node to be either a primary or a replica, never
 /// both, so it lists replicas only if there is one primary.
 fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    check_map_is_shown(cx)?;
+    admit_to_map(cx, Asking::Ranges)?;
     let (view, only_primary) = shard::shown(cx);
     let preferred = Preferred::of(&cx.state.config);
     let mut served: Vec<(u16, u16, &Place)> = Vec::new();
@@ -442,7 +445,7 @@ fn write_slots_node(out: &mut Output, place: &Place, preferred: Preferred) {
 
 /// CLUSTER SHARDS
 fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    check_map_is_shown(cx)?;
+    admit_to_map(cx, Asking::Ranges)?;
     let (view, only_primary) = shard::shown(cx);
     let preferred = Preferred::of(&cx.state.config);
     let mut shards: Vec<(&[NodeId], Vec<&Range>)> = Vec::new();

@@ -229,7 +229,8 @@ fn tell_nodes_without_keys(cx: &Cx, message: impl FnOnce() -> pubsub::Message) {
 
 /// The subscribers that PUBSUB tells of: those of this node if all nodes are being asked, and otherwise all.
 fn census<'s>(cx: &Cx<'s, '_>) -> Census<'s> {
-    let asks_all = cx.client.is_peer() || is_redirected(cx.state, cx.client);
+    let asks_all =
+        cx.client.is_peer() || cx.client.request.is_for_share || is_redirected(cx.state, cx.client);
     if asks_all && !is_nested(cx.client) { Census::of_node(cx.state) } else { Census::of_cluster(cx.state) }
 }
 

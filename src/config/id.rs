@@ -153,6 +153,7 @@ pub const REDIRECT: Id = Id::of("redirect");
 pub const UNKNOWN_OUTCOME: Id = Id::of("unknown-outcome");
 pub const CLUSTER_VIEW: Id = Id::of("cluster-view");
 pub(crate) const CLUSTER_MAP: Id = Id::of("cluster-map");
+pub(crate) const CLUSTER_DETECT_CLIENTS: Id = Id::of("cluster-detect-clients");
 pub const ACK: Id = Id::of("ack");
 pub(crate) const REGION_AUTO: Id = Id::of("region-auto");
 pub(crate) const REGION_MAX_SIZE: Id = Id::of("region-max-size");

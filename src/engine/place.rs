@@ -8,6 +8,7 @@
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`routing/mod.rs`).
 
+pub(crate) mod aware;
 mod copies;
 pub mod distributed;
 pub mod forwarded;
@@ -189,6 +190,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
         return Some(Flow::Next);
     }
     note_written(context, command, held);
+    aware::note_keys(context.state, context.client, command, args);
     // MIGRATE reads its keys itself, wherever they are.
     if command.is(Fact::Transfers) && !context.client.is_peer() {
         let error = moved(context, command, args)?;

@@ -16,10 +16,23 @@ const COUNT: usize = 10;
 pub(crate) const MARKS: u64 = 0xFFF << 40;
 /// The last bit that fits as well. It is set once a move has made the scan begin again.
 pub(crate) const RESTARTED: u64 = 1 << 52;
+/// The bits of the partition and the position in it.
+pub(crate) const POSITION: u64 = (1 << 40) - 1;
 
 /// The [`MARKS`] for a database that has had so many `moves`.
 pub(crate) fn mark(moves: u64) -> u64 {
     if moves == 0 { 0 } else { (1 + moves % 0xFFF) << 40 }
+}
+
+/// Upper bits, chosen by `hash`, that make a cursor [outdated](is_outdated) after so many `moves`.
+pub(crate) fn other_mark(moves: u64, hash: u64) -> u64 {
+    RESTARTED | mark(moves % 0xFFF + 1 + hash % 0xFFE)
+}
+
+/// Whether a scan has to begin again, as its `cursor` was not made under this `mark`.
+pub(crate) fn is_outdated(cursor: u64, mark: u64) -> bool {
+    let is_marked = mark != 0 || cursor & !(MARKS | POSITION) == RESTARTED;
+    is_marked && cursor != 0 && cursor & MARKS != mark
 }
 
 /// The partition at which a scan goes on; `None` if the `cursor` is beyond the last.

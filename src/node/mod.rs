@@ -503,6 +503,7 @@ fn run_worker(
             spawn_local(crate::routing::distribute::redefine::finish_abandoned(worker.clone()));
             spawn_local(subscriptions::run(worker.clone()));
             spawn_local(crate::broadcast::key_counts::run(worker.clone()));
+            spawn_local(crate::broadcast::aware::run(worker.clone()));
             spawn_local(crate::broadcast::load::run(worker.clone()));
             spawn_local(crate::broadcast::awaited::run(worker.clone()));
             spawn_local(crate::upstream::warm::run(network::of(&worker)));

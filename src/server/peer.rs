@@ -13,7 +13,7 @@ mod large;
 mod protocol7;
 
 use super::jobs::{Job, Jobs};
-use crate::broadcast::{awaited, load, monitor, settings, subscriptions, survey};
+use crate::broadcast::{awaited, aware, load, monitor, settings, subscriptions, survey};
 use crate::cluster::link::{Bundle, Frame, Handler, LARGE_BYTES, Link, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
@@ -107,6 +107,7 @@ impl Handler for Receiver {
         match frame.kind {
             kind::REPLICATION => Applier::take(&self.applier, sender, frame),
             kind::KEY_COUNTS => crate::broadcast::key_counts::learn(&self.worker.state, &frame.payload),
+            kind::AWARE_CLIENTS => aware::learn(&self.worker.state, self.node, sender, &frame),
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
             kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),

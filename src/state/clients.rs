@@ -124,6 +124,10 @@ pub mod client_flag {
     pub(crate) const RELIES_ON_MESSAGES: u32 = 1 << 30;
     /// It may lack a message, and is being closed.
     pub(crate) const HAS_GAP: u32 = 1 << 29;
+    /// Has asked for the slots as cluster-aware clients do.
+    pub(crate) const ASKED_FOR_SLOTS: u32 = 1 << 16;
+    /// One of its first commands was PING.
+    pub(crate) const GREETS_WITH_PING: u32 = 1 << 17;
     /// Has sent PSYNC.
     pub(crate) const FOLLOWER: u32 = 1 << 25;
     /// Used by the typed API of the program that embeds the node, or for the State Server. What is configured for clients from outside does not
@@ -180,6 +184,9 @@ pub struct ClientShared {
     pub db: AtomicUsize,
     /// See [`ClientShared::first_db`].
     pub(crate) first_db: AtomicUsize,
+    /// How many of its requests were sampled, and how many of these were for other nodes' slots.
+    pub(crate) sampled: AtomicU32,
+    pub(crate) foreign: AtomicU32,
     /// The number of its last command.
     pub command: AtomicUsize,
     /// Whether pushes are encoded as RESP3.
@@ -437,6 +444,8 @@ impl Clients {
             labels: Mutex::default(),
             db: AtomicUsize::new(0),
             first_db: AtomicUsize::new(0),
+            sampled: AtomicU32::new(0),
+            foreign: AtomicU32::new(0),
             command: AtomicUsize::new(usize::MAX),
             resp3: AtomicBool::new(false),
             flags: AtomicU32::new(0),

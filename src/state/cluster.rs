@@ -7,6 +7,7 @@
 pub(crate) mod activity;
 pub(crate) mod announced;
 pub mod awaited;
+pub(crate) mod aware;
 pub(crate) mod borrowed;
 pub(crate) mod clocks;
 pub mod contact;
@@ -139,6 +140,8 @@ pub struct Cluster {
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
     pub contact: Contact,
+    /// The clients that have asked any node for the slots.
+    pub(crate) aware_clients: Mutex<aware::AwareClients>,
     /// The clients that use this node as a sentinel.
     pub(crate) sentinel_clients: sentinel::RecentClients,
     /// For CLUSTER STATUS: the nodes whose disks the partitions of this one wait for, a line each.

@@ -46,6 +46,8 @@ pub(crate) mod kind {
     pub const UNBLOCK: u8 = 0x46;
     /// How many keys the sender's partitions have.
     pub const KEY_COUNTS: u8 = 0x9a;
+    /// What the sender knows of cluster-aware clients; answered once it is taken in.
+    pub const AWARE_CLIENTS: u8 = 0xc7;
     /// How the import is going, and how to log in at its source.
     pub const IMPORT: u8 = 0xa8;
     /// How full and how busy the sender is.

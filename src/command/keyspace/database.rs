@@ -9,8 +9,10 @@ use crate::config::id;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
+use crate::engine::place::aware;
 use crate::engine::place::redirect::is_redirected;
 use crate::engine::place::rounds::{Round, change_here};
+use crate::engine::record::report::is_nested;
 use crate::engine::scan;
 use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
@@ -308,7 +310,7 @@ fn type_name(name: &[u8]) -> Result<&[u8], CmdError> {
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE]
 fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let cursor = scan::cursor(&args[1])?;
+    let mut cursor = scan::cursor(&args[1])?;
     let (mut wanted_type, mut ends_stale) = (None, true);
     let options = scan::Options::parse(args, 2, |args, at| {
         if is(&args[*at], "type") {
@@ -321,20 +323,32 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Ok(true)
     })?;
     let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
-    // A client that receives redirections scans every node separately.
-    let is_alone = is_redirected(cx.state, cx.client);
+    let is_for_share = cx.client.request.is_for_share && !is_nested(cx.client);
+    // A cluster-aware client scans every node separately.
+    let is_alone = is_for_share || is_redirected(cx.state, cx.client);
+    let share_mark = is_for_share
+        .then(|| if cursor == 0 { aware::share_mark(cx.state) } else { cursor & !scan::POSITION });
+    if is_for_share {
+        // With some upper bit set, a walk that cannot enter the first partition does not look finished.
+        let mark = scan::mark(cx.state.keyspace.moves(cx.keys.db));
+        cursor = (cursor & scan::POSITION) | if mark == 0 { scan::RESTARTED } else { mark };
+    }
     let is_listed = |entry: &Entry| {
         wanted_type.is_none_or(|name| is(name, entry.type_name())) && options.accepts(entry.key())
     };
     let walk = Walk { range, count: options.count, is_alone, lists_stale: ends_stale.then_some(&is_listed) };
-    scan_partitions(cx, cursor, walk, |db, cursor, left, found| {
+    let scan_one = |db: &Db, cursor: u64, left: &mut usize, found: &mut dyn FnMut(&Entry)| {
         db.scan(cursor, *left, |entry| {
             *left = left.saturating_sub(1);
             if is_listed(entry) {
                 found(entry);
             }
         })
-    });
+    };
+    let mut reply = scan::Reply::new(cx.out);
+    let next =
+        walk_partitions(cx, cursor, walk, scan_one, |entry: &Entry| reply.push(Element::Str(entry.key())));
+    reply.send(cx.out, share_mark.filter(|_| next != 0).map_or(next, |mark| mark | (next & scan::POSITION)));
     Ok(())
 }
 
@@ -374,10 +388,12 @@ pub(crate) fn walk_partitions(
     mut found: impl FnMut(&Entry),
 ) -> u64 {
     let mut mark = scan::mark(cx.state.keyspace.moves(cx.keys.db));
-    let is_outdated = mark != 0 && cursor != 0 && cursor & scan::MARKS != mark;
-    if is_outdated || mark != 0 && cursor & scan::RESTARTED != 0 {
+    let is_outdated = scan::is_outdated(cursor, mark);
+    if is_outdated || cursor & scan::RESTARTED != 0 {
+        if mark != 0 {
+            cx.state.regions.note_rescan(cx.keys.db, cx.state.cluster.now_ns());
+        }
         mark |= scan::RESTARTED;
-        cx.state.regions.note_rescan(cx.keys.db, cx.state.cluster.now_ns());
     }
     if is_outdated {
         // Keys may have moved into partitions that the scan has passed, so it begins again.

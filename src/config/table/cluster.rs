@@ -119,11 +119,18 @@ pub(super) const CLUSTER: Group = Group {
         ),
         row(
             "cluster-map",
-            Kind::Enum(&["auto", "one-shard", "primaries"]),
-            "auto",
-            "What cluster-aware clients are shown: one shard, so that they count each key once and can read \
-             from any node, or the primary of each slot, which saves forwarding. With auto, clients that name \
-             their library get one shard, unless cluster-view is cluster. With redirect moved, none does.",
+            Kind::Enum(&["primaries", "one-shard"]),
+            "primaries",
+            "What cluster-aware clients are shown: the primary of each slot, or one shard with all other \
+             nodes as replicas, so that they can read from a nearby one. It has no effect with redirect \
+             moved.",
+        ),
+        row(
+            "cluster-detect-clients",
+            BOOL,
+            "yes",
+            "Recognise cluster-aware clients, and answer their SCAN, KEYS, DBSIZE and PUBSUB only for the \
+             node that is asked, as they add up all nodes.",
         ),
         row(
             "ack",

@@ -12,6 +12,7 @@ use crate::engine::table::command::Cx;
 use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag, first_id};
+use crate::state::cluster::aware::Report;
 use crate::state::pubsub::tracking::Tracker;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 use std::sync::Arc;
@@ -24,6 +25,8 @@ pub(crate) struct OtherClients {
     pub questions: Vec<Question>,
     /// The clients that were killed or unblocked while they waited for a key of another node.
     pub leaving: Vec<Leaving>,
+    /// That it has asked for the slots, which the other nodes must know before its client connects to them.
+    pub asking: Option<Report>,
 }
 
 /// A request that other nodes run on their own clients.

@@ -47,6 +47,8 @@ pub struct InFlight {
     pub horizon: Option<crate::state::transaction::Place>,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
+    /// Whether it covers only this node's share: see `place/aware.rs`. It says nothing of commands in scripts and transactions.
+    pub(crate) is_for_share: bool,
     /// Whether a script runs its current command.
     pub in_script: bool,
     /// Whether memory was used up when its script began.

@@ -1,6 +1,7 @@
 //! Requests on the whole keyspace, or for all nodes: which nodes answer them, and when they may run beside distributed
 //! transactions.
 
+use super::aware;
 use super::forwarded::{Part, Parts, Target, by_primary};
 use super::locked;
 use super::redirect::is_redirected;
@@ -44,6 +45,11 @@ pub(in crate::engine) fn changes_at_once(command: &Command) -> bool {
 pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Option<(Parts, Merge)> {
     let (cluster, command) = (&context.state.cluster, row.command);
     let redirects = is_redirected(context.state, context.client);
+    context.client.request.is_for_share =
+        row.is(Fact::AskedOfEachNode) && aware::is_for_share(context.state, context.client, command, args);
+    if context.client.request.is_for_share {
+        return None;
+    }
     let part = |target| Part::new(target, command, args);
     let in_partition = |partition| {
         let is_here = redirects || cluster.leads(partition) && cluster.has_lease();

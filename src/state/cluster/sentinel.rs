@@ -50,6 +50,11 @@ impl Origin {
         Origin(bytes)
     }
 
+    /// Its hash, which is the same at all nodes.
+    pub(crate) fn hashed(self, seed: u64) -> u64 {
+        xxh3_64_with_seed(&self.0, seed)
+    }
+
     fn by_tls(self) -> bool {
         self.0[ORIGIN_BYTES - 1] == 1
     }
@@ -169,7 +174,7 @@ impl<'a> Masters<'a> {
                 is_pinned: pinned == Some(member.id),
                 is_healthy: !candidate.is_on_probation,
                 local_port: is_local.then_some(Reverse(member.port)),
-                hash: xxh3_64_with_seed(&origin.0, member.id),
+                hash: origin.hashed(member.id),
             }
         });
         best.map(|candidate| candidate.member.id)

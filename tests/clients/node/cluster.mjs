@@ -77,9 +77,10 @@ it("cluster clients count each key once by default, beside a plain client", asyn
   const cluster = await createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${ports[2]}` }] }).connect();
   test.after(() => cluster.close());
   await plain.flushall();
-  await Promise.all(Array.from({ length: 200 }, (_, i) => io.set(`k${i}`, i)));
-  assert.deepEqual(await Promise.all(io.nodes("master").map((node) => node.dbsize())), [200]);
-  assert.deepEqual(await Promise.all(cluster.masters.map(async (node) => (await cluster.nodeClient(node)).dbSize())), [200]);
+  for (let i = 0; i < 200; i++) await Promise.all([io, plain].map((client) => client.set(`k${i}`, i)));
+  const sum = async (sizes) => (await Promise.all(sizes)).reduce((total, size) => total + size);
+  assert.equal(await sum(io.nodes("master").map((node) => node.dbsize())), 200);
+  assert.equal(await sum(cluster.masters.map(async (node) => (await cluster.nodeClient(node)).dbSize())), 200);
   assert.equal(await plain.dbsize(), 200);
 });
 

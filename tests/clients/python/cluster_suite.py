@@ -20,20 +20,13 @@ def configure(**directives):
         node.close()
 
 
-def of_each(replies):
-    """The replies of the primaries. redis-py gives that of a single one without its address."""
-    return list(replies.values()) if isinstance(replies, dict) else [replies]
-
-
 class Cluster:
     """The tests, for each way to treat requests for keys of other nodes."""
 
     redirect = None
-    view = "cluster"
-    primaries = 3
 
     def setUp(self):
-        configure(redirect=self.redirect, cluster_view=self.view)
+        configure(redirect=self.redirect, cluster_view="cluster")
         self.r = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", PORTS[0])], decode_responses=True)
         self.r.flushall()
 
@@ -41,8 +34,7 @@ class Cluster:
         self.r.close()
 
     def test_all_nodes_are_known(self):
-        self.assertEqual({node.port for node in self.r.get_nodes()}, set(PORTS))
-        self.assertEqual(len(self.r.get_primaries()), self.primaries)
+        self.assertEqual({node.port for node in self.r.get_primaries()}, set(PORTS))
         self.assertEqual(len(self.r.cluster_nodes()), 3)
         self.assertEqual(self.r.cluster_info()["cluster_state"], "ok")
         self.assertTrue(self.r.cluster_shards())
@@ -72,11 +64,11 @@ class Cluster:
 
     def test_functions_are_changed_at_every_node(self):
         code = "#!lua name=lib\nredis.register_function('add', function(k, a) return redis.call('incrby', k[1], a[1]) end)"
-        self.assertEqual(of_each(self.r.function_load(code)), self.primaries * ["lib"])
+        self.assertEqual(list(self.r.function_load(code).values()), 3 * ["lib"])
         self.assertEqual([self.r.fcall("add", 1, f"f{i}", i) for i in range(10)], list(range(10)))
         with self.assertRaisesRegex(redis.ResponseError, "already exists"):
             self.r.function_load(code)
-        self.assertEqual(of_each(self.r.function_delete("lib")), self.primaries * [True])
+        self.assertEqual(list(self.r.function_delete("lib").values()), 3 * [True])
         with self.assertRaisesRegex(redis.ResponseError, "not found"):
             self.r.function_delete("lib")
 
@@ -98,28 +90,6 @@ class Cluster:
         self.assertEqual(asyncio.run(talk()), [str(i) for i in range(50)])
 
 
-class ByDefault(Cluster, unittest.TestCase):
-    redirect = "forward"
-    view = "standalone"
-    primaries = 1
-
-    def test_each_key_counts_once_beside_plain_clients(self):
-        keys = sorted(f"k{i}" for i in range(200))
-        self.r.mset_nonatomic(dict.fromkeys(keys, 1))
-        self.assertEqual(self.r.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
-        self.assertEqual(sorted(self.r.scan_iter(count=20)), keys)
-        self.assertEqual(sorted(self.r.keys(target_nodes=RedisCluster.PRIMARIES)), keys)
-        for port in PORTS:
-            with redis.Redis("127.0.0.1", port, decode_responses=True) as plain:
-                self.assertEqual(sorted(plain.keys()), keys)
-
-    def test_a_subscriber_counts_once(self):
-        with redis.Redis(port=PORTS[0]) as plain, plain.pubsub() as subscriber:
-            subscriber.subscribe("counted")
-            self.assertTrue(subscriber.get_message(timeout=30))
-            self.assertEqual(self.r.pubsub_numsub("counted", target_nodes=RedisCluster.PRIMARIES), [("counted", 1)])
-
-
 class Forwarding(Cluster, unittest.TestCase):
     redirect = "forward"
 
@@ -133,6 +103,23 @@ class Redirecting(Cluster, unittest.TestCase):
         self.assertEqual(self.r.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
         self.assertEqual(len(list(self.r.scan_iter(count=20))), 200)
         self.assertEqual(len(self.r.keys("k*", target_nodes=RedisCluster.PRIMARIES)), 200)
+
+
+class ByDefault(unittest.TestCase):
+    def test_each_key_counts_once_beside_a_plain_client(self):
+        configure(redirect="forward", cluster_view="standalone")
+        keys = sorted(f"k{i}" for i in range(200))
+        address = {"host": "127.0.0.1", "port": PORTS[0], "decode_responses": True}
+        with RedisCluster(**address) as cluster, redis.Redis(**address) as plain:
+            plain.flushall()
+            for key in keys:
+                cluster.set(key, 1)
+                self.assertEqual(plain.get(key), "1")
+            self.assertEqual(cluster.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
+            self.assertEqual(sorted(cluster.keys(target_nodes=RedisCluster.PRIMARIES)), keys)
+            self.assertEqual(sorted(cluster.scan_iter(count=20)), keys)
+            self.assertEqual(sorted(plain.scan_iter(count=20)), keys)
+            self.assertEqual(plain.dbsize(), 200)
 
 
 class BySentinel(unittest.TestCase):

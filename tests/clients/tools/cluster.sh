@@ -27,7 +27,7 @@ await_status() { # what, pattern
 configure() { # redirect, view, [map]
     for port in $first $second $third; do
         redis-cli -p "$port" config set redirect "$1" cluster-view "$2" >/dev/null
-        redis-cli -p "$port" config set cluster-map "${3:-auto}" >/dev/null
+        redis-cli -p "$port" config set cluster-map "${3:-primaries}" >/dev/null
     done
 }
 trap 'configure forward standalone' EXIT

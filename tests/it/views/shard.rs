@@ -22,13 +22,9 @@ fn holders(client: &mut Client) -> Vec<Vec<String>> {
     all
 }
 
-/// Clients added up the replies of three primaries, each of which answered for all keys.
 #[test]
-fn libraries_are_shown_one_shard() {
-    let cluster = Cluster::start_with(3, &PATIENT);
-    cluster.await_that("each node knows that no other is old", || {
-        cluster.nodes.iter().all(|node| holders(&mut library_at(node)).len() == 1)
-    });
+fn all_nodes_show_the_same_single_shard() {
+    let cluster = Cluster::start_with(3, &[PATIENT[0], PATIENT[1], "--cluster-map", "one-shard"]);
     let shown = holders(&mut library_at(&cluster.nodes[0]));
     assert!(shown.len() == 1 && shown[0].len() == 3, "{shown:?}");
     let primary = &shown[0][0];
@@ -72,10 +68,9 @@ fn directives_choose_the_map(node: &Server) {
     // Whether a library, and a client without a name, see one shard.
     for (directives, expected) in [
         ("cluster-map primaries", [false, false]),
-        ("cluster-map auto cluster-view cluster", [false, false]),
         ("cluster-map one-shard", [true, true]),
         ("redirect moved", [false, false]),
-        ("cluster-map auto cluster-view standalone redirect forward", [true, false]),
+        ("redirect forward", [true, true]),
     ] {
         assert_eq!(say(node, &format!("CONFIG SET {directives}")), "OK");
         let found = [library_at(node), node.connect()].map(|mut client| holders(&mut client).len() == 1);

@@ -1,0 +1,174 @@
+//! Gathers what connections show of being cluster-aware, and says which requests cover only this node's share of the keys.
+//! `state/cluster/aware.rs` has the rules.
+
+use super::redirect::redirects;
+use crate::cluster::metadata::{Metadata, NodeId};
+use crate::config::id;
+use crate::engine::client::{Caller, Client};
+use crate::engine::record::report::is_nested;
+use crate::engine::scan;
+use crate::engine::table::command::{Command, Spread};
+use crate::ordered::VecSet;
+use crate::state::clients::{ClientShared, client_flag};
+use crate::state::cluster::aware::{Evidence, Identity, Report};
+use crate::state::cluster::sentinel::Origin;
+use crate::state::keyspace::partition::partition_of;
+use crate::state::{State, unix_ms};
+use shoal_protocol::resp::Args;
+use std::sync::atomic::Ordering::Relaxed;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Only a connection's first requests are sampled: later ones cost nothing, and its map may be outdated by then.
+const SAMPLED_REQUESTS: u32 = 256;
+/// The most commands that Redisson sends before the PING that ends its greeting.
+const GREETING_COMMANDS: u64 = 6;
+/// GLIDE connects to its seeds up to so long before it asks for the slots on other connections.
+const GLIDE_LEAD_MS: i64 = 1000;
+/// The name of the connections on which Lettuce's cluster client asks.
+const LETTUCE_REFRESH: &[u8] = b"lettuce#ClusterTopologyRefresh";
+
+/// How a client has asked for the slots.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Asking {
+    /// In a form that is meant for routing.
+    Ranges,
+    /// As a list of nodes, which monitoring reads too.
+    Nodes,
+}
+
+/// Whether this node recognises cluster-aware clients.
+fn is_on(state: &State) -> bool {
+    state.cluster.is_on()
+        && state.config.flag(id::CLUSTER_DETECT_CLIENTS)
+        && state.config.choice(id::CLUSTER_MAP) == "primaries"
+        && !redirects(state)
+        && !state.cluster.may_have_old_nodes()
+}
+
+/// Notes whether a request with keys has come to the node of its slot.
+#[inline(always)]
+pub(super) fn note_keys(state: &State, client: &Client, command: &Command, args: Args) {
+    if !client.is_peer() && client.shared.sampled.load(Relaxed) < SAMPLED_REQUESTS {
+        sample(state, &client.shared, command, args);
+    }
+}
+
+#[cold]
+fn sample(state: &State, client: &ClientShared, command: &Command, args: Args) {
+    let mut is_foreign = false;
+    for spec in command.keys {
+        // Clients know only of slots, wherever a region has put the key.
+        spec.visit(args, &mut |at| is_foreign = is_foreign || !state.cluster.leads(partition_of(&args[at])));
+    }
+    client.sampled.fetch_add(1, Relaxed);
+    client.foreign.fetch_add(u32::from(is_foreign), Relaxed);
+}
+
+/// Notes a PING. An early one tells Redisson's connections from those of `redis-cli`, as neither names a library.
+pub(crate) fn note_ping(client: &Client) {
+    if client.commands <= GREETING_COMMANDS {
+        client.shared.set_flag(client_flag::GREETS_WITH_PING, true);
+    }
+}
+
+/// Notes that `client` is shown the slots. If that is evidence enough, its reply waits until the other nodes are told.
+pub(crate) fn note_asking(state: &State, client: &mut Client, asking: Asking) {
+    if !matches!(client.caller, Caller::Socket) || is_nested(client) || !is_on(state) {
+        return;
+    }
+    let (map, me, now_ms) = (state.cluster.map(), state.cluster.me(), unix_ms());
+    let Some(Evidence { identity, .. }) = evidence(&client.shared, &map, me) else { return };
+    let labels = client.shared.labels.lock().clone();
+    if asking == Asking::Nodes && identity.is_named && labels.name != LETTUCE_REFRESH {
+        return;
+    }
+    let lead_ms = if labels.lib_name.starts_with(b"Glide") { GLIDE_LEAD_MS } else { 0 };
+    let report = Report::of_asking(identity, &primaries(&map), now_ms - lead_ms, now_ms);
+    client.shared.set_flag(client_flag::ASKED_FOR_SLOTS, true);
+    state.cluster.aware_clients.lock().learn(me, report, now_ms);
+    if identity.is_named {
+        client.request.other_clients.get_or_insert_default().asking = Some(report);
+        client.pipeline.is_barred = true;
+    }
+}
+
+/// Whether `client` is taken to ask every primary, and to add up the replies.
+pub(crate) fn is_recognised(state: &State, client: &Client) -> bool {
+    if !matches!(client.caller, Caller::Socket) || !may_have_any(state) {
+        return false;
+    }
+    let map = state.cluster.map();
+    let Some(connection) = evidence(&client.shared, &map, state.cluster.me()) else { return false };
+    let primaries = primaries(&map);
+    primaries.contains(&state.cluster.me())
+        && state.cluster.aware_clients.lock().includes(&connection, &primaries, unix_ms())
+}
+
+/// Whether a request that cluster-aware clients send to each node covers only this one.
+pub(super) fn is_for_share(state: &State, client: &Client, command: &Command, args: Args) -> bool {
+    if !is_recognised(state, client) || !state.cluster.has_lease() {
+        return false;
+    }
+    // A scan of the whole cluster stays one, on whichever connection it goes on.
+    command.spread != Spread::Cursor
+        || scan::cursor(&args[1])
+            .is_ok_and(|cursor| cursor == 0 || cursor & !scan::POSITION == share_mark(state))
+}
+
+/// The upper bits of a cursor over this node's share. They change with the share, and a scan of the whole cluster takes
+/// them for outdated. So a scan that cannot go on as it began starts again over all keys.
+pub(crate) fn share_mark(state: &State) -> u64 {
+    let moves = state.keyspace.moves(0);
+    let led: Vec<u8> = (0..=u8::MAX).filter(|partition| state.cluster.leads(*partition)).collect();
+    scan::other_mark(moves, xxh3_64_with_seed(&led, moves))
+}
+
+/// The number of this node's connections that are recognised.
+pub(crate) fn count(state: &State) -> usize {
+    if !may_have_any(state) {
+        return 0;
+    }
+    let (connections, primaries, now_ms) = (connections(state), primaries(&state.cluster.map()), unix_ms());
+    let known = state.cluster.aware_clients.lock();
+    connections.iter().filter(|connection| known.includes(connection, &primaries, now_ms)).count()
+}
+
+/// Whether any client has asked for the slots.
+pub(crate) fn may_have_any(state: &State) -> bool {
+    is_on(state) && !state.cluster.aware_clients.lock().is_empty()
+}
+
+/// This node's connections that could be those of cluster-aware clients.
+pub(crate) fn connections(state: &State) -> Vec<Evidence> {
+    let (map, me) = (state.cluster.map(), state.cluster.me());
+    state.clients.all().iter().filter_map(|client| evidence(client, &map, me)).collect()
+}
+
+fn evidence(client: &ClientShared, map: &Metadata, me: NodeId) -> Option<Evidence> {
+    let labels = client.labels.lock();
+    let is_named = !labels.lib_name.is_empty();
+    if client.has_flag(client_flag::UNIX | client_flag::SENTINEL)
+        || client.first_db() != 0
+        || client.db.load(Relaxed) != 0
+        || !(is_named || client.has_flag(client_flag::GREETS_WITH_PING))
+    {
+        return None;
+    }
+    let names = [&labels.user, &labels.lib_name, &labels.lib_version];
+    let hash = names
+        .into_iter()
+        .fold(Origin::of(client, map, me).hashed(0), |seed, name| xxh3_64_with_seed(name, seed));
+    Some(Evidence {
+        identity: Identity { hash, is_named },
+        created_ms: client.created_ms,
+        has_asked: client.has_flag(client_flag::ASKED_FOR_SLOTS),
+        sampled: client.sampled.load(Relaxed),
+        foreign: client.foreign.load(Relaxed),
+    })
+}
+
+fn primaries(map: &Metadata) -> Vec<NodeId> {
+    let nodes: VecSet<NodeId> =
+        map.partitions.iter().filter_map(|assignment| assignment.in_sync.first().copied()).collect();
+    nodes.iter().copied().collect()
+}

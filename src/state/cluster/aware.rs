@@ -1,0 +1,214 @@
+//! What the nodes know of cluster-aware clients: who has asked for the slots, and where it has connections.
+//!
+//! Such a client adds up what all primaries reply to KEYS and the like, so each must answer for its own share. It does not
+//! say what it is, and most of its connections never ask for the slots. So the nodes pool their evidence by [`Identity`].
+//! A share would hide keys from a plain client, while the whole only repeats them: any doubt decides for the whole.
+//!
+//! Times are the cluster's Unix time. Reports may be lost or repeated.
+
+#[cfg(test)]
+mod tests;
+
+use crate::cluster::metadata::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// How long a client counts without further evidence. Many connect to a node only when they first need it.
+const GRACE_MS: i64 = 10_000;
+/// How long it is remembered after that, as its first requests may come much later.
+const MEMORY_MS: i64 = 3_600_000;
+/// How long a node's tally counts.
+const TALLY_MS: i64 = 3_000;
+const MAX_IDENTITIES: usize = 4096;
+/// So many requests show whether a connection is chosen by slot.
+const TELLING_REQUESTS: u32 = 16;
+/// The connections that a client without a library name needs at each node. Redisson opens 24.
+const NAMELESS_POOL: u32 = 8;
+
+/// What the connections of one client have in common at all nodes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    /// Of its address, its user, and its library's name and version.
+    pub hash: u64,
+    pub is_named: bool,
+}
+
+impl Identity {
+    /// With how many connections it counts as present at a node.
+    fn pool(self) -> u32 {
+        if self.is_named { 1 } else { NAMELESS_POOL }
+    }
+}
+
+/// What one connection has shown.
+#[derive(Clone, Copy)]
+pub(crate) struct Evidence {
+    pub identity: Identity,
+    pub created_ms: i64,
+    pub has_asked: bool,
+    /// Its sampled requests, and those of them that were for other nodes' slots.
+    pub sampled: u32,
+    pub foreign: u32,
+}
+
+impl Evidence {
+    /// A plain client misses at least half of the time. One with an outdated map misses too, but less often.
+    fn is_plain(&self) -> bool {
+        self.foreign * 3 > self.sampled
+    }
+
+    fn routes_by_slot(&self) -> bool {
+        self.sampled >= TELLING_REQUESTS && !self.is_plain()
+    }
+
+    fn is_within(&self, period: &Period) -> bool {
+        self.has_asked || self.created_ms >= period.since_ms
+    }
+}
+
+/// The time during which an identity has a cluster-aware client.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Period {
+    since_ms: i64,
+    until_ms: i64,
+    /// When it has last asked for the slots, and the [`fingerprint`] of the primaries that it was shown.
+    asked: (i64, u64),
+}
+
+impl Period {
+    /// Joins periods that overlap, and otherwise keeps the later one.
+    fn merge(&mut self, other: Period) {
+        if other.since_ms > self.until_ms {
+            *self = other;
+        } else if other.until_ms >= self.since_ms {
+            self.since_ms = self.since_ms.min(other.since_ms);
+            self.until_ms = self.until_ms.max(other.until_ms);
+            self.asked = self.asked.max(other.asked);
+        }
+    }
+}
+
+/// The connections of an identity at one node that are within its period.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Tally {
+    /// How many do not look plain.
+    open: u32,
+    any_routes_by_slot: bool,
+    any_is_plain: bool,
+}
+
+/// What one node tells the others of an identity.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Report {
+    identity: Identity,
+    period: Period,
+    tally: Option<Tally>,
+}
+
+impl Report {
+    /// `identity` is shown these `primaries` now. Its connections count from `since_ms` on.
+    pub(crate) fn of_asking(identity: Identity, primaries: &[NodeId], since_ms: i64, now_ms: i64) -> Report {
+        let period =
+            Period { since_ms, until_ms: now_ms + GRACE_MS, asked: (now_ms, fingerprint(primaries)) };
+        Report { identity, period, tally: None }
+    }
+}
+
+struct Known {
+    period: Period,
+    /// With the times of their arrival.
+    tallies: BTreeMap<NodeId, (Tally, i64)>,
+}
+
+impl Known {
+    fn nodes_where(&self, holds: impl Fn(&Tally) -> bool) -> usize {
+        self.tallies.values().filter(|(tally, _)| holds(tally)).count()
+    }
+}
+
+/// The identities that have asked any node for the slots.
+#[derive(Default)]
+pub(crate) struct AwareClients(BTreeMap<Identity, Known>);
+
+impl AwareClients {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Takes in a `report` of `node`, which may be this one.
+    pub(crate) fn learn(&mut self, node: NodeId, report: Report, now_ms: i64) {
+        let Report { identity, mut period, tally } = report;
+        if self.0.len() >= MAX_IDENTITIES && !self.0.contains_key(&identity) {
+            return;
+        }
+        // The other clock may be a little ahead.
+        period.since_ms = period.since_ms.min(now_ms);
+        let known = self.0.entry(identity).or_insert_with(|| Known { period, tallies: BTreeMap::new() });
+        known.period.merge(period);
+        if let Some(tally) = tally {
+            known.tallies.insert(node, (tally, now_ms));
+        }
+    }
+
+    /// Counts this node's `connections`, prolongs and forgets identities, and returns what to tell the others.
+    pub(crate) fn review(&mut self, me: NodeId, connections: &[Evidence], now_ms: i64) -> Vec<Report> {
+        let memory_ms = if self.0.len() < MAX_IDENTITIES { MEMORY_MS } else { 0 };
+        self.0.retain(|_, known| known.period.until_ms > now_ms - memory_ms);
+        for known in self.0.values_mut() {
+            known.tallies.retain(|node, (_, at_ms)| *node != me && *at_ms > now_ms - TALLY_MS);
+        }
+        for connection in connections {
+            if let Some(known) = self.0.get_mut(&connection.identity)
+                && connection.is_within(&known.period)
+            {
+                let (tally, _) = known.tallies.entry(me).or_insert((Tally::default(), now_ms));
+                tally.open += u32::from(!connection.is_plain());
+                tally.any_routes_by_slot |= connection.routes_by_slot();
+                tally.any_is_plain |= connection.is_plain() && connection.sampled >= TELLING_REQUESTS;
+            }
+        }
+        let mut reports = Vec::new();
+        for (identity, known) in &mut self.0 {
+            let is_current = now_ms < known.period.until_ms;
+            let nodes = known.nodes_where(|tally| {
+                tally.any_routes_by_slot || (is_current && tally.open >= identity.pool())
+            });
+            if nodes > 1 {
+                known.period.until_ms = now_ms + GRACE_MS;
+            }
+            let tally = known.tallies.get(&me).map(|(tally, _)| *tally).unwrap_or_default();
+            if is_current || tally.any_routes_by_slot {
+                reports.push(Report { identity: *identity, period: known.period, tally: Some(tally) });
+            }
+        }
+        reports
+    }
+
+    /// Whether `connection` belongs to a client that asks each of these `primaries`.
+    pub(crate) fn includes(&self, connection: &Evidence, primaries: &[NodeId], now_ms: i64) -> bool {
+        let Some(known) = self.0.get(&connection.identity) else { return false };
+        if now_ms >= known.period.until_ms || !connection.is_within(&known.period) || connection.is_plain() {
+            return false;
+        }
+        // Beside a plain client, as behind a proxy, each connection has to speak for itself.
+        let is_mixed = known.nodes_where(|tally| tally.any_is_plain) > 0;
+        if is_mixed && !connection.has_asked && !connection.routes_by_slot() {
+            return false;
+        }
+        let (pool, (asked_ms, shown)) = (connection.identity.pool(), known.period.asked);
+        let is_at = |node: &NodeId| known.tallies.get(node).is_some_and(|(tally, _)| tally.open >= pool);
+        let (is_at_all, has_just_asked) = (primaries.iter().all(is_at), asked_ms > now_ms - GRACE_MS);
+        if connection.identity.is_named {
+            // No redirection tells a client of a new primary, whose share it would miss.
+            is_at_all || (has_just_asked && shown == fingerprint(primaries))
+        } else {
+            // Redisson asks again every five seconds.
+            is_at_all && has_just_asked
+        }
+    }
+}
+
+/// The ids of nodes are random, so their sum tells sets apart.
+fn fingerprint(nodes: &[NodeId]) -> u64 {
+    nodes.iter().copied().fold(0, u64::wrapping_add)
+}

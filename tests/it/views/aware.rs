@@ -1,0 +1,94 @@
+//! Cluster-aware clients get each node's share of the keys, and all other clients the whole.
+
+use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
+use std::collections::BTreeSet;
+
+use super::{PATIENT, ask, say};
+use crate::harness::cluster::Cluster;
+use crate::harness::text;
+
+const KEYS: usize = 200;
+
+fn connect(node: &Server, library: &str) -> Client {
+    let mut client = node.connect();
+    assert_eq!(text(&ask(&mut client, &format!("CLIENT SETINFO LIB-NAME {library}"))), "OK");
+    client
+}
+
+fn size(client: &mut Client) -> usize {
+    ask(client, "DBSIZE").int().expect("a count") as usize
+}
+
+fn fill(client: &mut Client) {
+    for number in 0..KEYS {
+        assert_eq!(text(&ask(client, &format!("SET k{number} 1"))), "OK");
+    }
+}
+
+/// The keys of a scan whose calls take turns on the connections of a `pool`.
+fn scan(pool: &mut [&mut Client]) -> Vec<String> {
+    let (mut cursor, mut keys) = ("0".to_string(), Vec::new());
+    for turn in (0..pool.len()).cycle().take(10 * KEYS) {
+        let reply = ask(pool[turn], &format!("SCAN {cursor} COUNT 10"));
+        keys.extend(reply.items()[1].items().iter().map(text));
+        cursor = text(&reply.items()[0]);
+        if cursor == "0" {
+            return keys;
+        }
+    }
+    panic!("the scan does not end");
+}
+
+/// Clients added up the replies of three primaries, each of which answered for all keys.
+#[test]
+fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
+    let cluster = Cluster::start_with(3, &PATIENT);
+    let first = &cluster.nodes[0];
+    let mut earlier = connect(first, "lib");
+    fill(&mut first.connect());
+    cluster.await_that("the shares add up", || {
+        ask(&mut connect(first, "lib"), "CLUSTER SLOTS");
+        cluster.nodes.iter().map(|node| size(&mut connect(node, "lib"))).sum::<usize>() == KEYS
+    });
+    let mut aware: Vec<Client> = cluster.nodes.iter().map(|node| connect(node, "lib")).collect();
+    let keys: Vec<String> = aware.iter_mut().flat_map(|client| scan(&mut [client])).collect();
+    assert_eq!((keys.len(), BTreeSet::from_iter(&keys).len()), (KEYS, KEYS));
+    assert!(!say(first, "INFO clients").contains("cluster_aware_clients:0"));
+
+    assert_eq!(size(&mut earlier), KEYS);
+    assert_eq!(size(&mut connect(first, "other")), KEYS);
+    assert_eq!(scan(&mut [&mut earlier, &mut aware[0]]).len(), KEYS);
+    assert_eq!(BTreeSet::from_iter(scan(&mut [&mut aware[0], &mut earlier])).len(), KEYS);
+
+    assert_eq!(say(&cluster.nodes[1], "CONFIG SET cluster-detect-clients no"), "OK");
+    assert_eq!(size(&mut aware[1]), KEYS);
+    fill(&mut aware[0]);
+    assert_eq!(size(&mut aware[0]), KEYS);
+}
+
+#[test]
+fn administrators_and_monitoring_see_all_keys_beside_redisson() {
+    let cluster = Cluster::start_with(3, &PATIENT);
+    fill(&mut cluster.nodes[0].connect());
+    let redisson = |node: &Server| {
+        let mut client = node.connect();
+        ask(&mut client, "PING");
+        ask(&mut client, "CLUSTER NODES");
+        client
+    };
+    cluster.await_that("all nodes recognise clients", || {
+        ask(&mut connect(&cluster.nodes[0], "lib"), "CLUSTER SLOTS");
+        cluster.nodes.iter().all(|node| size(&mut connect(node, "lib")) < KEYS)
+    });
+    let _pools: Vec<Client> = cluster.nodes.iter().cycle().take(24).map(redisson).collect();
+    cluster.await_that("the shares add up", || {
+        cluster.nodes.iter().map(|node| size(&mut redisson(node))).sum::<usize>() == KEYS
+    });
+    for node in &cluster.nodes {
+        for mut client in [node.connect(), connect(node, "redis-py"), connect(node, "SE.Redis")] {
+            ask(&mut client, "CLUSTER NODES");
+            assert_eq!(size(&mut client), KEYS);
+        }
+    }
+}
