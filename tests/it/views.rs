@@ -1,9 +1,11 @@
 //! What administrators see of all nodes through one, and how they add nodes and spread them over zones.
 
+mod aware;
 mod clients;
 mod each;
 mod hot_keys;
 mod meeting;
+mod shard;
 mod zones;
 
 use shoal_testkit::resp::Client;

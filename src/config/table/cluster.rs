@@ -118,6 +118,21 @@ pub(super) const CLUSTER: Group = Group {
             "Whether INFO and HELLO report a cluster. Clients that see one may use only database 0.",
         ),
         row(
+            "cluster-map",
+            Kind::Enum(&["primaries", "one-shard"]),
+            "primaries",
+            "What cluster-aware clients are shown: the primary of each slot, or one shard with all other \
+             nodes as replicas, so that they can read from a nearby one. It has no effect with redirect \
+             moved.",
+        ),
+        row(
+            "cluster-detect-clients",
+            BOOL,
+            "yes",
+            "Recognise cluster-aware clients, and answer their SCAN, KEYS, DBSIZE and PUBSUB only for the \
+             node that is asked, as they add up all nodes.",
+        ),
+        row(
             "ack",
             Kind::Words(value::acks),
             "copy",

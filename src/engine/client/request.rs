@@ -49,6 +49,8 @@ pub struct InFlight {
     pub reads_copy: bool,
     /// Set if it is a read of memcached that a copy may answer.
     pub(crate) item_read: Option<crate::engine::place::leased::ItemRead>,
+    /// Whether it covers only this node's share: see `place/aware.rs`. It says nothing of commands in scripts and transactions.
+    pub(crate) is_for_share: bool,
     /// Whether a script runs its current command.
     pub in_script: bool,
     /// Whether memory was used up when its script began.

@@ -69,6 +69,21 @@ for (const redirect of ["forward", "moved"]) {
   });
 }
 
+it("cluster clients count each key once by default, beside a plain client", async (test) => {
+  await configure("forward", "standalone");
+  const plain = new Redis(ports[1], "127.0.0.1");
+  const io = new Redis.Cluster([{ host: "127.0.0.1", port: ports[0] }]);
+  test.after(() => [plain, io].forEach((client) => client.disconnect()));
+  const cluster = await createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${ports[2]}` }] }).connect();
+  test.after(() => cluster.close());
+  await plain.flushall();
+  for (let i = 0; i < 200; i++) await Promise.all([io, plain].map((client) => client.set(`k${i}`, i)));
+  const sum = async (sizes) => (await Promise.all(sizes)).reduce((total, size) => total + size);
+  assert.equal(await sum(io.nodes("master").map((node) => node.dbsize())), 200);
+  assert.equal(await sum(cluster.masters.map(async (node) => (await cluster.nodeClient(node)).dbSize())), 200);
+  assert.equal(await plain.dbsize(), 200);
+});
+
 it("ioredis finds a node that acts as a sentinel", async () => {
   await configure("forward", "standalone");
   const sentinels = ports.map((port) => ({ host: "127.0.0.1", port }));

@@ -105,6 +105,23 @@ class Redirecting(Cluster, unittest.TestCase):
         self.assertEqual(len(self.r.keys("k*", target_nodes=RedisCluster.PRIMARIES)), 200)
 
 
+class ByDefault(unittest.TestCase):
+    def test_each_key_counts_once_beside_a_plain_client(self):
+        configure(redirect="forward", cluster_view="standalone")
+        keys = sorted(f"k{i}" for i in range(200))
+        address = {"host": "127.0.0.1", "port": PORTS[0], "decode_responses": True}
+        with RedisCluster(**address) as cluster, redis.Redis(**address) as plain:
+            plain.flushall()
+            for key in keys:
+                cluster.set(key, 1)
+                self.assertEqual(plain.get(key), "1")
+            self.assertEqual(cluster.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
+            self.assertEqual(sorted(cluster.keys(target_nodes=RedisCluster.PRIMARIES)), keys)
+            self.assertEqual(sorted(cluster.scan_iter(count=20)), keys)
+            self.assertEqual(sorted(plain.scan_iter(count=20)), keys)
+            self.assertEqual(plain.dbsize(), 200)
+
+
 class BySentinel(unittest.TestCase):
     def setUp(self):
         configure(redirect="forward", cluster_view="standalone")
