@@ -20,7 +20,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Tells the other nodes, as long as this one runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let state = &worker.state;
+    let (state, mut has_listeners) = (&worker.state, false);
     loop {
         sleep(until_due(INTERVAL)).await;
         if aware::may_have_any(state) {
@@ -30,6 +30,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             if !reports.is_empty() {
                 tell(&worker, &reports).await;
             }
+        }
+        if has_listeners || aware::may_have_any(state) {
+            has_listeners = aware::mark_listeners(state);
         }
     }
 }

@@ -128,6 +128,8 @@ pub mod client_flag {
     pub(crate) const ASKED_FOR_SLOTS: u32 = 1 << 16;
     /// One of its first commands was PING.
     pub(crate) const GREETS_WITH_PING: u32 = 1 << 17;
+    /// Its client subscribes to key events at every primary, so it hears only those of this node's keys.
+    pub(crate) const HEARS_SHARE: u32 = 1 << 15;
     /// Has sent PSYNC.
     pub(crate) const FOLLOWER: u32 = 1 << 25;
     /// Used by the typed API of the program that embeds the node, or for the State Server. What is configured for clients from outside does not

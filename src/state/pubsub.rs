@@ -197,6 +197,12 @@ impl PubSub {
 
     /// Sends `text` to the subscribers of the channel or shard channel `channel`, and returns their number.
     pub fn publish(&self, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
+        self.publish_except(0, kind, channel, text)
+    }
+
+    /// The same without the subscribers that have any of these `flags`.
+    fn publish_except(&self, flags: u32, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
+        let flags = flags | client_flag::SENTINEL;
         if self.count.load(Ordering::Relaxed) == 0 {
             return 0;
         }
@@ -204,17 +210,16 @@ impl PubSub {
             && self.of_cache_ports.load(Ordering::Relaxed) > 0
             && let Some((db, alias)) = in_database_zero(channel)
         {
-            return self.publish_event(db, channel, &alias, text);
+            return self.publish_event(flags, db, channel, &alias, text);
         }
-        self.send(kind, channel, text, |client, _| !client.has_flag(client_flag::SENTINEL))
+        self.send(kind, channel, text, |client, _| !client.has_flag(flags))
     }
 
     /// Publishes an event of database `db`. The clients of a cache's port get that cache's as those of database 0, on the
     /// channel `alias`, and no others under that number.
-    fn publish_event(&self, db: usize, channel: &[u8], alias: &[u8], text: &[u8]) -> usize {
-        let as_zero = self.send(Kind::Channel, alias, text, |client, _| {
-            client.first_db() == db && !client.has_flag(client_flag::SENTINEL)
-        });
+    fn publish_event(&self, flags: u32, db: usize, channel: &[u8], alias: &[u8], text: &[u8]) -> usize {
+        let as_zero = self
+            .send(Kind::Channel, alias, text, |client, _| client.first_db() == db && !client.has_flag(flags));
         if db == 0 {
             return as_zero;
         }
@@ -222,7 +227,7 @@ impl PubSub {
             + self.send(Kind::Channel, channel, text, |client, pattern| {
                 let has_it = client.first_db() == db
                     && pattern.is_some_and(|(pattern, reading)| reading.matches(pattern, alias));
-                !has_it && !client.has_flag(client_flag::SENTINEL)
+                !has_it && !client.has_flag(flags)
             })
     }
 

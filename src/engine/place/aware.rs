@@ -133,6 +133,21 @@ pub(crate) fn count(state: &State) -> usize {
     connections.iter().filter(|connection| known.includes(connection, &primaries, now_ms)).count()
 }
 
+/// Marks the connections that hear only the key events of this node's share; returns whether there are any. Only Redisson, which has
+/// no name, is known to subscribe at every primary. Others do so at one, and would miss events.
+pub(crate) fn mark_listeners(state: &State) -> bool {
+    let (map, me, now_ms, is_on) = (state.cluster.map(), state.cluster.me(), unix_ms(), is_on(state));
+    let (primaries, mut has_any) = (primaries(&map), false);
+    for client in state.clients.all().iter().filter(|client| client.has_flag(client_flag::GREETS_WITH_PING)) {
+        let nameless = evidence(client, &map, me).filter(|connection| is_on && !connection.identity.is_named);
+        let hears_share =
+            nameless.is_some_and(|it| state.cluster.aware_clients.lock().includes(&it, &primaries, now_ms));
+        client.set_flag(client_flag::HEARS_SHARE, hears_share);
+        has_any |= hears_share;
+    }
+    has_any
+}
+
 /// Whether any client has asked for the slots.
 pub(crate) fn may_have_any(state: &State) -> bool {
     is_on(state) && !state.cluster.aware_clients.lock().is_empty()

@@ -3,12 +3,12 @@
 //! Silence means that nothing was missed. Applications catch up when they reconnect, so a subscriber that may lack a message is
 //! closed, as Redis closes one that reads too slowly. A caching client is told to drop what it may not have heard of.
 
-use super::notice::{Item, Message, Notice, Publisher, Step};
+use super::notice::{Cause, Item, Message, Notice, Publisher, Step};
 use super::order::{Deliver, Order};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Mail, client_flag};
-use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use std::sync::atomic::Ordering;
 
 impl State {
@@ -67,7 +67,11 @@ impl State {
     }
 
     fn deliver(&self, message: &Message) {
-        self.pubsub.publish(message.kind, &message.channel, &message.text);
+        let is_of_other_node = matches!(message.cause, Cause::Event(_))
+            && message.channel.starts_with(b"__keyevent@")
+            && !self.cluster.leads(partition_of(&message.text));
+        let left_out = if is_of_other_node { client_flag::HEARS_SHARE } else { 0 };
+        self.pubsub.publish_except(left_out, message.kind, &message.channel, &message.text);
     }
 
     /// Whether `client` may lack a message that came before those which it has taken from its inbox. These must not be sent yet.
