@@ -1,6 +1,7 @@
 //! `read-from local`: a node answers reads from its own copies, as the primary would.
 
 mod faults;
+mod order;
 mod uses;
 
 use shoal_testkit::Server;

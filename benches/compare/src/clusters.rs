@@ -1,4 +1,4 @@
-//! The targets for a cluster: the CPU time of all its nodes, with two copies, against that of Valkey and its replica.
+//! The targets for a cluster: the CPU time of all its nodes, against that of Valkey and its replica.
 //!
 //! A node forwards the requests for the keys of the others. Valkey answers without waiting for its replica; Shoal waits. The
 //! processes and the load share all cores, so the latencies are those of a busy machine.
@@ -32,20 +32,26 @@ const fn row(name: &'static str, bound: f64, workload: Workload) -> Workload {
     Workload { name, rival_bound: Some(bound), ..workload }
 }
 
-/// Each with the number of nodes.
-const ROWS: [(usize, Clients, Workload); 12] = [
-    (3, Clients::OnOne, row("three nodes, SET of 1 KB", 1.3, SET)),
-    (3, Clients::OnOne, row("three nodes, GET", 1.3, GET)),
-    (3, Clients::OnOne, row("three nodes, SET x16", 1.1, Workload { pipeline: 16, ..SET })),
-    (3, Clients::OnOne, row("three nodes, GET x16", 1.1, Workload { pipeline: 16, ..GET })),
-    (3, Clients::OnOne, row("three nodes, MGET of 20", 1.8, Workload { op: Op::GetMany(20), ..RESP })),
-    (3, Clients::OnOne, row("three nodes, script on two keys", 3.5, Workload { op: TWO_KEYS, ..RESP })),
-    (3, Clients::OnOne, row("three nodes, MULTI of ten SETs", 4.0, Workload { op: Op::MultiTen, ..RESP })),
-    (3, Clients::OnOne, row("three nodes, WATCH of one key", 3.0, Workload { op: Op::Watched, ..RESP })),
-    (3, Clients::OnAll, row("clients on three nodes, SET of 1 KB", 1.6, SET)),
-    (3, Clients::OnAll, row("clients on three nodes, GET", 1.6, GET)),
-    (12, Clients::OnAll, row("clients on twelve nodes, SET of 1 KB", 4.0, SET)),
-    (12, Clients::OnAll, row("clients on twelve nodes, GET", 4.0, GET)),
+/// Each with the numbers of nodes and of copies.
+const ROWS: [((usize, usize), Clients, Workload); 14] = [
+    ((3, 2), Clients::OnOne, row("three nodes, SET of 1 KB", 1.3, SET)),
+    ((3, 2), Clients::OnOne, row("three nodes, GET", 1.3, GET)),
+    ((3, 2), Clients::OnOne, row("three nodes, SET x16", 1.1, Workload { pipeline: 16, ..SET })),
+    ((3, 2), Clients::OnOne, row("three nodes, GET x16", 1.1, Workload { pipeline: 16, ..GET })),
+    ((3, 2), Clients::OnOne, row("three nodes, MGET of 20", 1.8, Workload { op: Op::GetMany(20), ..RESP })),
+    ((3, 2), Clients::OnOne, row("three nodes, script on two keys", 3.5, Workload { op: TWO_KEYS, ..RESP })),
+    (
+        (3, 2),
+        Clients::OnOne,
+        row("three nodes, MULTI of ten SETs", 4.0, Workload { op: Op::MultiTen, ..RESP }),
+    ),
+    ((3, 2), Clients::OnOne, row("three nodes, WATCH of one key", 3.0, Workload { op: Op::Watched, ..RESP })),
+    ((3, 2), Clients::OnAll, row("clients on three nodes, SET of 1 KB", 1.6, SET)),
+    ((3, 2), Clients::OnAll, row("clients on three nodes, GET", 1.6, GET)),
+    ((3, 3), Clients::OnOne, row("three copies, GET", 1.0, GET)),
+    ((3, 3), Clients::OnOne, row("three copies, GET x16", 0.75, Workload { pipeline: 16, ..GET })),
+    ((12, 2), Clients::OnAll, row("clients on twelve nodes, SET of 1 KB", 4.0, SET)),
+    ((12, 2), Clients::OnAll, row("clients on twelve nodes, GET", 4.0, GET)),
 ];
 
 /// Measures the selected rows.
@@ -54,8 +60,9 @@ pub fn rows(options: &Options) -> Result<Vec<Row>, Failure> {
     let mut rows = Vec::new();
     for group in chosen.chunk_by(|one, next| one.0 == next.0) {
         contender::pin(None);
+        let (nodes, copies) = group[0].0;
         let (valkey, cluster) =
-            (Valkeys::pairs(1)?, Cluster::start(group[0].0, 2, &contender::all_cores(), options)?);
+            (Valkeys::pairs(1)?, Cluster::start(nodes, copies, &contender::all_cores(), options)?);
         for (_, clients, workload) in group {
             let asked = if *clients == Clients::OnAll { cluster.nodes.len() } else { 1 };
             rows.push(beside_pair(workload, asked, &valkey, &cluster, options)?);

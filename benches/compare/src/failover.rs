@@ -68,7 +68,9 @@ const FAULTS: &[Fault] = &[
     },
     PAUSE,
     Fault { name: "failover witness", nodes: 2, has_witness: true, ..PAUSE },
-    Fault { name: "failover 3 copies", nodes: 5, copies: 3, ..PAUSE },
+    // With three copies, the victim always has read leases.
+    Fault { name: "failover 3 copies", nodes: 5, copies: 3, others: 0.3, ..PAUSE },
+    Fault { name: "failover reader", blow: Blow::End("KILL"), copies: 3, others: 0.3, ..PAUSE },
     Fault {
         name: "failover SIGTERM",
         blow: Blow::End("TERM"),
@@ -112,7 +114,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         "\n{WRITERS} writers at 4,000 calls/s, {times} times each: the longest silence, s (median / worst)"
     );
     println!(
-        "Three nodes with two copies; SIGSTOP also with two and a witness, and with five and three copies.\n"
+        "Three nodes with two copies; SIGSTOP also with two and a witness, and with five and three copies. The reader is one of three copies.\n"
     );
     println!("| {:<18} | victim's keys         | others' keys          | failed calls | lost writes |", "");
     println!("|{:-<20}|:----------------------|:----------------------|:-------------|:------------|", "");

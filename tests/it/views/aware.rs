@@ -85,6 +85,23 @@ fn administrators_and_monitoring_see_all_keys_beside_redisson() {
     cluster.await_that("the shares add up", || {
         cluster.nodes.iter().map(|node| size(&mut redisson(node))).sum::<usize>() == KEYS
     });
+    ask(&mut cluster.nodes[0].connect(), "CONFIG SET notify-keyspace-events E$");
+    let mut listeners =
+        Vec::from_iter(cluster.nodes.iter().map(redisson).chain([cluster.nodes[0].connect()]));
+    listeners.iter_mut().for_each(|listener| _ = ask(listener, "SUBSCRIBE __keyevent@0__:set"));
+    cluster.await_that("Redisson hears each event once, as the last listener does", || {
+        let mut writer = cluster.nodes[0].connect();
+        redisson(&cluster.nodes[0]);
+        fill(&mut writer);
+        ask(&mut writer, "PUBLISH __keyevent@0__:set end");
+        let count = |listener: &mut Client| {
+            std::iter::repeat_with(|| text(&listener.recv().expect("an event").items()[2]))
+                .take_while(|key| key != "end")
+                .count()
+        };
+        let heard = Vec::from_iter(listeners.iter_mut().map(count));
+        (heard[..3].iter().sum(), heard[3]) == (KEYS, KEYS)
+    });
     for node in &cluster.nodes {
         for mut client in [node.connect(), connect(node, "redis-py"), connect(node, "SE.Redis")] {
             ask(&mut client, "CLUSTER NODES");

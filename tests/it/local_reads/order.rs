@@ -1,0 +1,82 @@
+//! What relies on a write waits until all replicas that read have it.
+
+use std::time::Duration;
+
+use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
+
+use super::{ask, await_lease, start};
+use crate::harness::cluster::{key_at, signal};
+use crate::harness::eventually;
+
+/// A write of `first` that has run at the `primary`, but cannot reach a paused replica. `second` is another key of that node.
+struct Scene<'c> {
+    primary: &'c Server,
+    /// A client of the other replica, which sees all that the primary has run.
+    observer: Client,
+    first: String,
+    second: String,
+    clients: Vec<Client>,
+}
+
+impl Scene<'_> {
+    /// Sends a pipeline to the primary on a new connection, and waits until its first key has reached the observer.
+    fn begin(&mut self, key: &str, then: &str) {
+        let client = self.clients.push_mut(self.primary.connect());
+        client.send_raw(format!("SET {key} x\r\n{}\r\n", then.replace("; ", "\r\n")).as_bytes()).unwrap();
+        eventually("it has run", || ask(&mut self.observer, &format!("EXISTS {key}")) == ":1");
+    }
+
+    /// Whether the primary has yet to write `second`, although it has run a later write in that partition.
+    fn is_second_unwritten(&mut self) -> bool {
+        self.begin(&format!("{{{}}}later", self.second), "");
+        ask(&mut self.observer, &format!("EXISTS {}", self.second)) == ":0"
+    }
+}
+
+/// Checks that something `waits` while a replica is paused. It need not if all leases have lapsed, as they may on a busy machine.
+fn check(waits: impl Fn(&mut Scene) -> bool) {
+    let cluster = start(&["--workers", "1"]);
+    let [primary, other, paused] = &cluster.nodes[..] else { panic!("three nodes") };
+    let has_waited = (0..5).any(|round| {
+        let [first, second] = ["first", "second"].map(|name| key_at(primary, &format!("{name}:{round}:")));
+        let mut scene = Scene { primary, observer: other.connect(), first, second, clients: Vec::new() };
+        await_lease(other, &mut scene.observer, &scene.first);
+        ask(&mut scene.observer, "READONLY");
+        signal(paused, "STOP");
+        let has_waited = waits(&mut scene);
+        signal(paused, "CONT");
+        has_waited
+    });
+    assert!(has_waited);
+}
+
+/// A worker at a replica got the job, and did not find its data.
+#[test]
+fn a_job_is_queued_only_when_its_data_can_be_read_everywhere() {
+    check(|scene| {
+        scene.begin(&scene.first.clone(), &format!("LPUSH {} job", scene.second));
+        scene.is_second_unwritten()
+    });
+}
+
+/// The transaction saw the first write and not the second, and a reader at a replica the second and not the first.
+#[test]
+fn a_transaction_that_has_read_a_write_keeps_its_keys_until_that_has_arrived() {
+    check(|scene| {
+        let (first, second) = (scene.first.clone(), scene.second.clone());
+        scene.begin(&first, &format!("MULTI; GET {first}; GET {second}; EXEC"));
+        scene.begin(&format!("{{{second}}}before"), &format!("SET {second} x"));
+        scene.is_second_unwritten()
+    });
+}
+
+/// Another connection then read an older value than the watched one, and EXEC overwrote the write.
+#[test]
+fn watch_is_answered_only_when_its_version_can_be_read_everywhere() {
+    check(|scene| {
+        scene.begin(&scene.first.clone(), "");
+        scene.observer.send(&["WATCH", &scene.first]).unwrap();
+        scene.observer.recv_within(Duration::from_millis(300)).unwrap().is_none()
+    });
+}
