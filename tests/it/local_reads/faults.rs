@@ -6,7 +6,7 @@ use crate::harness::cluster::{Cluster, key_at, signal};
 #[test]
 fn a_replica_that_was_paused_does_not_read_what_it_has_missed() {
     // With two copies, hint holders stand in long before the replica's own lease ends.
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "10000", "--ack", "copy 1 primary"]);
+    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--ack", "copy 1 primary"]);
     let (primary, replica) = (&cluster.nodes[0], &cluster.nodes[1]);
     let (mut writer, mut reader) = (primary.connect(), replica.connect());
     let keys = Vec::from_iter((0..30).map(|number| key_at(primary, &format!("key:{number}:"))));

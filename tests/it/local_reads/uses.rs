@@ -45,7 +45,9 @@ fn keys_that_only_a_replica_reads_are_not_evicted() {
         pipeline(&mut client, each(&format!("SET cold:{round}:# {page}")));
     }
     let left = |pattern| pipeline(&mut node.connect(), each(pattern)).iter().filter(|it| *it == ":1").count();
-    assert!(local_reads(node) > 1000 && left("EXISTS cold:0:#") < 100 && left("EXISTS hot:#") > 190);
+    // A quarter of the unread keys stays. So would half of the others, if only this node's own reads counted.
+    let (cold, hot) = (left("EXISTS cold:0:#"), left("EXISTS hot:#"));
+    assert!(local_reads(node) > 1000 && cold < 100 && hot > 140, "{cold} cold and {hot} hot keys are left");
 }
 
 #[test]

@@ -24,7 +24,8 @@ fn holders(client: &mut Client) -> Vec<Vec<String>> {
 
 #[test]
 fn all_nodes_show_the_same_single_shard() {
-    let cluster = Cluster::start_with(3, &[PATIENT[0], PATIENT[1], "--cluster-map", "one-shard"]);
+    let cluster = Cluster::start_with(3, &PATIENT);
+    cluster.nodes.iter().for_each(|node| assert_eq!(say(node, "CONFIG SET cluster-map one-shard"), "OK"));
     let shown = holders(&mut library_at(&cluster.nodes[0]));
     assert!(shown.len() == 1 && shown[0].len() == 3, "{shown:?}");
     let primary = &shown[0][0];
