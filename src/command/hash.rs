@@ -12,6 +12,7 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::engine::{reply, scan};
+use crate::state::keyspace::field_events::ChangedFields;
 use crate::store::types::hash::Hash;
 use crate::store::types::listpack::Element;
 use crate::text::long_double::LongDouble;
@@ -166,6 +167,7 @@ fn set_fields(cx: &mut Cx, args: Args) -> Result<i64, CmdError> {
         hash.set_all(pairs, limits)
     })?;
     cx.keys.modified(notify::HASH, "hset", key);
+    cx.keys.event_of_fields("hset", key, (2..args.len()).step_by(2).map(|at| &args[at]));
     Ok(added as i64)
 }
 
@@ -175,6 +177,7 @@ fn hsetnx(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let added = cx.keys.create_hash(key, |hash| hash.set_if_absent(&args[2], &args[3], limits))?;
     if added {
         cx.keys.modified(notify::HASH, "hset", key);
+        cx.keys.event_of_fields("hset", key, [&args[2]]);
     }
     cx.out.int(i64::from(added));
     Ok(())
@@ -183,16 +186,20 @@ fn hsetnx(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// HDEL key field [field ...]
 fn hdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let key = &args[1];
-    let removed = cx.keys.change_hash(key, |hash| {
-        let removed = args.from(2).iter().filter(|field| hash.remove(field)).count();
-        (removed, hash.is_empty())
+    let mut removed = ChangedFields::new(cx.state);
+    let empty = cx.keys.change_hash(key, |hash| {
+        for field in args.from(2) {
+            if hash.remove(field) {
+                removed.add(field);
+            }
+        }
+        hash.is_empty()
     })?;
-    let (removed, empty) = removed.unwrap_or_default();
-    if removed > 0 {
-        cx.keys.modified(notify::HASH, "hdel", key);
-        cx.keys.remove_if_emptied(key, empty);
+    if removed.count() > 0 {
+        cx.keys.modified_fields("hdel", key, &removed);
+        cx.keys.remove_if_emptied(key, empty == Some(true));
     }
-    cx.out.int(removed as i64);
+    cx.out.int(removed.count() as i64);
     Ok(())
 }
 
@@ -211,6 +218,7 @@ fn hincrby(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         })
     })??;
     cx.keys.modified(notify::HASH, "hincrby", key);
+    cx.keys.event_of_fields("hincrby", key, [field]);
     cx.out.int(sum);
     Ok(())
 }
@@ -239,6 +247,7 @@ fn hincrbyfloat(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Ok(digits)
     })??;
     cx.keys.modified(notify::HASH, "hincrbyfloat", key);
+    cx.keys.event_of_fields("hincrbyfloat", key, [field]);
     cx.out.bulk(&sum);
     Ok(())
 }

@@ -31,11 +31,23 @@ pub const MODULE: i64 = 1 << 11;
 pub const NEW_KEY: i64 = 1 << 12;
 /// m: a missing key was accessed. Not part of [`ALL`].
 pub const KEY_MISS: i64 = 1 << 13;
+/// S: publish the changed fields of hashes on `__subkeyspace@<db>__` channels.
+pub(crate) const SUBKEYSPACE: i64 = 1 << 14;
+/// T: publish the changed fields of hashes on `__subkeyevent@<db>__` channels.
+pub(crate) const SUBKEYEVENT: i64 = 1 << 15;
+/// I: publish on a `__subkeyspaceitem@<db>__` channel for each changed field.
+pub(crate) const SUBKEYSPACE_ITEM: i64 = 1 << 16;
+/// V: publish the changed fields of hashes on `__subkeyspaceevent@<db>__` channels.
+pub(crate) const SUBKEYSPACE_EVENT: i64 = 1 << 17;
+/// The channels that name fields. It is also the class of their events.
+pub(crate) const FIELD_CHANNELS: i64 = SUBKEYSPACE | SUBKEYEVENT | SUBKEYSPACE_ITEM | SUBKEYSPACE_EVENT;
+/// All channels. Nothing is published unless one of them is on.
+pub(crate) const CHANNELS: i64 = KEYSPACE | KEYEVENT | FIELD_CHANNELS;
 /// A: every class except new keys and misses.
 pub const ALL: i64 = GENERIC | STRING | LIST | SET | HASH | SORTED_SET | EXPIRED | EVICTED | STREAM | MODULE;
 
 /// The letters in the order of CONFIG GET.
-const LETTERS: [(char, i64); 14] = [
+const LETTERS: [(char, i64); 18] = [
     ('g', GENERIC),
     ('$', STRING),
     ('l', LIST),
@@ -50,6 +62,10 @@ const LETTERS: [(char, i64); 14] = [
     ('K', KEYSPACE),
     ('E', KEYEVENT),
     ('m', KEY_MISS),
+    ('S', SUBKEYSPACE),
+    ('T', SUBKEYEVENT),
+    ('I', SUBKEYSPACE_ITEM),
+    ('V', SUBKEYSPACE_EVENT),
 ];
 
 /// Parses letters into bits; `None` if a letter is unknown.
@@ -73,9 +89,15 @@ mod tests {
 
     #[test]
     fn letters_come_back_in_canonical_order() {
-        for (given, printed) in
-            [("", ""), ("KEA", "AKE"), ("Kg$lshzxetd", "AK"), ("mE", "Em"), ("nKA", "AnK"), ("xElg", "glxE")]
-        {
+        for (given, printed) in [
+            ("", ""),
+            ("KEA", "AKE"),
+            ("Kg$lshzxetd", "AK"),
+            ("mE", "Em"),
+            ("nKA", "AnK"),
+            ("xElg", "glxE"),
+            ("VITSmh", "hmSTIV"),
+        ] {
             assert_eq!(print(parse(given).expect("known letters")), printed, "{given}");
         }
         assert_eq!(parse("KEq"), None);

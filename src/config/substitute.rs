@@ -6,8 +6,8 @@ use super::table::{Id, Kind};
 use super::{id, notify};
 
 /// Letters of `notify-keyspace-events` for events that are not published: those of arrays, of overwritten keys,
-/// of changed types, and of fields.
-const OTHER_EVENTS: [char; 7] = ['a', 'o', 'c', 'S', 'T', 'I', 'V'];
+/// and of changed types.
+const OTHER_EVENTS: [char; 3] = ['a', 'o', 'c'];
 
 /// The value that stands in for `given`, which the directive has refused; `None` if that is simply wrong.
 pub(super) fn nearest(id: Id, given: &str) -> Option<String> {

@@ -312,7 +312,7 @@ impl Kind {
             Kind::Octal { max } => format!("an octal number up to {max:o}"),
             Kind::Enum(words) => format!("one of {}", words.join(", ")),
             Kind::ShutdownWords => format!("any of {}", value::SHUTDOWN_WORDS.join(", ")),
-            Kind::EventClasses => "letters out of KEg$lshzxetdmnA".into(),
+            Kind::EventClasses => "letters out of KESTIVg$lshzxetdmnA".into(),
             Kind::Text(_) => "one word, in quotes if it has blanks".into(),
             Kind::Directory => "an existing directory".into(),
             Kind::Words(_) => "words like those in the description in conf/shoal.conf".into(),

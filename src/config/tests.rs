@@ -80,7 +80,7 @@ const SET_REPLIES: &[(&str, &str, &str)] = &[
         "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
     ),
     ("client-output-buffer-limit", "", ""),
-    ("notify-keyspace-events", "XYZ", "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+    ("notify-keyspace-events", "XYZ", "Invalid event class character. Use 'Ag$lshzxeKEtmdnSTIV'."),
     ("oom-score-adj-values", "1 2", "wrong number of arguments"),
     (
         "oom-score-adj-values",

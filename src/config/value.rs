@@ -64,7 +64,7 @@ pub(super) fn parse(row: &Row, words: &[&str], current: &str) -> Result<Value, R
         },
         Kind::ShutdownWords => shutdown_words(words)?,
         Kind::EventClasses => {
-            notify::parse(word).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?
+            notify::parse(word).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdnSTIV'.")?
         }
         Kind::Text(check) => {
             check(word)?;

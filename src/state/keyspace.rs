@@ -9,6 +9,7 @@ pub mod access;
 pub(crate) mod events;
 pub mod evict;
 pub mod expiry;
+pub(crate) mod field_events;
 pub mod lazyfree;
 pub mod partition;
 pub(crate) mod resharding;

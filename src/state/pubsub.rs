@@ -71,9 +71,16 @@ pub struct PubSub {
     sending: [Mutex<()>; 32],
 }
 
+/// How the channels of keyspace events begin.
+const EVENT_PREFIXES: [&[u8]; 2] = [b"__key", b"__subkey"];
+
+/// Whether a channel or pattern begins like the channels of keyspace events.
+pub(crate) fn has_event_prefix(name: &[u8]) -> bool {
+    EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// Whether a subscription may receive keyspace events.
 pub(crate) fn hears_events(kind: Kind, name: &[u8]) -> bool {
-    const EVENTS: &[u8] = b"__key";
     let literal = match kind {
         Kind::Shard => return false,
         Kind::Channel => name,
@@ -82,15 +89,24 @@ pub(crate) fn hears_events(kind: Kind, name: &[u8]) -> bool {
             &name[..end.unwrap_or(name.len())]
         }
     };
-    literal.starts_with(EVENTS) || kind == Kind::Pattern && EVENTS.starts_with(literal)
+    has_event_prefix(literal)
+        || (kind == Kind::Pattern && EVENT_PREFIXES.iter().any(|prefix| prefix.starts_with(literal)))
 }
 
 /// If `channel` is that of a keyspace event: its database, and the same channel of database 0.
 fn in_database_zero(channel: &[u8]) -> Option<(usize, Vec<u8>)> {
-    let start = [b"__keyspace@", b"__keyevent@"].into_iter().find(|start| channel.starts_with(*start))?;
+    const STARTS: [&[u8]; 6] = [
+        b"__keyspace@",
+        b"__keyevent@",
+        b"__subkeyspace@",
+        b"__subkeyevent@",
+        b"__subkeyspaceitem@",
+        b"__subkeyspaceevent@",
+    ];
+    let start = STARTS.into_iter().find(|start| channel.starts_with(start))?;
     let rest = &channel[start.len()..];
     let (number, end) = rest.split_at(memchr::memchr(b'_', rest)?);
-    Some((parse_i64(number)?.try_into().ok()?, [&start[..], b"0", end].concat()))
+    Some((parse_i64(number)?.try_into().ok()?, [start, b"0", end].concat()))
 }
 
 /// A message in the protocol versions of its receivers, each encoded when first needed.
@@ -345,6 +361,8 @@ mod tests {
             (Kind::Pattern, "*", true),
             (Kind::Pattern, "__ke*", true),
             (Kind::Pattern, "__keyevent@*:del", true),
+            (Kind::Pattern, "__sub*", true),
+            (Kind::Channel, "__subkeyevent@0__:hset", true),
             (Kind::Pattern, "[_a]*", true),
             (Kind::Pattern, "news.*", false),
             (Kind::Pattern, "__no*", false),

@@ -5,6 +5,7 @@
 
 mod counts;
 mod failover;
+mod fields;
 mod gaps;
 pub mod mixed;
 mod order;

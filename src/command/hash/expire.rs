@@ -14,6 +14,7 @@ use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, fl
 use crate::engine::table::facts::{Fact, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
+use crate::state::keyspace::field_events::ChangedFields;
 use crate::store::types::hash::Hash;
 use shoal_protocol::resp::Args;
 
@@ -177,33 +178,37 @@ fn set_time(cx: &mut Cx, args: Args, time: Time) -> Result<(), CmdError> {
     let (key, is_past) = (&args[1], cx.keys.is_past(at_ms));
     let out = &mut *cx.out;
     out.array(fields.len());
-    let changed = cx.keys.change_hash(key, |hash| {
-        let (mut set, mut gone) = (0, 0);
+    let mut changed = ChangedFields::new(cx.state);
+    let empty = cx.keys.change_hash(key, |hash| {
         for field in fields {
             out.int(match expiry(hash, field) {
                 None => -2,
                 Some(old) if !condition.holds(old, at_ms) => 0,
                 Some(_) if is_past => {
-                    gone += u64::from(hash.remove(field));
+                    if hash.remove(field) {
+                        changed.add(field);
+                    }
                     2
                 }
                 Some(_) => {
-                    set += u64::from(hash.set_expiry(field, Some(at_ms as u64)));
+                    if hash.set_expiry(field, Some(at_ms as u64)) {
+                        changed.add(field);
+                    }
                     1
                 }
             });
         }
-        (set, gone, hash.is_empty())
+        hash.is_empty()
     })?;
-    let Some((set, gone, empty)) = changed else {
+    let Some(empty) = empty else {
         fields.iter().for_each(|_| cx.out.int(-2));
         return Ok(());
     };
-    if gone > 0 {
-        cx.stats.expired_fields.add(gone);
-        cx.keys.modified(notify::HASH, "hdel", key);
-    } else if set > 0 {
-        cx.keys.modified(notify::HASH, "hexpire", key);
+    if changed.count() > 0 && is_past {
+        cx.stats.expired_fields.add(changed.count());
+        cx.keys.modified_fields("hdel", key, &changed);
+    } else if changed.count() > 0 {
+        cx.keys.modified_fields("hexpire", key, &changed);
     }
     cx.keys.remove_if_emptied(key, empty);
     Ok(())
@@ -215,24 +220,26 @@ fn hpersist(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let key = &args[1];
     let out = &mut *cx.out;
     out.array(fields.len());
+    let mut persisted = ChangedFields::new(cx.state);
     let changed = cx.keys.change_hash(key, |hash| {
-        let mut persisted = 0;
         for field in fields {
             out.int(match expiry(hash, field) {
                 None => -2,
                 Some(None) => -1,
                 Some(Some(_)) => {
-                    persisted += usize::from(hash.set_expiry(field, None));
+                    if hash.set_expiry(field, None) {
+                        persisted.add(field);
+                    }
                     1
                 }
             });
         }
-        persisted
+        persisted.count()
     })?;
     match changed {
         None => fields.iter().for_each(|_| cx.out.int(-2)),
         Some(0) => {}
-        Some(_) => cx.keys.modified(notify::HASH, "hpersist", key),
+        Some(_) => cx.keys.modified_fields("hpersist", key, &persisted),
     }
     Ok(())
 }
@@ -291,20 +298,22 @@ fn hgetdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_delivery(cx, key, fields)?;
     let out = &mut *cx.out;
     out.array(fields.len());
-    let changed = cx.keys.change_hash(key, |hash| {
-        let mut removed = 0;
+    let mut removed = ChangedFields::new(cx.state);
+    let empty = cx.keys.change_hash(key, |hash| {
         for field in fields {
             reply_value(out, hash.get(field));
-            removed += usize::from(hash.remove(field));
+            if hash.remove(field) {
+                removed.add(field);
+            }
         }
-        (removed, hash.is_empty())
+        hash.is_empty()
     })?;
-    let Some((removed, empty)) = changed else {
+    let Some(empty) = empty else {
         fields.iter().for_each(|_| cx.out.null());
         return Ok(());
     };
-    if removed > 0 {
-        cx.keys.modified(notify::HASH, "hdel", key);
+    if removed.count() > 0 {
+        cx.keys.modified_fields("hdel", key, &removed);
         cx.keys.remove_if_emptied(key, empty);
     }
     Ok(())
@@ -349,33 +358,35 @@ fn hgetex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         fields.iter().for_each(|_| out.null());
         return Ok(());
     }
-    let changed = cx.keys.change_hash(key, |hash| {
-        let mut changes = 0;
+    let mut changed = ChangedFields::new(cx.state);
+    let empty = cx.keys.change_hash(key, |hash| {
         for field in fields {
             reply_value(out, hash.get(field));
-            changes += u64::from(match change {
+            let is_changed = match change {
                 Change::Nothing => false,
                 Change::Persist => {
                     matches!(hash.expiry(field), Some(Some(_))) && hash.set_expiry(field, None)
                 }
                 Change::Set(_) if is_past => hash.remove(field),
                 Change::Set(at_ms) => hash.set_expiry(field, Some(at_ms as u64)),
-            });
+            };
+            if is_changed {
+                changed.add(field);
+            }
         }
-        (changes, hash.is_empty())
+        hash.is_empty()
     })?;
-    let (changes, empty) = changed.unwrap_or_default();
-    if changes > 0 {
+    if changed.count() > 0 {
         let event = match change {
             Change::Nothing | Change::Persist => "hpersist",
             Change::Set(_) if is_past => {
-                cx.stats.expired_fields.add(changes);
+                cx.stats.expired_fields.add(changed.count());
                 "hdel"
             }
             Change::Set(_) => "hexpire",
         };
-        cx.keys.modified(notify::HASH, event, key);
-        cx.keys.remove_if_emptied(key, empty);
+        cx.keys.modified_fields(event, key, &changed);
+        cx.keys.remove_if_emptied(key, empty == Some(true));
     }
     Ok(())
 }
@@ -461,6 +472,7 @@ fn hsetex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     })?;
     cx.keys.modified(notify::HASH, "hset", key);
+    cx.keys.event_of_fields("hset", key, names());
     if is_past {
         let empty = cx.keys.change_hash(key, |hash| {
             names().for_each(|name| {
@@ -470,9 +482,11 @@ fn hsetex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         })?;
         cx.stats.expired_fields.add(pairs.len() as u64 / 2);
         cx.keys.modified(notify::HASH, "hdel", key);
+        cx.keys.event_of_fields("hdel", key, names());
         cx.keys.remove_if_emptied(key, empty == Some(true));
     } else if at_ms.is_some() {
         cx.keys.event(notify::HASH, "hexpire", key);
+        cx.keys.event_of_fields("hexpire", key, names());
     }
     cx.out.int(1);
     Ok(())

@@ -412,7 +412,7 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
             Kind::EventClasses,
             "",
             "Classes of keyspace events to publish: K and E choose the channels, then g $ l s h z x e t d m n, or \
-             A for most of them; empty publishes none.",
+             A for most of them; empty publishes none. S T I V add channels that name the fields of hashes.",
         ).shared(),
     ],
 };

@@ -2,6 +2,8 @@
 
 use super::Keys;
 use super::warm::Touch;
+use crate::config::notify;
+use crate::state::keyspace::field_events::ChangedFields;
 use crate::state::pubsub::tracking::Reader;
 
 impl Keys<'_> {
@@ -70,6 +72,39 @@ impl Keys<'_> {
         }
         if !(self.is_cache() && self.note_event(event, key, false)) {
             self.notify(class, event, self.db, key);
+        }
+    }
+
+    /// Announces a change of the hash at `key` like [`Keys::modified`], and publishes which of its fields have `changed`.
+    #[inline]
+    pub(crate) fn modified_fields(&mut self, event: &'static str, key: &[u8], changed: &ChangedFields) {
+        self.modified(notify::HASH, event, key);
+        self.notify_fields(event, key, changed);
+    }
+
+    /// Publishes that the last `event` of the hash at `key` applies to all `fields`. They are read only if such events are on.
+    #[inline]
+    pub(crate) fn event_of_fields<'f>(
+        &mut self,
+        event: &str,
+        key: &[u8],
+        fields: impl IntoIterator<Item = &'f [u8]>,
+    ) {
+        let mut changed = ChangedFields::new(self.state);
+        if changed.keeps_names() {
+            for field in fields {
+                changed.add(field);
+            }
+            self.notify_fields(event, key, &changed);
+        }
+    }
+
+    #[inline]
+    fn notify_fields(&mut self, event: &str, key: &[u8], changed: &ChangedFields) {
+        let Some(name) = changed.event_name(event) else { return };
+        let is_dropped = self.is_cache() && self.note_event(event, key, false);
+        if !is_dropped {
+            self.notify(notify::FIELD_CHANNELS, &name, self.db, key);
         }
     }
 

@@ -45,6 +45,9 @@ impl State {
                 None => self.send_at_once(message),
             }
         };
+        if class == notify::FIELD_CHANNELS {
+            return super::field_events::publish(self, event, db, key, publish);
+        }
         let wanted = self.config.int(id::NOTIFY_KEYSPACE_EVENTS);
         if wanted & notify::KEYSPACE != 0 {
             publish([format!("__keyspace@{db}__:").as_bytes(), key].concat(), event.as_bytes());

@@ -4,6 +4,7 @@
 //! Expired fields of a hash are handled the same way, with the event `hexpired`, and `del` if none is left.
 
 use super::events::is_silent;
+use super::field_events::ChangedFields;
 use super::lazyfree::Garbage;
 use super::partition::{DbKey, Partition};
 use crate::config::{id, notify};
@@ -15,6 +16,7 @@ use crate::state::stats::WorkerStats;
 use crate::store::db::{Gone, is_stale};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::table::Keyed;
+use crate::store::value::Object;
 
 /// Removes expired keys and fields.
 pub struct Expiry<'a> {
@@ -136,12 +138,32 @@ impl<'a> Expiry<'a> {
                 });
                 self.stats.expired_fields.add(count as u64);
                 self.announce(partition, notify::HASH, "hexpired", db, &key);
+                if let Some(name) = self.event_of_fields(&names, emptied.as_ref()) {
+                    self.announce(partition, notify::FIELD_CHANNELS, &name, db, &key);
+                }
                 if let Some(entry) = emptied {
                     self.announce(partition, notify::GENERIC, "del", db, &key);
                     self.dispose(entry);
                 }
             }
         }
+    }
+
+    /// The name of the event for expired fields, if that is on. They are the `names`, or all fields of an `emptied` hash.
+    fn event_of_fields(&self, names: &[Box<[u8]>], emptied: Option<&Entry>) -> Option<String> {
+        let mut expired = ChangedFields::new(self.state);
+        if !expired.keeps_names() {
+            return None;
+        }
+        for name in names {
+            expired.add(name);
+        }
+        if let Some(ValueRef::Object(Object::Hash(hash))) = emptied.map(Entry::value) {
+            for (name, _) in hash.iter() {
+                expired.add(name.as_bytes(&mut itoa::Buffer::new()));
+            }
+        }
+        expired.event_name("hexpired")
     }
 
     /// Publishes an event. An expiry is not undone with the script or transaction that has met it, so it does not wait for their end.

@@ -126,8 +126,7 @@ impl State {
     /// Whether keyspace events are on, and any node may have a subscriber for them.
     #[inline]
     pub(crate) fn are_events_heard(&self) -> bool {
-        self.config.int(id::NOTIFY_KEYSPACE_EVENTS) & (notify::KEYSPACE | notify::KEYEVENT) != 0
-            && self.hears_events()
+        self.config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::CHANNELS != 0 && self.hears_events()
     }
 
     #[inline(never)]

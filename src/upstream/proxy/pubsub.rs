@@ -23,7 +23,7 @@ use crate::engine::table::facts::InProxy;
 use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Mail};
-use crate::state::pubsub::{Kind, encode, hears_events};
+use crate::state::pubsub::{Kind, encode, has_event_prefix};
 use crate::upstream::{Dialect, Effect, Exchange, Pool, Target, pool};
 use crate::worker::tasks::spawn_local;
 use link::Link;
@@ -60,7 +60,7 @@ fn sources(pool: &Pool, (kind, name): &Topic) -> Vec<usize> {
         Some(slots) if !slots.is_known() => Vec::new(),
         Some(_) if *kind == Kind::Shard => vec![pool.resolve(pool.place(name))],
         // Keyspace events stay at their node. A pattern that also matches other channels would get their messages many times.
-        Some(_) if !(name.starts_with(b"__key") && hears_events(*kind, name)) => {
+        Some(_) if !has_event_prefix(name) => {
             // PUBLISH goes there too, and so counts the subscribers.
             vec![pool.resolve(Target::Slot(0))]
         }
