@@ -87,12 +87,14 @@ pub const COMMANDS: &[Command] = &[
         ),
     command("mget", -2, Group::String, mget).fact(Fact::ReadsStrings)
         .spread(Spread::Keys(1, Merge::Places))
+        .tips(&["request_policy:multi_shard"])
         .flags(READ)
         .keys(spec::READ_ALL)
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Atomically returns the string values of one or more keys."),
     command("mset", -3, Group::String, mset).inspect(&Inspect::REPLACING)
         .spread(Spread::Keys(2, Merge::Same))
+        .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .flags(SLOW_KEEP)
         .keys(spec::OVERWRITE_PAIRS)
         .complexity("O(N)")

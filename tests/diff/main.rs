@@ -127,18 +127,24 @@ fn shoal_answers_as_memcached_does_in_its_binary_protocol() {
 
 #[test]
 fn shoal_describes_its_commands_as_redis_does() {
-    compare_metadata(REDIS_7);
+    compare_metadata(REDIS_7, metadata::PARTS);
 }
 
 #[test]
 fn shoal_describes_its_commands_as_one_of_all_references_does() {
-    compare_metadata(ALL);
+    compare_metadata(ALL, metadata::PARTS);
 }
 
-fn compare_metadata(against: &[Reference]) {
+/// MGET and MSET had no tips, by which go-redis splits them among the nodes.
+#[test]
+fn shoal_gives_the_tips_of_redis_8() {
+    compare_metadata(REDIS_8, metadata::TIPS);
+}
+
+fn compare_metadata(against: &[Reference], parts: &[(usize, &str)]) {
     let references: Option<Vec<Server>> = against.iter().map(|one| installed(one.start())).collect();
     let Some(references) = references else { return };
-    let differences = metadata::compare(&references, &shoal()).expect("all servers answer");
+    let differences = metadata::compare(&references, &shoal(), parts).expect("all servers answer");
     assert!(differences.is_empty(), "{} differences\n{}", differences.len(), differences.join("\n"));
 }
 

@@ -6,7 +6,7 @@ use std::io;
 use shoal_testkit::{Server, Value};
 
 /// The fields of a command's row that are compared, by index.
-const PARTS: &[(usize, &str)] = &[
+pub const PARTS: &[(usize, &str)] = &[
     (1, "arity"),
     (2, "flags"),
     (3, "first key"),
@@ -16,8 +16,14 @@ const PARTS: &[(usize, &str)] = &[
     (8, "key specifications"),
 ];
 
+/// The tips, which versions change too often to compare them with any but the latest.
+pub const TIPS: &[(usize, &str)] = &[(7, "tips")];
+
 /// Intended differences, most of them from 7.0 to follow later versions: the command, the field and the reason.
 const KNOWN: &[(&str, &str, &str)] = &[
+    ("acl|load", "tips", "each node has a file of its own"),
+    ("cluster|syncslots", "tips", "it is always refused"),
+    ("msetex", "tips", "NX and XX hold for all its keys, unless a client splits it"),
     ("cluster|failover", "flags", "its answer waits for other nodes, which no transaction or script can"),
     ("cluster|flushslot", "flags", "it is always refused, and so writes nothing"),
     ("cluster|flushslot", "categories", "it is always refused, and so writes nothing"),
@@ -56,12 +62,12 @@ const KNOWN: &[(&str, &str, &str)] = &[
     ("zrevrank", "arity", "7.2 takes WITHSCORE"),
 ];
 
-/// The fields in which `subject` differs from all `references` that have the command, one line each.
-pub fn compare(references: &[Server], subject: &Server) -> io::Result<Vec<String>> {
+/// The `parts` in which `subject` differs from all `references` that have the command, one line each.
+pub fn compare(references: &[Server], subject: &Server, parts: &[(usize, &str)]) -> io::Result<Vec<String>> {
     let references = references.iter().map(rows).collect::<io::Result<Vec<_>>>()?;
     let mut differences = Vec::new();
     for (name, ours) in &rows(subject)? {
-        for (place, part) in PARTS {
+        for (place, part) in parts {
             let ours = ours.get(*place);
             let theirs: Vec<_> =
                 references.iter().filter_map(|rows| Some(rows.get(name)?.get(*place))).collect();
@@ -93,7 +99,7 @@ fn rows(server: &Server) -> io::Result<BTreeMap<String, Vec<Value>>> {
 /// Sorts lists of words, and removes the notes of key specifications.
 fn sorted(part: &Value) -> Value {
     let Value::Array(items) = part else { return part.clone() };
-    if items.iter().all(|w| matches!(w, Value::Simple(_))) {
+    if items.iter().all(|w| matches!(w, Value::Simple(_) | Value::Bulk(_))) {
         let mut words = items.clone();
         words.sort();
         return Value::Array(words);

@@ -132,12 +132,12 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "<ON | OFF | SKIP>",
             "Instructs the server whether to reply to commands.",
         ),
-        sub("client|setinfo", 4, setinfo).flags(OWN).doc(
+        sub("client|setinfo", 4, setinfo).flags(OWN).tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]).doc(
             "7.2.0",
             "<LIB-NAME libname | LIB-VER libver>",
             "Sets information specific to the client or connection.",
         ),
-        sub("client|setname", 3, setname).flags(OWN).doc(
+        sub("client|setname", 3, setname).flags(OWN).tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]).doc(
             "2.6.9",
             "connection-name",
             "Sets the connection name.",

@@ -76,7 +76,7 @@ pub const COMMANDS: &[Command] = &[
             "key FIELDS numfields field [field ...]",
             "Returns the expiration time of fields of a hash as a Unix milliseconds timestamp.",
         ),
-    command("hpttl", -5, Group::Hash, hpttl).flags(READ).keys(spec::READ).complexity("O(N)").doc(
+    command("hpttl", -5, Group::Hash, hpttl).flags(READ).tips(&["nondeterministic_output"]).keys(spec::READ).complexity("O(N)").doc(
         "7.4.0",
         "key FIELDS numfields field [field ...]",
         "Returns the time to live of fields of a hash in milliseconds.",
@@ -90,7 +90,7 @@ pub const COMMANDS: &[Command] = &[
             "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
             "Sets the values of fields of a hash and their expiration time.",
         ),
-    command("httl", -5, Group::Hash, httl).flags(READ).keys(spec::READ).complexity("O(N)").doc(
+    command("httl", -5, Group::Hash, httl).flags(READ).tips(&["nondeterministic_output"]).keys(spec::READ).complexity("O(N)").doc(
         "7.4.0",
         "key FIELDS numfields field [field ...]",
         "Returns the time to live of fields of a hash in seconds.",
