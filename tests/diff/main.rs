@@ -40,7 +40,7 @@ use crate::grammar::{Allowed, Row};
 use crate::memcached::Text;
 use crate::memcached_binary::Binary;
 use crate::play::{Pair, Sequence, shrink};
-use crate::reference::{ALL, REDIS_7, Reference};
+use crate::reference::{ALL, REDIS_7, REDIS_8, Reference};
 
 /// Number of different failures after which a run stops.
 const ENOUGH: usize = 25;
