@@ -202,7 +202,10 @@ _shoal_words() {
             --sentinel-master-names
             --sentinel-port
             --cluster-view
+            --cluster-map
+            --cluster-detect-clients
             --ack
+            --read-from
             --sharded
             --region-auto
             --region-max-size
@@ -256,6 +259,8 @@ _shoal_words() {
         *:--enable-debug-command) values=(no yes local) ;;
         *:--tls-auth-clients) values=(no yes optional) ;;
         *:--oom-score-adj) values=(no yes relative absolute) ;;
+        *:--cluster-map) values=(primaries one-shard) ;;
+        *:--read-from) values=(primary local) ;;
         *:--rdb-dialect) values=(redis valkey) ;;
         *:--upstream-writes) values=(remove copy) ;;
         *:--cluster-view) values=(standalone cluster) ;;
@@ -297,6 +302,7 @@ _shoal_words() {
         *:--aof-load-truncated | \
         *:--cluster-report-stalls | \
         *:--witness | \
+        *:--cluster-detect-clients | \
         *:--region-auto | \
         *:--replica-serve-stale-data | \
         *:--replica-ignore-maxmemory | \
