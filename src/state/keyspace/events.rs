@@ -4,6 +4,7 @@ use crate::config::{id, notify};
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::notice::{Cause, Message};
 use crate::state::{State, pubsub, transaction};
+use crate::text::number::parse_i64;
 
 impl State {
     /// Whether keyspace events of this `class` (of `config::notify`) are enabled.
@@ -56,6 +57,19 @@ impl State {
             publish(format!("__keyevent@{db}__:{event}").into_bytes(), key);
         }
     }
+}
+
+/// The key of an event, if its `channel` is for all keys, so that its `text` names the key.
+pub(crate) fn key_in_text<'t>(channel: &[u8], text: &'t [u8]) -> Option<&'t [u8]> {
+    if channel.starts_with(b"__keyevent@") {
+        return Some(text);
+    }
+    if !channel.starts_with(b"__subkeyevent@") {
+        return None;
+    }
+    let colon = memchr::memchr(b':', text)?;
+    let len = usize::try_from(parse_i64(&text[..colon])?).ok()?;
+    text[colon + 1..].get(..len)
 }
 
 thread_local! {
@@ -125,6 +139,14 @@ pub fn silently<R>(work: impl FnOnce() -> R) -> R {
 mod tests {
     use super::*;
     use std::panic::catch_unwind;
+
+    #[test]
+    fn the_key_is_found_in_events_on_channels_for_all_keys() {
+        let key = Some(b"a:|b".as_slice());
+        assert_eq!(key_in_text(b"__keyevent@0__:hset", b"a:|b"), key);
+        assert_eq!(key_in_text(b"__subkeyevent@0__:hset", b"4:a:|b|1:f"), key);
+        assert_eq!(key_in_text(b"__keyspace@0__:k", b"hset"), None);
+    }
 
     /// After a panic in a task, its worker once published no more events.
     #[test]

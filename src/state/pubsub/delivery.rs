@@ -8,20 +8,9 @@ use super::order::{Deliver, Order};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Mail, client_flag};
+use crate::state::keyspace::events::key_in_text;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use std::sync::atomic::Ordering;
-
-/// The key of an event whose channel is for all keys.
-fn key_of_event(message: &Message) -> Option<&[u8]> {
-    match message.cause {
-        Cause::Event(_) if message.channel.starts_with(b"__keyevent@") => Some(&message.text),
-        Cause::Event(_) if message.channel.starts_with(b"__subkeyevent@") => {
-            let (len, rest) = message.text.split_at(memchr::memchr(b':', &message.text)?);
-            rest.get(1..=str::from_utf8(len).ok()?.parse().ok()?)
-        }
-        _ => None,
-    }
-}
 
 impl State {
     /// Takes in an item of this node's own outbox.
@@ -79,8 +68,9 @@ impl State {
     }
 
     fn deliver(&self, message: &Message) {
-        let is_of_other_node =
-            key_of_event(message).is_some_and(|key| !self.cluster.leads(partition_of(key)));
+        let is_of_other_node = matches!(message.cause, Cause::Event(_))
+            && key_in_text(&message.channel, &message.text)
+                .is_some_and(|key| !self.cluster.leads(partition_of(key)));
         let left_out = if is_of_other_node { client_flag::HEARS_SHARE } else { 0 };
         self.pubsub.publish_except(left_out, message.kind, &message.channel, &message.text);
     }
