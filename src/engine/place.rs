@@ -75,7 +75,7 @@ fn forward_in_turn(
     held: &Held<'_>,
 ) -> Option<Flow> {
     if row.command.flags.has(flag::PUBSUB) && !context.client.is_peer() {
-        match messages::place(context, row.command) {
+        match messages::place(context, row.command, args) {
             Placement::Here => return None,
             Placement::Later => return Some(Flow::Contended),
             Placement::AsUsual => {}
@@ -89,11 +89,9 @@ fn forward_in_turn(
     if asked > 0 && held.is_empty() && waves::is_inert(row.command) {
         return None;
     }
-    match if asked > 0 || waves::has_own_changes(context.client, held) {
-        waves::turn(context, &[(row, args)], held)
-    } else {
-        Turn::Now
-    } {
+    let follows_others = asked > 0 || waves::has_own_changes(context.client, held);
+    let turn = if follows_others { waves::turn(context, &[(row, args)], held) } else { Turn::Now };
+    match turn {
         Turn::Now => {}
         Turn::InWave(wave) => {
             defer(context, row, args, held, wave);
@@ -132,6 +130,7 @@ fn forward_in_turn(
 fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>, wave: u16) {
     let (command, was_owed) = (row.command, context.client.pipeline.is_owed);
     note_written(context, command, held);
+    aware::note_keys(context.state, context.client, command, args);
     if let [(partition, _)] = **held {
         let mut part = Part::new(Target::Partition(partition), command, args);
         part.is_recorded = command.may_change();
@@ -207,7 +206,10 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
     }
     let several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
     let route = context.state.cluster.route(held);
-    if matches!(route, Route::At(_) | Route::Scattered) && leased::may_run(context, command, args, held) {
+    if matches!(route, Route::At(_) | Route::Scattered)
+        && !std::mem::take(&mut context.client.request.needs_primary)
+        && leased::may_run(context, command, args, held)
+    {
         context.client.request.is_untried = wanders.is_none();
         note_local_read(context);
         return None;
@@ -247,9 +249,8 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
                     return Some(Flow::Reserved);
                 }
                 Passage::Run
-                    if leased::is_atomic(command)
-                        && leased::sees_uncommitted(context.state, held)
-                        && !command.flags.any(flag::WRITE.or(flag::BLOCKING).or(flag::PUBSUB)) =>
+                    if leased::is_atomic_read(context, command, args, held)
+                        && leased::sees_uncommitted(context.state, held) =>
                 {
                     distribute(context, Distributed::single(row, args));
                 }
@@ -295,6 +296,13 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
         // What is popped would be lost with a node that dies before it answers: a forwarded request is only recorded if
         // it concerns one partition.
         Route::At(_) if held.len() > 1 && pops(command) => {
+            push_distributed(context, Distributed::single(row, args));
+        }
+        // That node would refuse it whenever a write is on its way to a replica, and the rest of the pipeline with it.
+        Route::At(_)
+            if leased::is_atomic_read(context, command, args, held)
+                && context.state.cluster.is_any_copied(held) =>
+        {
             push_distributed(context, Distributed::single(row, args));
         }
         Route::At(_) | Route::Nowhere => {

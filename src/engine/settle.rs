@@ -79,8 +79,8 @@ pub(super) fn answer(context: &mut RequestContext, row: &Row, keys: &mut Keys) {
         if row.only_key == 0 && peer.cover.is_some() {
             place::end_whole(context);
         } else if row.only_key == 0 && row.is(Fact::Watches) {
-            // Its answer needs no record, and waits only for replicas that read: the watch fails anyway if one takes over.
-            if context.state.cluster.read_leases.are_granted() {
+            // Its answer needs no record, as the watch fails anyway if a replica takes over. But replicas that read must have its version.
+            if context.state.cluster.read_leases.are_granted_in(keys.db) {
                 return release(context, keys);
             }
             let earlier = std::mem::take(&mut context.client.conditions.waits);

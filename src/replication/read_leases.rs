@@ -3,6 +3,7 @@
 //! Sockets and timers are behind [`Net`], so the simulation runs this very code.
 
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::engine::place::redirect::redirects;
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::replication::read_leases::{Grant, Renewal};
@@ -31,7 +32,7 @@ pub async fn keep(net: Net, index: usize, workers: usize) {
     loop {
         let is_asked = within(&net, IDLE_INTERVAL, cluster.read_leases.demand.next()).await.is_some();
         let map = cluster.map();
-        if !is_asked && !is_always_leased(&map) {
+        if !is_asked && !is_always_leased(state, &map) {
             continue;
         }
         let others = map.serving_nodes().filter(|node| *node != cluster.me());
@@ -49,8 +50,8 @@ pub async fn keep(net: Net, index: usize, workers: usize) {
 }
 
 /// Whether leases are kept without reads. With a copy for each of three zones, not even the first read is to leave its zone.
-fn is_always_leased(map: &Metadata) -> bool {
-    map.copies >= 3
+fn is_always_leased(state: &State, map: &Metadata) -> bool {
+    map.copies >= 3 && !redirects(state)
 }
 
 /// Renews the leases of `primary` until they are of no more use.
@@ -61,7 +62,7 @@ async fn renew(net: &Net, primary: NodeId) {
     loop {
         let (map, asked_ns, haste) = (cluster.map(), cluster.now_ns(), cluster.read_leases.haste.next());
         let copies = Copies::of(state, &map, primary);
-        let is_wanted = asked_ns - used_ns < LINGER_NS || is_always_leased(&map);
+        let is_wanted = asked_ns - used_ns < LINGER_NS || is_always_leased(state, &map);
         let is_possible = cluster.read_leases.databases() != 0 && !cluster.may_have_old_nodes();
         if copies.epochs.is_empty() || !is_wanted || !is_possible {
             return copies.end_leases(net).await;

@@ -230,6 +230,10 @@ impl Wait<'_> {
 
     /// XREAD without BLOCK. If two readings agree, they show the instant between them.
     async fn read_at_one_instant(&mut self) -> Result<(), Ended> {
+        // This node's own readings may show writes that replicas' readers do not see yet.
+        if self.net.worker().state.cluster.read_leases.are_granted() {
+            return self.whole().await;
+        }
         let replies = self.read_each().await;
         if replies.iter().any(|reply| reply.starts_with(b"-")) || replies == self.read_each().await {
             return Err(Ended::Answered(shape::join(self.tries.command, replies).unwrap_or_default()));

@@ -323,7 +323,7 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Ok(true)
     })?;
     let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
-    let is_for_share = cx.client.request.is_for_share && !is_nested(cx.client);
+    let is_for_share = cx.client.request.is_for_share && !cx.client.is_peer() && !is_nested(cx.client);
     // A cluster-aware client scans every node separately.
     let is_alone = is_for_share || is_redirected(cx.state, cx.client);
     let share_mark = is_for_share

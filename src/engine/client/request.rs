@@ -47,6 +47,8 @@ pub struct InFlight {
     pub horizon: Option<crate::state::transaction::Place>,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
+    /// Whether its script has just been given up on copies.
+    pub(crate) needs_primary: bool,
     /// Set if it is a read of memcached that a copy may answer.
     pub(crate) item_read: Option<crate::engine::place::leased::ItemRead>,
     /// Whether it covers only this node's share: see `place/aware.rs`. It says nothing of commands in scripts and transactions.

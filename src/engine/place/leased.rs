@@ -50,7 +50,7 @@ pub(crate) enum ItemRead {
 pub(super) fn may_run(context: &RequestContext, command: &Command, args: Args, held: &Held) -> bool {
     command.flags.any(flag::READONLY.or(flag::SCRIPT))
         && may_run_all(context, [(command, args)].into_iter(), held)
-        && !(is_atomic(command) && sees_uncommitted(context.state, held))
+        && !(is_atomic_read(context, command, args, held) && sees_uncommitted(context.state, held))
 }
 
 /// The same for a transaction with this `queue`.
@@ -60,10 +60,14 @@ pub(super) fn may_exec(context: &RequestContext, queue: &[(&'static Row, OwnedAr
         && !sees_uncommitted(context.state, held)
 }
 
-/// Whether a command sees all its keys at one instant.
+/// Whether a command sees the keys of several `held` partitions at one instant, in a database that replicas may read.
 #[inline]
-pub(super) fn is_atomic(command: &Command) -> bool {
-    !matches!(command.spread, Spread::Keys(..)) && !command.is(Fact::Watches)
+pub(super) fn is_atomic_read(context: &RequestContext, command: &Command, args: Args, held: &Held) -> bool {
+    held.len() > 1
+        && command.flags.any(flag::READONLY.or(flag::SCRIPT))
+        && !matches!(command.spread, Spread::Keys(..))
+        && command.inspect.longest_wait(args).is_none()
+        && context.state.cluster.read_leases.allows(context.client.db)
 }
 
 /// Whether a read of the `held` partitions might see a write in one of them that replicas' readers do not see yet, and miss a later one in

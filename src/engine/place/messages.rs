@@ -6,6 +6,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::settle::messages::Interest;
 use crate::engine::table::command::Command;
 use crate::engine::table::facts::Fact;
+use shoal_protocol::resp::Args;
 
 /// What becomes of a client's request of pub/sub.
 pub(super) enum Placement {
@@ -19,7 +20,7 @@ pub(super) enum Placement {
 
 /// Places a client's `command` of pub/sub.
 #[inline(never)]
-pub(super) fn place(context: &mut RequestContext, command: &Command) -> Placement {
+pub(super) fn place(context: &mut RequestContext, command: &Command, args: Args) -> Placement {
     let (state, client) = (context.state, &mut *context.client);
     if shared(command).is_some() {
         if !state.is_in_touch() {
@@ -27,6 +28,8 @@ pub(super) fn place(context: &mut RequestContext, command: &Command) -> Placemen
             return Placement::Later;
         }
         if state.counts_subscribers() {
+            client.request.is_for_share =
+                command.is(Fact::AskedOfEachNode) && super::aware::is_for_share(state, client, command, args);
             return Placement::Here;
         }
     } else if !client.pipeline.forwarded.is_empty()

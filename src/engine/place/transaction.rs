@@ -61,12 +61,18 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     for (row, _) in &multi.queue {
         note_written(context, row.command, held);
     }
+    if let Some((row, args)) = queued().find(|(row, _)| !row.command.keys.is_empty()) {
+        super::aware::note_keys(state, context.client, row.command, args);
+    }
+    let may_read_copies = !wanders && !std::mem::take(&mut context.client.request.needs_primary);
+    let may_meet_readers =
+        state.cluster.read_leases.allows(context.client.db) || queued().any(|(row, _)| row.is(Fact::Selects));
     let watching = &context.client.watching;
     let watches = watching.has_keys();
     let route = state.cluster.route(held);
     let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
     let several = held.len() > 1
-        && queued().any(|(row, _)| writes(row))
+        && (queued().any(|(row, _)| writes(row)) || (may_meet_readers && matches!(route, Route::At(_))))
         && !is_peer
         && state.cluster.is_any_copied(held);
     let takes_watches_along = !watching.elsewhere.is_empty()
@@ -83,13 +89,15 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     match route {
         _ if wave.is_some() && !sent => return Some(Flow::Contended),
         _ if wave.is_some() => send(context, multi, held, route, wave),
-        Route::At(_) | Route::Scattered if !wanders && leased::may_exec(context, &multi.queue, held) => {
+        Route::At(_) | Route::Scattered
+            if may_read_copies && leased::may_exec(context, &multi.queue, held) =>
+        {
             note_local_read(context);
             return None;
         }
         Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !has_large_args => {
-            let passage = if leased::sees_uncommitted(state, held) {
+            let passage = if may_meet_readers && leased::sees_uncommitted(state, held) {
                 Passage::Distribute
             } else if locked::may_be_locked(held) {
                 locked::of_transaction(state, context.client, &multi.queue, held)

@@ -200,7 +200,7 @@ fn only_partition(held: &Held) -> Option<u8> {
     if let [(only, _)] = **held { Some(only) } else { None }
 }
 
-/// When a request for the `held` partitions may run, if earlier ones of its batch were forwarded.
+/// When a request for the `held` partitions may run, after others of its batch that were forwarded or that replicas may lack.
 #[inline]
 pub(super) fn turn(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
     let pipeline = &context.client.pipeline;

@@ -110,6 +110,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
         undoably(context, &mut keys, Way::Claimed, |context, keys| run_queue(context, queue, keys))
     {
         // If another request has the state of a function, it waits here: anywhere else it would get that of another node.
+        // After a run on copies, it is placed anew.
         if matches!(stray, Stray::Claim | Stray::Primary) {
             (context.client.multi, context.client.watching) = (Some(multi), watching);
             release(context, &mut keys);

@@ -168,6 +168,7 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         script.vm.call(&mut run, script.function, script.name, script.style, (keys, args), &mut reply);
     drop(run);
     if cx.keys.looks_only && cx.keys.has_strayed() {
+        cx.client.request.needs_primary = true;
         state.cluster.read_leases.note_unfit(Scripts::fingerprint(&request[1]), state.cluster.now_ns());
     }
     *cx.out = reply;

@@ -26,7 +26,10 @@ pub(crate) struct ChangedFields {
 impl ChangedFields {
     #[inline]
     pub(crate) fn new(state: &State) -> ChangedFields {
-        let is_on = state.notifies(notify::FIELD_CHANNELS) && state.notifies(notify::HASH) && !is_silent();
+        let is_on = state.notifies(notify::FIELD_CHANNELS)
+            && state.notifies(notify::HASH)
+            && !is_silent()
+            && state.are_events_heard();
         ChangedFields { count: 0, names: is_on.then(String::new) }
     }
 

@@ -88,6 +88,12 @@ impl ReadLeases {
         self.pledges.databases() != 0
     }
 
+    /// The same for database `db`.
+    #[inline]
+    pub(crate) fn are_granted_in(&self, db: usize) -> bool {
+        self.pledges.databases() & bit(db) != 0
+    }
+
     /// Keeps the script with this `fingerprint` off copies for a while.
     pub(crate) fn note_unfit(&self, fingerprint: u64, now_ns: u64) {
         let (slot, mark) = self.mark_of(fingerprint, now_ns);

@@ -56,7 +56,7 @@ fn are_free(partition: &Partition, db: usize, keys: &[Vec<u8>], horizon: Place, 
     clash <= Clash::Unconfirmed && !partition.is_misfiled()
 }
 
-/// The state of `keys`. The answer waits only for replicas that read: if they lack what was seen and take over, the epoch changes.
+/// The state of `keys`. Replicas that read must have it before the answer. Others need not, as the epoch changes if they take over.
 fn see(
     response: &mut Response,
     (number, partition): (u8, &mut Partition),
@@ -76,7 +76,7 @@ fn see(
     let seen = keys.iter().map(|key| partition.see(state, number, db, key)).collect();
     response.ready.append(&mut expiry.ready);
     partition.tell_copies(number);
-    if state.cluster.read_leases.are_granted() {
+    if state.cluster.read_leases.are_granted_in(db) {
         partition.add_uncommitted(&mut response.waits);
     }
     seen
