@@ -22,6 +22,10 @@ const LIST_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the subscribers are noted as recent clients.
 const SUBSCRIBERS_INTERVAL_NS: u64 = 5_000_000_000;
 
+/// A list of more clients than this collects new ones for so long, as every node writes all of it to disk.
+const SHORT_LIST: usize = 64;
+const BATCH_NS: u64 = 5_000_000_000;
+
 const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 /// node-redis does not hear of switches. It asks for its master again after a message on this channel.
 const DOWN_CHANNEL: &[u8] = b"+sdown";
@@ -60,7 +64,7 @@ pub(crate) async fn list_clients(worker: Rc<Worker>) {
     let cluster = &worker.state.cluster;
     let recent = &cluster.sentinel_clients;
     let mut has_inherited = false;
-    let mut subscribers_due_ns = 0;
+    let (mut subscribers_due_ns, mut written_ns, mut checked) = (0, 0, (0, Vec::new()));
     loop {
         // A new master must be listed before the old one returns, so a new map ends the wait.
         let _ = tokio::time::timeout(until_due(LIST_INTERVAL), cluster.newer(cluster.version())).await;
@@ -82,12 +86,19 @@ pub(crate) async fn list_clients(worker: Rc<Worker>) {
             subscribers_due_ns = now_ns + SUBSCRIBERS_INTERVAL_NS;
         }
         let origins = recent.current(now_ns);
+        let is_batching = origins.len() > SHORT_LIST && now_ns - written_ns < BATCH_NS;
+        if map.version == checked.0 && (origins == checked.1 || is_batching) {
+            continue;
+        }
         let list = if origins.is_empty() { None } else { Masters::under(&map).list(&origins) };
         let mut settings: Vec<_> = map.of_former_members(Family::SentinelClients).collect();
         if list.as_deref() != map.value(Key::SentinelClients(me)) {
             settings.push(Key::SentinelClients(me).entry(list));
         }
-        if !settings.is_empty() {
+        if settings.is_empty() {
+            checked = (map.version, origins);
+        } else {
+            written_ns = now_ns;
             cluster.agree_on(settings).await;
         }
     }
