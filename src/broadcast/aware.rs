@@ -56,8 +56,10 @@ pub(crate) async fn tell(worker: &Rc<Worker>, reports: &[Report]) {
 }
 
 async fn tell_one(worker: &Rc<Worker>, node: NodeId, payload: &[u8]) {
-    if let Some(sender) = link(worker, node).await {
-        let _ = sender.request(kind::AWARE_CLIENTS, payload).await;
+    if let Some(sender) = link(worker, node).await
+        && let Ok(reply) = sender.as_chatter(|| sender.try_request(kind::AWARE_CLIENTS, payload))
+    {
+        let _ = reply.await;
     }
 }
 
@@ -67,5 +69,5 @@ pub(crate) fn learn(state: &State, node: NodeId, sender: &Sender, frame: &Frame)
     for report in postcard::from_bytes::<Vec<Report>>(&frame.payload).unwrap_or_default() {
         state.cluster.aware_clients.lock().learn(node, report, now_ms);
     }
-    sender.reply(frame.id, &[]);
+    sender.as_chatter(|| sender.reply(frame.id, &[]));
 }

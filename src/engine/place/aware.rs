@@ -20,10 +20,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Only a connection's first requests are sampled: later ones cost nothing, and its map may be outdated by then.
 const SAMPLED_REQUESTS: u32 = 256;
+/// So many of its requests for other nodes' slots are noted at once, and not only with the next tally.
+const NOTED_MISSES: u32 = 3;
 /// The most commands that Redisson sends before the PING that ends its greeting.
 const GREETING_COMMANDS: u64 = 6;
-/// GLIDE connects to its seeds up to so long before it asks for the slots on other connections.
-const GLIDE_LEAD_MS: i64 = 1000;
+/// These libraries connect to all their seeds up to so long before they ask one for the slots.
+const EAGER_LIBRARIES: [&[u8]; 2] = [b"Glide", b"rueidis"];
+const LEAD_MS: i64 = 1000;
 /// The name of the connections on which Lettuce's cluster client asks.
 const LETTUCE_REFRESH: &[u8] = b"lettuce#ClusterTopologyRefresh";
 
@@ -61,7 +64,13 @@ fn sample(state: &State, client: &ClientShared, command: &Command, args: Args) {
         spec.visit(args, &mut |at| is_foreign = is_foreign || !state.cluster.leads(partition_of(&args[at])));
     }
     client.sampled.fetch_add(1, Relaxed);
-    client.foreign.fetch_add(u32::from(is_foreign), Relaxed);
+    if is_foreign && client.foreign.fetch_add(1, Relaxed) < NOTED_MISSES && may_have_any(state) {
+        let me = state.cluster.me();
+        if let Some(connection) = evidence(client, &state.cluster.local_map(), me).filter(Evidence::is_plain)
+        {
+            state.cluster.aware_clients.lock().note_plain(me, &connection, unix_ms());
+        }
+    }
 }
 
 /// Notes a PING. An early one tells Redisson's connections from those of `redis-cli`, as neither names a library.
@@ -77,12 +86,16 @@ pub(crate) fn note_asking(state: &State, client: &mut Client, asking: Asking) {
         return;
     }
     let (map, me, now_ms) = (state.cluster.map(), state.cluster.me(), unix_ms());
-    let Some(Evidence { identity, .. }) = evidence(&client.shared, &map, me) else { return };
+    let Some(Evidence { identity, .. }) = evidence(&client.shared, &map, me).filter(|it| !it.is_plain())
+    else {
+        return;
+    };
     let labels = client.shared.labels.lock().clone();
     if asking == Asking::Nodes && identity.is_named && labels.name != LETTUCE_REFRESH {
         return;
     }
-    let lead_ms = if labels.lib_name.starts_with(b"Glide") { GLIDE_LEAD_MS } else { 0 };
+    let lead_ms =
+        if EAGER_LIBRARIES.iter().any(|name| labels.lib_name.starts_with(name)) { LEAD_MS } else { 0 };
     let report = Report::of_asking(identity, &primaries(&map), now_ms - lead_ms, now_ms);
     client.shared.set_flag(client_flag::ASKED_FOR_SLOTS, true);
     state.cluster.aware_clients.lock().learn(me, report, now_ms);
@@ -99,9 +112,14 @@ pub(crate) fn is_recognised(state: &State, client: &Client) -> bool {
     }
     let map = state.cluster.map();
     let Some(connection) = evidence(&client.shared, &map, state.cluster.me()) else { return false };
-    let primaries = primaries(&map);
-    primaries.contains(&state.cluster.me())
-        && state.cluster.aware_clients.lock().includes(&connection, &primaries, unix_ms())
+    judge(state)(&connection)
+}
+
+/// Tells which connections are recognised at present.
+fn judge(state: &State) -> impl Fn(&Evidence) -> bool {
+    let (primaries, now_ms) = (primaries(&state.cluster.map()), unix_ms());
+    let has_share = is_on(state) && primaries.contains(&state.cluster.me());
+    move |connection| has_share && state.cluster.aware_clients.lock().includes(connection, &primaries, now_ms)
 }
 
 /// Whether a request that cluster-aware clients send to each node covers only this one.
@@ -128,20 +146,17 @@ pub(crate) fn count(state: &State) -> usize {
     if !may_have_any(state) {
         return 0;
     }
-    let (connections, primaries, now_ms) = (connections(state), primaries(&state.cluster.map()), unix_ms());
-    let known = state.cluster.aware_clients.lock();
-    connections.iter().filter(|connection| known.includes(connection, &primaries, now_ms)).count()
+    connections(state).into_iter().filter(judge(state)).count()
 }
 
 /// Marks the connections that hear only the key events of this node's share; returns whether there are any. Only Redisson, which has
 /// no name, is known to subscribe at every primary. Others do so at one, and would miss events.
 pub(crate) fn mark_listeners(state: &State) -> bool {
-    let (map, me, now_ms, is_on) = (state.cluster.map(), state.cluster.me(), unix_ms(), is_on(state));
-    let (primaries, mut has_any) = (primaries(&map), false);
+    let (map, me, is_recognised) = (state.cluster.map(), state.cluster.me(), judge(state));
+    let mut has_any = false;
     for client in state.clients.all().iter().filter(|client| client.has_flag(client_flag::GREETS_WITH_PING)) {
-        let nameless = evidence(client, &map, me).filter(|connection| is_on && !connection.identity.is_named);
         let hears_share =
-            nameless.is_some_and(|it| state.cluster.aware_clients.lock().includes(&it, &primaries, now_ms));
+            evidence(client, &map, me).is_some_and(|it| !it.identity.is_named && is_recognised(&it));
         client.set_flag(client_flag::HEARS_SHARE, hears_share);
         has_any |= hears_share;
     }

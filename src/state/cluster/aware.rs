@@ -2,7 +2,8 @@
 //!
 //! Such a client adds up what all primaries reply to KEYS and the like, so each must answer for its own share. It does not
 //! say what it is, and most of its connections never ask for the slots. So the nodes pool their evidence by [`Identity`].
-//! A share would hide keys from a plain client, while the whole only repeats them: any doubt decides for the whole.
+//! A share would hide keys from a plain client, while the whole only repeats them. So a connection that has shown nothing itself counts only if it
+//! was opened just after an asking, and no plain client may have opened it.
 //!
 //! Times are the cluster's Unix time. Reports may be lost or repeated.
 
@@ -22,6 +23,10 @@ const TALLY_MS: i64 = 3_000;
 const MAX_IDENTITIES: usize = 4096;
 /// So many requests show whether a connection is chosen by slot.
 const TELLING_REQUESTS: u32 = 16;
+/// So many do if all are for this node's slots.
+const FLAWLESS_REQUESTS: u32 = 6;
+/// Beside an older plain client, connections count for so long after the first asking.
+const START_MS: i64 = 2_000;
 /// The connections that a client without a library name needs at each node. Redisson opens 24.
 const NAMELESS_POOL: u32 = 8;
 
@@ -53,12 +58,13 @@ pub(crate) struct Evidence {
 
 impl Evidence {
     /// A plain client misses at least half of the time. One with an outdated map misses too, but less often.
-    fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         self.foreign * 3 > self.sampled
     }
 
     fn routes_by_slot(&self) -> bool {
-        self.sampled >= TELLING_REQUESTS && !self.is_plain()
+        self.sampled >= if self.foreign == 0 { FLAWLESS_REQUESTS } else { TELLING_REQUESTS }
+            && !self.is_plain()
     }
 
     fn is_within(&self, period: &Period) -> bool {
@@ -88,13 +94,14 @@ impl Period {
     }
 }
 
-/// The connections of an identity at one node that are within its period.
+/// The connections of an identity at one node.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Tally {
-    /// How many do not look plain.
+    /// How many are within its period, and do not look plain.
     open: u32,
     any_routes_by_slot: bool,
-    any_is_plain: bool,
+    /// When the youngest plain one was opened.
+    plain_ms: Option<i64>,
 }
 
 /// What one node tells the others of an identity.
@@ -121,6 +128,15 @@ struct Known {
 }
 
 impl Known {
+    /// Whether a connection that was opened at `created_ms` counts without evidence of its own.
+    fn vouches_for(&self, created_ms: i64) -> bool {
+        let Period { since_ms, asked: (asked_ms, _), .. } = self.period;
+        match self.tallies.values().filter_map(|(tally, _)| tally.plain_ms).max() {
+            None => created_ms <= asked_ms + GRACE_MS,
+            Some(plain_ms) => plain_ms < since_ms && created_ms <= since_ms + START_MS,
+        }
+    }
+
     fn nodes_where(&self, holds: impl Fn(&Tally) -> bool) -> usize {
         self.tallies.values().filter(|(tally, _)| holds(tally)).count()
     }
@@ -150,6 +166,14 @@ impl AwareClients {
         }
     }
 
+    /// Notes at once that a `connection` of this node looks plain, as its client's next request may be KEYS on another.
+    pub(crate) fn note_plain(&mut self, me: NodeId, connection: &Evidence, now_ms: i64) {
+        if let Some(known) = self.0.get_mut(&connection.identity) {
+            let (tally, _) = known.tallies.entry(me).or_insert((Tally::default(), now_ms));
+            tally.plain_ms = tally.plain_ms.max(Some(connection.created_ms));
+        }
+    }
+
     /// Counts this node's `connections`, prolongs and forgets identities, and returns what to tell the others.
     pub(crate) fn review(&mut self, me: NodeId, connections: &[Evidence], now_ms: i64) -> Vec<Report> {
         let memory_ms = if self.0.len() < MAX_IDENTITIES { MEMORY_MS } else { 0 };
@@ -158,13 +182,14 @@ impl AwareClients {
             known.tallies.retain(|node, (_, at_ms)| *node != me && *at_ms > now_ms - TALLY_MS);
         }
         for connection in connections {
-            if let Some(known) = self.0.get_mut(&connection.identity)
+            if connection.is_plain() {
+                self.note_plain(me, connection, now_ms);
+            } else if let Some(known) = self.0.get_mut(&connection.identity)
                 && connection.is_within(&known.period)
             {
                 let (tally, _) = known.tallies.entry(me).or_insert((Tally::default(), now_ms));
-                tally.open += u32::from(!connection.is_plain());
+                tally.open += 1;
                 tally.any_routes_by_slot |= connection.routes_by_slot();
-                tally.any_is_plain |= connection.is_plain() && connection.sampled >= TELLING_REQUESTS;
             }
         }
         let mut reports = Vec::new();
@@ -190,9 +215,8 @@ impl AwareClients {
         if now_ms >= known.period.until_ms || !connection.is_within(&known.period) || connection.is_plain() {
             return false;
         }
-        // Beside a plain client, as behind a proxy, each connection has to speak for itself.
-        let is_mixed = known.nodes_where(|tally| tally.any_is_plain) > 0;
-        if is_mixed && !connection.has_asked && !connection.routes_by_slot() {
+        if !connection.has_asked && !connection.routes_by_slot() && !known.vouches_for(connection.created_ms)
+        {
             return false;
         }
         let (pool, (asked_ms, shown)) = (connection.identity.pool(), known.period.asked);

@@ -56,6 +56,11 @@ fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
     assert_eq!((keys.len(), BTreeSet::from_iter(&keys).len()), (KEYS, KEYS));
     assert!(!say(first, "INFO clients").contains("cluster_aware_clients:0"));
 
+    let mut subscriber = first.connect();
+    ask(&mut subscriber, "PSUBSCRIBE news");
+    let patterns = cluster.nodes.iter().map(|node| ask(&mut connect(node, "lib"), "PUBSUB NUMPAT").int());
+    assert_eq!(Vec::from_iter(patterns), [Some(1), Some(0), Some(0)]);
+
     assert_eq!(size(&mut earlier), KEYS);
     assert_eq!(size(&mut connect(first, "other")), KEYS);
     assert_eq!(scan(&mut [&mut earlier, &mut aware[0]]).len(), KEYS);
@@ -65,6 +70,7 @@ fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
     assert_eq!(size(&mut aware[1]), KEYS);
     fill(&mut aware[0]);
     assert_eq!(size(&mut aware[0]), KEYS);
+    assert_eq!(size(&mut connect(first, "lib")), KEYS);
 }
 
 #[test]

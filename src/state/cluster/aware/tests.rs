@@ -60,3 +60,16 @@ fn a_client_without_a_name_needs_a_pool_at_each_node() {
     review_all(&mut clients, &[fresh; 24], 300);
     assert!(clients.includes(&fresh, &NODES, 300));
 }
+
+#[test]
+fn a_connection_that_has_shown_nothing_counts_only_near_an_asking() {
+    let (mut clients, fresh) = asked(true);
+    let opened = [101, 5_000, 11_000].map(|created_ms| Evidence { created_ms, ..fresh });
+    review_all(&mut clients, &opened, 9_000);
+    review_all(&mut clients, &opened, 9_500);
+    assert_eq!(opened.map(|one| clients.includes(&one, &NODES, 11_000)), [true, true, false]);
+    clients.note_plain(1, &Evidence { created_ms: 0, ..fresh }, 11_000);
+    assert_eq!(opened.map(|one| clients.includes(&one, &NODES, 11_000)), [true, false, false]);
+    clients.note_plain(1, &fresh, 11_000);
+    assert_eq!(opened.map(|one| clients.includes(&one, &NODES, 11_000)), [false; 3]);
+}
