@@ -1,11 +1,11 @@
 # What people do with this repository. `make test` is for every change, and `make test-long` has the long tests.
 
 .PHONY: run cluster dist deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
-	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts bench-compare bench-compare-quick \
+	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts lint-clients bench-compare bench-compare-quick \
 	bench-targets bench-sweep bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
 
-# Where `.ci/run` and this file install tools.
-export PATH := $(PATH):$(CURDIR)/target/tools/bin
+# Where `.ci/run` and this file install tools. Its Go comes first, as it is only there if the system's is too old.
+export PATH := $(CURDIR)/target/tools/go/bin:$(PATH):$(CURDIR)/target/tools/bin
 
 run:
 	cargo run --release
@@ -162,11 +162,21 @@ lint:
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff, mypy and eslint.
 lint-scripts: target/tools/python/bin/ruff
 	shellcheck -x .ci/run benches/build-dist tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
-	$< check --no-cache tests/clients/recipes benches/*.py
-	$< format --no-cache --check --line-length 110 tests/clients/recipes benches/*.py
+	$< check --no-cache tests/clients/recipes tests/clients/faults benches/*.py
+	$< format --no-cache --check --line-length 110 tests/clients/recipes tests/clients/faults benches/*.py
 	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
+
+# The Maven projects and the Go module of the tests. Needs checkstyle and Go 1.26.
+GO_DRIVER := tests/clients/go/driver
+
+lint-clients:
+	checkstyle -c tests/clients/java/checkstyle.xml $$(find tests/clients/java/src tests/clients/recipes -name '*.java')
+ifeq ($(filter go,$(SHOAL_TEST_WITHOUT)),)
+	! gofmt -d $(GO_DRIVER) 2>&1 | grep .
+	CGO_ENABLED=0 go -C $(GO_DRIVER) vet -gcflags 'all=-N -l -dwarf=false'
+endif
 
 target/tools/python/bin/ruff:
 	python3 -m venv target/tools/python
