@@ -20,7 +20,7 @@ import stage
 from drivers import Client, Connection, LibraryError
 from haproxy import NODES
 from servers import Reference, Shoal
-from workloads import workloads_of
+from workloads import Locks, eventually, workloads_of
 
 
 def failovers_of_redisson():
@@ -41,7 +41,7 @@ class Libraries(unittest.TestCase):
     def setUp(self):
         if not re.search(os.environ.get("TESTS", ""), self.id()):
             self.skipTest("not chosen")
-        stage.eventually(self.servers.is_whole, "the cluster is whole")
+        eventually(self.servers.is_whole, "the cluster is whole")
         self.master = self.servers.master()
         self.other, self.spared = (number for number in NODES if number != self.master)
         self.enterContext(drivers.running(self.clients))
@@ -88,17 +88,19 @@ class Libraries(unittest.TestCase):
         stuck = self.loops()
 
         def all_work():
-            time.sleep(0.1)
             stuck[:] = [(workload, loop) for workload, loop in stuck if not loop.works_since(since)]
             return not stuck
 
         with suppress(AssertionError):
-            stage.eventually(all_work, "all clients work")
+            eventually(all_work, "all clients work")
         self.problems += [f"{workload} is stuck {when}: {loop.errors[-1:]}" for workload, loop in stuck]
 
     def report(self, fault, since):
         for client in self.clients:
-            loops = [(workload, loop) for workload, loop in self.loops() if workload.client == client]
+            # After a lost reply, a lock waits for the end of its lease.
+            loops = [
+                (it, loop) for it, loop in self.loops() if it.client == client and not isinstance(it, Locks)
+            ]
             if loops:
                 wait_s, feature = max((loop.longest_wait_s(since), it.feature) for it, loop in loops)
                 errors = sum(len(loop.errors) for _, loop in loops)
@@ -110,18 +112,18 @@ class Libraries(unittest.TestCase):
         began = time.monotonic()
         with fault:
             self.await_work("while the node is away")
-        stage.eventually(self.servers.is_whole, "the cluster is whole again")
+        eventually(self.servers.is_whole, "the cluster is whole again")
         self.await_work("after the node's return")
         self.stop_work()
         self.report(name, began)
         self.problems += [f"{workload}: {it}" for workload, loop in self.loops() for it in loop.violations]
         self.on_all(self.workloads, lambda workload: workload.verify())
 
-    def test_1_a_healthy_cluster(self):
-        """It runs first, as it needs an empty database."""
+    def check_without_faults(self, clients):
         keys = sorted(f"listed:{number}" for number in range(300))
         for mode in ("balanced", "cluster"):
             with self.servers.bystander(mode, self.spared) as writer:
+                writer.flushall()
                 for key in keys:
                     writer.set(key, 1)
 
@@ -136,8 +138,15 @@ class Libraries(unittest.TestCase):
             if "size" in connection.operations:
                 self.assertEqual(int(connection.call("size")), len(keys), "the number of keys")
 
-        self.on_all(self.clients, count)
-        self.on_all(self.clients, lambda client: Connection(client).call("check", f"check/{client}/"))
+        self.on_all(clients, count)
+        self.on_all(clients, lambda client: Connection(client).call("check", f"check/{client}/"))
+
+    def test_0_plain_clients_of_a_healthy_cluster(self):
+        """They come first, as nodes cannot always tell them from cluster clients with the same address and library."""
+        self.check_without_faults([client for client in self.clients if client.mode != "cluster"])
+
+    def test_1_cluster_clients_of_a_healthy_cluster(self):
+        self.check_without_faults([client for client in self.clients if client.mode == "cluster"])
 
     def test_2_a_killed_node(self):
         self.go_through("kill", self.servers.ended(self.master, signal.SIGKILL))

@@ -172,12 +172,12 @@ class Reference(Machines):
 
     def is_whole(self):
         try:
-            return servers_up() == 1 and all([self.settle(number) for number in NODES])
+            return servers_up() == 1 and all(map(self.settle, NODES))
         except redis.RedisError:
             return False
 
     def settle(self, number):
-        """Whether a machine has caught up. Gives it back its master of the cluster, as two on one machine would be a majority."""
+        """Whether a machine has caught up. It gets its cluster master back: two on one machine are a majority."""
         if ask(number, 7000, "ROLE")[0] != "master":
             if ask(number, 7000, "ROLE")[3] == "connected":
                 ask(number, 7000, "CLUSTER", "FAILOVER")

@@ -14,12 +14,17 @@ import redis
 import stage
 from drivers import Connection, LibraryError
 
-PACE_S = 0.25
+PACE_S = 0.4
 # How long the drivers take a lock for.
 LEASE_S = 8
 # Each node has some of so many keys.
 KEYS = 12
 STREAK = 6
+
+
+def eventually(holds, what):
+    """For conditions that are too costly to ask as often as stage.eventually does."""
+    stage.eventually(lambda: holds() or time.sleep(PACE_S), what)
 
 
 class Loop(threading.Thread):
@@ -129,7 +134,8 @@ class Locks(Workload):
         token += str(next(self.numbers))
         asked = time.monotonic()
         if call("lock", self.key, token) != "true":
-            return False
+            # No lock is fair, so it is enough that the other thread gets it.
+            return bool(self.holds) and self.holds[-1][1] > asked - 4 * PACE_S
         granted = time.monotonic()
         time.sleep(random.uniform(0, 2 * PACE_S))
         if granted < asked + LEASE_S:
@@ -175,7 +181,7 @@ class Jobs(Workload):
                 pass
             return self.acknowledged <= set(self.call("taken", self.queue).split())
 
-        stage.eventually(are_taken, "all jobs are taken")
+        eventually(are_taken, "all jobs are taken")
 
 
 class Messages(Workload):
@@ -229,7 +235,7 @@ class Cache(Workload):
         def is_fresh():
             return all(int(self.call("cached", key) or -1) >= value for key, value in self.written.items())
 
-        stage.eventually(is_fresh, "the cache has the latest values")
+        eventually(is_fresh, "the cache has the latest values")
 
 
 class SharedCache(Cache):

@@ -24,6 +24,7 @@ import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
 import org.redisson.config.Protocol;
 import org.redisson.config.ReadMode;
+import org.redisson.config.ShardedSubscriptionMode;
 
 /** Redisson's locks, maps, queues, topics and caches. */
 final class WithRedisson extends Client {
@@ -41,11 +42,14 @@ final class WithRedisson extends Client {
             (queue, none) -> redis.getBlockingQueue(queue).pollLastAndOfferFirstTo(queue + ":taken", 1, TimeUnit.SECONDS));
         offer("queue.taken", (queue, none) -> redis.getQueue(queue + ":taken").readAll());
         offerMessages("topic", redis::getTopic);
-        offerMessages("sharded-topic", redis::getShardedTopic);
+        // Redisson loses a sharded subscription when its slot moves, also in a Redis Cluster.
+        if (mode != Mode.CLUSTER) {
+            offerMessages("sharded-topic", redis::getShardedTopic);
+        }
         offer("scan", (pattern, none) -> redis.getKeys().getKeysStream(KeysScanOptions.defaults().pattern(pattern)).toList());
         offer("size", (key, none) -> redis.getKeys().count());
         offerAction("check", (prefix, none) -> {
-            checkTracking(prefix);
+            checkTracking(Redisson.create(config(mode, addresses).setProtocol(Protocol.RESP3)), prefix);
             checkLocks(prefix);
             checkBatches(prefix);
             checkExpiry(prefix);
@@ -54,9 +58,9 @@ final class WithRedisson extends Client {
 
     private static Config config(Mode mode, List<String> addresses) {
         String[] uris = addresses.stream().map(address -> "redis://" + address).toArray(String[]::new);
-        var config = new Config().setCodec(StringCodec.INSTANCE).setProtocol(Protocol.RESP3).setNettyThreads(4).setThreads(2);
+        var config = new Config().setCodec(StringCodec.INSTANCE).setNettyThreads(4).setThreads(2);
         switch (mode) {
-            case CLUSTER -> config.useClusterServers().addNodeAddress(uris)
+            case CLUSTER -> config.useClusterServers().addNodeAddress(uris).setShardedSubscriptionMode(ShardedSubscriptionMode.OFF)
                 .setReadMode(ReadMode.MASTER).setPingConnectionInterval(5000);
             case SENTINEL -> config.useSentinelServers().setMasterName(MASTER).addSentinelAddress(uris)
                 .setReadMode(ReadMode.MASTER).setPingConnectionInterval(5000);
@@ -103,8 +107,8 @@ final class WithRedisson extends Client {
     }
 
     /** No workload has this cache: Redisson stops tracking when it reconnects or ends any subscription, also with Redis. */
-    private void checkTracking(String prefix) throws Exception {
-        var caching = redis.getClientSideCaching(ClientSideCachingOptions.defaults());
+    private void checkTracking(RedissonClient reader, String prefix) throws Exception {
+        var caching = reader.getClientSideCaching(ClientSideCachingOptions.defaults());
         for (String key : List.of(prefix + "a", prefix + "b", prefix + "c")) {
             redis.getBucket(key).set("old");
             expect("a cached value", "old", caching.getBucket(key).get());
