@@ -109,6 +109,8 @@ class Libraries(unittest.TestCase):
     def go_through(self, name, fault):
         with self.servers.balancing_to(self.master):
             self.start_work(name)
+        for _, loop in self.loops():
+            loop.errors.clear()
         began = time.monotonic()
         with fault:
             self.await_work("while the node is away")
@@ -163,5 +165,5 @@ class Libraries(unittest.TestCase):
 
 if __name__ == "__main__":
     with stage.own_network():
-        if not unittest.main(exit=False, warnings="ignore").result.wasSuccessful():
+        if not unittest.main(exit=False, verbosity=0, warnings="ignore").result.wasSuccessful():
             sys.exit(1)

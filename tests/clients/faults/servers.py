@@ -98,7 +98,7 @@ class Shoal(Machines):
         start_haproxy((stage.ROOT / "conf/haproxy.cfg").read_text())
 
     def start(self, number):
-        options = f"""--bind {host(number)} --workers 1 --cluster-lease-time {os.environ.get("LEASE_MS", 2000)}
+        options = f"""--bind {host(number)} --workers 1 --cluster-lease-time {os.environ.get("LEASE_MS", "2000")}
             --sentinel-port {SENTINEL_PORT} --notify-keyspace-events Ex {os.environ.get("DIRECTIVES", "")}"""
         command = [os.environ["SHOAL"], stage.ROOT / "conf/cluster.conf", *options.split()]
         self.run_on(number, Path(f"cache{number}"), command)
