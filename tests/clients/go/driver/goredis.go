@@ -4,25 +4,40 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"golang.org/x/sys/unix"
 )
 
 var release = redis.NewScript("return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0")
 
 func connectGoRedis(mode string, addresses []string) redis.UniversalClient {
-	options := &redis.UniversalOptions{Addrs: addresses, DialTimeout: time.Second}
+	dialer := net.Dialer{Timeout: time.Second, Control: setUserTimeout}
+	options := &redis.UniversalOptions{Addrs: addresses, Dialer: dialer.DialContext}
 	switch mode {
 	case "sentinel":
 		options.MasterName = master
 		return redis.NewFailoverClient(options.Failover())
 	case "cluster":
-		return redis.NewClusterClient(options.Cluster())
+		cluster := options.Cluster()
+		cluster.ClusterStateReloadInterval = 5 * time.Second
+		return redis.NewClusterClient(cluster)
 	default:
 		return redis.NewClient(&redis.Options{Addr: addresses[0]})
 	}
+}
+
+// A subscriber pings, but awaits no answer. So the kernel has to notice a silent machine.
+func setUserTimeout(_, _ string, connection syscall.RawConn) error {
+	var errOption error
+	err := connection.Control(func(socket uintptr) {
+		errOption = unix.SetsockoptInt(int(socket), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 5000)
+	})
+	return errors.Join(err, errOption)
 }
 
 func withGoRedis(mode string, addresses []string) (client, error) {

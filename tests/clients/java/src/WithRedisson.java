@@ -60,7 +60,8 @@ final class WithRedisson extends Client {
         String[] uris = addresses.stream().map(address -> "redis://" + address).toArray(String[]::new);
         var config = new Config().setCodec(StringCodec.INSTANCE).setNettyThreads(4).setThreads(2);
         switch (mode) {
-            case CLUSTER -> config.useClusterServers().addNodeAddress(uris).setShardedSubscriptionMode(ShardedSubscriptionMode.OFF)
+            case CLUSTER -> config.useClusterServers().addNodeAddress(uris)
+                .setShardedSubscriptionMode(ShardedSubscriptionMode.OFF)
                 .setReadMode(ReadMode.MASTER).setPingConnectionInterval(5000);
             case SENTINEL -> config.useSentinelServers().setMasterName(MASTER).addSentinelAddress(uris)
                 .setReadMode(ReadMode.MASTER).setPingConnectionInterval(5000);
