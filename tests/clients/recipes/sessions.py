@@ -88,17 +88,20 @@ class ThreeNodes(AllSites):
         self.on_all(check, [site for site in SITES if site.heading in paths])
 
 
-def connections_with_unread_requests():
+def connections_with_unread_requests(address):
     ports = " or ".join(f"sport = :{port}" for port in stage.CLIENT_PORTS)
-    command = f"ss --tcp --numeric --no-header state established src 127.0.0.1 and ( {ports} )"
+    command = f"ss --tcp --numeric --no-header state established src {address} and ( {ports} )"
     lines = subprocess.check_output(command.split(), text=True).splitlines()
     return sum(line.split()[0] != "0" for line in lines)
 
 
 def kill(node):
+    address = stage.address_of_master()
     # Stopped for a moment, it dies with requests that it has not answered.
     node.send_signal(signal.SIGSTOP)
-    stage.eventually(lambda: connections_with_unread_requests() >= len(SITES), "requests wait at the node")
+    stage.eventually(
+        lambda: connections_with_unread_requests(address) >= len(SITES), "requests wait at the node"
+    )
     node.kill()
 
 

@@ -11,10 +11,10 @@ from visitors import AllSites, RequestFailed, Stopwatch, logged_in
 STAY_WITH_FIRST_ADDRESS = {"PHP with phpredis", "Laravel"}
 
 
-def silence_first_node():
+def silence_master(address):
     stage.node_of_the_sites().send_signal(signal.SIGSTOP)
     ports = ", ".join(map(str, [*stage.CLIENT_PORTS, 16379, 26379]))
-    rule = f"ip daddr 127.0.0.1 tcp dport {{ {ports} }} drop"
+    rule = f"ip daddr {address} tcp dport {{ {ports} }} drop"
     table = f"table ip silence {{\n chain input {{\n type filter hook input priority 0\n {rule}\n }}\n}}\n"
     subprocess.run(["nft", "--file", "-"], input=table, text=True, check=True)
 
@@ -23,7 +23,8 @@ class SilentMachine(AllSites):
     def test_nobody_is_logged_out(self):
         browsers = {site: logged_in(site, "ann") for site in SITES}
         stopwatch = Stopwatch()
-        silence_first_node()
+        address = stage.address_of_master()
+        silence_master(address)
 
         def before(site):
             if site.heading in STAY_WITH_FIRST_ADDRESS:
@@ -33,7 +34,7 @@ class SilentMachine(AllSites):
 
         self.on_all(before)
         stopwatch.report("silent machine")
-        stage.write_hosts(without="127.0.0.1")
+        stage.write_hosts(without=address)
         self.on_all(lambda site: self.assertEqual(browsers[site].get("/visit"), "ann 2"))
 
 

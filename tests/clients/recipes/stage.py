@@ -69,11 +69,15 @@ def enter_namespaces():
         )
 
 
+def printed(heading):
+    """The language and the code of each block under a heading of the page."""
+    section = (ROOT / "docs/sessions.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(r"^```(\w+)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+
+
 def blocks(heading):
-    """The code blocks under a heading of the page, by their language."""
-    page = (ROOT / "docs/sessions.md").read_text().replace("10.0.0.", "127.0.0.")
-    section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return dict(re.findall(r"^```(\w+)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL))
+    """The code blocks under a heading of the page, by their language, with addresses on loopback."""
+    return {language: code.replace("10.0.0.", "127.0.0.") for language, code in printed(heading)}
 
 
 def eventually(holds, what):
@@ -155,11 +159,21 @@ def await_nodes():
     )
 
 
+def address_of_master():
+    """The address of the node that Sentinel names to the sites."""
+    with redis.Redis("cache1", 26379, password="secret", decode_responses=True) as sentinel:
+        return sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[0]
+
+
 def node_of_the_sites():
-    """The process of the first node, once it is certain that all sites have read their sessions there."""
-    has_hits = [node(number).info("stats")["keyspace_hits"] > 0 for number in (1, 2, 3)]
-    assert has_hits == [True, False, False], has_hits
-    return nodes[0]
+    """The process of that master, once it is certain that all sites have read their sessions there.
+
+    The sites without Sentinel use it too: both the sentinels and the resolver prefer the node that has the client's address.
+    """
+    master = int(address_of_master().split(".")[-1])
+    with_hits = [number for number in (1, 2, 3) if node(number).info("stats")["keyspace_hits"] > 0]
+    assert with_hits == [master], (with_hits, master)
+    return nodes[master - 1]
 
 
 def start_sites(work, adapt=lambda recipe: recipe):
