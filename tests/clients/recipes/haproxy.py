@@ -63,10 +63,10 @@ def start_haproxy():
     stage.await_port(process, (BALANCER, 6379))
 
 
-def is_whole():
+def is_whole(password=None):
     try:
         for number in NODES:
-            with redis.Redis(f"10.0.0.{number}", decode_responses=True) as node:
+            with redis.Redis(f"10.0.0.{number}", password=password, decode_responses=True) as node:
                 status = node.execute_command("CLUSTER", "STATUS")
                 if status.count("  up  ") < len(NODES) or "left to do: nothing" not in status:
                     return False

@@ -65,8 +65,8 @@ def logged_in(site, user):
 class Stopwatch:
     """Times requests for the table in docs/performance.md. No test depends on these times."""
 
-    def __init__(self):
-        self.waits_s = {site: [] for site in SITES}
+    def __init__(self, sites=SITES):
+        self.waits_s = {site: [] for site in sites}
         self.failures = []
 
     def get(self, browser, path):
