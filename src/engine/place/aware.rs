@@ -119,7 +119,10 @@ pub(crate) fn is_recognised(state: &State, client: &Client) -> bool {
 fn judge(state: &State) -> impl Fn(&Evidence) -> bool {
     let (primaries, now_ms) = (primaries(&state.cluster.map()), unix_ms());
     let has_share = is_on(state) && primaries.contains(&state.cluster.me());
-    move |connection| has_share && state.cluster.aware_clients.lock().includes(connection, &primaries, now_ms)
+    move |connection| {
+        has_share
+            && state.cluster.aware_clients.lock().includes(state.cluster.me(), connection, &primaries, now_ms)
+    }
 }
 
 /// Whether a request that cluster-aware clients send to each node covers only this one.

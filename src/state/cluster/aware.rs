@@ -3,7 +3,7 @@
 //! Such a client adds up what all primaries reply to KEYS and the like, so each must answer for its own share. It does not
 //! say what it is, and most of its connections never ask for the slots. So the nodes pool their evidence by [`Identity`].
 //! A share would hide keys from a plain client, while the whole only repeats them. So a connection that has shown nothing itself counts only if it
-//! was opened just after an asking, and no plain client may have opened it.
+//! was opened just after an asking or replaces a lost one, and no plain client may have opened it.
 //!
 //! Times are the cluster's Unix time. Reports may be lost or repeated.
 
@@ -129,10 +129,13 @@ struct Known {
 
 impl Known {
     /// Whether a connection that was opened at `created_ms` counts without evidence of its own.
-    fn vouches_for(&self, created_ms: i64) -> bool {
+    fn vouches_for(&self, me: NodeId, created_ms: i64) -> bool {
+        // A client that routes by slot lacks a connection here, as after a restart of this node.
+        let fills_gap = self.nodes_where(|tally| tally.any_routes_by_slot) > 0
+            && self.tallies.get(&me).is_none_or(|(tally, _)| tally.open <= 1 && !tally.any_routes_by_slot);
         let Period { since_ms, asked: (asked_ms, _), .. } = self.period;
         match self.tallies.values().filter_map(|(tally, _)| tally.plain_ms).max() {
-            None => created_ms <= asked_ms + GRACE_MS,
+            None => created_ms <= asked_ms + GRACE_MS || fills_gap,
             Some(plain_ms) => plain_ms < since_ms && created_ms <= since_ms + START_MS,
         }
     }
@@ -209,13 +212,21 @@ impl AwareClients {
         reports
     }
 
-    /// Whether `connection` belongs to a client that asks each of these `primaries`.
-    pub(crate) fn includes(&self, connection: &Evidence, primaries: &[NodeId], now_ms: i64) -> bool {
+    /// Whether a `connection` of the node `me` belongs to a client that asks each of these `primaries`.
+    pub(crate) fn includes(
+        &self,
+        me: NodeId,
+        connection: &Evidence,
+        primaries: &[NodeId],
+        now_ms: i64,
+    ) -> bool {
         let Some(known) = self.0.get(&connection.identity) else { return false };
         if now_ms >= known.period.until_ms || !connection.is_within(&known.period) || connection.is_plain() {
             return false;
         }
-        if !connection.has_asked && !connection.routes_by_slot() && !known.vouches_for(connection.created_ms)
+        if !connection.has_asked
+            && !connection.routes_by_slot()
+            && !known.vouches_for(me, connection.created_ms)
         {
             return false;
         }
@@ -224,7 +235,8 @@ impl AwareClients {
         let (is_at_all, has_just_asked) = (primaries.iter().all(is_at), asked_ms > now_ms - GRACE_MS);
         if connection.identity.is_named {
             // No redirection tells a client of a new primary, whose share it would miss.
-            is_at_all || (has_just_asked && shown == fingerprint(primaries))
+            let is_active = has_just_asked || known.nodes_where(|tally| tally.any_routes_by_slot) > 1;
+            is_at_all || (is_active && shown == fingerprint(primaries))
         } else {
             // Redisson asks again every five seconds.
             is_at_all && has_just_asked
