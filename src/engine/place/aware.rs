@@ -74,10 +74,31 @@ fn sample(state: &State, client: &ClientShared, command: &Command, args: Args) {
 }
 
 /// Notes a PING. An early one tells Redisson's connections from those of `redis-cli`, as neither names a library.
-pub(crate) fn note_ping(client: &Client) {
-    if client.commands <= GREETING_COMMANDS {
-        client.shared.set_flag(client_flag::GREETS_WITH_PING, true);
+pub(crate) fn note_ping(state: &State, client: &mut Client) {
+    if client.commands > GREETING_COMMANDS || client.shared.has_flag(client_flag::GREETS_WITH_PING) {
+        return;
     }
+    client.shared.set_flag(client_flag::GREETS_WITH_PING, true);
+    if !matches!(client.caller, Caller::Socket) || is_nested(client) || !may_have_any(state) {
+        return;
+    }
+    // Redisson may list keys, or subscribe, as soon as its pools are open.
+    let me = state.cluster.me();
+    let Some(connection) =
+        evidence(&client.shared, &state.cluster.map(), me).filter(|it| !it.identity.is_named)
+    else {
+        return;
+    };
+    let report = state.cluster.aware_clients.lock().note_opened(me, &connection, unix_ms());
+    if let Some(report) = report {
+        tell_before_reply(client, report);
+    }
+    client.shared.set_flag(client_flag::HEARS_SHARE, judge(state)(&connection));
+}
+
+fn tell_before_reply(client: &mut Client, report: Report) {
+    client.request.other_clients.get_or_insert_default().asking = Some(report);
+    client.pipeline.is_barred = true;
 }
 
 /// Notes that `client` is shown the slots. If that is evidence enough, its reply waits until the other nodes are told.
@@ -99,10 +120,7 @@ pub(crate) fn note_asking(state: &State, client: &mut Client, asking: Asking) {
     let report = Report::of_asking(identity, &primaries(&map), now_ms - lead_ms, now_ms);
     client.shared.set_flag(client_flag::ASKED_FOR_SLOTS, true);
     state.cluster.aware_clients.lock().learn(me, report, now_ms);
-    if identity.is_named {
-        client.request.other_clients.get_or_insert_default().asking = Some(report);
-        client.pipeline.is_barred = true;
-    }
+    tell_before_reply(client, report);
 }
 
 /// Whether `client` is taken to ask every primary, and to add up the replies.

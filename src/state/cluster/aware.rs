@@ -169,6 +169,19 @@ impl AwareClients {
         }
     }
 
+    /// Counts a new `connection` of this node at once. If that completes its client's pool, returns what to tell the others.
+    pub(crate) fn note_opened(&mut self, me: NodeId, connection: &Evidence, now_ms: i64) -> Option<Report> {
+        let identity = connection.identity;
+        let known = self.0.get_mut(&identity).filter(|known| now_ms < known.period.until_ms)?;
+        let (tally, _) = known.tallies.entry(me).or_insert((Tally::default(), now_ms));
+        tally.open += 1;
+        (tally.open == identity.pool()).then_some(Report {
+            identity,
+            period: known.period,
+            tally: Some(*tally),
+        })
+    }
+
     /// Notes at once that a `connection` of this node looks plain, as its client's next request may be KEYS on another.
     pub(crate) fn note_plain(&mut self, me: NodeId, connection: &Evidence, now_ms: i64) {
         if let Some(known) = self.0.get_mut(&connection.identity) {
