@@ -20,6 +20,12 @@ import io.lettuce.core.cluster.ClusterClientOptions;
 import io.lettuce.core.cluster.ClusterTopologyRefreshOptions;
 import io.lettuce.core.cluster.RedisClusterClient;
 import io.lettuce.core.cluster.api.sync.RedisClusterCommands;
+import io.lettuce.core.codec.StringCodec;
+import io.lettuce.core.output.ValueOutput;
+import io.lettuce.core.protocol.AsyncCommand;
+import io.lettuce.core.protocol.Command;
+import io.lettuce.core.protocol.CommandArgs;
+import io.lettuce.core.protocol.CommandType;
 import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
 import io.lettuce.core.resource.ClientResources;
@@ -30,6 +36,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /** Lettuce, and Bucket4j on top of it. */
@@ -113,7 +120,7 @@ final class WithLettuce extends Client {
 
     private void offerCache(StatefulRedisConnection<String, String> connection) {
         Map<String, String> values = new ConcurrentHashMap<>();
-        var cache = ClientSideCaching.enable(CacheAccessor.forMap(values), connection, TrackingArgs.Builder.enabled());
+        ClientSideCaching.enable(CacheAccessor.forMap(values), connection, TrackingArgs.Builder.enabled());
         // When Lettuce reconnects, it neither empties the cache nor turns tracking on again.
         var isUntracked = new AtomicBoolean();
         connection.addListener(new RedisConnectionStateListener() {
@@ -128,8 +135,18 @@ final class WithLettuce extends Client {
                 isUntracked.set(false);
                 values.clear();
             }
-            return cache.get(key);
+            String cached = values.get(key);
+            return cached != null ? cached : load(connection, key, values);
         });
+    }
+
+    /** CacheFrontend.get stores a value from its caller's thread, perhaps after its invalidation. This does so in the order of the connection. */
+    private static String load(StatefulRedisConnection<String, String> connection, String key, Map<String, String> values) throws Exception {
+        var arguments = new CommandArgs<>(StringCodec.UTF8).addKey(key);
+        var get = new AsyncCommand<>(new Command<>(CommandType.GET, new ValueOutput<>(StringCodec.UTF8), arguments));
+        var stored = get.thenApply(value -> values.compute(key, (same, old) -> value));
+        connection.dispatch(get);
+        return stored.get(TIMEOUT.toSeconds(), TimeUnit.SECONDS);
     }
 
     private void check(String prefix) throws Exception {
