@@ -206,8 +206,8 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
     }
     let several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
     let route = context.state.cluster.route(held);
-    if matches!(route, Route::At(_) | Route::Scattered)
-        && !std::mem::take(&mut context.client.request.needs_primary)
+    if !std::mem::take(&mut context.client.request.needs_primary)
+        && matches!(route, Route::At(_) | Route::Scattered)
         && leased::may_run(context, command, args, held)
     {
         context.client.request.is_untried = wanders.is_none();

@@ -64,7 +64,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     if let Some((row, args)) = queued().find(|(row, _)| !row.command.keys.is_empty()) {
         super::aware::note_keys(state, context.client, row.command, args);
     }
-    let may_read_copies = !wanders && !std::mem::take(&mut context.client.request.needs_primary);
+    let may_read_copies = !std::mem::take(&mut context.client.request.needs_primary) && !wanders;
     let may_meet_readers =
         state.cluster.read_leases.allows(context.client.db) || queued().any(|(row, _)| row.is(Fact::Selects));
     let watching = &context.client.watching;

@@ -3,7 +3,7 @@
 //! Such a client adds up what all primaries reply to KEYS and the like, so each must answer for its own share. It does not
 //! say what it is, and most of its connections never ask for the slots. So the nodes pool their evidence by [`Identity`].
 //! A share would hide keys from a plain client, while the whole only repeats them. So a connection that has shown nothing itself counts only if it
-//! was opened just after an asking or replaces a lost one, and no plain client may have opened it.
+//! was opened just after an asking or a restart, and no plain client may have opened it.
 //!
 //! Times are the cluster's Unix time. Reports may be lost or repeated.
 
@@ -122,6 +122,8 @@ impl Report {
 }
 
 struct Known {
+    /// When this process first heard of it.
+    met_ms: i64,
     period: Period,
     /// With the times of their arrival.
     tallies: BTreeMap<NodeId, (Tally, i64)>,
@@ -130,10 +132,12 @@ struct Known {
 impl Known {
     /// Whether a connection that was opened at `created_ms` counts without evidence of its own.
     fn vouches_for(&self, me: NodeId, created_ms: i64) -> bool {
-        // A client that routes by slot lacks a connection here, as after a restart of this node.
-        let fills_gap = self.nodes_where(|tally| tally.any_routes_by_slot) > 0
-            && self.tallies.get(&me).is_none_or(|(tally, _)| tally.open <= 1 && !tally.any_routes_by_slot);
         let Period { since_ms, asked: (asked_ms, _), .. } = self.period;
+        // This node has restarted, and a client that routes by slot elsewhere has no other connection here yet.
+        let is_only = |(tally, at_ms): &(Tally, i64)| tally.open <= u32::from(created_ms <= *at_ms);
+        let fills_gap = self.met_ms > asked_ms + TALLY_MS
+            && self.nodes_where(|tally| tally.any_routes_by_slot) > 0
+            && self.tallies.get(&me).is_none_or(is_only);
         match self.tallies.values().filter_map(|(tally, _)| tally.plain_ms).max() {
             None => created_ms <= asked_ms + GRACE_MS || fills_gap,
             Some(plain_ms) => plain_ms < since_ms && created_ms <= since_ms + START_MS,
@@ -162,7 +166,11 @@ impl AwareClients {
         }
         // The other clock may be a little ahead.
         period.since_ms = period.since_ms.min(now_ms);
-        let known = self.0.entry(identity).or_insert_with(|| Known { period, tallies: BTreeMap::new() });
+        let known = self.0.entry(identity).or_insert_with(|| Known {
+            met_ms: now_ms,
+            period,
+            tallies: BTreeMap::new(),
+        });
         known.period.merge(period);
         if let Some(tally) = tally {
             known.tallies.insert(node, (tally, now_ms));

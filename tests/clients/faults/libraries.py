@@ -37,6 +37,7 @@ class Libraries(unittest.TestCase):
             for mode in modes
             if re.search(os.environ.get("CLIENTS", ""), f"{library}/{mode}")
         ]
+        assert cls.clients, "CLIENTS matches no client"
 
     def setUp(self):
         if not re.search(os.environ.get("TESTS", ""), self.id()):
@@ -165,5 +166,6 @@ class Libraries(unittest.TestCase):
 
 if __name__ == "__main__":
     with stage.own_network():
-        if not unittest.main(exit=False, verbosity=0, warnings="ignore").result.wasSuccessful():
+        result = unittest.main(exit=False, verbosity=0, warnings="ignore").result
+        if not result.wasSuccessful() or len(result.skipped) == result.testsRun:
             sys.exit(1)

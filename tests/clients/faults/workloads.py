@@ -236,6 +236,11 @@ class Cache(Workload):
             return all(int(self.call("cached", key) or -1) >= value for key, value in self.written.items())
 
         eventually(is_fresh, "the cache has the latest values")
+        # A reconnection may have emptied the cache, which then needed no invalidations. Now it has all keys.
+        for key in self.written:
+            self.written[key] += 1
+            self.store(key, self.written[key])
+        eventually(is_fresh, "the cache follows further changes")
 
 
 class SharedCache(Cache):

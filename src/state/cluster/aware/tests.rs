@@ -81,7 +81,11 @@ fn a_client_that_routes_by_slot_still_counts_when_it_reconnects_to_one_node() {
         review_all(&mut clients, &[Evidence { sampled: TELLING_REQUESTS, ..fresh }], now_ms);
     }
     let later = Evidence { created_ms: 61_000, ..fresh };
-    assert!(!clients.includes(1, &later, &NODES, 61_000));
+    let mut restarted = AwareClients::default();
+    for report in clients.review(1, &[Evidence { sampled: TELLING_REQUESTS, ..fresh }], 60_900) {
+        [2, 3].into_iter().for_each(|node| restarted.learn(node, report, 60_900));
+    }
+    assert!(restarted.includes(1, &later, &NODES, 61_000));
     clients.review(1, &[], 61_000);
-    assert!(clients.includes(1, &later, &NODES, 61_000));
+    assert!(!clients.includes(1, &later, &NODES, 61_000));
 }

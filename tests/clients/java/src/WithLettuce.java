@@ -140,8 +140,9 @@ final class WithLettuce extends Client {
         });
     }
 
-    /** CacheFrontend.get stores a value from its caller's thread, perhaps after its invalidation. This does so in the order of the connection. */
-    private static String load(StatefulRedisConnection<String, String> connection, String key, Map<String, String> values) throws Exception {
+    /** Stores a value in the order of the connection. CacheFrontend.get may do so after its invalidation. */
+    private static String load(StatefulRedisConnection<String, String> connection, String key, Map<String, String> values)
+        throws Exception {
         var arguments = new CommandArgs<>(StringCodec.UTF8).addKey(key);
         var get = new AsyncCommand<>(new Command<>(CommandType.GET, new ValueOutput<>(StringCodec.UTF8), arguments));
         var stored = get.thenApply(value -> values.compute(key, (same, old) -> value));
