@@ -34,8 +34,9 @@ fn answers_to_writes_that_wait_for_a_slow_node_end_no_node() {
 
 /// Has many clients of a small node send these `requests`, the last of which ends its reply with a large value.
 fn pile_up(requests: &str) {
-    let cluster =
-        capped_cluster(&[300, 2000, 2000], &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+    // A read from the small node's own copy would not wait for the slow one.
+    let directives = ["--cluster-lease-time", "5000", "--region-auto", "no", "--read-from", "primary"];
+    let cluster = capped_cluster(&[300, 2000, 2000], &directives);
     let [small, quick, slow] = [0, 1, 2].map(|at| &cluster.nodes[at]);
     let (large, late) = (key_at(quick, "large"), key_at(slow, "late"));
     let requests = requests.replace("<late>", &late).replace("<large>", &large) + "\r\n";
