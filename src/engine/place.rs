@@ -75,7 +75,7 @@ fn forward_in_turn(
     held: &Held<'_>,
 ) -> Option<Flow> {
     if row.command.flags.has(flag::PUBSUB) && !context.client.is_peer() {
-        match messages::place(context, row.command, args) {
+        match messages::place(context, row, args) {
             Placement::Here => return None,
             Placement::Later => return Some(Flow::Contended),
             Placement::AsUsual => {}

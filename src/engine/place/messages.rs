@@ -4,7 +4,7 @@ use super::forwarded::Part;
 use super::whole::shared;
 use crate::engine::context::RequestContext;
 use crate::engine::settle::messages::Interest;
-use crate::engine::table::command::Command;
+use crate::engine::table::Row;
 use crate::engine::table::facts::Fact;
 use shoal_protocol::resp::Args;
 
@@ -18,10 +18,10 @@ pub(super) enum Placement {
     AsUsual,
 }
 
-/// Places a client's `command` of pub/sub.
+/// Places a client's request of pub/sub.
 #[inline(never)]
-pub(super) fn place(context: &mut RequestContext, command: &Command, args: Args) -> Placement {
-    let (state, client) = (context.state, &mut *context.client);
+pub(super) fn place(context: &mut RequestContext, row: &Row, args: Args) -> Placement {
+    let (state, client, command) = (context.state, &mut *context.client, row.command);
     if shared(command).is_some() {
         if !state.is_in_touch() {
             client.await_interest(Interest::More);
@@ -29,7 +29,7 @@ pub(super) fn place(context: &mut RequestContext, command: &Command, args: Args)
         }
         if state.counts_subscribers() {
             client.request.is_for_share =
-                command.is(Fact::AskedOfEachNode) && super::aware::is_for_share(state, client, command, args);
+                row.is(Fact::AskedOfEachNode) && super::aware::is_for_share(state, client, command, args);
             return Placement::Here;
         }
     } else if !client.pipeline.forwarded.is_empty()

@@ -63,8 +63,8 @@ impl Evidence {
     }
 
     fn routes_by_slot(&self) -> bool {
-        self.sampled >= if self.foreign == 0 { FLAWLESS_REQUESTS } else { TELLING_REQUESTS }
-            && !self.is_plain()
+        let needed = if self.foreign == 0 { FLAWLESS_REQUESTS } else { TELLING_REQUESTS };
+        self.sampled >= needed && !self.is_plain()
     }
 
     fn is_within(&self, period: &Period) -> bool {
