@@ -281,6 +281,8 @@ def on_two_nodes(shoal):
 
         def member(directives, is_counted):
             cluster = ["--cluster-port", str(free_port()), "--cluster-lease-time", "5000"]
+            # Reads are to be forwarded, and renewals of read leases would make the counts depend on time.
+            cluster += ["--read-from", "primary"]
             return Node(stack, shoal, cluster + directives, CALLGRIND if is_counted else None)
 
         other = member([], is_counted=False)
