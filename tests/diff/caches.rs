@@ -35,6 +35,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("maxmemory", &["0", "100mb"]),
     ("policy", &["default", "noeviction", "allkeys-lfu", "allkeys-adaptive"]),
     ("ack", &["default", "copy", "primary"]),
+    ("read-from", &["default", "local", "primary"]),
     ("sharded", &["yes", "yes", "yes", "no"]),
     ("replicated", &["yes", "yes", "yes", "yes", "yes", "no"]),
 ];
@@ -105,9 +106,12 @@ impl Servers {
             let one =
                 |(name, values): &(&str, &[&str])| format!(" {name}={}", values[rng.usize(..values.len())]);
             let mut settings: String = SETTINGS.iter().map(one).collect();
-            for (setting, excluded, instead) in
-                [("ttl=0", "sliding=yes", "sliding=no"), ("replicated=no", "ack=copy", "ack=default")]
-            {
+            for (setting, excluded, instead) in [
+                ("ttl=0", "sliding=yes", "sliding=no"),
+                ("replicated=no", "ack=copy", "ack=default"),
+                ("replicated=no", "read-from=local", "read-from=default"),
+                ("ack=primary", "read-from=local", "read-from=default"),
+            ] {
                 if settings.contains(setting) {
                     settings = settings.replace(excluded, instead);
                 }
