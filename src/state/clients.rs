@@ -126,6 +126,8 @@ pub mod client_flag {
     pub(crate) const HAS_GAP: u32 = 1 << 29;
     /// Has asked for the slots as cluster-aware clients do.
     pub(crate) const ASKED_FOR_SLOTS: u32 = 1 << 16;
+    /// Is taken for the first connection to this node of a client that has just asked for the slots.
+    pub(crate) const EXPECTED: u32 = 1 << 14;
     /// One of its first commands was PING.
     pub(crate) const GREETS_WITH_PING: u32 = 1 << 17;
     /// Its client subscribes to key events at every primary, so it hears only those of this node's keys.

@@ -131,7 +131,8 @@ fn note_too_large(context: &RequestContext) {
 /// Whether this node currently serves `key` of this `partition`, and no forwarded request has to run first.
 fn is_served(context: &RequestContext, partition: u8, key: &[u8]) -> bool {
     if !context.state.cluster.leads(partition) {
-        return context.client.request.item_read.is_some_and(|read| {
+        let may_read_copies = context.state.cluster.read_leases.allows(context.client.db);
+        return context.client.request.item_read.filter(|_| may_read_copies).is_some_and(|read| {
             let held =
                 context.state.keyspace.try_enter(partition).map(|guard| Held::from_buf([(partition, guard)]));
             held.is_some_and(|held| leased::may_read_item(context, key, read, &held))

@@ -63,6 +63,9 @@ fn sample(state: &State, client: &ClientShared, command: &Command, args: Args) {
         // Clients know only of slots, wherever a region has put the key.
         spec.visit(args, &mut |at| is_foreign = is_foreign || !state.cluster.leads(partition_of(&args[at])));
     }
+    if !is_foreign {
+        note_use(state, client);
+    }
     client.sampled.fetch_add(1, Relaxed);
     if is_foreign && client.foreign.fetch_add(1, Relaxed) < NOTED_MISSES && may_have_any(state) {
         let me = state.cluster.me();
@@ -73,13 +76,29 @@ fn sample(state: &State, client: &ClientShared, command: &Command, args: Args) {
     }
 }
 
+/// Notes a request that a cluster-aware client could have sent.
+fn note_use(state: &State, client: &ClientShared) {
+    if client.sampled.load(Relaxed) == 0
+        && !client.has_flag(client_flag::EXPECTED)
+        && may_have_any(state)
+        && let Some(connection) = evidence(client, &state.cluster.local_map(), state.cluster.me())
+    {
+        client.set_flag(client_flag::EXPECTED, state.cluster.aware_clients.lock().take_expected(&connection));
+    }
+}
+
+/// Whether the request has come from a socket as it is, and not within a script or transaction.
+fn is_direct(client: &Client) -> bool {
+    matches!(client.caller, Caller::Socket) && !is_nested(client)
+}
+
 /// Notes a PING. An early one tells Redisson's connections from those of `redis-cli`, as neither names a library.
 pub(crate) fn note_ping(state: &State, client: &mut Client) {
     if client.commands > GREETING_COMMANDS || client.shared.has_flag(client_flag::GREETS_WITH_PING) {
         return;
     }
     client.shared.set_flag(client_flag::GREETS_WITH_PING, true);
-    if !matches!(client.caller, Caller::Socket) || is_nested(client) || !may_have_any(state) {
+    if !is_direct(client) || !may_have_any(state) {
         return;
     }
     // Redisson may list keys, or subscribe, as soon as its pools are open.
@@ -103,7 +122,7 @@ fn tell_before_reply(client: &mut Client, report: Report) {
 
 /// Notes that `client` is shown the slots. If that is evidence enough, its reply waits until the other nodes are told.
 pub(crate) fn note_asking(state: &State, client: &mut Client, asking: Asking) {
-    if !matches!(client.caller, Caller::Socket) || is_nested(client) || !is_on(state) {
+    if !is_direct(client) || !is_on(state) {
         return;
     }
     let (map, me, now_ms) = (state.cluster.map(), state.cluster.me(), unix_ms());
@@ -128,6 +147,7 @@ pub(crate) fn is_recognised(state: &State, client: &Client) -> bool {
     if !matches!(client.caller, Caller::Socket) || !may_have_any(state) {
         return false;
     }
+    note_use(state, &client.shared);
     let map = state.cluster.map();
     let Some(connection) = evidence(&client.shared, &map, state.cluster.me()) else { return false };
     judge(state)(&connection)
@@ -213,6 +233,7 @@ fn evidence(client: &ClientShared, map: &Metadata, me: NodeId) -> Option<Evidenc
         identity: Identity { hash, is_named },
         created_ms: client.created_ms,
         has_asked: client.has_flag(client_flag::ASKED_FOR_SLOTS),
+        is_expected: client.has_flag(client_flag::EXPECTED),
         sampled: client.sampled.load(Relaxed),
         foreign: client.foreign.load(Relaxed),
     })

@@ -3,7 +3,7 @@
 //! Such a client adds up what all primaries reply to KEYS and the like, so each must answer for its own share. It does not
 //! say what it is, and most of its connections never ask for the slots. So the nodes pool their evidence by [`Identity`].
 //! A share would hide keys from a plain client, while the whole only repeats them. So a connection that has shown nothing itself counts only if it
-//! was opened just after an asking or a restart, and no plain client may have opened it.
+//! was opened just after an asking or a restart, and no plain client may have opened it. Each asking accounts for one such connection at each node.
 //!
 //! Times are the cluster's Unix time. Reports may be lost or repeated.
 
@@ -51,6 +51,8 @@ pub(crate) struct Evidence {
     pub identity: Identity,
     pub created_ms: i64,
     pub has_asked: bool,
+    /// See [`AwareClients::take_expected`].
+    pub is_expected: bool,
     /// Its sampled requests, and those of them that were for other nodes' slots.
     pub sampled: u32,
     pub foreign: u32,
@@ -125,13 +127,18 @@ struct Known {
     /// When this process first heard of it.
     met_ms: i64,
     period: Period,
+    /// How many of its recent askings have not yet been followed by a connection to this node.
+    expected: u32,
     /// With the times of their arrival.
     tallies: BTreeMap<NodeId, (Tally, i64)>,
 }
 
 impl Known {
-    /// Whether a connection that was opened at `created_ms` counts without evidence of its own.
-    fn vouches_for(&self, me: NodeId, created_ms: i64) -> bool {
+    /// Whether a `connection` counts although it has too little evidence of its own.
+    fn vouches_for(&self, me: NodeId, connection: &Evidence) -> bool {
+        let created_ms = connection.created_ms;
+        // Only Redisson opens a whole pool before it needs one.
+        let is_explained = connection.is_expected || connection.sampled > 0 || !connection.identity.is_named;
         let Period { since_ms, asked: (asked_ms, _), .. } = self.period;
         // This node has restarted, and a client that routes by slot elsewhere has no other connection here yet.
         let is_only = |(tally, at_ms): &(Tally, i64)| tally.open <= u32::from(created_ms <= *at_ms);
@@ -139,8 +146,8 @@ impl Known {
             && self.nodes_where(|tally| tally.any_routes_by_slot) > 0
             && self.tallies.get(&me).is_none_or(is_only);
         match self.tallies.values().filter_map(|(tally, _)| tally.plain_ms).max() {
-            None => created_ms <= asked_ms + GRACE_MS || fills_gap,
-            Some(plain_ms) => plain_ms < since_ms && created_ms <= since_ms + START_MS,
+            None => (is_explained && created_ms <= asked_ms + GRACE_MS) || fills_gap,
+            Some(plain_ms) => is_explained && plain_ms < since_ms && created_ms <= since_ms + START_MS,
         }
     }
 
@@ -169,12 +176,24 @@ impl AwareClients {
         let known = self.0.entry(identity).or_insert_with(|| Known {
             met_ms: now_ms,
             period,
+            expected: 0,
             tallies: BTreeMap::new(),
         });
-        known.period.merge(period);
-        if let Some(tally) = tally {
-            known.tallies.insert(node, (tally, now_ms));
+        match tally {
+            Some(tally) => _ = known.tallies.insert(node, (tally, now_ms)),
+            None if known.period.asked.0 < now_ms - GRACE_MS => known.expected = 1,
+            None => known.expected = known.expected.saturating_add(1),
         }
+        known.period.merge(period);
+    }
+
+    /// Whether a `connection` that is used for the first time is one that an asking has led this node to expect. A cluster-aware client
+    /// keeps that connection, so a further one that begins by listing keys is more likely a plain client's.
+    pub(crate) fn take_expected(&mut self, connection: &Evidence) -> bool {
+        let Some(known) = self.0.get_mut(&connection.identity) else { return false };
+        let is_expected = known.expected > 0 && connection.is_within(&known.period);
+        known.expected -= u32::from(is_expected);
+        is_expected
     }
 
     /// Counts a new `connection` of this node at once. If that completes its client's pool, returns what to tell the others.
@@ -245,10 +264,7 @@ impl AwareClients {
         if now_ms >= known.period.until_ms || !connection.is_within(&known.period) || connection.is_plain() {
             return false;
         }
-        if !connection.has_asked
-            && !connection.routes_by_slot()
-            && !known.vouches_for(me, connection.created_ms)
-        {
+        if !connection.has_asked && !connection.routes_by_slot() && !known.vouches_for(me, connection) {
             return false;
         }
         let (pool, (asked_ms, shown)) = (connection.identity.pool(), known.period.asked);

@@ -31,12 +31,8 @@ pub(super) async fn grant(net: &Net, renewal: Renewal) -> Option<Grant> {
     }
     // A successor waits only for this node's own lease.
     let length_ns = Some(wanted_ns.min(cluster.lease_left_ms() * 1_000_000)).filter(|ns| *ns > 0)?;
-    let (partitions, databases) = pledges.make(
-        (cluster.me(), replica),
-        cluster.read_leases.databases(),
-        length_ns,
-        cluster.now_ns(),
-    )?;
+    let (partitions, databases) =
+        pledges.make(cluster.me(), replica, cluster.read_leases.databases(), length_ns, cluster.now_ns())?;
     let (mut committed, mut waits) = (Vec::new(), Waits::default());
     for number in renewal.unsure.iter().filter(|number| partitions.contains(*number)) {
         let partition = state.keyspace.try_enter(number);

@@ -5,7 +5,7 @@ use shoal_testkit::resp::Client;
 use std::collections::BTreeSet;
 
 use super::{PATIENT, ask, say};
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::text;
 
 const KEYS: usize = 200;
@@ -51,6 +51,7 @@ fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
         ask(&mut connect(first, "lib"), "CLUSTER SLOTS");
         cluster.nodes.iter().map(|node| size(&mut connect(node, "lib"))).sum::<usize>() == KEYS
     });
+    ask(&mut connect(first, "lib"), "CLUSTER SLOTS");
     let mut aware: Vec<Client> = cluster.nodes.iter().map(|node| connect(node, "lib")).collect();
     let keys: Vec<String> = aware.iter_mut().flat_map(|client| scan(&mut [client])).collect();
     assert_eq!((keys.len(), BTreeSet::from_iter(&keys).len()), (KEYS, KEYS));
@@ -58,7 +59,7 @@ fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
 
     let mut subscriber = first.connect();
     ask(&mut subscriber, "PSUBSCRIBE news");
-    let patterns = cluster.nodes.iter().map(|node| ask(&mut connect(node, "lib"), "PUBSUB NUMPAT").int());
+    let patterns = aware.iter_mut().map(|client| ask(client, "PUBSUB NUMPAT").int());
     assert_eq!(Vec::from_iter(patterns), [Some(1), Some(0), Some(0)]);
 
     assert_eq!(size(&mut earlier), KEYS);
@@ -71,6 +72,29 @@ fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
     fill(&mut aware[0]);
     assert_eq!(size(&mut aware[0]), KEYS);
     assert_eq!(size(&mut connect(first, "lib")), KEYS);
+}
+
+/// A plain client that began by counting got one node's share, for ten seconds after a cluster-aware one had started.
+#[test]
+fn a_plain_client_that_follows_a_cluster_aware_one_sees_all_keys() {
+    let cluster = Cluster::start_with(3, &PATIENT);
+    let first = &cluster.nodes[0];
+    fill(&mut first.connect());
+    let total = |library| cluster.nodes.iter().map(|node| size(&mut connect(node, library))).sum::<usize>();
+    cluster.await_that("all nodes recognise clients", || {
+        ask(&mut connect(first, "probe"), "CLUSTER SLOTS");
+        total("probe") == KEYS
+    });
+    for _ in 0..2 {
+        ask(&mut connect(first, "lister"), "CLUSTER SLOTS");
+    }
+    assert_eq!(["lister"; 3].map(total), [KEYS, KEYS, 3 * KEYS]);
+
+    ask(&mut connect(first, "reader"), "CLUSTER SLOTS");
+    let mut aware = connect(first, "reader");
+    ask(&mut aware, &format!("GET {}", key_at(first, "own")));
+    assert_eq!(size(&mut connect(first, "reader")), KEYS);
+    assert!(size(&mut aware) < KEYS);
 }
 
 #[test]

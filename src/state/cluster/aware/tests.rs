@@ -6,7 +6,10 @@ const NODES: [NodeId; 3] = [1, 2, 3];
 fn asked(is_named: bool) -> (AwareClients, Evidence) {
     let (mut clients, identity) = (AwareClients::default(), Identity { hash: 7, is_named });
     clients.learn(2, Report::of_asking(identity, &NODES, 100, 100), 100);
-    (clients, Evidence { identity, created_ms: 101, has_asked: false, sampled: 0, foreign: 0 })
+    (
+        clients,
+        Evidence { identity, created_ms: 101, has_asked: false, is_expected: true, sampled: 0, foreign: 0 },
+    )
 }
 
 /// All nodes report these `connections`.

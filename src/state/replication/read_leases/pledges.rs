@@ -77,7 +77,8 @@ impl Pledges {
     /// Has the primary `me` pledge to `replica` what it can of these `databases`. Returns the partitions and databases, if any.
     pub(crate) fn make(
         &self,
-        (me, replica): (NodeId, NodeId),
+        me: NodeId,
+        replica: NodeId,
         databases: u64,
         length_ns: u64,
         now_ns: u64,
