@@ -243,9 +243,9 @@ fuzz-files:
 		cargo +nightly fuzz run --fuzz-dir tests/fuzz $$name target/fuzz/$$name tests/it/samples -- -max_total_time=$(FUZZ_SECONDS) || exit; \
 	done
 
-# Likewise for the parsers of JSON text, paths and CBOR, and of search queries and schemas.
+# Likewise for the parsers of JSON text, paths and CBOR, and of search queries, schemas and aggregations.
 fuzz-json:
-	for name in json_text json_path json_cbor search; do \
+	for name in json_text json_path json_cbor search aggregation; do \
 		mkdir -p target/fuzz/$$name && \
 		cargo +nightly fuzz run --fuzz-dir tests/fuzz $$name target/fuzz/$$name -- -max_total_time=$(FUZZ_SECONDS) || exit; \
 	done

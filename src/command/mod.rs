@@ -100,6 +100,9 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     transaction::COMMANDS,
 ];
 
+#[doc(hidden)]
+pub use search::check_aggregation;
+
 // Released paths.
 #[doc(hidden)]
 pub use crate::engine::table::command::{

@@ -192,6 +192,7 @@ pub(crate) const REPL_TIMEOUT: Id = Id::of("repl-timeout");
 pub(crate) const REPL_BACKLOG_TTL: Id = Id::of("repl-backlog-ttl");
 pub(crate) const REPL_DIALECT: Id = Id::of("repl-dialect");
 pub(crate) const REPL_MODULES: Id = Id::of("repl-modules");
+pub(crate) const SEARCH_DEFAULT_DIALECT: Id = Id::of("search-default-dialect");
 pub(crate) const SEARCH_TIMEOUT: Id = Id::of("search-timeout");
 pub(crate) const SEARCH_ON_TIMEOUT: Id = Id::of("search-on-timeout");
 pub(crate) const BF_ERROR_RATE: Id = Id::of("bf-error-rate");

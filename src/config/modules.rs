@@ -16,8 +16,11 @@ fn coverage(name: &str) -> Option<&'static str> {
         "valkeybloom" => {
             "the Bloom filters of Redis are built in; Shoal cannot load those that Valkey has stored"
         }
-        "redisearch" | "search" | "valkeysearch" => {
-            "search is built in; Shoal lacks aggregation, scoring, stemming, geo and suggestions"
+        "redisearch" => {
+            "search is built in; Shoal lacks APPLY, hybrid and fuzzy queries, shapes and suggestions"
+        }
+        "search" | "valkeysearch" => {
+            "search is built in, and answers as that of Redis; set search-default-dialect 2 to read queries as Valkey does"
         }
         "redistimeseries" => "Shoal lacks time series",
         "redisgears" => "Shoal lacks triggers and functions in JavaScript",
@@ -57,12 +60,21 @@ pub(super) fn load(config: &mut Config, path: &str, arguments: &[String]) -> Res
         .ok_or("only the modules that come with Redis and Valkey are accepted: remove this line")?;
     config.modules.push(format!("loadmodule {name}: {coverage}"));
     let mut has_others = false;
-    for pair in arguments.chunks(2) {
+    let mut arguments = arguments.iter();
+    while let Some(option) = arguments.next() {
         // Before Redis 8, these took the place of directives.
-        match (&*pair[0].to_ascii_lowercase(), pair.get(1).filter(|_| name.ends_with("bloom"))) {
-            ("error_rate", Some(value)) => config.assign(id::BF_ERROR_RATE, &[value])?,
-            ("initial_size", Some(value)) => config.assign(id::BF_INITIAL_SIZE, &[value])?,
-            _ => has_others = true,
+        let directive = match &*option.to_ascii_lowercase() {
+            "error_rate" if name.ends_with("bloom") => Some(id::BF_ERROR_RATE),
+            "initial_size" if name.ends_with("bloom") => Some(id::BF_INITIAL_SIZE),
+            "default_dialect" if name == "redisearch" => Some(id::SEARCH_DEFAULT_DIALECT),
+            _ => None,
+        };
+        if let Some(directive) = directive
+            && let Some(value) = arguments.next()
+        {
+            config.assign(directive, &[value])?;
+        } else {
+            has_others = true;
         }
     }
     config.ignored.extend(has_others.then(|| format!("arguments of loadmodule {name}")));

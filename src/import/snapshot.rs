@@ -112,6 +112,11 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
                 );
             }
         }
+        if is_of_valkey && session.state.config.int(id::SEARCH_DEFAULT_DIALECT) == 1 {
+            tracing::info!(
+                "{address} is Valkey: if you use its search, set search-default-dialect 2 to read queries as it does"
+            );
+        }
         writer.doubts.is_of_valkey |= is_of_valkey;
         if let Some((sharded, caches)) = caches {
             super::caches::define(session, &mut writer, sharded.as_bytes(), caches.as_bytes()).await?;

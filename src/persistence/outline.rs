@@ -221,7 +221,7 @@ mod tests {
             "FT.CREATE ? SCHEMA t TAG",
             "FT.CREATE ? SCHEMA t TAG SORTABLE",
             "FT.ALTER ? SCHEMA ADD n NUMERIC",
-            "FT.ALTER a SCHEMA ADD g GEO",
+            "FT.ALTER a SCHEMA ADD g GEOSHAPE",
             "FT.ALIASUPDATE a ?",
             "FT.ALIASUPDATE b ?",
             "FT.DROPINDEX b",

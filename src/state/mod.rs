@@ -7,6 +7,7 @@ pub(crate) mod caches;
 pub(crate) mod certificates;
 pub mod clients;
 pub mod cluster;
+pub(crate) mod cursors;
 pub(crate) mod declared;
 pub(crate) mod defrag;
 pub(crate) mod export;
@@ -62,6 +63,7 @@ pub struct State {
     pub(crate) regions: regions::Wishes,
     /// The definitions of the search indexes.
     pub(crate) search: search::Catalog,
+    pub(crate) cursors: cursors::Cursors,
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
     /// The memory of the databases.
@@ -197,6 +199,7 @@ impl State {
             pubsub: pubsub::PubSub::default(),
             regions: regions::Wishes::default(),
             search: search::Catalog::default(),
+            cursors: cursors::Cursors::default(),
             clients: clients::Clients::default(),
             cluster,
             audience: pubsub::audience::Audience::default(),

@@ -3,15 +3,19 @@
 //! A document is a key that the index covers. It keeps its number for as long as it exists, so a search can pause anywhere.
 //! `db/search.rs` decides when documents are put in.
 
+pub(crate) mod census;
 pub(super) mod check;
 mod column;
 pub(crate) mod document;
 pub(crate) mod draft;
 pub(crate) mod filter;
+pub(crate) mod geo;
+pub(crate) mod language;
 pub(crate) mod query;
 pub(crate) mod room;
 pub(crate) mod schema;
 mod schemas;
+pub(crate) mod score;
 mod sketch;
 pub(crate) mod terms;
 pub(crate) mod vector;
@@ -24,7 +28,7 @@ use super::budget::Budget;
 use super::defrag::{Mover, Position};
 use super::entry::Entry;
 use super::table::Keyed;
-use column::{Column, Replacement};
+use column::{Column, Replacement, push_tightly};
 use document::Content;
 use draft::{Draft, Unfinished};
 use filter::Filter;
@@ -56,6 +60,8 @@ pub(crate) struct Index {
     columns: Vec<Column>,
     /// The documents that have a field with an expiry, by that.
     expiring: BTreeSet<(i64, u32)>,
+    /// The sum of the lengths of the documents.
+    length: u64,
     key_bytes: usize,
     column_bytes: usize,
     /// How often a key was left out as it does not fit the schema.
@@ -69,6 +75,8 @@ pub(crate) struct Document {
     pub(crate) key: Box<[u8]>,
     /// The hash of the key.
     pub(crate) h: u32,
+    /// See [`score::length`].
+    length: u32,
     /// When the key expires or, if that is later, its lock ends; and when the next field expires. Unix times in ms.
     expires_ms: i64,
     field_expires_ms: i64,
@@ -84,6 +92,7 @@ impl Index {
             unused: Vec::new(),
             columns: Vec::new(),
             expiring: BTreeSet::new(),
+            length: 0,
             key_bytes: 0,
             column_bytes: 0,
             failures: 0,
@@ -133,6 +142,11 @@ impl Index {
         self.columns[field].get(number)
     }
 
+    #[inline]
+    fn terms(&self, field: usize, number: u32) -> Option<&terms::Terms> {
+        if let Value::Terms(terms) = self.value(field, number) { Some(terms) } else { None }
+    }
+
     /// Makes the document of `entry`, whose key has the hash `h`, what the entry is at the Unix time `due_ms`, without any limits.
     fn put(&mut self, h: u32, entry: &Entry, due_ms: i64) {
         let draft = &mut Draft::new(due_ms, Room::ANY, 1);
@@ -167,14 +181,17 @@ impl Index {
         self.left_out.remove(h, entry.key());
         let (number, field_expiry) =
             (number.unwrap_or_else(|| self.add(h, entry.key())), content.field_expiry(&self.schema));
+        for (field, replacement) in replacements {
+            budget.spend(self.columns[field].set(&self.schema.fields[field].kind, number, replacement));
+        }
+        let length = score::length(self, number);
         let document = self.documents[number as usize].as_mut().expect("it has a number");
+        self.length = self.length - u64::from(document.length) + u64::from(length);
+        document.length = length;
         self.expiring.remove(&(document.field_expires_ms, number));
         self.expiring.extend(field_expiry.map(|at_ms| (at_ms, number)));
         (document.expires_ms, document.field_expires_ms) =
             (entry.removable_at().unwrap_or(NEVER), field_expiry.unwrap_or(NEVER));
-        for (field, replacement) in replacements {
-            budget.spend(self.columns[field].set(&self.schema.fields[field].kind, number, replacement));
-        }
         self.column_bytes = self.columns.iter().map(Column::bytes).sum();
         Ok(())
     }
@@ -204,6 +221,12 @@ impl Index {
             let Some(value) = value else { continue };
             let is_posted = value.posted_bytes() <= draft.posted_bytes.saturating_sub(posted);
             posted += if is_posted { value.posted_bytes() } else { 0 };
+            let highest = number.unwrap_or(self.documents.len() as u32);
+            taken += self
+                .columns
+                .get(field)
+                .and_then(|column| column.deferred_bytes(highest, &value))
+                .unwrap_or(0);
             let replacement = Column::prepare(old(field), value, is_posted);
             (taken, freed) = (taken + replacement.taken, freed + replacement.freed);
             all.push((field, replacement));
@@ -223,7 +246,7 @@ impl Index {
             return 0;
         }
         let slots: usize = fields.iter().map(|field| Column::slot_bytes(&field.kind)).sum();
-        len.max(4) * (slots + 2 * size_of::<Document>())
+        len.max(1) * (slots + 2 * size_of::<Document>())
             + (fields.len() - self.columns.len()) * size_of::<Column>()
     }
 
@@ -261,6 +284,7 @@ impl Index {
             }
         }
         self.column_bytes = self.columns.iter().map(Column::bytes).sum();
+        self.length -= u64::from(document.length);
         self.key_bytes -= key.len();
         self.unused.push(number);
     }
@@ -285,16 +309,17 @@ impl Index {
 
     fn add(&mut self, h: u32, key: &[u8]) -> u32 {
         let number = self.unused.pop().unwrap_or_else(|| {
+            self.columns.reserve_exact(self.schema.fields.len() - self.columns.len());
             self.columns.resize_with(self.schema.fields.len(), Column::default);
             self.columns
                 .iter_mut()
                 .zip(&self.schema.fields)
                 .for_each(|(column, field)| column.push(&field.kind));
-            self.documents.push(None);
+            push_tightly(&mut self.documents, None);
             self.documents.len() as u32 - 1
         });
         self.documents[number as usize] =
-            Some(Document { key: key.into(), h, expires_ms: NEVER, field_expires_ms: NEVER });
+            Some(Document { key: key.into(), h, length: 0, expires_ms: NEVER, field_expires_ms: NEVER });
         let rehash =
             |number: &u32| self.documents[*number as usize].as_ref().map_or(0, |document| spread(document.h));
         self.numbers.insert_unique(spread(h), number, rehash);

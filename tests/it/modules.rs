@@ -274,13 +274,9 @@ fn the_lines_for_bundled_modules_are_accepted_and_kept() {
     );
     assert!(std::fs::read_to_string(&file).expect("it is there").starts_with(lines));
     let log = std::fs::read_to_string(node.dir().join("log")).expect("it has logged");
-    for part in [
-        "lacks aggregation",
-        "lacks cuckoo filters",
-        "lacks time series",
-        "ts-retention-policy",
-        "arguments of",
-    ] {
+    for part in
+        ["lacks APPLY", "lacks cuckoo filters", "lacks time series", "ts-retention-policy", "arguments of"]
+    {
         assert!(log.contains(part), "{part}: {log}");
     }
     assert!(text(&client.line("INFO").expect("a reply")).contains("\nmodule:name=ReJSON,ver=80800,"));

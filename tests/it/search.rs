@@ -1,6 +1,7 @@
 //! Search on real nodes: beside other clients, under the rules of caches, and through restarts, moves and failures. The replies
 //! themselves are in `transcripts/search.txt`.
 
+mod cursors;
 mod limits;
 mod model;
 mod stored;
@@ -84,6 +85,30 @@ fn others_are_served_during_a_long_search() {
     });
 }
 
+/// The prefix stands for more words than are counted one by one, and the page takes a round of its own.
+#[test]
+fn scores_are_the_same_at_every_node_and_in_transactions() {
+    let (lone, cluster) = (harness::node(&["--sharded", "no"]), Cluster::start(3));
+    for node in [&lone, &cluster.nodes[0]] {
+        ask(&mut node.connect(), CREATE);
+        fill(&mut node.connect(), 5000);
+    }
+    let search = "FT.SEARCH docs 'word*|and7|document|@parity:{odd}' WITHSCORES RETURN 1 n";
+    let paged = format!("{search} LIMIT 2400 30");
+    let expected = ask(&mut lone.connect(), &paged);
+    assert_eq!(
+        expected.items()[1..],
+        ask(&mut lone.connect(), &format!("{search} LIMIT 0 2430")).items()[1 + 3 * 2400..]
+    );
+    for node in &cluster.nodes {
+        assert_eq!(ask(&mut node.connect(), &paged), expected);
+    }
+    let client = &mut cluster.nodes[1].connect();
+    assert_eq!(ask(client, &format!("EVAL 'return redis.call(unpack(ARGV))' 0 {paged}")), expected);
+    pipeline(client, ["MULTI", &paged]);
+    assert_eq!(ask(client, "EXEC").items(), [expected]);
+}
+
 #[test]
 fn an_index_counts_against_its_quota_and_follows_eviction() {
     let node = harness::node(&[
@@ -148,6 +173,11 @@ fn every_search_is_complete_while_nodes_join_keys_move_and_a_node_dies() {
                 count(&mut searching, &format!("round{round}|@parity:{{odd}}")),
                 DOCUMENTS as i64 / 2 + 1
             );
+            let best =
+                page(&mut searching, &format!("FT.SEARCH docs round{round}|@parity:{{odd}} LIMIT 0 1")).1;
+            assert_eq!(best, [format!("doc:{}", round * 2 % DOCUMENTS)]);
+            let sum = ask(&mut searching, "FT.AGGREGATE docs * GROUPBY 0 REDUCE SUM 1 n AS sum");
+            assert_eq!(sum.to_string(), r#"[:1 ["sum" "1999000"]]"#);
         }
     });
     for _ in 0..2 {

@@ -383,6 +383,33 @@ fn both_releases_share_warm_mode() {
     eventually("they make it up", || says(&upstream, &get) == r#"[nil nil "3"]"#);
 }
 
+/// The older nodes cannot score, so all keep to the order of the keys until the last of them is gone.
+#[test]
+fn searches_are_complete_during_an_upgrade_and_ranked_after_it() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let mut cluster = Cluster { nodes: seats.iter().map(|seat| seat.start(&previous, &seats[0])).collect() };
+    cluster.settle(3);
+    let says = |server: &Server, line: &str| server.connect().line(line).expect("a reply").to_string();
+    assert_eq!(says(&cluster.nodes[0], "FT.CREATE notes SCHEMA t TEXT"), "+OK");
+    for number in 0..200 {
+        says(&cluster.nodes[0], &format!("HSET {number} t '{}'", "socks ".repeat(1 + number)));
+    }
+    for (at, seat) in seats.iter().enumerate() {
+        for node in &cluster.nodes {
+            assert_eq!(
+                says(node, "FT.SEARCH notes socks RETURN 1 none LIMIT 150 2"),
+                r#"[:200 "150" [] "151" []]"#
+            );
+        }
+        signal(&cluster.nodes[at], "TERM");
+        assert!(cluster.nodes[at].wait(SETTLES).expect("the node stops").success());
+        cluster.nodes[at] = seat.start(Path::new(BINARY), &seats[0]);
+        cluster.settle(3);
+    }
+    assert_eq!(says(&cluster.nodes[0], "FT.SEARCH notes sock NOCONTENT LIMIT 0 2"), r#"[:200 "199" "198"]"#);
+}
+
 #[test]
 fn both_releases_agree_on_the_eviction_policy() {
     let Some(previous) = previous() else { return };

@@ -7,6 +7,7 @@ use crate::engine::run::walk::{Request, Walk};
 use crate::store::budget::Budget;
 use crate::store::db::Behind;
 use crate::store::index::Index;
+use crate::store::index::language::Language;
 use crate::store::index::schema::{Field, Kind, Schema, Storage};
 use crate::store::index::vector::{Element, Metric};
 use serde::{Deserialize, Serialize};
@@ -178,12 +179,15 @@ pub(super) fn ft_info(site: &mut Site, args: Args, answer: &[u8]) -> Result<Roun
 }
 
 fn definition(schema: &Schema) -> Item<'_> {
-    Map(vec![
+    let mut pairs = vec![
         ("key_type", Name(if schema.storage == Storage::Json { b"JSON" } else { b"HASH" })),
         ("prefixes", List(schema.prefixes.iter().map(|prefix| Name(prefix)).collect())),
-        ("default_score", Number(1.0)),
-        ("indexes_all", Name(b"false")),
-    ])
+    ];
+    if schema.language != Language::ENGLISH {
+        pairs.push(("default_language", Name(schema.language.name.as_bytes())));
+    }
+    pairs.extend([("default_score", Number(schema.score)), ("indexes_all", Name(b"false"))]);
+    Map(pairs)
 }
 
 fn attribute(field: &Field, proto: Proto) -> Item<'_> {
@@ -193,9 +197,9 @@ fn attribute(field: &Field, proto: Proto) -> Item<'_> {
         ("type", Name(field.kind.name().as_bytes())),
     ];
     match &field.kind {
-        Kind::Text => pairs.push(("WEIGHT", Number(1.0))),
+        Kind::Text => pairs.push(("WEIGHT", Number(field.weight))),
         Kind::Tag(separator) => pairs.push(("SEPARATOR", Name(separator.as_slice()))),
-        Kind::Numeric => {}
+        Kind::Numeric | Kind::Geo => {}
         Kind::Vector(space, graph) => {
             pairs.extend([
                 ("algorithm", Name(if graph.is_some() { b"HNSW" } else { b"FLAT" })),
@@ -213,7 +217,7 @@ fn attribute(field: &Field, proto: Proto) -> Item<'_> {
         ("CASESENSITIVE", options.keeps_case),
         ("SORTABLE", options.is_sortable),
         ("UNF", options.is_unnormalized),
-        ("NOSTEM", options.says_no_stem),
+        ("NOSTEM", options.is_unstemmed),
         ("NOINDEX", options.is_unindexed),
         ("WITHSUFFIXTRIE", options.says_suffix_trie),
         ("INDEXEMPTY", options.keeps_empty),

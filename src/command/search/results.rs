@@ -3,13 +3,15 @@
 //! There may be a million results, so this runs in slices too.
 
 use super::find::{Found, PIECE_HITS};
-use super::hit::{Hit, Named};
-use super::request::{AFTER, Search};
+use super::hit::Hit;
+use super::property::write_fields;
+use super::request::{AFTER, STATISTICS, Search};
 use super::share::{self, Pieces};
 use crate::engine::error::CmdError;
 use crate::engine::place::rounds::{Round, Site};
 use crate::memory;
 use crate::store::budget::Budget;
+use crate::store::index::census::Statistics;
 use hashbrown::HashSet;
 use shoal_protocol::resp::{Args, Output, Proto};
 use std::cmp::Reverse;
@@ -20,16 +22,17 @@ use xxhash_rust::xxh3::xxh3_128;
 /// FT.SEARCH index query [option ...]
 pub(super) fn ft_search(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
     let schema = share::schema(site, &args[1])?;
-    let mut search = Search::begin(&schema, args)?.map_err(CmdError::with)?;
+    let mut search = Search::begin(site.state, &schema, args)?.map_err(CmdError::with)?;
     let pieces = Pieces::of(&schema, answer)?;
     // Growing could not pause, so there is room for all hits at once.
     let most = pieces.left * PIECE_HITS;
     // The answer becomes hits, and these become the page.
-    search.claim(3 * answer.len() + 2 * most * size_of::<Hit>())?;
+    search.selection.claim(3 * answer.len() + 2 * most * size_of::<Hit>())?;
     let picking = memory::aside(|| Picking {
         pieces,
         total: 0,
         is_partial: false,
+        statistics: search.takes_census().then(Statistics::default),
         found: BinaryHeap::with_capacity(most),
         taken: HashSet::with_capacity(most.min(search.needed())),
         nearest: BinaryHeap::new(),
@@ -49,6 +52,8 @@ struct Picking {
     total: usize,
     /// Whether any node has run out of time.
     is_partial: bool,
+    /// The sum of a census, unless any node has taken none.
+    statistics: Option<Statistics>,
     found: BinaryHeap<Reverse<Hit>>,
     /// The hashes of the keys of the best. A key that is deleted and stored again during the search may be found twice.
     taken: HashSet<u128>,
@@ -70,6 +75,10 @@ impl Picking {
             if self.pieces.left > 0 {
                 let Some(piece) = self.pieces.read(answer, budget)? else { return Ok(Round::Again) };
                 self.add(piece)?;
+            } else if let Some(mut statistics) = self.statistics {
+                statistics.is_partial = self.is_partial;
+                let encoded = postcard::to_stdvec(&statistics).expect("plain data");
+                return Ok(Round::Next(args.iter().chain([STATISTICS.as_bytes(), &encoded]).collect()));
             } else if let Some(Reverse(hit)) = self.found.pop() {
                 budget.spend(hit.cost_ns());
                 self.pick(hit);
@@ -83,11 +92,16 @@ impl Picking {
         Ok(Round::Paused(Box::new(|site, args, answer| self.go_on(site, args, answer))))
     }
 
-    fn add(&mut self, piece: Found) -> Result<(), CmdError> {
+    fn add(&mut self, mut piece: Found) -> Result<(), CmdError> {
+        match (&mut self.statistics, piece.statistics) {
+            (Some(sum), Some(more)) => sum.add(more),
+            _ => self.statistics = None,
+        }
+        piece.hits.iter_mut().zip(piece.scores).for_each(|(hit, score)| hit.score = score);
         self.total += piece.total;
         self.is_partial |= piece.is_partial;
         self.aside.set(self.aside.bytes() + piece.hits.iter().map(Hit::bytes).sum::<usize>());
-        self.search.claim(2 * self.aside.bytes())?;
+        self.search.selection.claim(2 * self.aside.bytes())?;
         self.found.extend(piece.hits.into_iter().map(Reverse));
         if self.pieces.left == 0 {
             // A hit takes more memory than its part of the reply.
@@ -119,37 +133,54 @@ impl Picking {
         }
     }
 
-    fn end(mut self, out: &mut Output, args: Args) -> Round {
+    fn end(self, out: &mut Output, args: Args) -> Round {
         let search = &self.search;
         if let Some(rank) = self.before_page.filter(|_| search.seeks_page() && !self.is_partial) {
             return Round::Next(args.iter().chain([AFTER.as_bytes(), &rank]).collect());
         }
         let total =
-            search.query.nearest.as_ref().map_or(self.total, |(count, _)| self.total.min(*count)) as i64;
+            search.selection.query.nearest.as_ref().map_or(self.total, |(count, _)| self.total.min(*count));
         let len = self.placed.saturating_sub(search.offset).min(search.count);
-        let page = Arc::new(self.page.take_bytes());
-        if out.proto == Proto::Resp2 {
-            out.array(1 + len * parts(search));
-            out.int(total);
-            out.raw_shared(&page);
-            return Round::Last;
-        }
-        out.map(5);
-        out.simple("attributes");
-        out.array(0);
-        out.simple("format");
-        out.simple("STRING");
-        out.simple("results");
-        out.array(len);
-        out.raw_shared(&page);
-        out.simple("total_results");
-        out.int(total);
-        out.simple("warning");
-        out.array(usize::from(self.is_partial));
-        if self.is_partial {
-            out.simple("Timeout limit was reached");
-        }
+        let elements = if out.proto == Proto::Resp2 { len * parts(search) } else { len };
+        write_reply(
+            out,
+            total,
+            self.page,
+            elements,
+            self.is_partial || search.statistics.as_ref().is_some_and(|census| census.is_partial),
+        );
         Round::Last
+    }
+}
+
+/// Writes the reply around a `page` of so many `elements`.
+pub(super) fn write_reply(
+    out: &mut Output,
+    total: usize,
+    mut page: Output,
+    elements: usize,
+    is_partial: bool,
+) {
+    let page = Arc::new(page.take_bytes());
+    if out.proto == Proto::Resp2 {
+        out.array(1 + elements);
+        out.int(total as i64);
+        return out.raw_shared(&page);
+    }
+    out.map(5);
+    out.simple("attributes");
+    out.array(0);
+    out.simple("format");
+    out.simple("STRING");
+    out.simple("results");
+    out.array(elements);
+    out.raw_shared(&page);
+    out.simple("total_results");
+    out.int(total as i64);
+    out.simple("warning");
+    out.array(usize::from(is_partial));
+    if is_partial {
+        out.simple("Timeout limit was reached");
     }
 }
 
@@ -165,27 +196,28 @@ fn write_result(out: &mut Output, search: &Search, hit: &Hit) {
 
 /// How many parts each result has.
 fn parts(search: &Search) -> usize {
-    1 + usize::from(search.has_sort_keys) + usize::from(search.content.is_some())
+    1 + usize::from(search.has_scores)
+        + usize::from(search.has_sort_keys)
+        + usize::from(search.content.is_some())
 }
 
 /// Writes the parts of a result, each after its `label`.
 fn write_hit(out: &mut Output, search: &Search, hit: &Hit, label: fn(&mut Output, &str)) {
-    let optional = |out: &mut Output, value: &Option<Vec<u8>>| match value {
-        Some(value) => out.bulk(value),
-        None => out.null(),
-    };
     label(out, "id");
     out.bulk(&hit.key);
+    if search.has_scores {
+        label(out, "score");
+        out.double(f64::from_bits(hit.score));
+    }
     if search.has_sort_keys {
         label(out, "sortkey");
-        optional(out, &hit.sort_key);
+        match &hit.sort_key {
+            Some(value) => out.bulk(value),
+            None => out.null(),
+        }
     }
     if search.content.is_some() {
         label(out, "extra_attributes");
-        out.map(hit.fields.len());
-        for Named { name, value } in &hit.fields {
-            out.bulk(name);
-            optional(out, value);
-        }
+        write_fields(out, &hit.fields);
     }
 }

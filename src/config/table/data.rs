@@ -355,6 +355,7 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
         )
         .alias("lua-time-limit"),
         row("lua-enable-insecure-api", BOOL, "no", "Offer getfenv, setfenv and newproxy to scripts.").alias("lua-enable-deprecated-api").hidden().inert(),
+        row("search-default-dialect", Kind::Int { min: 1, max: 4 }, "1", "The dialect of a query without DIALECT. Valkey's is 2.").shared(),
         row(
             "search-timeout",
             OR_NEVER,

@@ -2,6 +2,7 @@
 //!
 //! A client that asks for one is refused. An index that comes from another server is worth more without them than not at all.
 
+use crate::store::index::language::Language;
 use crate::store::index::words::{Words, keyword, number};
 use std::collections::BTreeSet;
 
@@ -14,17 +15,9 @@ pub(crate) fn strip(words: &[Vec<u8>]) -> (Vec<Vec<u8>>, Option<String>) {
         // Only its operand tells an option of a field from a field of that name.
         match (in_fields, &*option) {
             (false, "SKIPINITIALSCAN") => {}
-            (false, "LANGUAGE" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY") => {
-                _ = left.next()
-            }
+            (false, "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY") => _ = left.next(),
             (true, "PHONETIC") if keyword(operand).starts_with("DM:") => _ = left.next(),
-            // FT.INFO always shows these two, so they stay for `shoal compare`.
-            (false, "SCORE") | (true, "WEIGHT")
-                if number::<f64>(operand).is_some_and(|factor| factor != 1.0) =>
-            {
-                left.next();
-                kept.extend([word, b"1"]);
-            }
+            (false, "LANGUAGE") if Language::parse(operand, "").is_err() => _ = left.next(),
             (false, "PREFIX" | "STOPWORDS") => {
                 let count = number::<usize>(operand).unwrap_or(0).saturating_add(1);
                 kept.push(word);

@@ -5,20 +5,25 @@
 //! posting for longer prefixes ([`of_long_prefix`]). Postings may thus name too many documents; the values decide.
 //!
 //! A huge value gets no postings, as adding and removing them could not pause. Every lookup names its document instead.
+//! The same holds for a column with only a few short values, as a small index has in each partition: there it saves memory.
 
 use super::schema::Kind;
 use super::sketch::Sketch;
 use super::terms::Terms;
 use super::vector::Vectors;
+use crate::ordered::CollectTree;
 use crate::store::defrag::Mover;
 use crate::store::hasher::hash;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 /// What a posting takes in a B-tree whose nodes are two thirds full, and the time to add or remove one.
 pub(super) const POSTING_BYTES: usize = 28;
 const POSTING_NS: usize = 300;
+/// A column gets postings once it has more documents or bytes than this.
+const FEW_DOCUMENTS: u32 = 8;
+const FEW_BYTES: usize = 1 << 10;
 /// How many bytes of a term its token has as they are.
 const HEAD_BYTES: usize = 8;
 
@@ -55,7 +60,7 @@ impl Value {
             Value::Terms(terms) => {
                 let postings =
                     terms.iter().flat_map(|term| [of_term(term)].into_iter().chain(of_long_prefix(term)));
-                postings.map(|postings| *postings.start()).collect()
+                postings.chain(terms.stems().map(of_stem)).map(|postings| *postings.start()).collect()
             }
             Value::Missing | Value::Vectors(_) => SmallVec::new(),
         };
@@ -84,10 +89,14 @@ pub(super) struct Column {
     values: Vec<Value>,
     /// Likewise, in a field of vectors.
     sketches: Vec<Option<Sketch>>,
+    lookup: Option<Box<Lookup>>,
+    heap_bytes: usize,
+}
+
+struct Lookup {
     postings: BTreeSet<u128>,
     /// The documents whose values have none.
     unposted: BTreeSet<u32>,
-    heap_bytes: usize,
 }
 
 impl Column {
@@ -108,20 +117,41 @@ impl Column {
 
     /// Makes room for one more document.
     pub(super) fn push(&mut self, kind: &Kind) {
-        self.values.push(Value::Missing);
+        push_tightly(&mut self.values, Value::Missing);
         if let Kind::Vector(..) = kind {
-            self.sketches.push(None);
+            push_tightly(&mut self.sketches, None);
         }
     }
 
     /// The bytes of a document's value, if that has postings.
     pub(super) fn posted_bytes(&self, number: u32) -> usize {
-        if self.unposted.contains(&number) { 0 } else { self.get(number).posted_bytes() }
+        if self.is_huge(number) { 0 } else { self.get(number).posted_bytes() }
+    }
+
+    fn is_huge(&self, number: u32) -> bool {
+        self.lookup.as_ref().is_some_and(|lookup| lookup.unposted.contains(&number))
+    }
+
+    /// The most bytes that it takes to post its present values, if a new `value` of the document `number` makes it do so.
+    pub(super) fn deferred_bytes(&self, number: u32, value: &Value) -> Option<usize> {
+        let stays_small = number < FEW_DOCUMENTS && self.heap_bytes + value.heap_bytes() <= FEW_BYTES;
+        if self.lookup.is_some() || stays_small || matches!(value, Value::Vectors(_)) {
+            return None;
+        }
+        Some((FEW_DOCUMENTS as usize + self.heap_bytes.min(FEW_BYTES) / 2) * POSTING_BYTES)
+    }
+
+    /// The postings that a small column does without.
+    fn deferred(&self) -> impl Iterator<Item = u128> {
+        let values = self.values.iter().zip(0..FEW_DOCUMENTS);
+        values.flat_map(|(value, number)| {
+            value.tokens().into_iter().map(move |token| token | u128::from(number))
+        })
     }
 
     /// Prepares a new `value` for a document, which may have an `old` one in a column.
     pub(super) fn prepare(old: Option<(&Column, u32)>, value: Value, is_posted: bool) -> Replacement {
-        let was_posted = old.is_some_and(|(column, number)| !column.unposted.contains(&number));
+        let was_posted = old.is_some_and(|(column, number)| !column.is_huge(number));
         let old = old.map_or(&Value::Missing, |(column, number)| column.get(number));
         let measure = |value: &Value, is_posted| {
             let tokens = if is_posted { value.tokens() } else { Tokens::new() };
@@ -135,14 +165,22 @@ impl Column {
     /// Replaces the value of a document in a field of this `kind`; returns the cost of removing the old one, in ns.
     pub(super) fn set(&mut self, kind: &Kind, number: u32, replacement: Replacement) -> usize {
         let Replacement { value, is_posted, before, after, .. } = replacement;
-        for token in difference(&before, &after) {
-            self.postings.remove(&(token | u128::from(number)));
+        if self.deferred_bytes(number, &value).is_some() {
+            self.lookup = Some(Box::new(Lookup {
+                postings: self.deferred().collect_tree(),
+                unposted: BTreeSet::new(),
+            }));
         }
-        self.postings.extend(difference(&after, &before).map(|token| token | u128::from(number)));
-        if is_posted {
-            self.unposted.remove(&number);
-        } else {
-            self.unposted.insert(number);
+        if let Some(lookup) = &mut self.lookup {
+            for token in difference(&before, &after) {
+                lookup.postings.remove(&(token | u128::from(number)));
+            }
+            lookup.postings.extend(difference(&after, &before).map(|token| token | u128::from(number)));
+            if is_posted {
+                lookup.unposted.remove(&number);
+            } else {
+                lookup.unposted.insert(number);
+            }
         }
         let old = &mut self.values[number as usize];
         self.heap_bytes = self.heap_bytes + value.heap_bytes() - old.heap_bytes();
@@ -158,16 +196,21 @@ impl Column {
     }
 
     /// The documents of these `postings`. One may come several times.
-    pub(super) fn documents(&self, postings: &RangeInclusive<u128>) -> impl Iterator<Item = u32> {
-        self.postings
-            .range(postings.start()..)
-            .take_while(|posting| *posting <= postings.end())
-            .map(|posting| *posting as u32)
-            .chain(self.unposted.iter().copied())
+    pub(super) fn posted(&self, postings: &RangeInclusive<u128>) -> impl Iterator<Item = u32> {
+        let from_first = self.lookup.iter().flat_map(|lookup| lookup.postings.range(postings.start()..));
+        from_first.take_while(|posting| *posting <= postings.end()).map(|posting| *posting as u32)
+    }
+
+    /// The documents among these `numbers` that have a value without postings.
+    pub(super) fn unposted(&self, numbers: Range<u32>) -> impl Iterator<Item = u32> {
+        let few = if self.lookup.is_some() { 0 } else { FEW_DOCUMENTS.min(self.values.len() as u32) };
+        (numbers.start..numbers.end.min(few))
+            .filter(|number| !matches!(self.get(*number), Value::Missing))
+            .chain(self.lookup.iter().flat_map(move |lookup| lookup.unposted.range(numbers.clone()).copied()))
     }
 
     pub(super) fn postings(&self) -> usize {
-        self.postings.len()
+        self.lookup.as_ref().map_or_else(|| self.deferred().count(), |lookup| lookup.postings.len())
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -175,7 +218,10 @@ impl Column {
             + self.values.capacity() * size_of::<Value>()
             + self.sketches.capacity() * size_of::<Sketch>()
             + self.heap_bytes
-            + self.postings.len() * POSTING_BYTES
+            + self
+                .lookup
+                .as_ref()
+                .map_or(0, |lookup| size_of::<Lookup>() + lookup.postings.len() * POSTING_BYTES)
     }
 
     pub(super) fn defragment_value(&mut self, number: u32, mover: &mut Mover) {
@@ -192,8 +238,16 @@ impl Column {
     }
 
     pub(super) fn defragment_postings(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
-        mover.set(&mut self.postings, cursor)
+        self.lookup.as_mut().is_none_or(|lookup| mover.set(&mut lookup.postings, cursor))
     }
+}
+
+/// Adds an `item`. The `list` doubles as usual, but from one item instead of four.
+pub(super) fn push_tightly<T>(list: &mut Vec<T>, item: T) {
+    if list.len() == list.capacity() {
+        list.reserve_exact(list.len().max(1));
+    }
+    list.push(item);
 }
 
 /// The `tokens` that are not among the `others`. Both are in order.
@@ -225,6 +279,12 @@ pub(super) fn of_numbers(range: &RangeInclusive<u64>) -> RangeInclusive<u128> {
 /// The postings of a term.
 pub(super) fn of_term(term: &[u8]) -> RangeInclusive<u128> {
     let token = of_prefix(term).start() | u128::from(hash(term)) << 32;
+    token..=token | u128::from(u32::MAX)
+}
+
+/// The postings of the words that have this `stem` and differ from it. Their first byte is one that UTF-8 never has.
+pub(super) fn of_stem(stem: &[u8]) -> RangeInclusive<u128> {
+    let token = 0xfe << 120 | u128::from(xxhash_rust::xxh3::xxh3_64(stem)) << 32;
     token..=token | u128::from(u32::MAX)
 }
 

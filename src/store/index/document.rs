@@ -2,6 +2,7 @@
 
 use super::Value;
 use super::draft::Unfinished;
+use super::geo::{self, POSITION_NS, parse_position};
 use super::schema::{Field, Kind, Schema, Source, Storage};
 use super::terms::Strings;
 use super::vector::Space;
@@ -135,7 +136,9 @@ impl<'a> Content<'a> {
             Ok(Selected::Nothing) => Some(Input::Value(Value::Missing)),
             Ok(Selected::Bytes(bytes)) => of_bytes(field, bytes, budget, take)?,
             Ok(Selected::Nodes(nodes)) => match (&*nodes, &field.kind) {
-                ([only], Kind::Text | Kind::Tag(_) | Kind::Numeric) if only.kind() == json::Kind::Array => {
+                ([only], Kind::Text | Kind::Tag(_) | Kind::Numeric | Kind::Geo)
+                    if only.kind() == json::Kind::Array =>
+                {
                     of_nodes(field, only.elements(), budget, take)?
                 }
                 _ => {
@@ -165,6 +168,7 @@ fn misfit(schema: &Schema, field: &Field) -> String {
         (Kind::Text, _) => "a string".into(),
         (Kind::Tag(_), _) => "a string or a boolean".into(),
         (Kind::Numeric, _) => "a number".into(),
+        (Kind::Geo, _) => "a longitude and a latitude within 85.05 degrees of the equator".into(),
         (Kind::Vector(space, _), Storage::Hash) => format!("a vector of {} bytes", space.blob_bytes()),
         (Kind::Vector(space, _), Storage::Json) => {
             format!("an array of {} numbers of its type", space.dimensions)
@@ -187,6 +191,7 @@ fn of_bytes<'a>(
             budget.spend(bytes.len());
             parse_f64(&bytes).map(|number| Input::Value(Value::Numbers([number].into())))
         }
+        Kind::Geo => parse_position(&bytes).map(|geohash| Input::Value(Value::Numbers([geohash].into()))),
         Kind::Vector(space, _) if bytes.len() != space.blob_bytes() => None,
         Kind::Vector(space, _) => {
             take(space.dimensions * ELEMENT_BYTES)?;
@@ -212,6 +217,7 @@ fn of_nodes<'a>(
             (Kind::Text | Kind::Tag(_), json::Kind::String) => node.len(),
             (Kind::Tag(_), json::Kind::Boolean) => "false".len(),
             (Kind::Numeric, json::Kind::Integer | json::Kind::Float) => 1,
+            (Kind::Geo, json::Kind::String) if node.len() <= geo::MAX_BYTES => 1,
             (Kind::Vector(space, _), json::Kind::Array) if node.len() == space.dimensions => node.len(),
             _ => return Ok(None),
         };
@@ -225,6 +231,12 @@ fn of_nodes<'a>(
             let mut numbers = SmallVec::with_capacity(count);
             numbers.extend(nodes.filter_map(Node::as_f64));
             Some(Input::Value(Value::Numbers(numbers)))
+        }
+        Kind::Geo => {
+            take(2 * count * size_of::<f64>())?;
+            budget.spend(count * POSITION_NS);
+            let geohashes: Option<_> = nodes.map(|node| parse_position(&node.as_bytes()?)).collect();
+            geohashes.map(|all| Input::Value(Value::Numbers(all)))
         }
         Kind::Vector(space, _) => {
             take(len * ELEMENT_BYTES)?;

@@ -148,7 +148,11 @@ impl Draft {
                 }
             }
         };
-        if splitter.go_on(&strings, schema, field, budget) {
+        let is_done = splitter.go_on(&strings, schema, field, budget);
+        if let bytes @ 1.. = splitter.further_bytes(is_done) {
+            take(bytes)?;
+        }
+        if is_done {
             return Ok(Some(Value::Terms(splitter.finish())));
         }
         self.unsplit =

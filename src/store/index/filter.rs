@@ -4,6 +4,7 @@
 
 use super::Index;
 use super::column::{self, Value, ordered};
+use super::geo::{Circle, POSITION_NS};
 use super::terms::Pattern;
 use super::vector::Target;
 use crate::store::budget::Budget;
@@ -14,8 +15,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The time of a lookup among postings, of reading the next one, and of trying a condition.
-const LOOKUP_NS: usize = 200;
-const POSTING_NS: usize = 15;
+pub(super) const LOOKUP_NS: usize = 200;
+pub(super) const POSTING_NS: usize = 15;
 const TRY_NS: usize = 30;
 /// The time that it takes to see that a document lacks a field.
 const MISS_NS: usize = 5;
@@ -29,6 +30,10 @@ pub(crate) enum Filter {
     /// Without any, none does.
     Or(Vec<Filter>),
     Not(Box<Filter>),
+    /// All documents match, and those that fulfil this get its score.
+    Optional(Box<Filter>),
+    /// With a factor for its score.
+    Weighted(Box<Filter>, f64),
     Keys(BTreeSet<Vec<u8>>),
     Missing(usize),
     /// A number's [`ordered`] form is in the range.
@@ -37,6 +42,8 @@ pub(crate) enum Filter {
     Tags(usize, BTreeSet<Vec<u8>>),
     /// The terms of any of these fields have the pattern.
     Terms(Arc<[usize]>, Pattern),
+    /// A position is in the circle.
+    Near(usize, Box<Circle>),
     /// A vector is at most so far from the target.
     Within(Arc<Target>, f64),
 }
@@ -71,9 +78,7 @@ impl Filter {
     /// Whether the document with this `number` fulfils it. The answer means nothing if the `budget` is overdrawn then.
     pub(super) fn matches(&self, index: &Index, number: u32, budget: &mut Budget) -> bool {
         budget.spend(TRY_NS);
-        let terms_of = |field: &usize| {
-            if let Value::Terms(terms) = index.value(*field, number) { Some(terms) } else { None }
-        };
+        let terms_of = |field: &usize| index.terms(*field, number);
         match self {
             Filter::Tags(field, tags) => {
                 terms_of(field).is_some_and(|terms| budget.allows(TRY_NS) && terms.have_any(tags, budget))
@@ -88,6 +93,12 @@ impl Filter {
             Filter::And(all) => all.iter().all(|filter| filter.matches(index, number, budget)),
             Filter::Or(all) => all.iter().any(|filter| filter.matches(index, number, budget)),
             Filter::Not(filter) => !filter.matches(index, number, budget),
+            Filter::Optional(_) => true,
+            Filter::Weighted(filter, _) => filter.matches(index, number, budget),
+            Filter::Near(field, circle) => {
+                let Value::Numbers(all) = index.value(*field, number) else { return false };
+                all.iter().any(|geohash| budget.allows(POSITION_NS) && circle.contains(*geohash))
+            }
             Filter::Keys(keys) => index.documents[number as usize]
                 .as_ref()
                 .is_some_and(|document| keys.contains(&*document.key)),
@@ -142,7 +153,9 @@ impl Gathering<'_> {
             Filter::Terms(fields, pattern) => self.add_any(pattern.postings(), |gathering, postings| {
                 fields.iter().all(|field| gathering.add_postings(*field, &postings))
             }),
-            Filter::Not(_) | Filter::Missing(_) | Filter::Within(..) => false,
+            Filter::Near(field, circle) => circle.postings.iter().all(|cell| self.add_postings(*field, cell)),
+            Filter::Weighted(filter, _) => self.add(filter),
+            Filter::Not(_) | Filter::Optional(_) | Filter::Missing(_) | Filter::Within(..) => false,
         }
     }
 
@@ -156,7 +169,9 @@ impl Gathering<'_> {
     }
 
     fn add_postings(&mut self, field: usize, postings: &RangeInclusive<u128>) -> bool {
-        self.spent_ns < MAX_GATHERING_NS && self.add_all(self.index.columns[field].documents(postings))
+        let column = &self.index.columns[field];
+        self.spent_ns < MAX_GATHERING_NS
+            && self.add_all(column.posted(postings).chain(column.unposted(0..u32::MAX)))
     }
 
     fn add_all(&mut self, numbers: impl Iterator<Item = u32>) -> bool {

@@ -13,7 +13,8 @@ mod tokens;
 mod vectors;
 
 use super::filter::Filter;
-use super::schema::{self, Schema};
+use super::language::Language;
+use super::schema::Schema;
 use super::terms::{Pattern, Terms, normalized};
 use super::vector::Target;
 use super::words::{shown, unsupported};
@@ -35,6 +36,8 @@ pub(crate) struct Query {
     pub(crate) nearest: Option<(usize, Arc<Target>)>,
     /// The distances that results have like fields.
     pub(crate) distances: Vec<Distance>,
+    /// Whether it looks for any word, so that some matches are better than others.
+    pub(crate) has_words: bool,
 }
 
 pub(crate) struct Distance {
@@ -45,6 +48,7 @@ pub(crate) struct Distance {
 }
 
 /// The other arguments of FT.SEARCH on which the meaning of its query depends.
+#[derive(Default)]
 pub(crate) struct Context<'a> {
     pub(crate) dialect: u8,
     pub(crate) parameters: BTreeMap<&'a [u8], &'a [u8]>,
@@ -52,6 +56,10 @@ pub(crate) struct Context<'a> {
     pub(crate) in_fields: Vec<&'a [u8]>,
     /// With SORTBY, Redis finds nothing for an empty tag that is not indexed. Otherwise that is an error.
     pub(crate) is_sorted: bool,
+    /// Whether words match only as they are spelled.
+    pub(crate) is_verbatim: bool,
+    /// The language of the query, if it names one.
+    pub(crate) language: Option<Language>,
 }
 
 impl Query {
@@ -60,20 +68,42 @@ impl Query {
         let room = MAX_BYTES.checked_sub(text.len()).ok_or_else(too_long)?;
         let in_fields: BTreeSet<_> =
             context.in_fields.iter().filter_map(|name| Some(schema.field(name)?.0)).collect_tree();
-        let is_searched = |number: &usize| {
-            let field = &schema.fields[*number];
-            matches!(field.kind, schema::Kind::Text)
-                && (context.in_fields.is_empty() || in_fields.contains(number))
+        let tokens = tokens::split(text, context.dialect);
+        let mut parser = Parser {
+            schema,
+            context,
+            tokens,
+            at: 0,
+            depth: 0,
+            room,
+            scope: Arc::default(),
+            stemmed_scope: Arc::default(),
+            distances: Vec::new(),
+            has_words: false,
         };
-        let (tokens, scope) =
-            (tokens::split(text, context.dialect), (0..schema.fields.len()).filter(is_searched).collect());
-        let mut parser =
-            Parser { schema, context, tokens, at: 0, depth: 0, room, scope, distances: Vec::new() };
+        parser.set_scope(
+            schema
+                .texts()
+                .filter(|field| context.in_fields.is_empty() || in_fields.contains(field))
+                .collect(),
+        );
         let filter = if parser.peek().kind == Kind::End { None } else { parser.expression()? };
         let nearest = parser.nearest()?;
         parser.expect(Kind::End)?;
-        Ok(Query { filter: filter.unwrap_or(Filter::NONE), nearest, distances: parser.distances })
+        Ok(Query {
+            filter: filter.unwrap_or(Filter::NONE),
+            nearest,
+            distances: parser.distances,
+            has_words: parser.has_words,
+        })
     }
+}
+
+/// Whether the query in `text` names a parameter, as every query with a vector does.
+pub(crate) fn uses_parameters(text: &[u8], context: &Context) -> bool {
+    let is_given =
+        |token: &Token| token.kind == Kind::Parameter && context.parameters.contains_key(token.text);
+    !context.parameters.is_empty() && text.len() <= MAX_BYTES && tokens::split(text, 1).iter().any(is_given)
 }
 
 /// A part of a query. `None` is one that has only stop words, and is left out.
@@ -89,7 +119,10 @@ struct Parser<'a> {
     room: usize,
     /// The fields in which words are looked for here.
     scope: Arc<[usize]>,
+    /// Those of them without NOSTEM.
+    stemmed_scope: Arc<[usize]>,
     distances: Vec<Distance>,
+    has_words: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -141,7 +174,7 @@ impl<'a> Parser<'a> {
             Kind::Sign(b'(') => self.group(),
             Kind::Sign(b'-') => self.negation(),
             Kind::Sign(b'*') => self.expect(Kind::Sign(b'*')).map(|_| Some(Filter::ALL)),
-            Kind::Sign(b'~') => Err(unsupported("an optional term (~)", "scoring")),
+            Kind::Sign(b'~') => self.after_sign(Filter::Optional),
             Kind::Sign(b'%') => Err(unsupported("a fuzzy term (%)", "fuzzy matching")),
             Kind::Field => self.in_field(),
             Kind::Word if self.peek_at(1).kind == Kind::Sign(b'(') && self.take_word("ismissing") => {
@@ -153,8 +186,7 @@ impl<'a> Parser<'a> {
             _ => self.words(),
         }?;
         self.depth -= 1;
-        self.attributes_of(filter.as_ref())?;
-        Ok(filter)
+        self.with_attributes(filter)
     }
 
     fn group(&mut self) -> Part {
@@ -164,18 +196,28 @@ impl<'a> Parser<'a> {
     }
 
     fn negation(&mut self) -> Part {
+        let had_words = self.has_words;
+        let filter = self.after_sign(Filter::Not);
+        self.has_words = had_words;
+        filter
+    }
+
+    /// What follows `-` or `~`.
+    fn after_sign(&mut self, operator: fn(Box<Filter>) -> Filter) -> Part {
         self.at += 1;
-        let goes_on = |parser: &Self| parser.has_operand() && parser.peek().kind != Kind::Sign(b'-');
-        let negated = if self.is_legacy() {
+        let goes_on =
+            |parser: &Self| parser.has_operand() && !matches!(parser.peek().kind, Kind::Sign(b'-' | b'~'));
+        let operand = if self.is_legacy() {
             self.sequence(|parser| parser.alternatives(Parser::operand), goes_on)
         } else {
             self.operand()
         };
-        Ok(negated?.map(|filter| Filter::Not(Box::new(filter))))
+        Ok(operand?.map(|filter| operator(Box::new(filter))))
     }
 
     /// A word, a phrase or a pattern, in the text fields of the scope.
     fn words(&mut self) -> Part {
+        self.has_words = true;
         if let Some(pattern) = self.pattern(false)? {
             return Ok(Some(Filter::Terms(Arc::clone(&self.scope), pattern)));
         }
@@ -191,8 +233,31 @@ impl<'a> Parser<'a> {
         Ok(match &*words {
             [] => Some(Filter::NONE),
             [only] if token.kind == Kind::Word && self.schema.stop_words.contains(only) => None,
+            [only] if token.kind != Kind::Quoted && !self.context.is_verbatim => Some(self.any_form(only)),
             _ => Some(Filter::Terms(Arc::clone(&self.scope), Pattern::phrase(&words))),
         })
+    }
+
+    /// A `word` itself, the words that are derived from its stem, or that stem. Each has its own score, so an exact match counts most.
+    fn any_form(&self, word: &[u8]) -> Filter {
+        let exact = Filter::Terms(Arc::clone(&self.scope), Pattern::exact(word));
+        if self.stemmed_scope.is_empty() {
+            return exact;
+        }
+        let form = |pattern| Filter::Terms(Arc::clone(&self.stemmed_scope), pattern);
+        Filter::Or(match self.context.language.unwrap_or(self.schema.language).stem(word) {
+            Some(stem) => {
+                vec![exact, form(Pattern::stem(stem.as_bytes())), form(Pattern::exact(stem.as_bytes()))]
+            }
+            None => vec![exact, form(Pattern::stem(word))],
+        })
+    }
+
+    /// Looks for words in these `fields` from now on.
+    fn set_scope(&mut self, fields: Arc<[usize]>) {
+        self.stemmed_scope =
+            fields.iter().copied().filter(|field| !self.schema.fields[*field].options.is_unstemmed).collect();
+        self.scope = fields;
     }
 
     /// Takes a term with stars, or `w'...'`, if one comes next.

@@ -1,5 +1,6 @@
 //! What FT.CREATE says: which keys an index covers, and which of their fields.
 
+use super::language::Language;
 use super::terms::{STOP_WORDS, normalized};
 use super::vector::{Element, Metric, Space};
 use super::words::{Words, bad_operand, keyword, shown, unsupported};
@@ -25,6 +26,9 @@ pub(crate) struct Schema {
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(crate) stop_words: BTreeSet<Vec<u8>>,
     pub(crate) names_stop_words: bool,
+    pub(crate) language: Language,
+    /// A factor of all scores.
+    pub(crate) score: f64,
     /// Options that only save memory in Redis.
     pub(crate) hints: Vec<String>,
     pub(crate) fields: Vec<Field>,
@@ -47,6 +51,8 @@ pub(crate) struct Field {
     pub(crate) source: Source,
     pub(crate) kind: Kind,
     pub(crate) options: Options,
+    /// The WEIGHT of a text.
+    pub(crate) weight: f64,
 }
 
 /// A field of a hash, or a path in a JSON document.
@@ -61,6 +67,7 @@ pub(crate) enum Kind {
     /// With the byte that separates the tags in a string.
     Tag(Option<u8>),
     Numeric,
+    Geo,
     /// With the settings of HNSW, if that was asked for. They are only shown, as every search is exact.
     Vector(Space, Option<Graph>),
 }
@@ -84,8 +91,9 @@ pub(crate) struct Options {
     pub(crate) keeps_empty: bool,
     /// INDEXMISSING
     pub(crate) tells_missing: bool,
-    /// NOSTEM and WITHSUFFIXTRIE, which change nothing.
-    pub(crate) says_no_stem: bool,
+    /// NOSTEM
+    pub(crate) is_unstemmed: bool,
+    /// WITHSUFFIXTRIE, which changes nothing.
     pub(crate) says_suffix_trie: bool,
 }
 
@@ -95,6 +103,7 @@ impl Kind {
             Kind::Text => "TEXT",
             Kind::Tag(_) => "TAG",
             Kind::Numeric => "NUMERIC",
+            Kind::Geo => "GEO",
             Kind::Vector(..) => "VECTOR",
         }
     }
@@ -121,6 +130,8 @@ impl Schema {
             prefixes: Vec::new(),
             stop_words: STOP_WORDS.split(' ').map(Vec::from).collect_tree(),
             names_stop_words: false,
+            language: Language::ENGLISH,
+            score: 1.0,
             hints: Vec::new(),
             fields: Vec::new(),
             numbers: HashMap::new(),
@@ -148,6 +159,11 @@ impl Schema {
         self.numbers.get(name).map(|number| (*number, &self.fields[*number]))
     }
 
+    /// The numbers of the TEXT fields.
+    pub(super) fn texts(&self) -> impl Iterator<Item = usize> {
+        (0..self.fields.len()).filter(|number| matches!(self.fields[*number].kind, Kind::Text))
+    }
+
     fn read_option(&mut self, words: &mut Words) -> Result<(), String> {
         let word = words.next().ok_or("SEARCH_PARSE_ARGS No schema found")?;
         let option = keyword(word);
@@ -166,15 +182,21 @@ impl Schema {
                     words.counted("STOPWORDS")?.iter().map(|word| normalized(word, false)).collect_tree();
                 self.names_stop_words = true;
             }
-            "SCORE" if words.number::<f64>("SCORE")? == 1.0 => {}
-            "SCORE" => return Err(unsupported("a SCORE other than 1", "scoring")),
+            "SCORE" => match words.number("SCORE")? {
+                score @ 0.0..=1.0 => self.score = score,
+                _ => return Err("SEARCH_ADD_ARGS Invalid score".into()),
+            },
+            "LANGUAGE" => {
+                self.language =
+                    Language::parse(words.operand("LANGUAGE")?, "SEARCH_ADD_ARGS Invalid language")?
+            }
             "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" | "MAXTEXTFIELDS" => self.hints.push(option),
             // It only speeds `*` up in Redis.
             "INDEXALL" if words.take("ENABLE") || words.take("DISABLE") => {}
-            "SCORE_FIELD" => return lacks("scoring"),
-            "LANGUAGE" | "LANGUAGE_FIELD" => return lacks("stemming"),
+            "SCORE_FIELD" => return lacks("scores that documents bring along"),
+            "LANGUAGE_FIELD" => return lacks("indexes with several languages"),
             "PAYLOAD_FIELD" => return lacks("payloads"),
-            "FILTER" => return lacks("aggregation expressions"),
+            "FILTER" => return lacks("indexes that choose keys by their values"),
             "TEMPORARY" => return lacks("indexes that expire"),
             "SKIPINITIALSCAN" => return lacks("indexes that leave out older keys"),
             _ => return Err(format!("SEARCH_ARG_UNRECOGNIZED Unknown argument `{}`", shown(word))),
@@ -201,7 +223,8 @@ impl Schema {
             Some("TAG") => Kind::Tag((self.storage == Storage::Hash).then_some(b',')),
             Some("NUMERIC") => Kind::Numeric,
             Some("VECTOR") => read_vector(words)?,
-            Some(geo @ ("GEO" | "GEOSHAPE")) => return Err(unsupported(geo, "geo fields")),
+            Some("GEO") => Kind::Geo,
+            Some("GEOSHAPE") => return Err(unsupported("GEOSHAPE", "shapes")),
             Some(_) => return Err(format!("SEARCH_PARSE_ARGS Invalid field type for field `{told}`")),
             None => return Err(format!("SEARCH_PARSE_ARGS Field `{told}` does not have a type")),
         };
@@ -218,6 +241,7 @@ impl Schema {
             source: Source { text: source.to_vec(), path },
             kind,
             options: Options::default(),
+            weight: 1.0,
         };
         while field.read_option(words)? {}
         let is_kept_as_it_is =
@@ -235,7 +259,7 @@ impl Field {
         // These two options have an operand, which tells them from fields with their names.
         if let [name, next, ..] = words.0
             && ["WEIGHT", "SEPARATOR"].contains(&&*keyword(name))
-            && ["AS", "TEXT", "TAG", "NUMERIC", "VECTOR"].contains(&&*keyword(next))
+            && ["AS", "TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"].contains(&&*keyword(next))
         {
             return Ok(false);
         }
@@ -249,13 +273,9 @@ impl Field {
             _ if words.take("NOINDEX") => options.is_unindexed = true,
             Kind::Text | Kind::Tag(_) if words.take("INDEXEMPTY") => options.keeps_empty = true,
             Kind::Text | Kind::Tag(_) if words.take("WITHSUFFIXTRIE") => options.says_suffix_trie = true,
-            Kind::Text if words.take("NOSTEM") => options.says_no_stem = true,
+            Kind::Text if words.take("NOSTEM") => options.is_unstemmed = true,
             Kind::Text if words.take("PHONETIC") => return Err(unsupported("PHONETIC", "phonetic matching")),
-            Kind::Text if words.take("WEIGHT") => {
-                if words.number::<f64>("weight")? != 1.0 {
-                    return Err(unsupported("a WEIGHT other than 1", "scoring"));
-                }
-            }
+            Kind::Text if words.take("WEIGHT") => self.weight = words.number("weight")?,
             Kind::Tag(_) if words.take("CASESENSITIVE") => options.keeps_case = true,
             Kind::Tag(separator) if words.take("SEPARATOR") => match words.operand("SEPARATOR")? {
                 [byte] => *separator = Some(*byte),

@@ -1,9 +1,14 @@
 //! The words of a text and the tags of a field, as an index keeps them, and the patterns that a query looks for.
 //!
 //! Terms are stored in their order, with a zero byte before and after each. So a word, a phrase, a prefix and a suffix are all
-//! found by one search for a substring.
+//! found by one search for a substring. If any words differ from their stems, these stems follow in the same way, and then a trailer:
+//!
+//! ```text
+//! 0 red 0 socks 0 | 0 sock 0 | the length of the first part | HAS_STEMS
+//! ```
 
 use super::column;
+use super::language::{Language, STEM_NS};
 use super::schema::{Field, Kind, Schema};
 use crate::store::budget::Budget;
 use crate::store::defrag::Mover;
@@ -18,8 +23,14 @@ const BOUNDARY: u8 = 0;
 const ZERO: &[u8] = b"\xc0\x80";
 /// A term between the texts of one field, so that no phrase spans two. It is no word.
 const GAP: &[u8] = b"\x01";
+const HAS_STEMS: u8 = 1;
+const TRAILER_BYTES: usize = size_of::<usize>() + 1;
+/// As in Redis, shorter words of a document get no stem.
+const MIN_STEMMED_BYTES: usize = 4;
+/// Scoring a document cannot pause, so it counts the occurrences of terms only in so much of each field.
+pub(super) const MAX_SCORED_BYTES: usize = 256 << 10;
 /// So many bytes are split between two looks at the budget, and each takes this time.
-const CHUNK_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 4 << 10;
 const BYTE_NS: usize = 15;
 /// No query can spell a longer term. Only its ASCII letters are put in lower case, which takes no copy and little time.
 const MAX_NORMALIZED_BYTES: usize = 1 << 20;
@@ -50,7 +61,7 @@ impl Terms {
         if self.bytes.len() < CHUNK_BYTES || terms.len() > 16 {
             return budget.allows(2 * self.bytes.len()) && self.iter().any(|term| terms.contains(term));
         }
-        let mut patterns = terms.iter().map(|term| Pattern::affix(term, (false, false)));
+        let mut patterns = terms.iter().map(|term| Pattern::exact(term));
         patterns.any(|pattern| budget.allows(pattern.cost_ns(self)) && pattern.is_in(self))
     }
 
@@ -59,12 +70,41 @@ impl Terms {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.bytes[1..].split_inclusive(|byte| *byte == BOUNDARY).map(|term| &term[..term.len() - 1])
+        split(self.parts().0)
+    }
+
+    pub(super) fn stems(&self) -> impl Iterator<Item = &[u8]> {
+        split(self.parts().1)
+    }
+
+    /// The terms, or else the stems, that a score looks at.
+    pub(super) fn scored(&self, is_stem: bool) -> impl Iterator<Item = &[u8]> {
+        let part = if is_stem { self.parts().1 } else { self.parts().0 };
+        let end = memchr::memrchr(BOUNDARY, &part[..part.len().min(MAX_SCORED_BYTES)]).unwrap_or(0);
+        split(&part[..=end])
+    }
+
+    /// The number of words in a text.
+    pub(super) fn count(&self) -> usize {
+        let occurrences = |byte| memchr::memchr_iter(byte, self.parts().0).count();
+        occurrences(BOUNDARY) - 1 - occurrences(GAP[0])
+    }
+
+    /// The terms and the stems, both with their boundaries.
+    fn parts(&self) -> (&[u8], &[u8]) {
+        match self.bytes.split_last_chunk::<TRAILER_BYTES>() {
+            Some((both, [len @ .., HAS_STEMS])) => both.split_at(usize::from_le_bytes(*len)),
+            _ => (&self.bytes, &[BOUNDARY]),
+        }
     }
 
     pub(super) fn defragment(&mut self, mover: &mut Mover) {
         mover.slice(&mut self.bytes);
     }
+}
+
+fn split(terms: &[u8]) -> impl Iterator<Item = &[u8]> {
+    terms[1..].split_inclusive(|byte| *byte == BOUNDARY).map(|term| &term[..term.len() - 1])
 }
 
 /// The strings that a document has for a field.
@@ -126,13 +166,15 @@ pub(super) struct Splitter {
     all: Vec<u8>,
     start: usize,
     is_escaped: bool,
+    /// The stems so far, each after a boundary.
+    stems: Vec<u8>,
 }
 
 impl Splitter {
     pub(super) fn new(source: u64, capacity: usize) -> Splitter {
         let mut all = Vec::with_capacity(capacity);
         all.push(BOUNDARY);
-        Splitter { source, nth: 0, at: 0, all, start: 1, is_escaped: false }
+        Splitter { source, nth: 0, at: 0, all, start: 1, is_escaped: false, stems: Vec::new() }
     }
 
     /// Goes on with the `strings` of a `field`; returns whether it is done.
@@ -152,12 +194,16 @@ impl Splitter {
             if let Kind::Tag(separator) = field.kind {
                 self.add_tags(chunk, is_end, separator, field);
             } else {
+                let first = self.start;
                 self.add_text(chunk, &schema.stop_words);
                 if is_end {
                     self.end_word(&schema.stop_words);
                     self.end_term(chunk.is_empty() && field.options.keeps_empty);
                     self.all.extend_from_slice(GAP);
                     self.end_term(!is_last);
+                }
+                if !field.options.is_unstemmed {
+                    self.add_stems(first, schema.language, budget);
                 }
             }
             budget.spend((chunk.len() + 2) * BYTE_NS);
@@ -168,8 +214,32 @@ impl Splitter {
         true
     }
 
-    pub(super) fn finish(self) -> Terms {
+    /// The most bytes that it allocates next for its stems: to let them grow or, if it `is_done`, to join them with the terms.
+    pub(super) fn further_bytes(&self, is_done: bool) -> usize {
+        match self.stems.len() {
+            0 => 0,
+            len if is_done => self.all.len() + len,
+            len => 2 * len,
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Terms {
+        if !self.stems.is_empty() {
+            let len = self.all.len().to_le_bytes();
+            self.all = [&self.all[..], &self.stems, &[BOUNDARY], &len, &[HAS_STEMS]].concat();
+        }
         Terms { bytes: self.all.into(), source: self.source }
+    }
+
+    /// Adds the stems of the finished words from the offset `first` on.
+    fn add_stems(&mut self, first: usize, language: Language, budget: &mut Budget) {
+        for word in split(&self.all[first - 1..self.start]).filter(|word| word.len() >= MIN_STEMMED_BYTES) {
+            budget.spend(STEM_NS);
+            if let Some(stem) = language.stem(word) {
+                self.stems.push(BOUNDARY);
+                self.stems.extend_from_slice(stem.as_bytes());
+            }
+        }
     }
 
     /// A backslash makes the next character a part of its word.
@@ -241,7 +311,7 @@ impl Splitter {
 }
 
 /// Whether a byte belongs to a word without being escaped.
-pub(super) fn is_letter(byte: u8) -> bool {
+pub(crate) fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
@@ -266,17 +336,28 @@ fn lower(text: &mut Vec<u8>) {
 }
 
 /// What a query looks for among terms.
+#[derive(Clone)]
 pub(crate) enum Pattern {
     /// These bytes, with the boundaries that it needs.
     Substring(Vec<u8>),
+    /// A word that differs from its stem, which is between these boundaries.
+    Stem(Vec<u8>),
     /// A term that matches this glob.
     Glob(Vec<u8>),
 }
 
 impl Pattern {
+    pub(super) fn exact(term: &[u8]) -> Pattern {
+        Pattern::affix(term, (false, false))
+    }
+
+    pub(super) fn stem(stem: &[u8]) -> Pattern {
+        Pattern::Stem([&[BOUNDARY], stem, &[BOUNDARY]].concat())
+    }
+
     /// These terms in a row.
     pub(super) fn phrase(terms: &[Vec<u8>]) -> Pattern {
-        Pattern::affix(&terms.join(&BOUNDARY), (false, false))
+        Pattern::exact(&terms.join(&BOUNDARY))
     }
 
     /// A term that has `part`, and may have more before and after it.
@@ -285,27 +366,54 @@ impl Pattern {
         Pattern::Substring([edge(more_before), part, edge(more_after)].concat())
     }
 
+    /// Its terms, unless it has wildcards.
+    pub(super) fn whole_terms(&self) -> Option<impl Iterator<Item = &[u8]>> {
+        let (Pattern::Substring(bytes) | Pattern::Stem(bytes)) = self else { return None };
+        matches!(**bytes, [BOUNDARY, .., BOUNDARY]).then(|| split(bytes))
+    }
+
+    /// A hash that is the same at all nodes.
+    pub(super) fn digest(&self, seed: u64) -> u64 {
+        let (Pattern::Substring(bytes) | Pattern::Stem(bytes) | Pattern::Glob(bytes)) = self;
+        xxhash_rust::xxh3::xxh3_64_with_seed(bytes, seed)
+    }
+
     pub(super) fn is_in(&self, terms: &Terms) -> bool {
         match self {
-            Pattern::Substring(bytes) => memchr::memmem::find(&terms.bytes, bytes).is_some(),
-            Pattern::Glob(glob) => terms.iter().any(|term| term != GAP && glob_match(glob, term, false)),
+            Pattern::Substring(bytes) => memchr::memmem::find(terms.parts().0, bytes).is_some(),
+            Pattern::Stem(bytes) => memchr::memmem::find(terms.parts().1, bytes).is_some(),
+            Pattern::Glob(_) => terms.iter().any(|term| self.fits(term)),
+        }
+    }
+
+    /// Whether a `term` is one of those that a pattern with wildcards stands for.
+    pub(super) fn fits(&self, term: &[u8]) -> bool {
+        match self {
+            Pattern::Substring(bytes) | Pattern::Stem(bytes) => match &**bytes {
+                [BOUNDARY, prefix @ ..] => term.starts_with(prefix),
+                [suffix @ .., BOUNDARY] => term.ends_with(suffix),
+                infix => memchr::memmem::find(term, infix).is_some(),
+            },
+            Pattern::Glob(glob) => term != GAP && glob_match(glob, term, false),
         }
     }
 
     /// The time that [`Pattern::is_in`] may take.
     pub(super) fn cost_ns(&self, terms: &Terms) -> usize {
         match self {
-            Pattern::Substring(bytes) => bytes.len() + terms.bytes.len() / 8,
-            Pattern::Glob(glob) => glob.len() * terms.bytes.len(),
+            Pattern::Substring(bytes) => bytes.len() + terms.parts().0.len() / 8,
+            Pattern::Stem(bytes) => bytes.len() + terms.parts().1.len() / 8,
+            Pattern::Glob(glob) => glob.len() * terms.parts().0.len(),
         }
     }
 
     /// Ranges of postings, each of which names all documents that have it.
     pub(super) fn postings(&self) -> impl Iterator<Item = RangeInclusive<u128>> {
-        let bytes = if let Pattern::Substring(bytes) = self { &**bytes } else { &[] };
+        let bytes = if let Pattern::Substring(bytes) | Pattern::Stem(bytes) = self { &**bytes } else { &[] };
         // What comes before the first boundary is the end of some term.
         let parts = bytes.split_inclusive(|byte| *byte == BOUNDARY).skip(1);
-        let of_part = |part: &[u8]| match part.strip_suffix(&[BOUNDARY]) {
+        let of_part = move |part: &[u8]| match part.strip_suffix(&[BOUNDARY]) {
+            Some(stem) if matches!(self, Pattern::Stem(_)) => [Some(column::of_stem(stem)), None],
             Some(term) => [Some(column::of_term(term)), None],
             None => [Some(column::of_prefix(part)), column::of_long_prefix(part)],
         };

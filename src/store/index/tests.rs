@@ -12,12 +12,7 @@ fn schema(words: &str) -> Arc<Schema> {
 }
 
 fn parse(schema: &Schema, text: &str, vector: &[u8]) -> Result<Query, String> {
-    let context = Context {
-        dialect: 2,
-        parameters: [(&b"p"[..], vector)].into(),
-        in_fields: Vec::new(),
-        is_sorted: false,
-    };
+    let context = Context { dialect: 2, parameters: [(&b"p"[..], vector)].into(), ..Context::default() };
     Query::parse(schema, text.as_bytes(), &context)
 }
 
@@ -185,8 +180,8 @@ fn any_query_and_any_schema_is_read_or_refused() {
     // A plus stands for a space.
     const OF_QUERIES: &str = r#"a1 b2 a* *1 longer_than_eight2 longer_than* "a1+b1" " ' w'a?' the ( ) (a1|b3) | - * @t: @g:{ } 3
         @g:{a1\+b1} @n:[ ] -inf @n:[2+9] @n<4 $p \ é % => =>[KNN+2+@v+$p] @v:[VECTOR_RANGE+9+$p] =>{$yield_distance_as:d}
-        ismissing(@g) @x: @t|g: + + +"#;
-    const OF_SCHEMAS: &str = "t g n v $.t AS TEXT TAG NUMERIC VECTOR FLAT 0 2 SORTABLE NOINDEX SEPARATOR , CASESENSITIVE INDEXEMPTY ON JSON";
+        ismissing(@g) @x: @t|g: + + + ~ sock socks =>{$weight:2} @p:[ @p:[0+5+900+km] mi"#;
+    const OF_SCHEMAS: &str = "t g n v $.t AS TEXT TAG NUMERIC GEO WEIGHT NOSTEM VECTOR FLAT 0 2 SORTABLE NOINDEX SEPARATOR , CASESENSITIVE INDEXEMPTY ON JSON";
     let mut rng = fastrand::Rng::with_seed(3);
     let mut draw = |pieces: &'static str| {
         let all = Vec::from_iter(pieces.split_whitespace());
@@ -225,4 +220,40 @@ fn a_stored_definition_opens_although_a_new_one_would_be_refused() {
 #[test]
 fn no_room_is_ample_for_more_than_the_process_has() {
     assert!(Room::ANY.is_ample_for(1000) && !Room::ANY.is_ample_for(1 << 50));
+}
+
+#[test]
+fn the_cells_of_a_circle_have_all_positions_in_it() {
+    let rng = &mut fastrand::Rng::with_seed(4);
+    // Many lie on the date line.
+    let mut position =
+        || format!("{} {}", (rng.f64() * 400.0 - 200.0).clamp(-180.0, 180.0), rng.f64() * 170.0 - 85.0);
+    let mut index = Index::new(&schema(SCHEMA));
+    for key in (0..1000u16).map(u16::to_le_bytes) {
+        index.put(hash(&key), &hash_entry(&key, &[("p", position().as_bytes())]), 0);
+    }
+    for round in 0..1000 {
+        let query = format!("@p:[{} {} km]", position(), 200.0 * 1.004f64.powi(round));
+        // A negation has no use for postings.
+        assert_eq!(search(&index, &query, 0).0, search(&index, &format!("--{query}"), 0).0, "{query}");
+    }
+    assert!(search(&index, "@p:[10 50 300 km]", 0).1 < 100);
+}
+
+#[test]
+fn any_word_has_a_stem_or_none_in_each_language() {
+    let rng = &mut fastrand::Rng::with_seed(5);
+    for language in
+        language::LANGUAGES.iter().filter_map(|(name, _)| language::Language::parse(name.as_bytes(), "").ok())
+    {
+        for letters in
+            ["aeiouysntgdlmr'", "aeäßéıüğşãõțøsnl", "аеиойявстьн", "αεοςσηνμάιτ", "الونيةـَفكه", "கள்உுவைிதனம"]
+        {
+            let letters = Vec::from_iter(letters.chars().chain(['😀']));
+            for _ in 0..300 {
+                let word = String::from_iter((0..rng.u8(..12)).map(|_| letters[rng.usize(..letters.len())]));
+                assert!(language.stem(word.as_bytes()).is_none_or(|stem| !stem.contains('\0')), "{word}");
+            }
+        }
+    }
 }

@@ -50,7 +50,7 @@ pub(crate) fn shown(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(SHOWN_BYTES)])
 }
 
-pub(super) fn bad_operand(option: &str, why: &str) -> String {
+pub(crate) fn bad_operand(option: &str, why: &str) -> String {
     format!("SEARCH_PARSE_ARGS Bad arguments for {option}: {why}")
 }
 

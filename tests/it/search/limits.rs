@@ -231,6 +231,7 @@ fn assert_timeouts_are_obeyed(node: &Server) {
         }
     };
     assert_fails(client, "TIMEOUT 1");
+    assert!(call(client, &format!("FT.AGGREGATE docs '{query}' TIMEOUT 1")).contains("SEARCH_TIMEOUT"));
     ask(client, "CONFIG SET search-timeout 1");
     assert_fails(client, "");
     assert_eq!(call(client, &format!("FT.SEARCH docs '{query:.250}' LIMIT 0 0 TIMEOUT 0")), "[:5000]");

@@ -7,9 +7,20 @@ use crate::tags::ask;
 use fastrand::Rng;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
+use std::collections::BTreeMap;
 
 const KEYS: u8 = 24;
 const VECTOR: &str = "VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
+
+/// With their stems.
+const WORDS: [(&str, &str); 6] = [
+    ("red", "red"),
+    ("sock", "sock"),
+    ("socks", "sock"),
+    ("run", "run"),
+    ("runs", "run"),
+    ("running", "run"),
+];
 
 /// A key as plain commands show it.
 struct Document {
@@ -17,6 +28,10 @@ struct Document {
     tag: Option<String>,
     number: Option<i64>,
     vector: Vec<u8>,
+    /// The words of its two texts, of which the second has twice the weight.
+    texts: [Vec<String>; 2],
+    /// In whole degrees, on the equator.
+    longitude: Option<i64>,
 }
 
 /// Several keys share a partition, and the indexes do not cover those that begin with `x`. All have the same length.
@@ -27,11 +42,21 @@ fn key(number: u8) -> String {
 fn change(rng: &mut Rng) -> String {
     let (a, b) = (key(rng.u8(..KEYS)), key(rng.u8(..KEYS)));
     let (tag, number, [x, y]) = (rng.char('p'..='r'), rng.i8(-5..5), [(); 2].map(|()| rng.u8(b'a'..b'k')));
+    // A long text gives a column postings.
+    let [t, u] = [if rng.u8(..8) == 0 { 400 } else { 5 }, 2].map(|most| {
+        Vec::from_iter((0..rng.usize(..=most)).map(|_| WORDS[rng.usize(..WORDS.len())].0)).join(" ")
+    });
+    let longitude = rng.i8(-3..3);
     match rng.u8(..26) {
-        0..5 => format!("HSET {a} g {tag} n {number} v {}{}", x as char, y as char),
-        5..10 => format!(r#"JSON.SET {a} $ '{{"g":"{tag}","n":{number},"v":[{x},{y}]}}'"#),
+        0..5 => format!(
+            "HSET {a} g {tag} n {number} v {}{} t '{t}' u '{u}' p {longitude},0",
+            x as char, y as char
+        ),
+        5..10 => format!(
+            r#"JSON.SET {a} $ '{{"g":"{tag}","n":{number},"v":[{x},{y}],"t":"{t}","u":"{u}","p":"{longitude},0"}}'"#
+        ),
         10 => format!("HINCRBY {a} n 1"),
-        11 => format!("HDEL {a} g v"),
+        11 => format!("HDEL {a} g v t"),
         12 => format!("HPEXPIREAT {a} 1 FIELDS 1 n"),
         13 => format!("JSON.NUMINCRBY {a} $.n 1"),
         14 => format!(r#"JSON.MERGE {a} $ '{{"g":"{tag}","v":null}}'"#),
@@ -62,6 +87,8 @@ fn change(rng: &mut Rng) -> String {
 }
 
 fn read(client: &mut Client, key: String, is_json: bool) -> Option<Document> {
+    let words = |text: &str| Vec::from_iter(text.split_whitespace().map(String::from));
+    let longitude = |text: &str| text.strip_suffix(",0")?.parse().ok();
     let kind = text(&ask(client, &format!("TYPE {key}")));
     if is_json && kind == "ReJSON-RL" {
         let json: serde_json::Value =
@@ -72,11 +99,20 @@ fn read(client: &mut Client, key: String, is_json: bool) -> Option<Document> {
             tag: json["g"].as_str().map(String::from),
             number: json["n"].as_i64(),
             vector,
+            texts: ["t", "u"].map(|name| words(json[name].as_str().unwrap_or_default())),
+            longitude: json["p"].as_str().and_then(longitude),
         });
     }
-    let fields = (!is_json && kind == "hash").then(|| ask(client, &format!("HMGET {key} g n v")))?;
-    let [tag, number, vector] = [0, 1, 2].map(|at| text(&fields.items()[at]));
-    Some(Document { key, tag: Some(tag), number: number.parse().ok(), vector: vector.into() })
+    let fields = (!is_json && kind == "hash").then(|| ask(client, &format!("HMGET {key} g n v t u p")))?;
+    let [tag, number, vector, t, u, p] = [0, 1, 2, 3, 4, 5].map(|at| text(&fields.items()[at]));
+    Some(Document {
+        key,
+        tag: Some(tag).filter(|tag| !tag.is_empty()),
+        number: number.parse().ok(),
+        vector: vector.into(),
+        texts: [words(&t), words(&u)],
+        longitude: longitude(&p),
+    })
 }
 
 type Test = Box<dyn Fn(&Document) -> bool>;
@@ -88,16 +124,20 @@ fn distance(document: &Document) -> Option<i64> {
 /// A query, and what it means.
 fn condition(rng: &mut Rng, depth: u8) -> (String, Test) {
     let (tag, least, radius) = (rng.char('p'..='r').to_string(), rng.i64(-5..5), rng.i64(0..30));
-    match rng.u8(..if depth == 0 { 3 } else { 6 }) {
+    match rng.u8(..if depth == 0 { 4 } else { 7 }) {
         0 => (format!("@g:{{{tag}}}"), Box::new(move |it| it.tag.as_ref() == Some(&tag))),
         1 => (format!("@n:[({least} +inf]"), Box::new(move |it| it.number > Some(least))),
         2 => (
             format!("@v:[VECTOR_RANGE {radius} $v]"),
             Box::new(move |it| distance(it).is_some_and(|far| far <= radius)),
         ),
+        3 => (
+            format!("@p:[{least} 0 250 km]"),
+            Box::new(move |it| it.longitude.is_some_and(|own| own.abs_diff(least) <= 2)),
+        ),
         kind => match (kind, condition(rng, depth - 1), condition(rng, depth - 1)) {
-            (3, (a, is_a), (b, is_b)) => (format!("({a} {b})"), Box::new(move |it| is_a(it) && is_b(it))),
-            (4, (a, is_a), (b, is_b)) => (format!("({a}|{b})"), Box::new(move |it| is_a(it) || is_b(it))),
+            (4, (a, is_a), (b, is_b)) => (format!("({a} {b})"), Box::new(move |it| is_a(it) && is_b(it))),
+            (5, (a, is_a), (b, is_b)) => (format!("({a}|{b})"), Box::new(move |it| is_a(it) || is_b(it))),
             (_, (a, is_a), _) => (format!("-{a}"), Box::new(move |it| !is_a(it))),
         },
     }
@@ -107,8 +147,10 @@ fn condition(rng: &mut Rng, depth: u8) -> (String, Test) {
 fn compare(client: &mut Client, rng: &mut Rng) -> usize {
     let (is_json, (mut query, test), is_sorted, offset) =
         (rng.bool(), condition(rng, 2), rng.bool(), rng.usize(..2));
-    let mut all =
-        Vec::from_iter((3..KEYS).filter_map(|number| read(client, key(number), is_json)).filter(test));
+    let index = if is_json { "json" } else { "hash" };
+    let mut all = Vec::from_iter((3..KEYS).filter_map(|number| read(client, key(number), is_json)));
+    compare_scores(client, rng, index, &all);
+    all.retain(test);
     all.sort_by_key(|it| it.key.clone());
     if rng.bool() {
         query = format!("({query})=>[KNN 3 @v $v]");
@@ -119,7 +161,8 @@ fn compare(client: &mut Client, rng: &mut Rng) -> usize {
     if is_sorted {
         all.sort_by_key(|it| (it.number.is_none(), it.number, it.key.clone()));
     }
-    let (index, order) = (if is_json { "json" } else { "hash" }, if is_sorted { "SORTBY n" } else { "" });
+    compare_groups(client, &format!("FT.AGGREGATE {index} '{query}' DIALECT 2 PARAMS 2 v ee"), &all);
+    let order = if is_sorted { "SORTBY n" } else { "" };
     let line = format!("FT.SEARCH {index} '{query}' {order} LIMIT {offset} 4 DIALECT 2 PARAMS 2 v ee");
     assert_eq!(
         page(client, &line),
@@ -129,11 +172,78 @@ fn compare(client: &mut Client, rng: &mut Rng) -> usize {
     all.len()
 }
 
+/// What BM25 gives each document for a term. `is_term` says which words count as that, and the second text has this `weight`.
+fn bm25(all: &[Document], weight: usize, is_term: impl Fn(&str) -> bool) -> Vec<f64> {
+    let length = |it: &Document| (it.texts[0].len() + 2 * it.texts[1].len()) as f64;
+    let frequency = |it: &Document| {
+        let [first, second] =
+            it.texts.each_ref().map(|text| text.iter().filter(|word| is_term(word)).count());
+        (first + weight * second) as f64
+    };
+    let mean = all.iter().map(length).sum::<f64>().max(1.0) / all.len() as f64;
+    let having = all.iter().filter(|it| frequency(it) > 0.0).count() as f64;
+    let rarity = (1.0 + (all.len() as f64 - having + 0.5) / (having + 0.5)).ln();
+    all.iter()
+        .map(|it| rarity * frequency(it) * 2.2 / (frequency(it) + 1.2 * (0.25 + 0.75 * length(it) / mean)))
+        .collect()
+}
+
+/// Compares the scores for two random words with the formula.
+fn compare_scores(client: &mut Client, rng: &mut Rng, index: &str, all: &[Document]) {
+    let asked = [(); 2].map(|()| WORDS[rng.usize(..WORDS.len())]);
+    let mut parts = Vec::new();
+    for (word, stem) in asked {
+        parts.push(bm25(all, 2, |own| own == word));
+        parts.push(bm25(all, 1, |own| own != stem && WORDS.contains(&(own, stem))));
+        parts.push(bm25(all, 2, |own| own == stem && stem != word));
+    }
+    let sums = all.iter().enumerate().map(|(nth, it)| (&it.key, parts.iter().map(|part| part[nth]).sum()));
+    let expected = BTreeMap::<_, f64>::from_iter(sums.filter(|(_, sum)| *sum > 0.0));
+    let line = format!("FT.SEARCH {index} {}|{} WITHSCORES NOCONTENT LIMIT 0 99", asked[0].0, asked[1].0);
+    let reply = ask(client, &line);
+    let found = Vec::<(String, f64)>::from_iter(
+        reply.items()[1..].chunks(2).map(|hit| (text(&hit[0]), text(&hit[1]).parse().expect("a score"))),
+    );
+    let is_right = found.len() == expected.len()
+        && found.iter().all(|(key, score)| (score - expected[key]).abs() < 1e-9);
+    assert!(
+        is_right && found.is_sorted_by_key(|(key, score)| (-score, key)),
+        "{line}: {found:?}, not {expected:?}"
+    );
+}
+
+/// Compares the groups of an aggregation with `all` documents that its query matches.
+fn compare_groups(client: &mut Client, start: &str, all: &[Document]) {
+    let mut groups = BTreeMap::<_, Vec<i64>>::new();
+    for (tag, number) in all.iter().filter_map(|it| it.tag.as_ref().zip(it.number)) {
+        groups.entry(tag).or_default().push(number);
+    }
+    let expected = groups.iter().rev().take(2).map(|(tag, numbers)| {
+        let (sum, least) = (numbers.iter().sum::<i64>(), numbers.iter().min().expect("one"));
+        format!(r#" ["g" "{tag}" "count" "{}" "sum" "{sum}" "least" "{least}"]"#, numbers.len())
+    });
+    let line = format!(
+        "{start} FILTER 'exists(@g) && exists(@n)' GROUPBY 1 @g REDUCE COUNT 0 AS count REDUCE SUM 1 n AS sum \
+         REDUCE MIN 1 n AS least SORTBY 2 @g DESC MAX 2"
+    );
+    assert_eq!(
+        ask(client, &line).to_string(),
+        format!("[:{}{}]", groups.len(), String::from_iter(expected)),
+        "{line}"
+    );
+}
+
 fn create(node: &Server) {
-    ask(&mut node.connect(), &format!("FT.CREATE hash PREFIX 1 d SCHEMA g TAG n NUMERIC v {VECTOR}"));
     ask(
         &mut node.connect(),
-        &format!("FT.CREATE json ON JSON PREFIX 1 d SCHEMA $.g AS g TAG $.n AS n NUMERIC $.v AS v {VECTOR}"),
+        &format!("FT.CREATE hash PREFIX 1 d SCHEMA g TAG n NUMERIC v {VECTOR} t TEXT u TEXT WEIGHT 2 p GEO"),
+    );
+    ask(
+        &mut node.connect(),
+        &format!(
+            "FT.CREATE json ON JSON PREFIX 1 d SCHEMA $.g AS g TAG $.n AS n NUMERIC $.v AS v {VECTOR} \
+             $.t AS t TEXT $.u AS u TEXT WEIGHT 2 $.p AS p GEO"
+        ),
     );
 }
 

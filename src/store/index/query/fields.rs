@@ -1,8 +1,9 @@
-//! The conditions on one field: `@f:words`, `@f:{tags}`, `@f:[min max]`, `@f>number` and `ismissing(@f)`.
+//! The conditions on one field: `@f:words`, `@f:{tags}`, `@f:[min max]`, `@f:[longitude latitude radius unit]`, `@f>number` and `ismissing(@f)`.
 
 use super::tokens::{Kind, Token};
 use super::{NOT_EMPTY, Parser, Part, error_at, joined};
 use crate::store::index::filter::{Filter, Limit};
+use crate::store::index::geo::Circle;
 use crate::store::index::schema::Options;
 use crate::store::index::terms::normalized;
 use crate::store::index::words::{shown, unsupported};
@@ -49,14 +50,15 @@ impl Parser<'_> {
             return Err(self.unexpected());
         }
         let inner = named.into_iter().flatten().filter(|field| self.scope.contains(field)).collect();
-        let outer = std::mem::replace(&mut self.scope, inner);
+        let outer = (self.scope.clone(), self.stemmed_scope.clone());
+        self.set_scope(inner);
         let filter = if self.is_legacy() {
             self.alternatives(Parser::operand)
         } else {
             // As in Redis, a word with a star stays in the field of what comes before it.
             self.sequence(Parser::operand, |parser| parser.peek().has_stars())
         };
-        self.scope = outer;
+        (self.scope, self.stemmed_scope) = outer;
         filter
     }
 
@@ -96,8 +98,11 @@ impl Parser<'_> {
     fn range(&mut self, name: Token) -> Result<Filter, String> {
         let is_shape =
             ["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"].iter().any(|word| self.take_word(word));
-        if is_shape || (0..4).all(|ahead| matches!(self.peek_at(ahead).kind, Kind::Word | Kind::Parameter)) {
-            return Err(unsupported("a GEO filter", "geo fields"));
+        if is_shape {
+            return Err(unsupported("a GEOSHAPE filter", "shapes"));
+        }
+        if (0..4).all(|ahead| matches!(self.peek_at(ahead).kind, Kind::Word | Kind::Parameter)) {
+            return self.circle(name);
         }
         let (field, min) = (self.field(name, "NUMERIC")?, self.limit("lower")?);
         let max = if self.peek().kind == Kind::Sign(b']') && !min.is_exclusive {
@@ -113,6 +118,13 @@ impl Parser<'_> {
             ));
         }
         Ok(Filter::between(field, min, max))
+    }
+
+    /// longitude latitude radius unit
+    fn circle(&mut self, name: Token) -> Result<Filter, String> {
+        let field = self.field(name, "GEO")?;
+        let circle = Circle::new([self.number()?, self.number()?, self.number()?], &self.text()?)?;
+        Ok(field.map_or(Filter::NONE, |field| Filter::Near(field, circle)))
     }
 
     fn comparison(&mut self, name: Token) -> Result<Filter, String> {

@@ -1,7 +1,7 @@
 //! The parts of a query about vectors: `=>[KNN ...]`, `@f:[VECTOR_RANGE ...]`, and the attributes in `=>{...}`.
 
 use super::tokens::{Kind, Token};
-use super::{Distance, Parser, error_at};
+use super::{Distance, Parser, Part, error_at};
 use crate::store::index::filter::Filter;
 use crate::store::index::schema;
 use crate::store::index::vector::Target;
@@ -12,6 +12,13 @@ use std::sync::Arc;
 const TUNING: [&str; 5] = ["EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE", "SHARD_K_RATIO"];
 const MAX_DISTANCES: usize = 64;
 const BAD_VECTOR: &str = "SEARCH_QUERY_BAD Error parsing vector similarity query";
+
+#[derive(Default)]
+struct Attributes {
+    /// The name of a distance.
+    distance: Option<Vec<u8>>,
+    weight: Option<f64>,
+}
 
 impl Parser<'_> {
     /// =>[KNN count @field $vector [name value ...] [AS name]], if that comes next.
@@ -38,7 +45,7 @@ impl Parser<'_> {
                 }
             }
         }
-        let name = self.attributes()?.unwrap_or(name);
+        let name = self.attributes()?.distance.unwrap_or(name);
         self.add_distance(Distance { name, target: Arc::clone(&target), radius: f64::INFINITY })?;
         Ok(Some((count, target)))
     }
@@ -63,7 +70,7 @@ impl Parser<'_> {
         }
     }
 
-    fn number<T: std::str::FromStr>(&mut self) -> Result<T, String> {
+    pub(super) fn number<T: std::str::FromStr>(&mut self) -> Result<T, String> {
         let token = self.peek();
         number(&self.text()?).ok_or_else(|| error_at("Syntax error", token))
     }
@@ -83,30 +90,37 @@ impl Parser<'_> {
     }
 
     /// Takes the attributes that may follow a `filter`.
-    pub(super) fn attributes_of(&mut self, filter: Option<&Filter>) -> Result<(), String> {
-        match (self.attributes()?, filter) {
-            (None, _) => Ok(()),
+    pub(super) fn with_attributes(&mut self, filter: Option<Filter>) -> Part {
+        let Attributes { distance, weight } = self.attributes()?;
+        match (distance, &filter) {
+            (None, _) => {}
             (Some(name), Some(Filter::Within(target, radius))) => {
-                self.add_distance(Distance { name, target: Arc::clone(target), radius: *radius })
+                self.add_distance(Distance { name, target: Arc::clone(target), radius: *radius })?
             }
-            (Some(_), _) => Err(invalid_attribute(b"yield_distance_as")),
+            (Some(_), _) => return Err(invalid_attribute(b"yield_distance_as")),
         }
+        Ok(match weight {
+            Some(weight) => filter.map(|filter| Filter::Weighted(Box::new(filter), weight)),
+            None => filter,
+        })
     }
 
-    /// =>{$name: value; ...}, if that comes next. Returns the name that it gives a distance.
-    fn attributes(&mut self) -> Result<Option<Vec<u8>>, String> {
+    /// =>{$name: value; ...}, if that comes next.
+    fn attributes(&mut self) -> Result<Attributes, String> {
+        let mut all = Attributes::default();
         if (self.peek().kind, self.peek_at(1).kind) != (Kind::Arrow, Kind::Sign(b'{')) {
-            return Ok(None);
+            return Ok(all);
         }
         self.at += 2;
-        let mut distance = None;
         while !self.take_sign(b'}') {
             let name = self.expect(Kind::Parameter)?.text;
             self.expect(Kind::Sign(b':'))?;
             match (&*keyword(name), self.text()?) {
-                ("YIELD_DISTANCE_AS", value) => distance = Some(value),
-                ("WEIGHT", value) if number(&value) == Some(1.0) => {}
-                ("WEIGHT", _) => return Err(unsupported("a $weight other than 1", "scoring")),
+                ("YIELD_DISTANCE_AS", value) => all.distance = Some(value),
+                ("WEIGHT", value) => match number(&value) {
+                    Some(weight @ 0.0..) => all.weight = Some(weight),
+                    _ => return Err(format!("SEARCH_SYNTAX Invalid value ({}) for `weight`", shown(&value))),
+                },
                 ("SLOP" | "INORDER", _) => {
                     return Err(unsupported(&format!("${}", shown(name)), "proximity of words"));
                 }
@@ -116,7 +130,7 @@ impl Parser<'_> {
             }
             self.take_sign(b';');
         }
-        Ok(distance)
+        Ok(all)
     }
 
     fn add_distance(&mut self, distance: Distance) -> Result<(), String> {

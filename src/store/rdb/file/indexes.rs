@@ -9,6 +9,7 @@
 //! field = name | optional path | type | flags | place among the sortable ones | numbers that depend on the type | [separator]
 //! ```
 
+use crate::store::index::language::LANGUAGES;
 use crate::store::rdb::Reader;
 use crate::store::rdb::modules::{double, string, unsigned};
 
@@ -67,6 +68,12 @@ fn index(reader: &mut Reader) -> Option<SavedIndex> {
         words.extend(list(reader, text)?.into_iter().flat_map(|operand| [option.into(), operand]));
     }
     let (score, language, _indexes_all) = (double(reader)?, number(reader)?, number(reader)?);
+    if language != 0 {
+        words.extend([
+            "LANGUAGE".into(),
+            LANGUAGES.get(language as usize).map_or("other", |(name, _)| name).into(),
+        ]);
+    }
     words.extend(["SCORE".into(), score.to_string().into()]);
     if flags & HAS_STOP_WORDS != 0 {
         words.extend(counted("STOPWORDS", list(reader, |reader| string(reader).map(Vec::from))?));
@@ -76,11 +83,7 @@ fn index(reader: &mut Reader) -> Option<SavedIndex> {
         list(reader, |reader| text(reader).and_then(|_| list(reader, text)))?;
     }
     let (_lifetime_ms, aliases) = (number(reader)?, list(reader, text)?);
-    let others = [
-        (language != 0, "LANGUAGE other"),
-        (flags & IS_TEMPORARY != 0, "TEMPORARY 1"),
-        (flags & HAS_MANY_TEXTS != 0, "MAXTEXTFIELDS"),
-    ];
+    let others = [(flags & IS_TEMPORARY != 0, "TEMPORARY 1"), (flags & HAS_MANY_TEXTS != 0, "MAXTEXTFIELDS")];
     let options = SAVINGS.map(|(flag, option)| (flags & flag == 0, option)).into_iter().chain(others);
     words.extend(options.filter(|(is_set, _)| *is_set).flat_map(|(_, option)| split(option)));
     words.push("SCHEMA".into());

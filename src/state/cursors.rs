@@ -1,0 +1,220 @@
+//! The results of FT.AGGREGATE that clients have yet to read. They stay at the node that has computed them, and end with it.
+
+use crate::memory;
+use crate::process::uptime_ns;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// A read cannot pause, so it ends with the row that reaches this size.
+const MAX_READ_BYTES: usize = 4 << 20;
+/// The memory of a cursor without its rows, and that of a row without its bytes.
+const CURSOR_BYTES: usize = 512;
+const ROW_BYTES: usize = 48;
+/// For so long another node may repeat the last read of a cursor.
+const REPEAT_MS: u64 = 2_000;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// JavaScript and Lua keep no larger ids intact.
+const MAX_ID: u64 = 100_000_000_000_000;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Paging {
+    /// How many a read returns.
+    pub(crate) rows: usize,
+    /// A cursor ends if nobody reads it for so long.
+    pub(crate) idle_ms: u64,
+}
+
+/// Encoded rows. They do not count against `maxmemory`, as a search must not evict what it finds.
+#[derive(Default)]
+pub(crate) struct Rows {
+    all: VecDeque<Box<[u8]>>,
+    aside: memory::Aside,
+}
+
+/// The rows of one read.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    /// One after the other.
+    #[serde(with = "serde_bytes")]
+    pub(crate) rows: Vec<u8>,
+    pub(crate) has_more: bool,
+}
+
+impl Rows {
+    pub(crate) fn bytes(&self) -> usize {
+        self.aside.bytes()
+    }
+
+    pub(crate) fn push(&mut self, row: &[u8]) {
+        self.aside.set(self.bytes() + ROW_BYTES + row.len());
+        self.all.push_back(row.into());
+    }
+
+    /// Takes up to `count` rows.
+    pub(crate) fn take(&mut self, count: usize) -> Batch {
+        let mut rows = Vec::new();
+        let mut freed = 0;
+        for row in std::iter::from_fn(|| self.all.pop_front()).take(count) {
+            rows.extend_from_slice(&row);
+            freed += ROW_BYTES + row.len();
+            if freed >= MAX_READ_BYTES {
+                break;
+            }
+        }
+        self.aside.set(self.bytes() - freed);
+        Batch { rows, has_more: !self.all.is_empty() }
+    }
+}
+
+/// What a client wants of a cursor.
+#[derive(Clone, Copy)]
+pub(crate) enum Action {
+    /// With the number of rows, if that changes.
+    Read(Option<usize>),
+    Delete,
+}
+
+/// The number of a database, and the name of an index there.
+pub(crate) type IndexName = (usize, Vec<u8>);
+
+struct Cursor {
+    index: IndexName,
+    paging: Paging,
+    rows: Rows,
+    /// The token of the last request, if that came from another node, and what it got.
+    last: Option<(u64, Batch)>,
+    /// In the process's uptime.
+    ends_ms: u64,
+}
+
+impl Cursor {
+    fn bytes(&self) -> usize {
+        CURSOR_BYTES
+            + self.index.1.len()
+            + self.rows.bytes()
+            + self.last.as_ref().map_or(0, |(_, batch)| batch.rows.len())
+    }
+}
+
+#[derive(Default)]
+struct Open {
+    by_id: BTreeMap<u64, Cursor>,
+    by_end: BTreeSet<(u64, u64)>,
+    bytes: usize,
+}
+
+impl Open {
+    fn insert(&mut self, id: u64, cursor: Cursor) {
+        self.bytes += cursor.bytes();
+        self.by_end.insert((cursor.ends_ms, id));
+        self.by_id.insert(id, cursor);
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Cursor> {
+        let cursor = self.by_id.remove(&id)?;
+        self.bytes -= cursor.bytes();
+        self.by_end.remove(&(cursor.ends_ms, id));
+        Some(cursor)
+    }
+
+    fn remove_ended(&mut self) -> Option<Cursor> {
+        let (_, id) = *self.by_end.first().filter(|(ends_ms, _)| *ends_ms < now_ms())?;
+        self.remove(id)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Cursors {
+    open: Mutex<Open>,
+    opened: Notify,
+}
+
+impl Cursors {
+    /// Returns the id of a new cursor; `None` if all would take too much memory.
+    pub(crate) fn open(&self, index: IndexName, rows: Rows, paging: Paging) -> Option<u64> {
+        let cursor = Cursor { index, paging, rows, last: None, ends_ms: now_ms() + paging.idle_ms };
+        let mut open = self.open.lock();
+        let bytes = open.bytes + cursor.bytes();
+        if bytes > memory::request_limit(bytes) / 2 {
+            return None;
+        }
+        // Ids are random, so those of other nodes and of earlier processes name nothing here.
+        let id =
+            std::iter::repeat_with(|| fastrand::u64(1..MAX_ID)).find(|id| !open.by_id.contains_key(id))?;
+        open.insert(id, cursor);
+        self.opened.notify_one();
+        Some(id)
+    }
+
+    /// `None` if this node has no such cursor. Another node may send its request twice, so that has a `token`.
+    pub(crate) fn act(
+        &self,
+        index: &IndexName,
+        id: u64,
+        action: Action,
+        token: Option<u64>,
+    ) -> Option<Batch> {
+        let mut open = self.open.lock();
+        let cursor =
+            open.by_id.get(&id).filter(|cursor| cursor.index == *index && now_ms() <= cursor.ends_ms)?;
+        match &cursor.last {
+            Some((last, batch)) if Some(*last) == token => return Some(batch.clone()),
+            Some((_, batch)) if !batch.has_more => return None,
+            _ => {}
+        }
+        let mut cursor = open.remove(id)?;
+        let batch = match action {
+            Action::Read(rows) => {
+                cursor.paging.rows = rows.unwrap_or(cursor.paging.rows);
+                cursor.rows.take(cursor.paging.rows)
+            }
+            Action::Delete => Batch::default(),
+        };
+        cursor.last = token.map(|token| (token, batch.clone()));
+        if batch.has_more {
+            open.insert(id, Cursor { ends_ms: now_ms() + cursor.paging.idle_ms, ..cursor });
+        } else if token.is_some() {
+            open.insert(id, Cursor { ends_ms: now_ms() + REPEAT_MS, rows: Rows::default(), ..cursor });
+        }
+        Some(batch)
+    }
+
+    /// Frees the cursors that have been idle for too long, as long as the node runs.
+    pub(crate) async fn sweep(&self) {
+        loop {
+            let ended = self.open.lock().remove_ended();
+            if ended.is_some() {
+                tokio::task::yield_now().await;
+            } else if self.open.lock().by_id.is_empty() {
+                self.opened.notified().await;
+            } else {
+                tokio::time::sleep(SWEEP_INTERVAL).await;
+            }
+        }
+    }
+}
+
+fn now_ms() -> u64 {
+    uptime_ns() / 1_000_000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_sent_again_skips_no_row() {
+        let (cursors, index, mut rows) = (Cursors::default(), (0, b"i".to_vec()), Rows::default());
+        b"abcde".chunks(1).for_each(|row| rows.push(row));
+        let id = cursors.open(index.clone(), rows, Paging { rows: 2, idle_ms: 60_000 }).unwrap();
+        assert!(cursors.act(&(1, b"i".to_vec()), id, Action::Delete, None).is_none());
+        let read = |token| {
+            cursors.act(&index, id, Action::Read(None), token).map_or(b"none".to_vec(), |batch| batch.rows)
+        };
+        let all = [Some(1), Some(1), None, Some(2), Some(2), Some(3), None].map(read);
+        assert_eq!(all.join(&b' '), b"ab ab cd e e none none");
+    }
+}
