@@ -30,7 +30,7 @@ use crate::store::table::Step;
 use checkpoint::Recording;
 use node::{Node, Slot, packed_bytes};
 use smallvec::SmallVec;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 /// Number of nodes from which the size of all is estimated.
@@ -239,8 +239,8 @@ impl Stream {
         &mut self.groups
     }
 
-    /// The part of the stream that a reader needs who wants up to `count` entries after `after`, and those that are `pending`: the
-    /// nodes with these entries, and `group`, if given, without its other pending entries.
+    /// The part of the stream that a reader needs who wants up to `count` entries after `after`, and those that are `pending`:
+    /// these entries, the first of each of their nodes, and `group`, if given, without its other pending entries.
     pub fn excerpt(
         &self,
         after: StreamId,
@@ -260,7 +260,13 @@ impl Stream {
         }
         positions.sort_unstable();
         positions.dedup();
-        let nodes = VecDeque::from_iter(positions.into_iter().map(|at| self.nodes[at].clone()));
+        let wanted: BTreeSet<StreamId> = pending.iter().copied().collect_tree();
+        let mut new = 0;
+        let mut is_wanted = |id| {
+            new += usize::from(id > after);
+            (id > after && new <= count) || wanted.contains(&id)
+        };
+        let nodes = VecDeque::from_iter(positions.into_iter().map(|at| self.nodes[at].excerpt(&mut is_wanted)));
         let len = nodes.iter().map(Node::len).sum();
         let group = group.and_then(|name| Some((name.into(), self.groups.get(name)?.excerpt(pending))));
         Stream {
