@@ -53,6 +53,7 @@ transcripts! {
     script
     search
     search_own
+    search_ranked
     server
     set
     sort

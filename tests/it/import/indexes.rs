@@ -28,14 +28,15 @@ const SAVED: &[&str] = &[
     "HSET o:1 t a",
     r#"JSON.SET d:1 $ {"t":["a","b"],"v":[1,2]}"#,
 ];
-/// Those that had options which Shoal lacks.
-const SIMPLIFIED: &[&str] =
-    &["FT.CREATE german SCHEMA t TEXT", "FT.CREATE ranked SCHEMA t TEXT", "FT.CREATE sounds SCHEMA t TEXT"];
+/// The others that Shoal keeps. The last one had an option which it lacks.
+const OF_TEXTS: &[&str] = &[
+    "FT.CREATE german LANGUAGE german SCHEMA t TEXT",
+    "FT.CREATE ranked SCHEMA t TEXT WEIGHT 2",
+    "FT.CREATE sounds SCHEMA t TEXT",
+];
 const LEFT_OUT: &[&str] = &[
-    "\"places\" is left out: GEO",
+    "\"places\" is left out: GEOSHAPE",
     "\"adults\" is left out: FILTER",
-    "\"german\" is kept without LANGUAGE",
-    "\"ranked\" is kept without WEIGHT",
     "\"sounds\" is kept without PHONETIC",
     "the synonyms of the index \"people\"",
 ];
@@ -80,7 +81,7 @@ fn await_index(node: &Server, name: &str) {
 fn a_snapshot_of_redis_gives_the_indexes_that_shoal_can_serve() {
     let Some(host) = loaded("dump.rdb", SNAPSHOT) else { return };
     let (made, target) = (harness::node(&[]), harness::node(&[]));
-    run(&made, &[SAVED, SIMPLIFIED].concat());
+    run(&made, &[SAVED, OF_TEXTS].concat());
     let said = restore(&host.dir.join("dump.rdb"), &target, 1);
     for warning in LEFT_OUT {
         assert!(said.contains(warning), "{said}");
@@ -102,13 +103,13 @@ fn the_log_and_the_stream_of_redis_change_indexes() {
     let Some(mut host) = loaded("appendonly.aof", &[SNAPSHOT, LOG].concat()) else { return };
     let importer = following(full_sync(SNAPSHOT, LOG), &[]);
     await_index(&importer, "end");
-    await_log(&importer, &[LEFT_OUT, &["\"shops\" is left out: GEO", "FT.DICTADD is left out"]].concat());
+    await_log(&importer, &[LEFT_OUT, &["FT.DICTADD is left out"]].concat());
     // From now on it has a log of its own.
     host.stop();
     host.start();
     for node in [host.server(), &importer] {
         let answers = [
-            ("FT._LIST", "[+docs +german +late +people +ranked +sounds]"),
+            ("FT._LIST", "[+docs +german +late +people +ranked +shops +sounds]"),
             ("FT.SEARCH staff @city:{oslo}", "[:1 \"p:1\""),
             ("FT.SEARCH current @t:{b}", "[:1 \"d:1\""),
             ("FT.SEARCH end *", "[:1 \"l:1\""),
@@ -135,7 +136,7 @@ fn redis_drops_its_indexes_with_any_database() {
 #[test]
 fn an_index_is_kept_without_the_options_that_leave_its_documents_as_they_are() {
     let lines = [
-        "FT.CREATE i PREFIX 2 language skipinitialscan LANGUAGE french LANGUAGE_FIELD l SCORE 0.5 SCORE_FIELD s \
+        "FT.CREATE i PREFIX 2 language skipinitialscan LANGUAGE irish LANGUAGE_FIELD l SCORE 0.5 SCORE_FIELD s \
          PAYLOAD_FIELD schema TEMPORARY 90 SKIPINITIALSCAN SCHEMA t TEXT weight NUMERIC language TAG phonetic TEXT",
         "FT.ALTER i SCHEMA ADD title TEXT WEIGHT 5.0 PHONETIC dm:fr SORTABLE",
         "HSET language:1 weight 3 language fr phonetic pe title mer",
@@ -149,8 +150,8 @@ fn an_index_is_kept_without_the_options_that_leave_its_documents_as_they_are() {
         &[("FT.SEARCH i '@weight:[3 3] @language:{fr} @phonetic:pe @title:mer'", "[:1 ")],
     );
     let of_index =
-        "without LANGUAGE, LANGUAGE_FIELD, PAYLOAD_FIELD, SCORE, SCORE_FIELD, SKIPINITIALSCAN, TEMPORARY,";
-    await_log(&node, &[of_index, "\"i\" is kept without PHONETIC, WEIGHT,"]);
+        "without LANGUAGE, LANGUAGE_FIELD, PAYLOAD_FIELD, SCORE_FIELD, SKIPINITIALSCAN, TEMPORARY,";
+    await_log(&node, &[of_index, "\"i\" is kept without PHONETIC,"]);
 }
 
 #[test]
@@ -168,7 +169,7 @@ fn indexes_of_an_unknown_version_are_asked_for_or_left_out_with_a_warning() {
     await_index(&importer, "end");
     await_log(&importer, &["search indexes are left out, as they cannot be read"]);
 
-    let info = "*4 +index_definition *8 +key_type +HASH +prefixes *1 +p: +default_language +german +default_score +1 \
+    let info = "*4 +index_definition *8 +key_type +HASH +prefixes *1 +p: +default_language +irish +default_score +1 \
                 +attributes *1 *8 +identifier +name +attribute +name +type +TEXT +WEIGHT +2 ";
     let port = scripted(vec![
         ("PSYNC", full_sync(&file, b"")),
@@ -179,10 +180,10 @@ fn indexes_of_an_unknown_version_are_asked_for_or_left_out_with_a_warning() {
     ]);
     let importer = following_port(port, &[]);
     await_that(&importer, "the document", || ask(&importer, "FT.SEARCH people ann").starts_with("[:1 "));
-    run(&target, &["FLUSHALL", "FT.CREATE people PREFIX 1 p: SCHEMA name TEXT"]);
+    run(&target, &["FLUSHALL", "FT.CREATE people PREFIX 1 p: SCHEMA name TEXT WEIGHT 2"]);
     let (code, said) =
         compare(&[&format!("redis://127.0.0.1:{port}/0"), &format!("redis://{}/0", target.resp_addr())]);
-    assert!(code == Some(0) && said.contains("the same but for LANGUAGE, WEIGHT"), "{said}");
+    assert!(code == Some(0) && said.contains("the same but for LANGUAGE"), "{said}");
 }
 
 #[test]
