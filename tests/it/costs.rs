@@ -74,7 +74,8 @@ impl Meter {
 
 #[test]
 fn the_counts_have_requests_and_nothing_that_idle_nodes_send() {
-    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let cluster =
+        Cluster::start_with(3, &["--read-from", "primary", "--workers", "1", "--cluster-lease-time", "5000"]);
     let (mut client, key) = (cluster.nodes[0].connect(), key_at(&cluster.nodes[1], "page"));
     let set = traffic(&cluster, || drop(client.call(&["SET", &key, &"x".repeat(100_000)]).unwrap()));
     assert!((200_000..210_000).contains(&set.bytes) && set.allocated >= 200_000, "{set:?}");

@@ -238,7 +238,7 @@ fn transactions_on_several_nodes_outlive_one_of_them() {
 /// Plain clients know one address. Those set up for Redis Sentinel ask it for another one when that node dies.
 #[test]
 fn clients_set_up_for_sentinel_find_another_node() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
     let address = |node: &Server| {
         let reply = node.connect().call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]);
         reply.expect("a reply").to_string()

@@ -150,9 +150,11 @@ fn settings_and_watchers_keep_reads_at_the_primary() {
         is_forwarded_after(lines);
     }
     let mut client = cluster.nodes[2].connect();
+    await_lease(node, &mut node.connect(), &key);
     ask(&mut client, "CLIENT TRACKING ON BCAST PREFIX key");
     is_forwarded_after("SELECT 0");
     ask(&mut client, "CLIENT TRACKING OFF");
+    await_lease(node, &mut node.connect(), &key);
     is_forwarded_after("CONFIG SET read-from primary");
     assert_eq!(ask(&mut client, "CACHE SET far read-from=local; SELECT 1"), "+OK");
     await_lease(&cluster.nodes[2], &mut client, &key);

@@ -210,7 +210,8 @@ fn the_port_follows_the_configuration_and_tells_nothing_of_the_data() {
 
 #[test]
 fn sentinels_name_each_other_and_announce_a_new_master() {
-    let (cluster, addrs) = (Cluster::start(3), [(); 2].map(|()| free_addr()));
+    let (cluster, addrs) =
+        (Cluster::start_with(3, &["--cluster-lease-time", "2000"]), [(); 2].map(|()| free_addr()));
     // The third node has no such port.
     for (node, addr) in cluster.nodes.iter().zip(addrs) {
         assert_eq!(say(&mut node.connect(), &format!("CONFIG SET sentinel-port {}", addr.port())), "OK");

@@ -142,7 +142,7 @@ pub(crate) fn note_asking(state: &State, client: &mut Client, asking: Asking) {
     tell_before_reply(client, report);
 }
 
-/// Whether `client` is taken to ask every primary, and to add up the replies.
+/// Whether `client` is taken to ask every primary, and to add up the replies. Its request counts as evidence too.
 pub(crate) fn is_recognised(state: &State, client: &Client) -> bool {
     if !matches!(client.caller, Caller::Socket) || !may_have_any(state) {
         return false;

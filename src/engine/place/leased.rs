@@ -67,7 +67,7 @@ pub(super) fn is_atomic_read(context: &RequestContext, command: &Command, args: 
         && command.flags.any(flag::READONLY.or(flag::SCRIPT))
         && !matches!(command.spread, Spread::Keys(..))
         && command.inspect.longest_wait(args).is_none()
-        && context.state.cluster.read_leases.allows(context.client.db)
+        && context.state.cluster.read_leases.may_have_readers(context.client.db)
 }
 
 /// Whether a read of the `held` partitions might see a write in one of them that replicas' readers do not see yet, and miss a later one in

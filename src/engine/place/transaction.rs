@@ -65,8 +65,8 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         super::aware::note_keys(state, context.client, row.command, args);
     }
     let may_read_copies = !std::mem::take(&mut context.client.request.needs_primary) && !wanders;
-    let may_meet_readers =
-        state.cluster.read_leases.allows(context.client.db) || queued().any(|(row, _)| row.is(Fact::Selects));
+    let may_meet_readers = state.cluster.read_leases.may_have_readers(context.client.db)
+        || queued().any(|(row, _)| row.is(Fact::Selects));
     let watching = &context.client.watching;
     let watches = watching.has_keys();
     let route = state.cluster.route(held);

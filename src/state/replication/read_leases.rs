@@ -94,6 +94,12 @@ impl ReadLeases {
         self.pledges.databases() & bit(db) != 0
     }
 
+    /// Whether replicas read database `db` or may begin to. Their leases outlast a change of the setting.
+    #[inline]
+    pub(crate) fn may_have_readers(&self, db: usize) -> bool {
+        self.allows(db) || self.are_granted_in(db)
+    }
+
     /// Keeps the script with this `fingerprint` off copies for a while.
     pub(crate) fn note_unfit(&self, fingerprint: u64, now_ns: u64) {
         let (slot, mark) = self.mark_of(fingerprint, now_ns);

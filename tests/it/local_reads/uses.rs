@@ -15,12 +15,13 @@ fn the_primary_knows_when_and_how_often_a_key_was_read() {
     eventually("it is idle", || number("OBJECT IDLETIME") >= 3);
     await_lease(node, &mut client, &key);
     assert!(number("OBJECT IDLETIME") >= 3);
-    ask(&mut client, &format!("GET {key}"));
-    assert!(number("OBJECT IDLETIME") < 3);
+    read_locally(node, || ask(&mut client, &format!("GET {key}")));
+    // If the lease runs out meanwhile, a request may overtake the report of a read.
+    eventually("the primary has heard of it", || number("OBJECT IDLETIME") < 3);
 
     let mut memcached = node.connect_memcached();
     assert_eq!(memcached.line(&format!("mg {key} h u\r\nmg {key}")).unwrap(), "HD h0\r\nHD\r\n");
-    assert_eq!(memcached.line(&format!("mg {key} h")).unwrap(), "HD h1\r\n");
+    eventually("it has been fetched", || memcached.line(&format!("mg {key} h u")).unwrap() == "HD h1\r\n");
 
     ask(&mut client, &format!("CONFIG SET maxmemory-policy allkeys-lfu; DEL {key}; SET {key} x"));
     for replica in [node, &cluster.nodes[2]] {

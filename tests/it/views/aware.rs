@@ -112,7 +112,9 @@ fn administrators_and_monitoring_see_all_keys_beside_redisson() {
         cluster.nodes.iter().all(|node| size(&mut connect(node, "lib")) < KEYS)
     });
     let _pools: Vec<Client> = cluster.nodes.iter().cycle().take(3 * 24).map(redisson).collect();
-    assert_eq!(cluster.nodes.iter().map(|node| size(&mut redisson(node))).sum::<usize>(), KEYS);
+    cluster.await_that("Redisson counts each key once", || {
+        cluster.nodes.iter().map(|node| size(&mut redisson(node))).sum::<usize>() == KEYS
+    });
     ask(&mut cluster.nodes[0].connect(), "CONFIG SET notify-keyspace-events E$");
     let mut listeners =
         Vec::from_iter(cluster.nodes.iter().map(redisson).chain([cluster.nodes[0].connect()]));

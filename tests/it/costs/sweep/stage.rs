@@ -13,8 +13,10 @@ use crate::costs::{Meter, Traffic};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::{node, text};
 
-/// The slow log is off, as the report of a script has the arguments of its slow commands.
+/// The slow log is off, as the report of a script has the arguments of its slow commands. A read from a copy would hide what it costs to forward one.
 pub const CALM: &[&str] = &[
+    "--read-from",
+    "primary",
     "--workers",
     "1",
     "--cluster-lease-time",
