@@ -162,8 +162,8 @@ lint:
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff, mypy and eslint.
 lint-scripts: target/tools/python/bin/ruff
 	shellcheck -x .ci/run benches/build-dist tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
-	$< check --no-cache tests/clients/recipes tests/clients/faults benches/*.py
-	$< format --no-cache --check --line-length 110 tests/clients/recipes tests/clients/faults benches/*.py
+	$< check --no-cache tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py
+	$< format --no-cache --check --line-length 110 tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py
 	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
@@ -172,7 +172,7 @@ lint-scripts: target/tools/python/bin/ruff
 GO_DRIVER := tests/clients/go/driver
 
 lint-clients:
-	checkstyle -c tests/clients/java/checkstyle.xml $$(find tests/clients/java/src tests/clients/recipes -name '*.java')
+	checkstyle -c tests/clients/java/checkstyle.xml $$(find tests/clients/java/src tests/clients/agents tests/clients/recipes -name '*.java')
 ifeq ($(filter go,$(SHOAL_TEST_WITHOUT)),)
 	! gofmt -d $(GO_DRIVER) 2>&1 | grep .
 	CGO_ENABLED=0 go -C $(GO_DRIVER) vet -gcflags 'all=-N -l -dwarf=false'

@@ -153,6 +153,7 @@ complete -c shoal -n $node -l bf-expansion-factor -r
 complete -c shoal -n $node -l stream-node-max-bytes -r
 complete -c shoal -n $node -l stream-node-max-entries -r
 complete -c shoal -n $node -l busy-reply-threshold -r
+complete -c shoal -n $node -l search-default-dialect -r
 complete -c shoal -n $node -l search-timeout -r
 complete -c shoal -n $node -l search-on-timeout -x -a 'fail return'
 complete -c shoal -n $node -l slowlog-log-slower-than -r

@@ -154,6 +154,7 @@ _shoal_words() {
             --stream-node-max-bytes
             --stream-node-max-entries
             --busy-reply-threshold
+            --search-default-dialect
             --search-timeout
             --search-on-timeout
             --slowlog-log-slower-than

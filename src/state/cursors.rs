@@ -9,10 +9,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// A read cannot pause, so it ends with the row that reaches this size.
-const MAX_READ_BYTES: usize = 4 << 20;
-/// The memory of a cursor without its rows, and that of a row without its bytes.
+const MAX_READ_BYTES: usize = 1 << 20;
+/// Rows share allocations of about this size, so that a million of them are freed quickly.
+const CHUNK_BYTES: usize = 64 << 10;
+/// The memory of a cursor without its rows.
 const CURSOR_BYTES: usize = 512;
-const ROW_BYTES: usize = 48;
 /// For so long another node may repeat the last read of a cursor.
 const REPEAT_MS: u64 = 2_000;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +31,10 @@ pub(crate) struct Paging {
 /// Encoded rows. They do not count against `maxmemory`, as a search must not evict what it finds.
 #[derive(Default)]
 pub(crate) struct Rows {
-    all: VecDeque<Box<[u8]>>,
+    /// In these, each row follows its length.
+    chunks: VecDeque<Vec<u8>>,
+    /// How much of the first has been taken.
+    taken: usize,
     aside: memory::Aside,
 }
 
@@ -49,23 +53,33 @@ impl Rows {
     }
 
     pub(crate) fn push(&mut self, row: &[u8]) {
-        self.aside.set(self.bytes() + ROW_BYTES + row.len());
-        self.all.push_back(row.into());
+        let bytes = size_of::<usize>() + row.len();
+        if self.chunks.back().is_none_or(|last| last.len() + bytes > last.capacity()) {
+            let chunk = Vec::with_capacity(self.bytes().min(CHUNK_BYTES).max(bytes));
+            self.aside.set(self.bytes() + chunk.capacity());
+            self.chunks.push_back(chunk);
+        }
+        let last = self.chunks.back_mut().expect("one was added if there was none");
+        last.extend(row.len().to_le_bytes());
+        last.extend_from_slice(row);
     }
 
     /// Takes up to `count` rows.
     pub(crate) fn take(&mut self, count: usize) -> Batch {
         let mut rows = Vec::new();
-        let mut freed = 0;
-        for row in std::iter::from_fn(|| self.all.pop_front()).take(count) {
-            rows.extend_from_slice(&row);
-            freed += ROW_BYTES + row.len();
-            if freed >= MAX_READ_BYTES {
-                break;
+        for _ in 0..count {
+            let Some(chunk) = self.chunks.front().filter(|_| rows.len() < MAX_READ_BYTES) else { break };
+            let (len, rest) = chunk[self.taken..].split_first_chunk().expect("a chunk ends with a row");
+            let (row, rest) = rest.split_at(usize::from_le_bytes(*len));
+            rows.extend_from_slice(row);
+            self.taken = chunk.len() - rest.len();
+            if rest.is_empty() {
+                self.aside.set(self.bytes() - chunk.capacity());
+                self.chunks.pop_front();
+                self.taken = 0;
             }
         }
-        self.aside.set(self.bytes() - freed);
-        Batch { rows, has_more: !self.all.is_empty() }
+        Batch { rows, has_more: !self.chunks.is_empty() }
     }
 }
 
@@ -77,11 +91,11 @@ pub(crate) enum Action {
     Delete,
 }
 
-/// The number of a database, and the name of an index there.
-pub(crate) type IndexName = (usize, Vec<u8>);
+/// The number of a database, and the fingerprint of an index there. A later index of the same name may be another user's.
+pub(crate) type IndexId = (usize, u64);
 
 struct Cursor {
-    index: IndexName,
+    index: IndexId,
     paging: Paging,
     rows: Rows,
     /// The token of the last request, if that came from another node, and what it got.
@@ -92,10 +106,7 @@ struct Cursor {
 
 impl Cursor {
     fn bytes(&self) -> usize {
-        CURSOR_BYTES
-            + self.index.1.len()
-            + self.rows.bytes()
-            + self.last.as_ref().map_or(0, |(_, batch)| batch.rows.len())
+        CURSOR_BYTES + self.rows.bytes() + self.last.as_ref().map_or(0, |(_, batch)| batch.rows.len())
     }
 }
 
@@ -134,7 +145,7 @@ pub(crate) struct Cursors {
 
 impl Cursors {
     /// Returns the id of a new cursor; `None` if all would take too much memory.
-    pub(crate) fn open(&self, index: IndexName, rows: Rows, paging: Paging) -> Option<u64> {
+    pub(crate) fn open(&self, index: IndexId, rows: Rows, paging: Paging) -> Option<u64> {
         let cursor = Cursor { index, paging, rows, last: None, ends_ms: now_ms() + paging.idle_ms };
         let mut open = self.open.lock();
         let bytes = open.bytes + cursor.bytes();
@@ -150,13 +161,7 @@ impl Cursors {
     }
 
     /// `None` if this node has no such cursor. Another node may send its request twice, so that has a `token`.
-    pub(crate) fn act(
-        &self,
-        index: &IndexName,
-        id: u64,
-        action: Action,
-        token: Option<u64>,
-    ) -> Option<Batch> {
+    pub(crate) fn act(&self, index: &IndexId, id: u64, action: Action, token: Option<u64>) -> Option<Batch> {
         let mut open = self.open.lock();
         let cursor =
             open.by_id.get(&id).filter(|cursor| cursor.index == *index && now_ms() <= cursor.ends_ms)?;
@@ -207,10 +212,10 @@ mod tests {
 
     #[test]
     fn a_request_that_is_sent_again_skips_no_row() {
-        let (cursors, index, mut rows) = (Cursors::default(), (0, b"i".to_vec()), Rows::default());
+        let (cursors, index, mut rows) = (Cursors::default(), (0, 7), Rows::default());
         b"abcde".chunks(1).for_each(|row| rows.push(row));
-        let id = cursors.open(index.clone(), rows, Paging { rows: 2, idle_ms: 60_000 }).unwrap();
-        assert!(cursors.act(&(1, b"i".to_vec()), id, Action::Delete, None).is_none());
+        let id = cursors.open(index, rows, Paging { rows: 2, idle_ms: 60_000 }).unwrap();
+        assert!(cursors.act(&(0, 8), id, Action::Delete, None).is_none());
         let read = |token| {
             cursors.act(&index, id, Action::Read(None), token).map_or(b"none".to_vec(), |batch| batch.rows)
         };

@@ -39,6 +39,15 @@ impl Budget {
         !self.is_overdrawn()
     }
 
+    /// Runs `work` that may be cut short, on a budget that is overdrawn after `limit_ns`.
+    pub(crate) fn capped<R>(&mut self, limit_ns: usize, work: impl FnOnce(&mut Budget) -> R) -> R {
+        let start_ns = OVERDRAFT_NS - limit_ns;
+        let mut part = Budget { spent_ns: start_ns, length_ns: OVERDRAFT_NS };
+        let result = work(&mut part);
+        self.spend(limit_ns.min(part.spent_ns - start_ns));
+        result
+    }
+
     /// Whether the work has to pause as soon as it can.
     #[inline]
     pub(crate) fn is_spent(&self) -> bool {

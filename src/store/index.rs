@@ -181,13 +181,18 @@ impl Index {
         self.left_out.remove(h, entry.key());
         let (number, field_expiry) =
             (number.unwrap_or_else(|| self.add(h, entry.key())), content.field_expiry(&self.schema));
+        let has_new_text = replacements
+            .iter()
+            .any(|(field, _)| matches!(self.schema.fields[*field].kind, schema::Kind::Text));
         for (field, replacement) in replacements {
             budget.spend(self.columns[field].set(&self.schema.fields[field].kind, number, replacement));
         }
-        let length = score::length(self, number);
+        let length = has_new_text.then(|| score::length(self, number));
         let document = self.documents[number as usize].as_mut().expect("it has a number");
-        self.length = self.length - u64::from(document.length) + u64::from(length);
-        document.length = length;
+        if let Some(length) = length {
+            self.length = self.length - u64::from(document.length) + u64::from(length);
+            document.length = length;
+        }
         self.expiring.remove(&(document.field_expires_ms, number));
         self.expiring.extend(field_expiry.map(|at_ms| (at_ms, number)));
         (document.expires_ms, document.field_expires_ms) =

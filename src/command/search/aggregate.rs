@@ -114,7 +114,7 @@ pub(super) fn ft_aggregate(site: &mut Site, args: Args, answer: &[u8]) -> Result
     let merging = Merging {
         plan: Plan::begin(site.state, &schema, args)?.map_err(CmdError::with)?,
         pieces: Pieces::of(&schema, answer)?,
-        index: schema.name.clone(),
+        fingerprint: schema.fingerprint,
         is_partial: false,
         stage: 0,
         table: Table::default(),
@@ -130,7 +130,7 @@ pub(super) fn ft_aggregate(site: &mut Site, args: Args, answer: &[u8]) -> Result
 /// How far the client's node has come. Rows pass through its fields from top to bottom.
 struct Merging {
     plan: Plan,
-    index: Vec<u8>,
+    fingerprint: u64,
     is_partial: bool,
     /// The count with which the reply begins.
     total: usize,
@@ -203,7 +203,9 @@ impl Merging {
 
     fn end(self, site: &mut Site) -> Result<(), CmdError> {
         match self.plan.cursor {
-            Some(paging) => cursor::open(site, self.index, self.rows, paging, self.total, self.is_partial)?,
+            Some(paging) => {
+                cursor::open(site, self.fingerprint, self.rows, paging, self.total, self.is_partial)?
+            }
             None => self.page.write(site.out, self.total, self.is_partial),
         }
         Ok(())

@@ -6,7 +6,7 @@
 use super::hit::Hit;
 use super::property::Match;
 use super::request::Search;
-use super::scan::{Scan, TOO_COSTLY};
+use super::scan::Scan;
 use super::share::{self, Place, Work};
 use crate::engine::error::{CmdError, REPLY_TOO_LARGE};
 use crate::engine::run::walk::{Request, Walk};
@@ -72,11 +72,7 @@ impl Work for Finding {
         }
         if let Some(census) = self.census.as_mut().filter(|_| !self.is_counted) {
             self.search.selection.claim(census.bytes())?;
-            let is_done = place.read(budget, |_, index, budget| {
-                let is_done = census.go_on(index, budget);
-                if budget.is_overdrawn() { Err(TOO_COSTLY) } else { Ok(is_done) }
-            })?;
-            if !is_done {
+            if !place.read(budget, |_, index, budget| Ok(census.go_on(index, budget)))? {
                 return Ok(false);
             }
             census.leave();

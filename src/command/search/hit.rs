@@ -5,7 +5,6 @@
 
 use super::property::{Datum, Match, Named, add_fields, check_copy};
 use super::request::{Search, Wanted};
-use super::scan::TOO_COSTLY;
 use crate::engine::error::CmdError;
 use crate::store::budget::Budget;
 use crate::store::index::filter::Filter;
@@ -84,7 +83,7 @@ impl Search {
     ) -> Result<(), CmdError> {
         let (value, is_descending) = match &self.order {
             Some(order) => (found.sort_value(&order.by, budget)?, order.is_descending),
-            None => (self.score(found, budget)?.map_or(Datum::Missing, |score| Datum::Number(-score)), false),
+            None => (self.score(found, budget).map_or(Datum::Missing, |score| Datum::Number(-score)), false),
         };
         write_rank(rank, value, &found.document.key, is_descending);
         budget.spend(RANK_NS + rank.len());
@@ -92,16 +91,14 @@ impl Search {
     }
 
     /// `None` if this search computes no scores.
-    fn score(&self, found: &Match, budget: &mut Budget) -> Result<Option<f64>, CmdError> {
-        let Some(statistics) = &self.statistics else { return Ok(None) };
+    fn score(&self, found: &Match, budget: &mut Budget) -> Option<f64> {
+        let scoring =
+            Scoring { statistics: self.statistics.as_ref()?, index: found.index, number: found.number };
         let query = &self.selection.query;
         // As in Redis, `*` scores only by itself.
-        if query.nearest.is_some() && matches!(&query.filter, Filter::And(all) if all.is_empty()) {
-            return Ok(Some(0.0));
-        }
-        let score =
-            Scoring { statistics, index: found.index, number: found.number }.score(&query.filter, budget);
-        if budget.is_overdrawn() { Err(TOO_COSTLY) } else { Ok(Some(score)) }
+        let is_bare_knn =
+            query.nearest.is_some() && matches!(&query.filter, Filter::And(all) if all.is_empty());
+        Some(if is_bare_knn { 0.0 } else { scoring.score(&query.filter, budget) })
     }
 
     pub(super) fn hit(&self, found: &Match, rank: Vec<u8>, budget: &mut Budget) -> Result<Hit, CmdError> {
@@ -117,7 +114,7 @@ impl Search {
             self.write_sorted_rank(found, &mut hit.second_rank, budget)?;
         }
         if self.has_scores {
-            hit.score = self.score(found, budget)?.unwrap_or(0.0).to_bits();
+            hit.score = self.score(found, budget).unwrap_or(0.0).to_bits();
         }
         if let Some(order) = self.order.as_ref().filter(|_| self.has_sort_keys) {
             match found.sort_value(&order.by, budget)? {

@@ -12,7 +12,7 @@ use crate::store::index::words::{Words, keyword, number, shown, unsupported};
 use crate::store::types::json::Path;
 use shoal_protocol::resp::Args;
 
-/// The one that Shoal has, and the others of Redis.
+/// Shoal's only scorer. Those that Redis has besides are accepted where no score is needed.
 pub(super) const SCORER: &str = "BM25STD";
 const OTHER_SCORERS: [&str; 8] =
     ["BM25", "BM25STD.NORM", "BM25STD.TANH", "DISMAX", "DOCSCORE", "HAMMING", "TFIDF", "TFIDF.DOCNORM"];
@@ -28,7 +28,7 @@ pub(super) struct Selection {
     pub(super) timeout_ms: Option<u64>,
     /// About the memory of the request itself.
     bytes: usize,
-    /// For that and the results.
+    /// Covers these bytes and those of the results.
     claim: Claim,
 }
 

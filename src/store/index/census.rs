@@ -4,7 +4,7 @@
 
 use super::filter::{Filter, LOOKUP_NS, POSTING_NS};
 use super::schema::Schema;
-use super::score::{Scope, completions};
+use super::score::{MAX_DOCUMENT_NS, Scope, completions};
 use super::terms::Pattern;
 use super::{Cursor, Index};
 use crate::store::budget::Budget;
@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// So many of the words that a query's wildcards stand for are counted one by one.
-const MAX_COMPLETIONS: usize = 4096;
+/// So many terms of a query are counted, and so many of the words that its prefixes stand for.
+const MAX_TERMS: usize = 4096;
 /// For so many documents the postings of a term are counted without a pause.
 const WINDOW: u32 = 4096;
 
@@ -27,7 +27,7 @@ pub(crate) struct Statistics {
     length: u64,
     /// How many documents have a term or pattern, by its [id](Scope::id).
     terms: BTreeMap<u64, u64>,
-    /// The same for the words that patterns stand for. Those with the lowest ids are kept, as no part has then dropped any of them.
+    /// The same for the words that prefixes stand for. Each node keeps the lowest ids, so the lowest of all have complete counts.
     completions: BTreeMap<u64, u64>,
 }
 
@@ -47,7 +47,7 @@ impl Statistics {
 
     fn add_completion(&mut self, id: u64, count: u64) {
         *self.completions.entry(id).or_default() += count;
-        if self.completions.len() > MAX_COMPLETIONS {
+        if self.completions.len() > MAX_TERMS {
             self.completions.pop_last();
         }
     }
@@ -75,8 +75,8 @@ impl Statistics {
     }
 
     fn rarity_of_count(&self, count: Option<&u64>) -> f64 {
-        // Documents may have been written during the census or since.
-        let count = count.copied().unwrap_or(1);
+        // A term that was not counted, or has been written since, is taken to be in every other document.
+        let Some(&count) = count else { return std::f64::consts::LN_2 };
         ((self.documents.saturating_sub(count) as f64 + 0.5) / (count as f64 + 0.5)).ln_1p()
     }
 }
@@ -108,6 +108,9 @@ impl Census {
 
     fn want(&mut self, schema: &Schema, texts: &Arc<[usize]>, filter: &Filter) {
         let mut add = |scope, id, pattern| {
+            if self.wanted.len() == MAX_TERMS {
+                return;
+            }
             let fields = if let Scope::Tags(field) = scope { [field].into() } else { Arc::clone(texts) };
             self.wanted.insert(id, Filter::Terms(fields, pattern));
         };
@@ -123,6 +126,8 @@ impl Census {
                 let alone = if scope == Scope::Stems { Pattern::stem } else { Pattern::exact };
                 match pattern.whole_terms() {
                     Some(terms) => terms.for_each(|term| add(scope, scope.id(term), alone(term))),
+                    // Only reading all documents would tell how rare a suffix is.
+                    None if pattern.postings().next().is_none() => {}
                     None => add(scope, scope.pattern_id(pattern), pattern.clone()),
                 }
             }
@@ -159,8 +164,11 @@ impl Census {
             let cursor = self.cursor.get_or_insert_with(|| Cursor::new(index, filter, budget));
             // If the index is built anew meanwhile, this one search has a count that is a little too low.
             while cursor.fits(index) && !cursor.is_done() && !budget.is_spent() {
-                let Some((number, _)) = cursor.try_next(index, filter, i64::MIN, budget) else { continue };
-                let mut words = completions(index, number, fields, pattern, budget);
+                let found = budget.capped(MAX_DOCUMENT_NS, |budget| {
+                    let (number, _) = cursor.try_next(index, filter, i64::MIN, budget)?;
+                    Some(completions(index, number, fields, pattern, budget))
+                });
+                let Some(mut words) = found else { continue };
                 words.sort_unstable();
                 words.dedup();
                 words.iter().for_each(|word| self.statistics.add_completion(xxh3_64_with_seed(word, id), 1));
@@ -198,23 +206,24 @@ fn count_window(index: &Index, fields: &[usize], term: &Pattern, next: &mut u32,
     let unposted =
         fields.iter().filter_map(|field| index.columns[*field].unposted(first..first + WINDOW).next()).min();
     let last = unposted.unwrap_or(first + WINDOW - 1);
+    // A bit for each document, as one may have the term in several fields.
     let mut seen = [0u64; WINDOW as usize / 64];
-    let mut count = 0;
+    let mut mark = |number: u32| seen[(number - first) as usize / 64] |= 1 << ((number - first) % 64);
     for field in fields {
         budget.spend(LOOKUP_NS);
-        let postings = token | u128::from(first)..=token | u128::from(last);
-        let read = unposted.filter(|number| {
-            index
-                .terms(*field, *number)
-                .is_some_and(|terms| budget.allows(term.cost_ns(terms)) && term.is_in(terms))
-        });
-        for number in index.columns[*field].posted(&postings).chain(read) {
-            let at = (number - first) as usize;
-            count += !seen[at / 64] >> (at % 64) & 1;
-            seen[at / 64] |= 1 << (at % 64);
+        for number in index.columns[*field].posted(&(token | u128::from(first)..=token | u128::from(last))) {
+            mark(number);
             budget.spend(POSTING_NS);
         }
     }
+    if let Some(number) = unposted {
+        let mut values = fields.iter().filter_map(|field| index.terms(*field, number));
+        if budget.capped(MAX_DOCUMENT_NS, |budget| {
+            values.any(|terms| budget.allows(term.cost_ns(terms)) && term.is_in(terms))
+        }) {
+            mark(number);
+        }
+    }
     *next = last + 1;
-    count
+    seen.iter().map(|bits| u64::from(bits.count_ones())).sum()
 }

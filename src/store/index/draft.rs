@@ -149,8 +149,12 @@ impl Draft {
             }
         };
         let is_done = splitter.go_on(&strings, schema, field, budget);
-        if let bytes @ 1.. = splitter.further_bytes(is_done) {
-            take(bytes)?;
+        if let bytes @ 1.. = splitter.further_bytes(is_done)
+            && take(bytes).is_err()
+        {
+            // What earlier slices have taken counts too, or the document would seem to fit and be tried without end.
+            let copied = strings.if_copied().map_or(0, |strings| strings.bytes());
+            return Err(Unfinished::Needs(held + copied + splitter.bytes() + bytes));
         }
         if is_done {
             return Ok(Some(Value::Terms(splitter.finish())));

@@ -21,7 +21,8 @@ pub(crate) const LANGUAGES: [(&str, Option<Algorithm>); 29] = [
     ("finnish", Some(Algorithm::Finnish)),
     ("french", Some(Algorithm::French)),
     ("german", Some(Algorithm::German)),
-    ("greek", Some(Algorithm::Greek)),
+    // The library's algorithm panics on words such as "αντιθετε".
+    ("greek", None),
     ("hindi", None),
     ("hungarian", Some(Algorithm::Hungarian)),
     ("italian", Some(Algorithm::Italian)),

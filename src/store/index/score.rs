@@ -17,6 +17,8 @@ const K1: f64 = 1.2;
 const B: f64 = 0.75;
 /// The share of its field's weight that a word has if only its stem matches.
 const STEM_SHARE: f64 = 0.2;
+/// The most time for scoring or counting one document. Further terms add nothing, which is better than to fail the search.
+pub(super) const MAX_DOCUMENT_NS: usize = 20_000_000;
 /// The time that a term's part of a score takes, besides that for reading the document.
 const TERM_NS: usize = 80;
 
@@ -96,12 +98,12 @@ pub(crate) struct Scoring<'a> {
 }
 
 impl Scoring<'_> {
-    /// The score for a `filter` that the document fulfils. It means nothing if the `budget` is overdrawn then.
+    /// The score for a `filter` that the document fulfils.
     pub(crate) fn score(&self, filter: &Filter, budget: &mut Budget) -> f64 {
         let sum = match filter {
             // Redis takes `*` for a term that every document has once.
             Filter::And(all) if all.is_empty() => self.saturated(1),
-            _ => self.sum(filter, budget),
+            _ => budget.capped(MAX_DOCUMENT_NS, |budget| self.sum(filter, budget)),
         };
         // Extreme weights may overflow, and infinity times 0 is no number.
         (self.index.schema.score * sum).max(0.0) + 0.0
@@ -109,6 +111,7 @@ impl Scoring<'_> {
 
     fn sum(&self, filter: &Filter, budget: &mut Budget) -> f64 {
         match filter {
+            _ if budget.is_overdrawn() => 0.0,
             Filter::And(all) => all.iter().map(|part| self.sum(part, budget)).sum(),
             Filter::Or(all) => all.iter().map(|part| self.sum_if_fulfilled(part, budget)).sum(),
             Filter::Optional(part) => self.sum_if_fulfilled(part, budget),

@@ -214,6 +214,10 @@ impl Splitter {
         true
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.all.capacity() + self.stems.capacity()
+    }
+
     /// The most bytes that it allocates next for its stems: to let them grow or, if it `is_done`, to join them with the terms.
     pub(super) fn further_bytes(&self, is_done: bool) -> usize {
         match self.stems.len() {

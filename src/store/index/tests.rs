@@ -257,3 +257,14 @@ fn any_word_has_a_stem_or_none_in_each_language() {
         }
     }
 }
+
+/// A need that left out the earlier slices made the document seem to fit, and it was tried without end.
+#[test]
+fn a_text_whose_stems_do_not_fit_needs_all_that_it_has_taken() {
+    let text = "socks ".repeat(100_000).into_bytes();
+    let (mut index, entry) = (Index::new(&schema(SCHEMA)), hash_entry(b"k", &[("t", &text)]));
+    let draft = &mut Draft::new(0, Room { free: text.len(), ..Room::ANY }, 1);
+    let end = std::iter::repeat_with(|| index.go_on(0, &entry, draft, &mut Budget::slice()))
+        .find(|end| *end != Err(Unfinished::Paused));
+    assert!(matches!(end, Some(Err(Unfinished::Needs(bytes))) if bytes > 2 * text.len()), "{end:?}");
+}

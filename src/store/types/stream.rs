@@ -266,7 +266,8 @@ impl Stream {
             new += usize::from(id > after);
             (id > after && new <= count) || wanted.contains(&id)
         };
-        let nodes = VecDeque::from_iter(positions.into_iter().map(|at| self.nodes[at].excerpt(&mut is_wanted)));
+        let nodes =
+            VecDeque::from_iter(positions.into_iter().map(|at| self.nodes[at].excerpt(&mut is_wanted)));
         let len = nodes.iter().map(Node::len).sum();
         let group = group.and_then(|name| Some((name.into(), self.groups.get(name)?.excerpt(pending))));
         Stream {

@@ -63,7 +63,9 @@ fn a_cursor_needs_the_right_to_its_index() {
     assert_begins(client, OPEN, "-NOPERM");
     assert_begins(client, &format!("FT.CURSOR READ docs {id}"), "-NOPERM");
     assert_begins(client, &format!("FT.CURSOR READ own {id}"), "-Cursor not found");
-    assert_eq!(read(&mut node.connect(), &format!("FT.CURSOR READ docs {id}")), (vec![7, 8, 9], 0));
+    assert_eq!(read(&mut node.connect(), &format!("FT.CURSOR READ docs {id} COUNT 1")), (vec![7], id));
+    pipeline(&mut node.connect(), ["FT.DROPINDEX docs", "FT.CREATE docs PREFIX 1 own: SCHEMA n TAG"]);
+    assert_begins(client, &format!("FT.CURSOR READ docs {id}"), "-Cursor not found");
 }
 
 #[test]

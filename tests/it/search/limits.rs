@@ -129,6 +129,23 @@ fn a_huge_document_is_found_while_it_keeps_changing() {
     assert_eq!(["short", "w7", "@parity:{w7}"].map(|query| count(&mut client, query)), [1, 0, 1]);
 }
 
+/// Scoring tries every alternative, and its census meets documents that the query leaves out.
+#[test]
+fn scores_fail_no_search_beside_a_huge_document() {
+    let node = harness::node(&[]);
+    let client = &mut node.connect();
+    pipeline(client, [CREATE, "HSET doc:1 parity odd body hello"]);
+    ask(client, &format!("HSET doc:2 body {}", (words(1000, ",") + ",").repeat(350)));
+    for (query, key) in
+        [(words(1000, "|"), "doc:2"), (format!("@parity:{{odd}} (hello|w'*{}*')", "x".repeat(200)), "doc:1")]
+    {
+        assert_eq!(
+            call(client, &format!("FT.SEARCH docs \"{query}\" NOCONTENT DIALECT 2")),
+            format!("[:1 \"{key}\"]")
+        );
+    }
+}
+
 #[test]
 fn definitions_queries_and_texts_that_grow_when_parsed_are_refused() {
     let node = capped(300, &[]);

@@ -29,7 +29,7 @@ const NESTED: CmdError = CmdError::new(
 /// Replies with the first of the `rows`, and keeps the others.
 pub(super) fn open(
     site: &mut Site,
-    index: Vec<u8>,
+    fingerprint: u64,
     mut rows: Rows,
     paging: Paging,
     total: usize,
@@ -37,7 +37,7 @@ pub(super) fn open(
 ) -> Result<(), CmdError> {
     let batch = rows.take(paging.rows);
     let id = if batch.has_more {
-        site.state.cursors.open((site.db, index), rows, paging).ok_or(CROWDED)?
+        site.state.cursors.open((site.db, fingerprint), rows, paging).ok_or(CROWDED)?
     } else {
         0
     };
@@ -107,7 +107,7 @@ impl Work for Answer {
 pub(in crate::command::search) fn answer(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
     let Call { id, action, token } = parse(request.args).map_err(CmdError::with)?;
     share::begin(request, &request.args[2], |schema| {
-        let index = (request.db, schema.name.clone());
+        let index = (request.db, schema.fingerprint);
         Ok(Some(Answer(token.and_then(|_| request.state.cursors.act(&index, id, action, token)))))
     })
 }
@@ -122,7 +122,7 @@ pub(in crate::command::search) fn ft_cursor(
     let schema = share::schema(site, &args[2])?;
     let batch = match (share::found::<Option<Batch>>(&schema, answer)?, token) {
         (None, None) => return Ok(Round::Again),
-        (Some(_), None) => site.state.cursors.act(&(site.db, schema.name.clone()), id, action, None),
+        (Some(_), None) => site.state.cursors.act(&(site.db, schema.fingerprint), id, action, None),
         (Some(all), Some(_)) => all.into_iter().flatten().next(),
         // To begin again with another token would skip rows.
         (None, Some(_)) => {

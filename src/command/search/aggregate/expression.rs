@@ -269,7 +269,7 @@ impl<'t> Parser<'t, '_> {
     }
 }
 
-/// The first bytes of `text` that are escaped or of which each `belongs`, without the backslashes; and their length with these.
+/// Reads `text` for as long as each byte is escaped or `belongs`. Returns that part without its backslashes, and its length with them.
 fn unescaped(text: &[u8], belongs: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
     let mut bytes = Vec::new();
     let mut len = 0;

@@ -40,7 +40,7 @@ pub(super) struct Column {
     pub(super) property: Property,
     /// Whether the first stage looks at it.
     pub(super) is_early: bool,
-    /// Redis has a SORTABLE field in lower case, unless LOAD names it.
+    /// Redis has a SORTABLE field in lower case, unless LOAD has named it before.
     pub(super) is_lowered: bool,
 }
 

@@ -234,7 +234,7 @@ fn group_of(mut row: Row, keys: &[usize], reducers: &[(Reducer, Option<usize>)])
     for (reducer, column) in reducers {
         // COUNT has no column, and adds up ones.
         let number = column.map_or(Some(1.0), |column| Operand::of(&row.values[column]).number());
-        group.partials.push(reducer.of(number));
+        group.partials.push(reducer.of(number.filter(|number| !number.is_nan())));
     }
     for key in keys {
         let value = match std::mem::take(&mut row.values[*key]) {
@@ -259,11 +259,12 @@ fn sort(row: &mut Row, keys: &[(usize, bool)]) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Nulls sort before numbers, and these before texts. What is missing comes last in both directions.
+/// Nulls sort before numbers, and these before texts. What is missing or NaN comes last in both directions.
 fn add_to_rank(rank: &mut Vec<u8>, value: &Datum, is_descending: bool) {
     let start = rank.len();
     match value {
         Datum::Missing => return rank.push(u8::MAX),
+        Datum::Number(number) if number.is_nan() => return rank.push(u8::MAX),
         Datum::Null => rank.push(1),
         Datum::Number(number) | Datum::Spelled(number, _) => {
             rank.push(2);

@@ -178,13 +178,16 @@ impl Node {
 
     /// A copy with each entry that `is_wanted`. It also has the first, as a group's count of read entries depends on that.
     pub fn excerpt(&self, mut is_wanted: impl FnMut(StreamId) -> bool) -> Node {
-        let kept = Vec::from_iter(self.slots().enumerate().filter(|(nth, slot)| is_wanted(slot.id) || *nth == 0));
+        let kept =
+            Vec::from_iter(self.slots().enumerate().filter(|(nth, slot)| is_wanted(slot.id) || *nth == 0));
         if 2 * kept.len() as u64 >= self.len() {
             return self.clone();
         }
         let mut copy = None;
         for (_, slot) in kept {
-            let pairs = Vec::from_iter(self.entry(&slot).pairs.map(|(field, value)| (field.to_vec(), value.to_vec())));
+            let pairs = Vec::from_iter(
+                self.entry(&slot).pairs.map(|(field, value)| (field.to_vec(), value.to_vec())),
+            );
             let pairs = pairs.iter().map(|(field, value)| (&**field, &**value));
             copy.get_or_insert_with(|| Node::new(self.first, pairs.clone())).push(slot.id, pairs);
         }
