@@ -103,7 +103,7 @@ const fn sliced(command: Command, flags: Flags, halves: &'static Inspect) -> Com
 fn ft_list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     super::server::shared_settings::must_be_readable(cx.state)?;
     let definitions = cx.state.search.now();
-    let all = definitions.of(cx.keys.db).map_or(&[][..], |schemas| schemas.all());
+    let all = definitions.of(cx.keys.db).map_or(Vec::new(), |schemas| schemas.all());
     cx.out.set(all.len());
     all.iter().for_each(|schema| info::name(cx.out, &schema.name));
     Ok(())

@@ -80,7 +80,7 @@ fn an_index_has_what_the_entries_have_after_any_changes() {
                 let found = db
                     .search_index(&schema)
                     .map(|index| search(index, &format!("@g:{{{}}}", tag[0] as char), now_ms).0);
-                let indexes = schemas.all().iter().filter_map(|schema| db.search_index(schema));
+                let indexes = schemas.all().into_iter().filter_map(|schema| db.search_index(schema));
                 assert_eq!(db.search_bytes(), indexes.map(Index::bytes).sum::<usize>());
                 matches += found.as_ref().map_or(0, BTreeSet::len);
                 assert_eq!(found.unwrap_or_default(), expected.collect(), "at {now_ms}");
