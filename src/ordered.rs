@@ -9,14 +9,17 @@
 //! | to sort anything else | [`ColdSort`] |
 //! | a map or set with a small bound on its size, such as by node or by partition | [`VecMap`], [`VecSet`] |
 //! | a map or set whose size clients control | `BTreeMap`, `BTreeSet`, built with [`CollectTree`] |
+//! | a large map that is published after each change | [`PersistentMap`] |
 
 mod map;
+mod persistent;
 mod set;
 mod sort;
 #[cfg(test)]
 mod tests;
 
 pub use map::{Entry, VecMap};
+pub use persistent::PersistentMap;
 pub use set::VecSet;
 pub(crate) use sort::ColdSort;
 

@@ -51,7 +51,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             continue;
         }
         let may_differ = state.cluster.open.close(&map, state.cluster.me()) || !reversions.is_empty();
-        if map.is_founded() && (may_differ || held.as_ref() != Some(&map.settings)) {
+        if map.is_founded() && (may_differ || Some(&map.settings) != held.as_ref()) {
             let was_open = state.acl.default_user().is_open();
             // The regions come last. A database that has become unsharded must be known as such before the region that has
             // gathered its keys is gone, or they would be spread again.

@@ -5,10 +5,10 @@
 //!
 //! Invariant: a stored name never changes, and belongs to one key only. A value with another layout needs another name.
 
-use super::metadata::{Metadata, NodeId, Setting};
+use super::metadata::{Agreed, Metadata, NodeId, Setting};
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 /// A setting with its new value; `None` removes it.
@@ -142,7 +142,7 @@ impl<'a> Key<'a> {
     }
 
     /// Its value among these `settings`, unless it is missing or removed.
-    pub(crate) fn value_in(self, settings: &BTreeMap<Setting, Option<Vec<u8>>>) -> Option<&[u8]> {
+    pub(crate) fn value_in(self, settings: &Agreed) -> Option<&[u8]> {
         settings.get(&self.setting())?.as_deref()
     }
 
@@ -234,6 +234,14 @@ impl Family {
         matches!(setting, Setting::Directive(name) if name.starts_with(self.prefix()))
     }
 
+    /// The range of the settings that it [contains](Family::contains).
+    pub(crate) fn names(self) -> Range<Setting> {
+        let mut end = self.prefix().to_owned();
+        let last = end.pop().expect("no prefix is empty");
+        end.push(char::from(last as u8 + 1));
+        Setting::Directive(self.prefix().into())..Setting::Directive(end)
+    }
+
     fn prefix(self) -> &'static str {
         match self {
             Family::Capacity => "memory of ",
@@ -305,8 +313,8 @@ impl Metadata {
 
     /// The keys of a `family` that have values, in the order of their names.
     pub(crate) fn keys_of(&self, family: Family) -> impl Iterator<Item = Key<'_>> {
-        let from = self.settings.range(Setting::Directive(family.prefix().into())..);
-        from.take_while(move |(setting, _)| family.contains(setting))
+        self.settings
+            .range(family.names())
             .filter(|(_, value)| value.is_some())
             .filter_map(|(setting, _)| Key::of(setting))
     }

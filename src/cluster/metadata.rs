@@ -19,9 +19,8 @@ pub(crate) mod raw;
 pub use change::{Change, Outcome, Refusal, size_of_settings};
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
-use crate::ordered::{VecMap, VecSet};
+use crate::ordered::{PersistentMap, VecMap, VecSet};
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -180,7 +179,7 @@ pub struct Metadata {
     /// Settings that all nodes share. `None` marks a setting as removed, whatever a node's own configuration
     /// says.
     #[serde(serialize_with = "raw::write_map", deserialize_with = "raw::read_settings")]
-    pub settings: BTreeMap<Setting, Option<Vec<u8>>>,
+    pub settings: Agreed,
     /// Partitions placed by hand, with the node that serves them whenever it can.
     pub pins: VecMap<u8, NodeId>,
     /// Members whose partitions are being moved to others, even while they are down.
@@ -206,6 +205,9 @@ pub enum Setting {
 /// Settings and their values; `None` removes a setting.
 pub type Settings = Vec<(Setting, Option<Vec<u8>>)>;
 
+/// The settings that the members have agreed on.
+pub(crate) type Agreed = PersistentMap<Setting, Option<Vec<u8>>>;
+
 impl Default for Metadata {
     fn default() -> Self {
         Metadata {
@@ -214,7 +216,7 @@ impl Default for Metadata {
             members: VecMap::new(),
             partitions: vec![Assignment::default(); PARTITIONS],
             copies: 2,
-            settings: BTreeMap::new(),
+            settings: Agreed::default(),
             pins: VecMap::new(),
             draining: VecSet::new(),
             keepers: VecMap::new(),

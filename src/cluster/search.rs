@@ -3,8 +3,7 @@
 //! Another setting counts their changes: the *revision*. A change that names a revision counts only if that is the next one.
 
 use super::key::{Entry, Family, Key};
-use super::metadata::Setting;
-use std::collections::BTreeMap;
+use super::metadata::{Agreed, Setting};
 
 impl Setting {
     pub(crate) fn is_of_search(&self) -> bool {
@@ -12,11 +11,19 @@ impl Setting {
     }
 }
 
+impl Agreed {
+    /// Skips the indexes and aliases, of which there may be thousands, without looking at them.
+    pub(crate) fn besides_search(&self) -> impl Iterator<Item = (&Setting, &Option<Vec<u8>>)> {
+        let skipped = Family::Search.names();
+        self.range(..skipped.start).chain(self.range(skipped.end..))
+    }
+}
+
 pub(crate) fn is_revision(setting: &Setting) -> bool {
     Key::of(setting) == Some(Key::SearchRevision)
 }
 
-pub(crate) fn revision(settings: &BTreeMap<Setting, Option<Vec<u8>>>) -> u64 {
+pub(crate) fn revision(settings: &Agreed) -> u64 {
     let value = Key::SearchRevision.value_in(settings).and_then(<[u8]>::first_chunk);
     value.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
@@ -27,9 +34,6 @@ pub(crate) fn after(revision: u64) -> Entry {
 }
 
 /// Whether `change` names another revision than the one after that of the `settings`.
-pub(super) fn is_outdated(
-    settings: &BTreeMap<Setting, Option<Vec<u8>>>,
-    change: &(Setting, Option<Vec<u8>>),
-) -> bool {
+pub(super) fn is_outdated(settings: &Agreed, change: &(Setting, Option<Vec<u8>>)) -> bool {
     is_revision(&change.0) && *change != after(revision(settings))
 }

@@ -8,37 +8,50 @@ use crate::client::shown;
 use crate::persistence::outline::Outline;
 use crate::state::State;
 use crate::state::export::{Dialect, Feed, standby, write_command};
+use crate::state::search::Definitions;
 use shoal_protocol::resp::OwnedArgs;
+use std::sync::Arc;
 
 /// What a follower has been told, or was warned of.
-pub(super) struct Indexes {
-    told: Outline,
-    /// The version of the definitions, if they are known to be these.
-    version: Option<u64>,
+pub(super) enum Indexes {
+    /// What a snapshot or a flush has left it with.
+    Left(Outline),
+    /// A version of this node's definitions, so only later changes need to be compared.
+    Told(Arc<Definitions>),
 }
 
 impl Indexes {
     /// Those of a follower whose snapshot has this `outline`, which only Shoal can read.
     pub(super) fn after_snapshot(feed: &Feed, outline: Outline) -> Indexes {
-        Indexes {
-            told: if feed.dialect == Dialect::Shoal { outline } else { Outline::default() },
-            version: None,
-        }
+        Indexes::Left(if feed.dialect == Dialect::Shoal { outline } else { Outline::default() })
     }
 
     /// Adds what has changed to the `stream`.
     pub(super) fn write_changes(&mut self, state: &State, feed: &Feed, stream: &mut Stream) {
         // Redis drops its indexes with the keys of any database. A standby makes its own again.
         if std::mem::take(&mut stream.has_flushed) && feed.has_modules && feed.dialect != Dialect::Shoal {
-            self.told = self.told.definitions().filter(|definition| definition.db() != 0).collect();
-            self.version = None;
+            let told: Vec<_> = match self {
+                Indexes::Left(outline) => outline.definitions().collect(),
+                Indexes::Told(definitions) => definitions.iter().cloned().collect(),
+            };
+            *self = Indexes::Left(told.into_iter().filter(|definition| definition.db() != 0).collect());
         }
-        let version = Some(state.search.version());
-        if version != self.version {
-            let now = Outline::of(state);
-            self.told.steps_to(&now).iter().for_each(|(db, step)| write(feed, *db, step, stream));
-            *self = Indexes { told: now, version };
+        if matches!(self, Indexes::Told(told) if told.version == state.search.version()) {
+            return;
         }
+        let now = state.search.now();
+        let steps = match &*self {
+            Indexes::Left(outline) => outline.steps_to(&now.iter().cloned().collect()),
+            Indexes::Told(told) => {
+                let changed = now.changed_since(told);
+                let outline = |all: &Definitions| -> Outline {
+                    changed.iter().flat_map(|(db, name)| all.of_index(*db, name)).cloned().collect()
+                };
+                outline(told).steps_to(&outline(&now))
+            }
+        };
+        steps.iter().for_each(|(db, step)| write(feed, *db, step, stream));
+        *self = Indexes::Told(now);
     }
 }
 

@@ -18,13 +18,11 @@ use super::clients::waiting::Waiter;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use crate::cluster::key::Key;
-use crate::cluster::metadata::{NodeId, Setting, Settings};
+use crate::cluster::metadata::{Agreed, NodeId, Settings};
 use crate::config::features::{Features, Switches};
 use crate::config::{Config, id, to_bytes};
-use crate::ordered::CollectTree;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
@@ -101,7 +99,7 @@ impl Plan {
 
     /// What `changes` make of a `plan`.
     pub(crate) fn changed(plan: Option<&Plan>, changes: &Settings) -> Option<Plan> {
-        Plan::read(&plan.into_iter().flat_map(Plan::settings).chain(changes.iter().cloned()).collect_tree())
+        Plan::read(&plan.into_iter().flat_map(Plan::settings).chain(changes.iter().cloned()).collect())
     }
 
     /// All its settings.
@@ -117,7 +115,7 @@ impl Plan {
 
     /// The values are `id port host` for the source, `id node client` for the claim, `id` for the ending, and the id with
     /// the record as JSON.
-    fn read(settings: &BTreeMap<Setting, Option<Vec<u8>>>) -> Option<Plan> {
+    fn read(settings: &Agreed) -> Option<Plan> {
         let words = |key: Key| -> Vec<&str> {
             key.value_in(settings)
                 .and_then(|value| std::str::from_utf8(value).ok())
@@ -276,7 +274,7 @@ impl State {
     }
 
     /// Takes the plan from the `settings` of the cluster, whatever this node's file says.
-    pub(crate) fn adopt_import(&self, settings: &BTreeMap<Setting, Option<Vec<u8>>>) {
+    pub(crate) fn adopt_import(&self, settings: &Agreed) {
         self.replace_plan(&mut self.import.plan.lock(), Plan::read(settings));
     }
 

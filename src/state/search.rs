@@ -8,18 +8,17 @@ mod undo;
 pub(crate) use undo::Owner;
 
 use crate::cluster::key::Key;
-use crate::cluster::metadata::{Setting, Settings};
+use crate::cluster::metadata::{Agreed, Setting, Settings};
 use crate::cluster::search;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, PersistentMap};
 use crate::state::sync::event_count::EventCount;
 use crate::store::index::Schemas;
 use crate::store::index::schema::Schema;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The name of the fields of a snapshot that hold a [`Definition`].
 pub(crate) const FIELD: &[u8] = b"shoal-index";
@@ -71,11 +70,9 @@ impl Definition {
     }
 
     fn setting(&self) -> Setting {
-        let (Definition::Index { db, name, .. } | Definition::Alias { db, name, .. }) = self;
-        let escaped_name = &name.escape_ascii().to_string();
         match self {
-            Definition::Index { .. } => Key::SearchIndex { db: *db, escaped_name }.setting(),
-            Definition::Alias { .. } => Key::SearchAlias { db: *db, escaped_name }.setting(),
+            Definition::Index { db, name, .. } => index_setting(*db, name),
+            Definition::Alias { db, name, .. } => alias_setting(*db, name),
         }
     }
 
@@ -90,30 +87,61 @@ impl Definition {
     }
 }
 
-/// All definitions at one moment.
-#[derive(Default)]
+fn index_setting(db: usize, name: &[u8]) -> Setting {
+    Key::SearchIndex { db, escaped_name: &name.escape_ascii().to_string() }.setting()
+}
+
+fn alias_setting(db: usize, name: &[u8]) -> Setting {
+    Key::SearchAlias { db, escaped_name: &name.escape_ascii().to_string() }.setting()
+}
+
+/// All definitions at one moment. The next version shares all that it does not change, so partitions keep those indexes.
+#[derive(Clone, Default)]
 pub(crate) struct Definitions {
     /// Counts the changes at this node.
     pub(crate) version: u64,
     /// Counts those in the cluster: see [`search`].
     pub(crate) revision: u64,
-    all: BTreeMap<Setting, Arc<Definition>>,
-    /// By database.
+    all: PersistentMap<Setting, Definition>,
+    /// Invariant: the sum of their [`Definition::bytes`].
+    bytes: usize,
+    /// The database, the index and the name of each alias, so that those of one index are adjacent.
+    aliases: rpds::RedBlackTreeSetSync<(usize, Vec<u8>, Vec<u8>)>,
+    /// By database. None is empty.
     schemas: BTreeMap<usize, Arc<Schemas>>,
-    aliases: BTreeMap<(usize, Vec<u8>), Vec<u8>>,
+    schema_bytes: usize,
     /// By database. Only a cluster has any, and they change with its revision.
-    undo: BTreeMap<usize, undo::Record>,
+    undo: Arc<BTreeMap<usize, undo::Record>>,
 }
 
 impl Definitions {
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Definition> {
-        self.all.values().map(|definition| &**definition)
+        self.all.iter().map(|(_, definition)| definition)
     }
 
-    /// All but the one that `definition` would replace.
-    pub(crate) fn besides(&self, definition: &Definition) -> impl Iterator<Item = &Definition> {
-        let replaced = definition.setting();
-        self.all.iter().filter(move |(setting, _)| **setting != replaced).map(|(_, other)| &**other)
+    /// Their number and their bytes, once `new` is added or has replaced the one with its name.
+    pub(crate) fn size_with(&self, new: &Definition) -> (usize, usize) {
+        match self.all.get(&new.setting()) {
+            Some(old) => (self.all.len(), self.bytes - old.bytes() + new.bytes()),
+            None => (self.all.len() + 1, self.bytes + new.bytes()),
+        }
+    }
+
+    /// The definitions of the index `name` and of its aliases.
+    pub(crate) fn of_index(&self, db: usize, name: &[u8]) -> impl Iterator<Item = &Definition> {
+        let aliases = self
+            .aliases
+            .range((db, name.to_vec(), Vec::new())..)
+            .take_while(move |(its_db, index, _)| *its_db == db && index == name)
+            .map(move |(.., alias)| alias_setting(db, alias));
+        aliases.chain([index_setting(db, name)]).filter_map(|setting| self.all.get(&setting))
+    }
+
+    /// The database and the name of each index whose definition or aliases have changed since `earlier`.
+    pub(crate) fn changed_since<'a>(&'a self, earlier: &'a Definitions) -> BTreeSet<(usize, &'a [u8])> {
+        let settings = self.all.changed_since(&earlier.all);
+        let changed = settings.iter().flat_map(|setting| [earlier.all.get(setting), self.all.get(setting)]);
+        changed.flatten().map(|definition| (definition.db(), definition.index())).collect_tree()
     }
 
     /// The changes that remove all indexes and aliases of `dbs`.
@@ -128,7 +156,7 @@ impl Definitions {
 
     /// About the memory of all schemas.
     pub(crate) fn schema_bytes(&self) -> usize {
-        self.schemas.values().flat_map(|schemas| schemas.all()).map(|schema| schema.bytes).sum()
+        self.schema_bytes
     }
 
     /// No database from this one on has an index.
@@ -143,7 +171,7 @@ impl Definitions {
 
     /// The index that an alias stands for.
     pub(crate) fn alias(&self, db: usize, name: &[u8]) -> Option<&Arc<Schema>> {
-        self.index(db, self.aliases.get(&(db, name.to_vec()))?)
+        self.index(db, self.all.get(&alias_setting(db, name))?.index())
     }
 
     /// The index with this name or alias.
@@ -151,33 +179,58 @@ impl Definitions {
         self.index(db, name).or_else(|| self.alias(db, name))
     }
 
-    /// The next version. Partitions keep the indexes whose schemas it shares with this one.
-    fn followed_by(
-        &self,
-        all: BTreeMap<Setting, Arc<Definition>>,
-        revision: u64,
-        undo: BTreeMap<usize, undo::Record>,
-    ) -> Definitions {
-        let (mut by_db, mut aliases) = (BTreeMap::<usize, Vec<Arc<Schema>>>::new(), BTreeMap::new());
-        for definition in all.values() {
-            match &**definition {
-                Definition::Alias { db, name, index } => {
-                    _ = aliases.insert((*db, name.clone()), index.clone())
+    /// Gives `setting` this `value` if it is one of search; returns whether that has changed anything.
+    fn set(&mut self, setting: &Setting, value: Option<&[u8]>) -> bool {
+        if !setting.is_of_search() {
+            return false;
+        }
+        let decode =
+            |value| Definition::decode(value).inspect_err(|why| tracing::warn!("{why}: {setting:?}")).ok();
+        let new = value.and_then(decode);
+        if new.as_ref() == self.all.get(setting) {
+            return false;
+        }
+        self.remove(setting);
+        if let Some(new) = new {
+            self.add(setting, new);
+        }
+        true
+    }
+
+    fn add(&mut self, setting: &Setting, definition: Definition) {
+        match &definition {
+            Definition::Alias { db, name, index } => {
+                self.aliases.insert_mut((*db, index.clone(), name.clone()))
+            }
+            Definition::Index { db, name, words } => match Schema::parse(name, words.clone()) {
+                Ok(schema) => {
+                    self.schema_bytes += schema.bytes;
+                    Arc::make_mut(self.schemas.entry(*db).or_default()).add(Arc::new(schema));
                 }
-                Definition::Index { db, name, words } => {
-                    let kept = self.index(*db, name).filter(|schema| schema.words == *words).cloned();
-                    match kept.map_or_else(|| Schema::parse(name, words.clone()).map(Arc::new), Ok) {
-                        Ok(schema) => by_db.entry(*db).or_default().push(schema),
-                        Err(why) => tracing::warn!(
-                            "this node cannot serve the index \"{}\": {why:?}",
-                            name.escape_ascii()
-                        ),
-                    }
+                Err(why) => {
+                    tracing::warn!("this node cannot serve the index \"{}\": {why:?}", name.escape_ascii())
                 }
+            },
+        }
+        self.bytes += definition.bytes();
+        self.all.insert(setting.clone(), definition);
+    }
+
+    fn remove(&mut self, setting: &Setting) {
+        let Some(definition) = self.all.get(setting) else { return };
+        match definition {
+            Definition::Alias { db, name, index } => {
+                _ = self.aliases.remove_mut(&(*db, index.clone(), name.clone()))
+            }
+            Definition::Index { db, name, .. } => {
+                // An index that this node cannot serve has no schema.
+                let schema = self.schemas.get_mut(db).and_then(|schemas| Arc::make_mut(schemas).remove(name));
+                self.schema_bytes -= schema.map_or(0, |schema| schema.bytes);
+                self.schemas.retain(|_, schemas| !schemas.is_empty());
             }
         }
-        let schemas = by_db.into_iter().map(|(db, own)| (db, Schemas::new(own))).collect_tree();
-        Definitions { version: self.version + 1, revision, all, schemas, aliases, undo }
+        self.bytes -= definition.bytes();
+        self.all.remove(setting);
     }
 }
 
@@ -186,8 +239,8 @@ impl Definitions {
 pub(crate) struct Catalog {
     version: EventCount,
     present: Mutex<Arc<Definitions>>,
-    /// Whether they are a cluster's. A member's files may have older ones, which must not replace these.
-    is_agreed: AtomicBool,
+    /// The cluster's settings from which they were last taken. Held during a change, so that readers need not wait for that.
+    adopted: Mutex<Option<Agreed>>,
 }
 
 impl Catalog {
@@ -207,8 +260,18 @@ impl Catalog {
 
     /// Makes changes on a single node, or from a file. Settings of other kinds are ignored.
     pub(crate) fn load(&self, changes: &Settings) {
-        if !changes.is_empty() {
-            self.change(changes.iter().map(|(setting, value)| (setting, value)), None);
+        let adopted = self.adopted.lock();
+        // A member's files may have older definitions than its cluster.
+        if adopted.is_some() {
+            return;
+        }
+        let mut next = Definitions::clone(&self.now());
+        let mut has_changed = false;
+        for (setting, value) in changes {
+            has_changed |= next.set(setting, value.as_deref());
+        }
+        if has_changed {
+            self.publish(next);
         }
     }
 
@@ -218,32 +281,28 @@ impl Catalog {
     }
 
     /// Replaces the definitions by those among the cluster's `settings`. Files change nothing from then on.
-    pub(crate) fn adopt(&self, settings: &BTreeMap<Setting, Option<Vec<u8>>>) {
-        self.change(settings.iter(), Some(search::revision(settings)));
+    pub(crate) fn adopt(&self, settings: &Agreed) {
+        let mut adopted = self.adopted.lock();
+        let present = self.now();
+        let earlier = adopted
+            .replace(settings.clone())
+            .unwrap_or_else(|| present.iter().map(Definition::made).collect());
+        let mut next = Definitions::clone(&present);
+        next.revision = search::revision(settings);
+        let mut has_changed = next.revision != present.revision;
+        for setting in settings.changed_since(&earlier) {
+            has_changed |= next.set(&setting, settings.get(&setting).and_then(Option::as_deref));
+        }
+        if has_changed {
+            next.undo = Arc::new(undo::records(settings));
+            self.publish(next);
+        }
     }
 
-    /// With a `revision`, the `changes` are all definitions that it has.
-    fn change<'a>(
-        &self,
-        changes: impl Iterator<Item = (&'a Setting, &'a Option<Vec<u8>>)> + Clone,
-        revision: Option<u64>,
-    ) {
+    fn publish(&self, mut next: Definitions) {
+        next.version += 1;
         let mut present = self.present.lock();
-        if self.is_agreed.fetch_or(revision.is_some(), Ordering::Relaxed) && revision.is_none() {
-            return;
-        }
-        let (mut all, revision) = revision
-            .map_or_else(|| (present.all.clone(), present.revision), |revision| (BTreeMap::new(), revision));
-        for (setting, value) in changes.clone().filter(|(setting, _)| setting.is_of_search()) {
-            match value.as_deref().map(Definition::decode) {
-                Some(Ok(definition)) => _ = all.insert(setting.clone(), Arc::new(definition)),
-                Some(Err(why)) => tracing::warn!("{why}: {setting:?}"),
-                None => _ = all.remove(setting),
-            }
-        }
-        if all != present.all || revision != present.revision {
-            *present = Arc::new(present.followed_by(all, revision, undo::records(changes)));
-            self.version.set(present.version);
-        }
+        *present = Arc::new(next);
+        self.version.set(present.version);
     }
 }

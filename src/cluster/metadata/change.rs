@@ -594,8 +594,8 @@ impl Metadata {
         for (setting, value) in settings {
             // A node has no libraries or indexes of its own that a `None` would have to override.
             changed |= match (&setting, &value) {
-                (Setting::Library(_), None) => self.settings.remove(&setting).is_some(),
-                (_, None) if setting.is_of_search() => self.settings.remove(&setting).is_some(),
+                (Setting::Library(_), None) => self.settings.remove(&setting),
+                (_, None) if setting.is_of_search() => self.settings.remove(&setting),
                 _ if self.settings.get(&setting) == Some(&value) => false,
                 _ => {
                     self.settings.insert(setting, value);
@@ -604,8 +604,11 @@ impl Metadata {
             };
         }
         // These only keep a node from bringing a removed user back from its own file.
-        if self.settings.values().filter(|value| value.is_none()).count() > MAX_REMOVED {
-            self.settings.retain(|_, value| value.is_some());
+        let removed = || self.settings.besides_search().filter(|(_, value)| value.is_none());
+        if removed().count() > MAX_REMOVED {
+            for setting in Vec::from_iter(removed().map(|(setting, _)| setting.clone())) {
+                self.settings.remove(&setting);
+            }
         }
         self.version += u64::from(changed);
         Outcome::Set(self.version)

@@ -1,7 +1,7 @@
 //! Encodes byte strings in one piece. Serde would visit each byte, on the thread that renews leases; in the postcard
 //! format the result is the same.
 
-use super::Setting;
+use super::{Agreed, Setting};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 struct Raw<'a>(&'a [u8]);
@@ -27,10 +27,7 @@ pub(super) fn write_list<S: Serializer>(
     out.collect_seq(list.iter().map(|(setting, value)| (setting, value.as_deref().map(Raw))))
 }
 
-pub(super) fn write_map<S: Serializer>(
-    map: &std::collections::BTreeMap<Setting, Option<Vec<u8>>>,
-    out: S,
-) -> Result<S::Ok, S::Error> {
+pub(super) fn write_map<S: Serializer>(map: &Agreed, out: S) -> Result<S::Ok, S::Error> {
     out.collect_seq(map.iter().map(|(setting, value)| (setting, value.as_deref().map(Raw))))
 }
 
@@ -59,7 +56,9 @@ mod tests {
         let (encoded_change, encoded_map) = (to_stdvec(&change).unwrap(), to_stdvec(&map).unwrap());
         assert_eq!(encoded_change[1..], to_stdvec(&settings).unwrap());
         // Four empty collections follow the settings.
-        assert!(encoded_map.ends_with(&to_stdvec(&(&map.settings, [0_u8; 4])).unwrap()));
+        assert!(
+            encoded_map.ends_with(&to_stdvec(&(Vec::from_iter(map.settings.iter()), [0_u8; 4])).unwrap())
+        );
         assert_eq!((from_bytes(&encoded_change), from_bytes(&encoded_map)), (Ok(change), Ok(map)));
     }
 }

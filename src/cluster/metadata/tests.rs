@@ -294,7 +294,7 @@ fn repeated_change_is_applied_once() {
     assert_eq!(metadata.apply(once(7, "on")), Outcome::Set(1));
     assert_eq!(metadata.apply(set("off")), Outcome::Set(2));
     assert_eq!(metadata.apply(once(7, "on")), Outcome::Set(1));
-    assert_eq!(metadata.settings[&user], Some(b"off".to_vec()));
+    assert_eq!(*metadata.settings.get(&user).unwrap(), Some(b"off".to_vec()));
     assert_eq!(metadata.apply(once(8, "on")), Outcome::Set(3));
 }
 
@@ -308,7 +308,7 @@ fn settings_are_kept_until_they_are_set_anew() {
     assert_eq!(metadata.apply(Change::Set(both.clone())), Outcome::Set(1));
     // Setting the same values again changes nothing.
     assert_eq!(metadata.apply(Change::Set(both)), Outcome::Set(1));
-    assert_eq!(metadata.settings[&user], on("on +@all"));
+    assert_eq!(*metadata.settings.get(&user).unwrap(), on("on +@all"));
     // A removed user is remembered as such, since a node's own file may define it; a removed library is not.
     assert_eq!(
         metadata.apply(Change::Set(vec![(user.clone(), None), (library.clone(), None)])),

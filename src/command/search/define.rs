@@ -127,8 +127,7 @@ fn index(
 
 /// The change that makes a `new` definition, if there is room for it.
 fn made(definitions: &Definitions, new: Definition) -> Result<Settings, CmdError> {
-    let all = definitions.besides(&new).chain([&new]);
-    let (count, bytes) = all.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.bytes()));
+    let (count, bytes) = definitions.size_with(&new);
     if count > MAX_DEFINITIONS || bytes > MAX_TOTAL_BYTES {
         return Err(CmdError::with(format!(
             "SEARCH_LIMIT_OVER Too many indexes and aliases: the limit is {MAX_DEFINITIONS}, with {MAX_TOTAL_BYTES} bytes in all"
@@ -244,10 +243,7 @@ fn drop_index(site: &mut Site, args: Args, answer: &[u8], with_keys: bool) -> Re
         _ => {}
     }
     change(site, &args[1], answer, |definitions, db, schema| {
-        let own = definitions
-            .iter()
-            .filter(|definition| definition.db() == db && definition.index() == schema.name);
-        Ok(own.map(Definition::removed).collect())
+        Ok(definitions.of_index(db, &schema.name).map(Definition::removed).collect())
     })
 }
 

@@ -8,7 +8,7 @@
 
 use super::acl;
 use crate::cluster::key::Key;
-use crate::cluster::metadata::{Setting, Settings};
+use crate::cluster::metadata::{Agreed, Setting, Settings};
 use crate::command::script::function;
 use crate::config::table::Id;
 use crate::config::upstream::{self, without_secrets};
@@ -22,7 +22,6 @@ use crate::state::acl::User;
 use crate::state::acl::edit::Edit;
 use crate::state::cluster::sealed;
 use crate::state::search::Definition;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 /// The directives that belong to the data, and are stored with it. Keys cannot be filed without them.
@@ -101,7 +100,7 @@ fn policy_stand_in(name: &str, value: &[u8]) -> Option<&'static str> {
 }
 
 /// What the shared `value` of directive `name` stands for among these `settings`.
-fn exact<'a>(settings: &'a BTreeMap<Setting, Option<Vec<u8>>>, name: &str, value: &'a [u8]) -> &'a [u8] {
+fn exact<'a>(settings: &'a Agreed, name: &str, value: &'a [u8]) -> &'a [u8] {
     let exact = Key::ExactPolicy.value_in(settings);
     exact
         .filter(|exact| policy_stand_in(name, exact).is_some_and(|own| own.as_bytes() == value))
@@ -186,16 +185,12 @@ fn adopt_databases(state: &State, value: &[u8]) {
 
 /// Applies the cluster's `settings`, which replace those `before`, keeping later changes made here; false if a script or another change
 /// is running, so that this must be tried again.
-pub fn adopt(
-    state: &State,
-    before: Option<&BTreeMap<Setting, Option<Vec<u8>>>>,
-    settings: &BTreeMap<Setting, Option<Vec<u8>>>,
-) -> bool {
+pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool {
     state.adopt_flushes(before, settings);
+    state.search.adopt(settings);
     let settings = &*sealed::open(state, settings);
     state.adopt_import(settings);
-    state.search.adopt(settings);
-    for setting in before.into_iter().flat_map(BTreeMap::keys) {
+    for (setting, _) in before.into_iter().flat_map(Agreed::besides_search) {
         if let Setting::User(name) = setting
             && !settings.contains_key(setting)
         {
@@ -219,7 +214,7 @@ pub fn adopt(
     if !adopt_directives(state, &of_upstream.collect::<Vec<_>>()) {
         return false;
     }
-    for (setting, value) in settings {
+    for (setting, value) in settings.besides_search() {
         match (setting, value) {
             (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),
             (Setting::Directive(name), Some(value)) if name == config::id::DATABASES.name() => {
@@ -233,7 +228,7 @@ pub fn adopt(
             (Setting::Directive(_) | Setting::Library(_), _) => {}
         }
     }
-    let libraries = settings.iter().filter_map(|(setting, code)| match setting {
+    let libraries = settings.besides_search().filter_map(|(setting, code)| match setting {
         Setting::Library(name) => Some((&**name, code.as_deref()?)),
         _ => None,
     });

@@ -6,7 +6,7 @@
 
 use super::protection::secrets;
 use crate::cluster::key::{Family, Key};
-use crate::cluster::metadata::{Setting, Settings};
+use crate::cluster::metadata::{Agreed, Setting, Settings};
 use crate::config::id;
 use crate::config::passwords::{self, SEALED};
 use crate::config::table::Id;
@@ -17,12 +17,9 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 /// The directives that may have passwords.
 const HOLDERS: [Id; 3] = [id::UPSTREAM_AUTH, id::UPSTREAM_SENTINEL_AUTH, id::CACHE];
-
-type Agreed = BTreeMap<Setting, Option<Vec<u8>>>;
 
 /// The settings that store these `directives`, which are names and values: for the cluster, or for the log of a lone node.
 pub(crate) fn seal(state: &State, directives: impl Iterator<Item = (String, String)>) -> Settings {

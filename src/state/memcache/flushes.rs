@@ -4,14 +4,11 @@
 //! restart before that, and be given partitions. So those that get the command also store their schedule, and all follow it.
 
 use crate::cluster::key::Key;
-use crate::cluster::metadata::Setting;
+use crate::cluster::metadata::Agreed;
 use crate::state::{State, unix_ms};
-use std::collections::BTreeMap;
-
-type Stored = BTreeMap<Setting, Option<Vec<u8>>>;
 
 /// The databases in `settings` that are to be flushed, each with the Unix time in ms.
-fn schedule(settings: &Stored) -> Vec<(usize, i64)> {
+fn schedule(settings: &Agreed) -> Vec<(usize, i64)> {
     Key::DelayedFlushes
         .value_in(settings)
         .and_then(|value| postcard::from_bytes(value).ok())
@@ -32,7 +29,7 @@ impl State {
     }
 
     /// Follows what has changed in the cluster's schedule since the settings `before`. A flush whose time is over may have run.
-    pub(crate) fn adopt_flushes(&self, before: Option<&Stored>, settings: &Stored) {
+    pub(crate) fn adopt_flushes(&self, before: Option<&Agreed>, settings: &Agreed) {
         let (earlier, present) = (before.map(schedule).unwrap_or_default(), schedule(settings));
         let (mut flushes, now_ms) = (self.memcache.flushes.lock(), unix_ms());
         flushes.retain(|db, at_ms| {
@@ -53,7 +50,7 @@ mod tests {
     #[test]
     fn the_sample_is_read() {
         let sample = include_bytes!("../../../tests/it/samples/flushes-1.record");
-        let settings = Stored::from([Key::DelayedFlushes.entry(Some(sample.to_vec()))]);
+        let settings = Agreed::from_iter([Key::DelayedFlushes.entry(Some(sample.to_vec()))]);
         assert_eq!(schedule(&settings), [(2, 4_102_444_800_000)]);
     }
 }

@@ -6,8 +6,8 @@
 //! Invariant: a database has at most one record, as other requests on its indexes wait while there is one.
 
 use super::Definitions;
-use crate::cluster::key::Key;
-use crate::cluster::metadata::{Setting, Settings};
+use crate::cluster::key::{Family, Key};
+use crate::cluster::metadata::{Agreed, Setting, Settings};
 use crate::ordered::CollectTree;
 use crate::state::transaction::TransactionId;
 use serde::{Deserialize, Serialize};
@@ -37,10 +37,9 @@ struct Changed {
 }
 
 /// The records among these `settings`, by database.
-pub(super) fn records<'a>(
-    settings: impl Iterator<Item = (&'a Setting, &'a Option<Vec<u8>>)>,
-) -> BTreeMap<usize, Record> {
+pub(super) fn records(settings: &Agreed) -> BTreeMap<usize, Record> {
     settings
+        .range(Family::SearchUndo.names())
         .filter_map(|(setting, value)| match Key::of(setting)? {
             Key::SearchUndo(db) => Some((db, postcard::from_bytes::<Record>(value.as_deref()?).ok()?)),
             _ => None,
@@ -89,7 +88,7 @@ impl Definitions {
     }
 
     fn value(&self, setting: &Setting) -> Option<Vec<u8>> {
-        self.all.get(setting).map(|definition| definition.encode())
+        self.all.get(setting).map(super::Definition::encode)
     }
 }
 
@@ -110,7 +109,7 @@ mod tests {
         for (is_committed, left) in
             [(true, ["second", "new", "foreign"]), (false, ["old", "dropped", "foreign"])]
         {
-            let mut settings = BTreeMap::<Setting, Option<Vec<u8>>>::new();
+            let mut settings = Agreed::default();
             let mut agree = |changes: Settings| {
                 let revision = search::after(search::revision(&settings));
                 settings.extend(changes.into_iter().chain([revision]));

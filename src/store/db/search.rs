@@ -10,6 +10,8 @@
 //! Invariant: an index is exact, except for that key, for the backlog, for keys that its scan has yet to reach, for those that it has
 //! left out, and for fields that have expired.
 
+mod scans;
+
 use super::Db;
 use crate::store::budget::{Budget, SLICE_NS};
 use crate::store::defrag::{Mover, Position};
@@ -21,12 +23,16 @@ use crate::store::index::room::{LEAST_BYTES, Room};
 use crate::store::index::schema::Schema;
 use crate::store::index::{Index, Schemas};
 use crate::store::table::{Keyed, Table};
+use scans::Scans;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-/// The time that a scan takes for an entry that it does not index, and for a schema that it builds.
+/// The time that a scan takes for an entry that it does not index, and for a range of indexes that it builds.
 const LOOK_NS: usize = 100;
+/// The time that it takes to note that a schema has come or gone.
+const FOLLOW_NS: usize = 400;
 /// A key up to this weight is indexed without a pause, if that takes no more than a slice and so long for each byte.
 const PROMPT_BYTES: usize = 256 << 10;
 const PROMPT_BYTE_NS: usize = 120;
@@ -38,8 +44,7 @@ const MAX_HASTE: u32 = 9;
 pub(super) struct Indexes {
     schemas: Arc<Schemas>,
     kept: Kept,
-    /// Where the scan goes on for each index that is not yet built, by the position of its schema.
-    unscanned: BTreeMap<usize, u64>,
+    unscanned: Scans,
     /// The hash of the key that may have changed since it was indexed.
     changing: Option<u32>,
     /// Fields of hashes that expire by this Unix time in ms are left out.
@@ -103,20 +108,27 @@ impl Db {
         if Arc::ptr_eq(&indexes.schemas, schemas) {
             return Vec::new();
         }
-        budget.spend(schemas.all().len() * LOOK_NS);
         indexes.restart_backlog();
         let old = std::mem::replace(&mut indexes.schemas, Arc::clone(schemas));
-        let (mut kept, unscanned) =
-            (std::mem::take(&mut indexes.kept), std::mem::take(&mut indexes.unscanned));
-        for (position, schema) in schemas.all().iter().enumerate() {
-            let before = old.position(schema);
-            let cursor = before.map_or(first_cursor, |before| unscanned.get(&before).copied());
-            indexes.unscanned.extend(cursor.map(|cursor| (position, cursor)));
-            if let Some(index) = before.and_then(|before| kept.all.remove(&before)) {
-                indexes.kept.add(position, index);
+        let changed: Vec<usize> = match schemas.growth_since(&old) {
+            // After a restart or a burst of changes, it is quicker to check the indexes that hold anything here.
+            Some((added, changes)) if changes > indexes.kept.all.len().max(1) => {
+                indexes.unscanned.set(added, first_cursor);
+                budget.spend(indexes.kept.all.len() * LOOK_NS);
+                indexes.kept.all.keys().copied().filter(|at| schemas.at(*at).is_none()).collect()
+            }
+            _ => schemas.changed_since(&old).collect(),
+        };
+        let mut dropped = Vec::new();
+        for position in changed {
+            budget.spend(FOLLOW_NS);
+            indexes.unscanned.set(position..position + 1, schemas.at(position).and(first_cursor));
+            if let Some(index) = indexes.kept.all.remove(&position) {
+                indexes.kept.bytes -= index.bytes();
+                dropped.push(*index);
             }
         }
-        kept.all.into_values().map(|index| *index).collect()
+        dropped
     }
 
     /// Has the indexes that have lost most of their documents built anew, and returns the old ones.
@@ -148,13 +160,11 @@ impl Db {
         (indexes.due_ms, indexes.kept.room) = (due_ms, room);
         loop {
             indexes.catch_up(&self.table, budget)?;
-            if let Some(cursor) = indexes.unscanned.values().next().copied() {
-                // Those that have come equally far share a scan, as all do after a restart.
-                let alike = indexes.unscanned.iter().filter(|(_, own)| **own == cursor).map(|(at, _)| *at);
+            if let Some((cursor, alike)) = indexes.unscanned.first() {
                 if indexes.kept.room.is_used_up() {
                     return Err(Behind::Memory);
                 }
-                indexes.scan(&Vec::from_iter(alike), cursor, &self.table, budget);
+                indexes.scan(&alike, cursor, &self.table, budget);
             } else if let Some(h) = indexes.kept.worth_another_try() {
                 indexes.backlog.insert(h, 0);
             } else {
@@ -184,9 +194,11 @@ impl Db {
             let (index, room) = (indexes.kept.all.get(&position), indexes.kept.room);
             let expired = index.and_then(|index| index.with_expired_field(due_ms)).map(|document| document.h);
             let left_out = index.and_then(|index| index.left_out.smallest());
-            match (indexes.unscanned.get(&position), expired, left_out) {
+            match (indexes.unscanned.cursor(position), expired, left_out) {
                 (Some(_), ..) if room.is_used_up() => return Err(lack),
-                (Some(cursor), ..) => indexes.scan(&[position], *cursor, &self.table, budget),
+                (Some(cursor), ..) => {
+                    indexes.scan(std::slice::from_ref(&(position..position + 1)), cursor, &self.table, budget)
+                }
                 (_, Some(h), _) => _ = indexes.backlog.insert(h, 0),
                 (.., Some((needed, h))) if room.is_ample_for(needed) => _ = indexes.backlog.insert(h, 0),
                 (.., Some((needed, _))) if needed <= room.large => return Err(lack),
@@ -286,7 +298,10 @@ impl Indexes {
         for (nth, &(entry, at)) in all.iter().enumerate().filter(|(_, (_, at))| is_wanted(at)) {
             let draft = &mut Draft::new(self.due_ms, self.kept.room, all.len());
             if budget.is_spent()
-                || self.kept.go_on((at, &self.schemas.all()[at]), h, entry, draft, budget).is_err()
+                || self
+                    .kept
+                    .go_on((at, self.schemas.at(at).expect("it covers the key")), h, entry, draft, budget)
+                    .is_err()
             {
                 self.backlog.insert(h, nth);
                 break;
@@ -325,7 +340,7 @@ impl Indexes {
             let paused = self.paused.take_if(|paused| paused.1 == at);
             let mut draft =
                 paused.map_or_else(|| Draft::new(self.due_ms, self.kept.room, all.len()), |paused| paused.2);
-            let target = (at, &self.schemas.all()[at]);
+            let target = (at, self.schemas.at(at).expect("it covers the key"));
             match self.kept.go_on(target, h, entry, &mut draft, budget) {
                 Err(Unfinished::Paused) => {
                     self.backlog.insert(h, nth);
@@ -335,7 +350,7 @@ impl Indexes {
                 Err(Unfinished::Needs(bytes)) => {
                     drop(draft);
                     if !self.kept.leave_out(target, h, entry.key(), bytes) {
-                        self.unscanned.insert(at, 0);
+                        self.unscanned.restart(at);
                     }
                 }
                 Ok(()) | Err(Unfinished::Misfit(_)) => {}
@@ -356,7 +371,7 @@ impl Indexes {
         self.restart_backlog();
         let mut old = Vec::new();
         for (position, index) in self.kept.all.extract_if(.., |_, index| is_renewed(index)) {
-            self.unscanned.insert(position, 0);
+            self.unscanned.restart(position);
             self.kept.bytes -= index.bytes();
             old.push(*index);
         }
@@ -364,8 +379,12 @@ impl Indexes {
     }
 
     /// Goes on from `cursor` with the scan for the indexes at these `positions`, which are in order.
-    fn scan(&mut self, positions: &[usize], cursor: u64, table: &Table<Entry>, budget: &mut Budget) {
-        let is_wanted = |at: &usize| positions.binary_search(at).is_ok();
+    fn scan(&mut self, positions: &[Range<usize>], cursor: u64, table: &Table<Entry>, budget: &mut Budget) {
+        let is_wanted = |at: &usize| {
+            positions
+                .get(positions.partition_point(|range| range.end <= *at))
+                .is_some_and(|range| range.contains(at))
+        };
         let next = table.scan_until(cursor, |entry| {
             budget.spend(LOOK_NS);
             if self.schemas.covering(entry.key()).any(|at| is_wanted(&at)) {
@@ -374,11 +393,8 @@ impl Indexes {
             budget.is_spent() || self.kept.room.is_used_up()
         });
         budget.spend(positions.len() * LOOK_NS);
-        for position in positions {
-            match next {
-                0 => self.unscanned.remove(position),
-                _ => self.unscanned.insert(*position, next),
-            };
+        for range in positions {
+            self.unscanned.set(range.clone(), (next != 0).then_some(next));
         }
     }
 
