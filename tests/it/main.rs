@@ -29,6 +29,7 @@ mod function_state;
 mod harness;
 mod histories;
 mod import;
+mod index_rights;
 mod interrupted;
 mod item_locks;
 mod jobs;

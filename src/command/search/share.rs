@@ -130,6 +130,10 @@ pub(super) fn begin<W: Work>(
 pub(super) fn check_permission(request: &Request, schema: &Schema) -> Result<(), CmdError> {
     /// Longer than any row of question marks that people write.
     const ODD_END: &[u8] = &[0xfe; 100];
+    // As in Redis, `*` does not match the empty key, which is the prefix of an index on all keys.
+    if request.filter.allows_all() {
+        return Ok(());
+    }
     let allows_all = |prefix: &Vec<u8>| {
         request.filter.allows(prefix) && request.filter.allows(&[prefix, ODD_END].concat())
     };

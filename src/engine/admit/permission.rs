@@ -92,7 +92,9 @@ pub fn may_read_all(state: &State, user: &User, db: usize, row: &Row, args: Args
     user.is_free()
         || !user.is_gone() && {
             let rules = user.rules();
-            with_request(state, db, row, args, |request| rules.may_read_all(state.acl.terms(false), request))
+            with_request(state, db, row, args, |request| {
+                rules.may_use_all(state.acl.terms(false), request, Access::READ)
+            })
         }
 }
 
@@ -143,6 +145,16 @@ impl<'a> KeyFilter<'a> {
             let request =
                 Request { command: self.row, first_arg: self.first_arg, keys, channels: &[], databases };
             rules.check(self.state.acl.terms(false), &request).is_ok()
+        })
+    }
+
+    /// Whether the user has the pattern `*` for the request.
+    pub(crate) fn allows_all(&self) -> bool {
+        self.rules.as_ref().is_none_or(|rules| {
+            let databases = &[(0, self.db)];
+            let request =
+                Request { command: self.row, first_arg: self.first_arg, keys: &[], channels: &[], databases };
+            rules.may_use_all(self.state.acl.terms(false), &request, self.access)
         })
     }
 }

@@ -4,7 +4,7 @@
 //! the same rules.
 
 use super::Terms;
-use super::selector::{Denied, RULE_BYTES, Request, Selector};
+use super::selector::{Access, Denied, RULE_BYTES, Request, Selector};
 use crate::text::number::hex_digits;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -176,10 +176,11 @@ impl Rules {
         Err(lacks)
     }
 
-    /// Whether the request is allowed, and would be whatever further keys it read.
-    pub fn may_read_all(&self, terms: Terms, request: &Request) -> bool {
-        let allows =
-            |selector: &Selector| selector.may_read_all() && selector.check(terms.catalogue, request).is_ok();
+    /// Whether the request is allowed, and would be whatever further keys it used with this `access`.
+    pub(crate) fn may_use_all(&self, terms: Terms, request: &Request, access: Access) -> bool {
+        let allows = |selector: &Selector| {
+            selector.may_use_all(access) && selector.check(terms.catalogue, request).is_ok()
+        };
         self.selectors.iter().any(allows)
     }
 

@@ -352,9 +352,10 @@ impl Selector {
         self.all_channels || self.channels.iter().any(allows)
     }
 
-    /// Whether any key may be read.
-    pub(super) fn may_read_all(&self) -> bool {
-        self.all_keys || self.keys.iter().any(|known| **known.glob.pattern() == *b"*" && known.access.read)
+    /// Whether any key may be used with this `access`.
+    pub(super) fn may_use_all(&self, access: Access) -> bool {
+        self.all_keys
+            || self.keys.iter().any(|known| **known.glob.pattern() == *b"*" && known.access.covers(access))
     }
 
     /// The rules for keys, separated by spaces.
