@@ -16,6 +16,7 @@ pub const FAMILIES: &[(&str, &[&[Row]])] = &[
     ("geo", &[GEO, newer::GEO]),
     ("hyperloglog", &[HYPERLOGLOG]),
     ("stream", &[STREAM, newer::STREAM]),
+    ("lag", &[newer::LAG]),
     ("idempotent", &[newer::IDEMPOTENT]),
     ("transaction", &[TRANSACTION]),
     ("script", &[SCRIPT]),

@@ -248,7 +248,7 @@ const KNOWN: &[Known] = &[
     },
     Known {
         against: REDIS_7,
-        why: "Valkey 8 counts anew what a group has read where entries of its stream are missing",
+        why: "Shoal counts what a group has read and has yet to read as Redis 8 does",
         seen: |request, old, new| same_stream(request, old, new, &is_read_count),
     },
     Known {
@@ -373,12 +373,16 @@ const KNOWN: &[Known] = &[
     },
     Known {
         against: VALKEY_9,
-        why: "Shoal keeps the nodes of a stream in no tree, and keeps no empty ones",
-        seen: |request, old, new| same_stream(request, old, new, &|name, _| begins(name, &["radix-tree-"])),
+        why: "Shoal keeps the nodes of a stream in no tree, keeps no empty ones, and counts the lag as Redis 8 does",
+        seen: |request, old, new| {
+            same_stream(request, old, new, &|name, value| {
+                begins(name, &["radix-tree-"]) || is_read_count(name, value)
+            })
+        },
     },
     Known {
         against: REDIS_8,
-        why: "Shoal keeps no tree and no empty node, and counts what a group has read as Valkey does; as older clients \
+        why: "Shoal keeps no tree and no empty node; as older clients \
               refuse fields that they do not know, it has the newer ones only where they say something",
         seen: |request, old, new| {
             let usual = [
@@ -392,7 +396,6 @@ const KNOWN: &[Known] = &[
             ];
             same_stream(request, old, new, &|name, value| {
                 begins(name, &["radix-tree-"])
-                    || is_read_count(name, value)
                     || usual
                         .iter()
                         .any(|(field, usual)| begins(name, &[field]) && value.int() == Some(*usual))

@@ -241,3 +241,41 @@ pub const IDEMPOTENT: &[Row] = &[
     row("XTRIM", &[TIMED, Word("MAXLEN"), Size]).against(REDIS_8).weight(2),
     row("XLEN", &[TIMED]).against(REDIS_8).weight(20),
 ];
+
+const LAGGING: Arg = Of(&["x1"]);
+const NEAR_ID: Arg = Of(&["0", "30-0", "30-1", "30-2", "30-3", "30-4", "30-6", "30-9"]);
+const GROUP_START: Arg = All(&[
+    One(&[&[NEAR_ID], &[NEAR_ID], &[Word("$")]]),
+    Opt(&[Word("ENTRIESREAD"), Of(&["-1", "0", "2", "5", "50"])]),
+]);
+
+/// A family of its own, in which one short stream loses entries before, at and after the positions of its groups.
+pub const LAG: &[Row] = &[
+    row("XADD", &[LAGGING, Word("30-*"), Member, Value]).against(REDIS_8).weight(60),
+    row("XGROUP CREATE", &[LAGGING, GROUP, GROUP_START, Word("MKSTREAM")]).against(REDIS_8).weight(20),
+    row("XGROUP SETID", &[LAGGING, GROUP, GROUP_START]).against(REDIS_8),
+    row(
+        "XREADGROUP",
+        &[
+            Word("GROUP"),
+            GROUP,
+            CONSUMER,
+            Word("COUNT"),
+            Of(&["1", "2"]),
+            Word("STREAMS"),
+            LAGGING,
+            Word(">"),
+        ],
+    )
+    .against(REDIS_8)
+    .weight(30),
+    row("XTRIM", &[LAGGING, Word("MAXLEN"), Of(&["0", "1", "3"]), Opt(&[REFERENCES])]).against(REDIS_8),
+    row("XDEL", &[LAGGING, NEAR_ID]).against(REDIS_8),
+    row(
+        "XSETID",
+        &[LAGGING, NEAR_ID, Some(&[&[Word("ENTRIESADDED"), Size], &[Word("MAXDELETEDID"), NEAR_ID]])],
+    )
+    .against(REDIS_8),
+    row("XINFO GROUPS", &[LAGGING]).against(REDIS_8).weight(40),
+    row("XINFO STREAM", &[LAGGING, Word("FULL")]).against(REDIS_8).reply(Reply::Near(2000)).sound(),
+];

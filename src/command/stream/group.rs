@@ -179,6 +179,7 @@ fn create(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if stream.groups().contains_key(name) {
         return Err(CmdError::new("BUSYGROUP Consumer Group name already exists"));
     }
+    let read = read.map(|read| read.min(stream.entries_added));
     stream.create_group(name, Group::new(start, read));
     if missing {
         cx.keys.modified(notify::STREAM, "xgroup-create", key);
@@ -201,6 +202,7 @@ fn setid(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (key, name) = (&args[2], &args[3]);
     let (_, read) = group_options(args, false)?;
     let stream = existing(cx.keys, key)?;
+    let read = read.map(|read| read.min(stream.entries_added));
     // Unlike for a new group, `-` and `+` are also allowed here.
     let start = match &args[4] {
         b"-" => Ok(StreamId::MIN),

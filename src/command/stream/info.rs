@@ -62,18 +62,6 @@ fn id(out: &mut Output, name: &str, value: StreamId) {
     reply_id(out, value);
 }
 
-/// The number of entries not yet delivered to the group, if it can be determined.
-///
-/// The result is negative if XGROUP set a number of read entries above the number ever added.
-fn lag(stream: &Stream, group: &Group) -> Option<i64> {
-    if stream.entries_added == 0 {
-        return Some(0);
-    }
-    let counted = group.entries_read.filter(|_| !stream.has_tombstones(group.last_id, None));
-    let read = counted.or_else(|| stream.entries_read_at(group.last_id))?;
-    Some(stream.entries_added.wrapping_sub(read) as i64)
-}
-
 fn optional(out: &mut Output, name: &str, value: Option<i64>) {
     field(out, name);
     match value {
@@ -153,7 +141,7 @@ fn full_group(out: &mut Output, stream: &Stream, name: &[u8], group: &Group, mos
     out.bulk(name);
     id(out, "last-delivered-id", group.last_id);
     optional(out, "entries-read", group.entries_read.map(|read| read as i64));
-    optional(out, "lag", lag(stream, group));
+    optional(out, "lag", stream.lag(group));
     number(out, "pel-count", group.pending().len() as u64);
     if released > 0 {
         number(out, "nacked-count", released as u64);
@@ -203,7 +191,7 @@ fn groups(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         number(out, "pending", group.pending().len() as u64);
         id(out, "last-delivered-id", group.last_id);
         optional(out, "entries-read", group.entries_read.map(|read| read as i64));
-        optional(out, "lag", lag(stream, group));
+        optional(out, "lag", stream.lag(group));
     }
     Ok(())
 }

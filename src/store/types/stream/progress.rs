@@ -1,8 +1,21 @@
 //! How far a group has read: the number of entries up to an id, as far as deleted entries let it be known.
 
-use super::{Stream, StreamId};
+use super::{Group, Stream, StreamId};
 
 impl Stream {
+    /// The number of entries not yet delivered to the group, if it can be determined. It is negative if the group was told
+    /// that it has read more than it has.
+    pub(crate) fn lag(&self, group: &Group) -> Option<i64> {
+        let Some(first) = self.first_id().filter(|_| self.entries_added > 0) else { return Some(0) };
+        // Entries that were trimmed before the group read them will never be delivered.
+        if group.last_id.max(self.max_deleted_id) < first {
+            return Some(self.len as i64);
+        }
+        let counted = group.entries_read.filter(|_| !self.has_tombstones(group.last_id, None));
+        let read = counted.or_else(|| self.added_until(group.last_id, Some(first)))?;
+        Some(self.entries_added.wrapping_sub(read) as i64)
+    }
+
     /// Number of entries added up to and including `id`, if it can be determined (for XINFO and the lag of a
     /// group).
     pub fn entries_read_at(&self, id: StreamId) -> Option<u64> {
