@@ -162,7 +162,7 @@ mod tests {
     fn a_stored_envelope_opens_only_with_its_secret() {
         let (setting, bytes) =
             include_str!("../../../tests/it/samples/envelope-1.txt").split_once('\n').unwrap();
-        let agreed = Agreed::from([(
+        let agreed = Agreed::from_iter([(
             Setting::Directive(setting.into()),
             BASE64_URL_SAFE_NO_PAD.decode(bytes.trim()).ok(),
         )]);

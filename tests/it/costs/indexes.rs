@@ -39,7 +39,9 @@ fn check_beside(others: usize, nodes: &[Server]) {
         assert_eq!(pipeline(&mut creator, [create(tenant)]), ["+OK"]);
     }
     let late = allocated();
-    assert!(late < 2 * early, "{early} bytes at first, {late} beside {others} indexes");
+    // One copy of the definitions takes several times as much for each index.
+    let slack = 100 * (others * nodes.len()) as u64;
+    assert!(late < early + slack, "{early} bytes at first, {late} beside {others} indexes");
 }
 
 #[test]
