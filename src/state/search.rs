@@ -171,6 +171,10 @@ impl Definitions {
 
     /// The index that an alias stands for.
     pub(crate) fn alias(&self, db: usize, name: &[u8]) -> Option<&Arc<Schema>> {
+        // Escaping a client's word takes several times its memory.
+        if name.len() > self.bytes {
+            return None;
+        }
         self.index(db, self.all.get(&alias_setting(db, name))?.index())
     }
 
