@@ -514,8 +514,7 @@ fn run_worker(
             spawn_local(crate::connection::cut_off::run(Arc::clone(&state)));
             spawn_local(crate::broadcast::announced::run(worker.clone()));
             spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));
-            let swept = Arc::clone(&state);
-            spawn_local(async move { swept.cursors.sweep().await });
+            spawn_local(crate::worker::cursors::run(Arc::clone(&state)));
             spawn_local(crate::broadcast::passwords::run(Arc::clone(&state)));
         }
         let freed = Arc::clone(&state);

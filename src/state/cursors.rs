@@ -2,11 +2,10 @@
 
 use crate::memory;
 use crate::process::uptime_ns;
+use crate::state::sync::event_count::EventCount;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
-use tokio::sync::Notify;
 
 /// A read cannot pause, so it ends with the row that reaches this size.
 const MAX_READ_BYTES: usize = 1 << 20;
@@ -16,7 +15,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 const CURSOR_BYTES: usize = 512;
 /// For so long another node may repeat the last read of a cursor.
 const REPEAT_MS: u64 = 2_000;
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// JavaScript and Lua keep no larger ids intact.
 const MAX_ID: u64 = 100_000_000_000_000;
 
@@ -91,7 +89,7 @@ pub(crate) enum Action {
     Delete,
 }
 
-/// The number of a database, and the fingerprint of an index there. A later index of the same name may be another user's.
+/// The number of a database, and a hash of the name and the prefixes of an index there.
 pub(crate) type IndexId = (usize, u64);
 
 struct Cursor {
@@ -140,7 +138,7 @@ impl Open {
 #[derive(Default)]
 pub(crate) struct Cursors {
     open: Mutex<Open>,
-    opened: Notify,
+    opened: EventCount,
 }
 
 impl Cursors {
@@ -156,7 +154,8 @@ impl Cursors {
         let id =
             std::iter::repeat_with(|| fastrand::u64(1..MAX_ID)).find(|id| !open.by_id.contains_key(id))?;
         open.insert(id, cursor);
-        self.opened.notify_one();
+        drop(open);
+        self.opened.increase();
         Some(id)
     }
 
@@ -187,17 +186,17 @@ impl Cursors {
         Some(batch)
     }
 
-    /// Frees the cursors that have been idle for too long, as long as the node runs.
-    pub(crate) async fn sweep(&self) {
-        loop {
-            let ended = self.open.lock().remove_ended();
-            if ended.is_some() {
-                tokio::task::yield_now().await;
-            } else if self.open.lock().by_id.is_empty() {
-                self.opened.notified().await;
-            } else {
-                tokio::time::sleep(SWEEP_INTERVAL).await;
-            }
+    /// Frees a cursor that has been idle for too long; false if there is none.
+    pub(crate) fn free_idle(&self) -> bool {
+        let ended = self.open.lock().remove_ended();
+        ended.is_some()
+    }
+
+    /// Ready once there is any cursor.
+    pub(crate) async fn any(&self) {
+        let seen = self.opened.get();
+        if self.open.lock().by_id.is_empty() {
+            self.opened.wait_for(|count| count != seen).await;
         }
     }
 }

@@ -171,7 +171,7 @@ impl Definitions {
 
     /// The index that an alias stands for.
     pub(crate) fn alias(&self, db: usize, name: &[u8]) -> Option<&Arc<Schema>> {
-        // Escaping a client's word takes several times its memory.
+        // No alias is longer than all definitions together, and escaping a huge name would take several times its memory.
         if name.len() > self.bytes {
             return None;
         }

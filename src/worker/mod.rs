@@ -1,6 +1,7 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
 pub(crate) mod codec;
+pub(crate) mod cursors;
 pub(crate) mod defrag;
 pub(crate) mod indexing;
 mod line;

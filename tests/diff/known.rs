@@ -373,7 +373,7 @@ const KNOWN: &[Known] = &[
     },
     Known {
         against: VALKEY_9,
-        why: "Shoal keeps the nodes of a stream in no tree, keeps no empty ones, and counts the lag as Redis 8 does",
+        why: "Shoal keeps the nodes of a stream in no tree, keeps no empty ones, and counts the lag and entries-read as Redis 8 does",
         seen: |request, old, new| {
             same_stream(request, old, new, &|name, value| {
                 begins(name, &["radix-tree-"]) || is_read_count(name, value)

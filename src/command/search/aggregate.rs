@@ -16,7 +16,7 @@ use super::share::{self, Pieces, Place, Work};
 use crate::engine::error::CmdError;
 use crate::engine::place::rounds::{Round, Site};
 use crate::engine::run::walk::{Request, Walk};
-use crate::state::cursors::Rows;
+use crate::state::cursors::{IndexId, Rows};
 use crate::store::budget::Budget;
 use crate::store::index::terms::normalized;
 use plan::{Column, Plan};
@@ -114,7 +114,7 @@ pub(super) fn ft_aggregate(site: &mut Site, args: Args, answer: &[u8]) -> Result
     let merging = Merging {
         plan: Plan::begin(site.state, &schema, args)?.map_err(CmdError::with)?,
         pieces: Pieces::of(&schema, answer)?,
-        fingerprint: schema.fingerprint,
+        index: cursor::index_id(site.db, &schema),
         is_partial: false,
         stage: 0,
         table: Table::default(),
@@ -130,7 +130,7 @@ pub(super) fn ft_aggregate(site: &mut Site, args: Args, answer: &[u8]) -> Result
 /// How far the client's node has come. Rows pass through its fields from top to bottom.
 struct Merging {
     plan: Plan,
-    fingerprint: u64,
+    index: IndexId,
     is_partial: bool,
     /// The count with which the reply begins.
     total: usize,
@@ -203,9 +203,7 @@ impl Merging {
 
     fn end(self, site: &mut Site) -> Result<(), CmdError> {
         match self.plan.cursor {
-            Some(paging) => {
-                cursor::open(site, self.fingerprint, self.rows, paging, self.total, self.is_partial)?
-            }
+            Some(paging) => cursor::open(site, self.index, self.rows, paging, self.total, self.is_partial)?,
             None => self.page.write(site.out, self.total, self.is_partial),
         }
         Ok(())

@@ -75,7 +75,7 @@ impl Statistics {
     }
 
     fn rarity_of_count(&self, count: Option<&u64>) -> f64 {
-        // A term that was not counted, or has been written since, is taken to be in every other document.
+        // A term that was not counted, or has been written since, is taken to be in half of the documents.
         let Some(&count) = count else { return std::f64::consts::LN_2 };
         ((self.documents.saturating_sub(count) as f64 + 0.5) / (count as f64 + 0.5)).ln_1p()
     }

@@ -88,7 +88,7 @@ impl Schemas {
         Arc::ptr_eq(present, schema).then_some(*position)
     }
 
-    /// The positions that were added since `earlier`, and the number of all changes. `None` unless that is empty, or an
+    /// The positions that were added since `earlier`, and the number of all changes. `None` unless `earlier` is empty, or an
     /// earlier version of these.
     pub(crate) fn growth_since(&self, earlier: &Schemas) -> Option<(Range<usize>, usize)> {
         let changes = |schemas: &Schemas| {

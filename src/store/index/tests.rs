@@ -246,6 +246,7 @@ fn any_word_has_a_stem_or_none_in_each_language() {
     for language in
         language::LANGUAGES.iter().filter_map(|(name, _)| language::Language::parse(name.as_bytes(), "").ok())
     {
+        language.stem("αντιθετε".as_bytes());
         for letters in
             ["aeiouysntgdlmr'", "aeäßéıüğşãõțøsnl", "аеиойявстьн", "αεοςσηνμάιτ", "الونيةـَفكه", "கள்உுவைிதனம"]
         {

@@ -240,7 +240,8 @@ impl Stream {
     }
 
     /// The part of the stream that a reader needs who wants up to `count` entries after `after`, and those that are `pending`:
-    /// these entries, the first of each of their nodes, and `group`, if given, without its other pending entries.
+    /// these entries, the first of each of their nodes, and `group`, if given, without its other pending entries. Its counts are not
+    /// valid, so a read of a group must be repeated on the stream itself.
     pub fn excerpt(
         &self,
         after: StreamId,

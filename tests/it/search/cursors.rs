@@ -59,7 +59,7 @@ fn a_cursor_needs_the_right_to_its_index() {
     );
     fill(client, 10);
     let (_, id) = read(client, OPEN);
-    ask(client, "AUTH tenant any");
+    pipeline(client, ["FT.ALTER docs SCHEMA ADD more TAG", "AUTH tenant any"]);
     assert_begins(client, OPEN, "-NOPERM");
     assert_begins(client, &format!("FT.CURSOR READ docs {id}"), "-NOPERM");
     assert_begins(client, &format!("FT.CURSOR READ own {id}"), "-Cursor not found");

@@ -129,7 +129,7 @@ fn a_huge_document_is_found_while_it_keeps_changing() {
     assert_eq!(["short", "w7", "@parity:{w7}"].map(|query| count(&mut client, query)), [1, 0, 1]);
 }
 
-/// Scoring tries every alternative, and its census meets documents that the query leaves out.
+/// Scoring tries every alternative, and must not try a pattern on documents that the query leaves out.
 #[test]
 fn scores_fail_no_search_beside_a_huge_document() {
     let node = harness::node(&[]);

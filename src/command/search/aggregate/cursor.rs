@@ -11,8 +11,9 @@ use crate::engine::parse::is;
 use crate::engine::place::rounds::{Round, Site};
 use crate::engine::run::walk::{self, Request, Walk};
 use crate::engine::table::command::Cx;
-use crate::state::cursors::{Action, Batch, Paging, Rows};
+use crate::state::cursors::{Action, Batch, IndexId, Paging, Rows};
 use crate::store::budget::Budget;
+use crate::store::index::schema::Schema;
 use crate::store::index::words::{Words, keyword, number, shown, unsupported};
 use shoal_protocol::resp::{Args, Output};
 
@@ -26,21 +27,23 @@ const NESTED: CmdError = CmdError::new(
     "ERR FT.CURSOR is not allowed in a transaction or script of a cluster, which may run twice",
 );
 
+/// The index to which a cursor belongs. A later one with the same name but other prefixes may be another user's.
+pub(super) fn index_id(db: usize, schema: &Schema) -> IndexId {
+    let encoded = postcard::to_stdvec(&(&schema.name, &schema.prefixes)).expect("plain data");
+    (db, xxhash_rust::xxh3::xxh3_64(&encoded))
+}
+
 /// Replies with the first of the `rows`, and keeps the others.
 pub(super) fn open(
     site: &mut Site,
-    fingerprint: u64,
+    index: IndexId,
     mut rows: Rows,
     paging: Paging,
     total: usize,
     is_partial: bool,
 ) -> Result<(), CmdError> {
     let batch = rows.take(paging.rows);
-    let id = if batch.has_more {
-        site.state.cursors.open((site.db, fingerprint), rows, paging).ok_or(CROWDED)?
-    } else {
-        0
-    };
+    let id = if batch.has_more { site.state.cursors.open(index, rows, paging).ok_or(CROWDED)? } else { 0 };
     write(site.out, &batch, id, total, is_partial);
     Ok(())
 }
@@ -107,7 +110,7 @@ impl Work for Answer {
 pub(in crate::command::search) fn answer(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
     let Call { id, action, token } = parse(request.args).map_err(CmdError::with)?;
     share::begin(request, &request.args[2], |schema| {
-        let index = (request.db, schema.fingerprint);
+        let index = index_id(request.db, schema);
         Ok(Some(Answer(token.and_then(|_| request.state.cursors.act(&index, id, action, token)))))
     })
 }
@@ -122,7 +125,7 @@ pub(in crate::command::search) fn ft_cursor(
     let schema = share::schema(site, &args[2])?;
     let batch = match (share::found::<Option<Batch>>(&schema, answer)?, token) {
         (None, None) => return Ok(Round::Again),
-        (Some(_), None) => site.state.cursors.act(&(site.db, schema.fingerprint), id, action, None),
+        (Some(_), None) => site.state.cursors.act(&index_id(site.db, &schema), id, action, None),
         (Some(all), Some(_)) => all.into_iter().flatten().next(),
         // To begin again with another token would skip rows.
         (None, Some(_)) => {

@@ -176,7 +176,7 @@ impl Node {
         }
     }
 
-    /// A copy with each entry that `is_wanted`. It also has the first, as a group's count of read entries depends on that.
+    /// A copy with each entry that `is_wanted`. It also has the first, so that it is never empty.
     pub fn excerpt(&self, mut is_wanted: impl FnMut(StreamId) -> bool) -> Node {
         let kept =
             Vec::from_iter(self.slots().enumerate().filter(|(nth, slot)| is_wanted(slot.id) || *nth == 0));

@@ -270,3 +270,24 @@ fn consumers_have_their_entries_whenever_they_are_first_asked_for() {
         }
     }
 }
+
+#[test]
+fn an_excerpt_has_the_entries_that_its_reader_wants_and_few_others() {
+    let (mut stream, mut rng) = (Stream::new(), fastrand::Rng::with_seed(6));
+    let id = |ms| StreamId { ms, seq: 0 };
+    for ms in 1..400 {
+        stream.add(id(ms), pairs(&[["a", "b"][rng.usize(..2)], &ms.to_string()]), StreamLimits::default());
+    }
+    for _ in 0..300 {
+        stream.remove(id(rng.u64(..400)));
+        let (after, count, pending) = (rng.u64(..410), rng.usize(..5), id(rng.u64(..400)));
+        let read = |stream: &Stream| {
+            let all =
+                stream.range(id(after + 1), StreamId::MAX).take(count).chain(stream.range(pending, pending));
+            Vec::from_iter(all.map(|entry| (entry.id, text(&entry))))
+        };
+        let excerpt = stream.excerpt(id(after), count, None, &[pending]);
+        assert_eq!(read(&excerpt), read(&stream));
+        assert!(excerpt.len() < 10, "{}", excerpt.len());
+    }
+}
