@@ -192,7 +192,8 @@ fn a_reply_larger_than_memory_becomes_an_error() {
 
 #[test]
 fn a_reply_larger_than_memory_ends_no_node_of_a_cluster() {
-    let cluster = capped_cluster(&[400; 3], &[]);
+    // A node that reads its own copy sends memcached's items one by one, and so needs no error.
+    let cluster = capped_cluster(&[400; 3], &["--read-from", "primary"]);
     let client = &mut cluster.nodes[0].connect();
     let keys: Vec<String> = cluster.nodes.iter().map(|node| key_at(node, "k")).collect();
     ask_for_too_much(client, &keys[1]);

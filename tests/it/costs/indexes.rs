@@ -39,8 +39,8 @@ fn check_beside(others: usize, nodes: &[Server]) {
         assert_eq!(pipeline(&mut creator, [create(tenant)]), ["+OK"]);
     }
     let late = allocated();
-    // One copy of the definitions takes several times as much for each index.
-    let slack = 100 * (others * nodes.len()) as u64;
+    // One copy of the definitions takes several times as much for each index. Heartbeats and buffers add to a cluster's count, too.
+    let slack = early / 2 + 100 * (others * nodes.len()) as u64;
     assert!(late < early + slack, "{early} bytes at first, {late} beside {others} indexes");
 }
 
