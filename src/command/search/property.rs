@@ -186,7 +186,9 @@ impl<'a> Match<'a> {
         Ok(match self.select(source, budget)? {
             Selected::Nothing => Datum::Missing,
             Selected::Bytes(bytes) => number.map_or_else(|| Datum::Text(bytes.into()), Datum::Number),
-            Selected::Nodes(nodes) if self.selection.gives_arrays => spelled(nodes[0], array_text(&nodes)),
+            Selected::Nodes(nodes) if self.selection.gives_arrays => {
+                spelled(number.or(nodes[0].as_f64()), array_text(&nodes))
+            }
             Selected::Nodes(nodes) => of_node(nodes[0]),
         })
     }
@@ -231,11 +233,11 @@ fn of_node(node: Node) -> Datum {
         json::Kind::String => text.extend_from_slice(node.as_str().unwrap_or_default().as_bytes()),
         json::Kind::Integer | json::Kind::Array | json::Kind::Object => node.write(&mut text),
     }
-    spelled(node, text)
+    spelled(node.as_f64(), text)
 }
 
-fn spelled(node: Node, text: Vec<u8>) -> Datum {
-    match node.as_f64() {
+fn spelled(number: Option<f64>, text: Vec<u8>) -> Datum {
+    match number {
         Some(number) => Datum::Spelled(number, text),
         None => Datum::Text(text),
     }

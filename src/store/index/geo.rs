@@ -38,6 +38,8 @@ impl Circle {
         if radius.is_nan() || radius <= 0.0 {
             return Err("SEARCH_SYNTAX Invalid GeoFilter radius".into());
         }
+        // The same meridian, but only its western name has a cell with neighbours.
+        let longitude = if longitude == LONGITUDES.1 { LONGITUDES.0 } else { longitude };
         let search = Search { centre: Point { longitude, latitude }, shape: Shape::Circle { radius }, unit };
         let mut ranges = vec![(0.0, f64::MAX)];
         if latitude.abs() + radius * unit.metres() / METRES_PER_DEGREE < SAFE_LATITUDE {

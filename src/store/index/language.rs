@@ -67,6 +67,13 @@ impl Language {
             return None;
         }
         let word = str::from_utf8(word).ok()?;
-        Some(Stemmer::create(self.algorithm).stem(word)).filter(|stem| stem != word && !stem.is_empty())
+        let stemmer = Stemmer::create(self.algorithm);
+        // Russian is written both with and without these dots. Redis's version of the algorithm knows that.
+        let stem = if self.algorithm == Algorithm::Russian && word.contains('ё') {
+            stemmer.stem(&word.replace('ё', "е")).into_owned().into()
+        } else {
+            stemmer.stem(word)
+        };
+        Some(stem).filter(|stem| stem != word && !stem.is_empty())
     }
 }

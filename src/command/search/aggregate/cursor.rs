@@ -149,5 +149,7 @@ pub(in crate::command::search) fn ft_cursor(
 
 /// FT.CURSOR in a transaction or script.
 pub(in crate::command::search) fn at_once(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    if cx.state.cluster.is_on() { Err(NESTED) } else { walk::at_once(cx, args) }
+    // A faulty request gets the same error as on a single node.
+    let is_valid = parse(args).is_ok() && cx.state.search.now().find(cx.keys.db, &args[2]).is_some();
+    if is_valid && cx.state.cluster.is_on() { Err(NESTED) } else { walk::at_once(cx, args) }
 }
