@@ -180,8 +180,7 @@ impl<'a> Options<'a> {
     fn read_returned(&mut self, mut words: Words<'_, 'a>) -> Result<(), String> {
         self.has_content &= !words.0.is_empty();
         while let Some(source) = words.next() {
-            let name = if words.take("AS") { words.next() } else { Some(source) };
-            let name = name.ok_or("SEARCH_PARSE_ARGS RETURN path AS name - must be accompanied with NAME")?;
+            let name = words.alias("RETURN", source)?;
             self.returned.get_or_insert_default().push((source, name));
         }
         Ok(())

@@ -34,6 +34,12 @@ impl<'w, 'a> Words<'w, 'a> {
         let count: usize = self.number(option)?;
         self.0.split_off(..count).ok_or_else(|| too_few(option))
     }
+
+    /// The name that `AS` gives to a `source` in the list of an `option`, or else the source itself.
+    pub(crate) fn alias(&mut self, option: &str, source: &'a [u8]) -> Result<&'a [u8], String> {
+        let name = if self.take("AS") { self.next() } else { Some(source) };
+        name.ok_or_else(|| format!("SEARCH_PARSE_ARGS {option} path AS name - must be accompanied with NAME"))
+    }
 }
 
 pub(crate) fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {

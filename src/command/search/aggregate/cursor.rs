@@ -23,6 +23,8 @@ const TOKEN: &str = "_TOKEN";
 const CROWDED: CmdError = CmdError::new(
     "OOM the open cursors would take more memory than they may: load fewer fields, or read or delete the other cursors",
 );
+const UNREADABLE: CmdError =
+    CmdError::new("ERR the node that has the cursor has sent a row that this one cannot read");
 const NESTED: CmdError = CmdError::new(
     "ERR FT.CURSOR is not allowed in a transaction or script of a cluster, which may run twice",
 );
@@ -44,14 +46,14 @@ pub(super) fn open(
 ) -> Result<(), CmdError> {
     let batch = rows.take(paging.rows);
     let id = if batch.has_more { site.state.cursors.open(index, rows, paging).ok_or(CROWDED)? } else { 0 };
-    write(site.out, &batch, id, total, is_partial);
-    Ok(())
+    write(site.out, &batch, id, total, is_partial)
 }
 
-fn write(out: &mut Output, batch: &Batch, id: u64, total: usize, is_partial: bool) {
+fn write(out: &mut Output, batch: &Batch, id: u64, total: usize, is_partial: bool) -> Result<(), CmdError> {
     let mut page = Page::new(out.proto);
     let mut rest = &*batch.rows;
-    while let Ok((fields, after)) = postcard::take_from_bytes::<Vec<Named>>(rest) {
+    while !rest.is_empty() {
+        let (fields, after) = postcard::take_from_bytes::<Vec<Named>>(rest).map_err(|_| UNREADABLE)?;
         page.add(&fields);
         rest = after;
     }
@@ -59,6 +61,7 @@ fn write(out: &mut Output, batch: &Batch, id: u64, total: usize, is_partial: boo
     let total = total.max(page.rows);
     page.write(out, total, is_partial);
     out.int(if batch.has_more { id as i64 } else { 0 });
+    Ok(())
 }
 
 struct Call {
@@ -135,7 +138,7 @@ pub(in crate::command::search) fn ft_cursor(
         }
     };
     match (batch, action) {
-        (Some(batch), Action::Read(_)) => write(site.out, &batch, id, 0, false),
+        (Some(batch), Action::Read(_)) => write(site.out, &batch, id, 0, false)?,
         (Some(_), Action::Delete) => site.out.ok(),
         (None, _) if token.is_none() && site.state.cluster.is_on() => {
             let token = fastrand::u64(..).to_string();

@@ -195,11 +195,7 @@ fn without_at(word: &[u8]) -> &[u8] {
 fn read_load<'a>(mut words: Words<'_, 'a>) -> Result<Clause<'a>, String> {
     let mut all = Vec::new();
     while let Some(source) = words.next().map(without_at) {
-        let name = if words.take("AS") { words.next() } else { Some(source) };
-        all.push((
-            source,
-            name.ok_or("SEARCH_PARSE_ARGS LOAD path AS name - must be accompanied with NAME")?,
-        ));
+        all.push((source, words.alias("LOAD", source)?));
     }
     Ok(Clause::Load(all))
 }
