@@ -1,12 +1,12 @@
 //! Closes the connections that would wait in silence at a node that is cut off (`state/cluster/cut_off.rs`).
 //!
-//! Clients that send requests learn of it by their errors (`engine/admit/cut_off.rs`). Idle connections stay, as they may be
-//! those of administrators.
+//! Clients that send requests learn of it by their errors (`engine/admit/cut_off.rs`). Idle connections of administrators stay:
+//! those from this machine, and those that were used since the lease has ended.
 
 use crate::engine::table::{self, command::flag};
 use crate::process::until_due;
 use crate::state::clients::{ClientShared, client_flag};
-use crate::state::cluster::cut_off::Absence;
+use crate::state::cluster::cut_off::{self, Absence};
 use crate::state::{State, unix_ms};
 use crate::worker::REQUEST_TIMEOUT;
 use std::sync::Arc;
@@ -18,13 +18,18 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// How often connections are closed. It also slows down the clients that keep coming back.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A connection that was used more recently than this has not been through a long freeze.
+pub(super) const SILENCE_MS: i64 = cut_off::ELECTION_TIME.as_millis() as i64;
+
 /// Finds out whether the node is cut off, and closes those connections while it is, for ever.
 pub(crate) async fn run(state: Arc<State>) {
     let mut absence = Absence::default();
     let mut swept: Option<Instant> = None;
     let mut has_warned = false;
     loop {
+        state.clients.checked_at_ns.store(state.cluster.now_ns(), Ordering::Relaxed);
         tokio::time::sleep(until_due(INTERVAL)).await;
+        close_after_freeze(&state);
         let Some(unleased) = absence.look(&state) else {
             (swept, has_warned) = (None, false);
             continue;
@@ -41,22 +46,48 @@ pub(crate) async fn run(state: Arc<State>) {
     }
 }
 
+/// If the node has just woken from a long freeze, closes the connections whose requests have waited in the kernel meanwhile. A
+/// connection calls this before its first batch after a silence, as it may be polled before the timer of [`run`].
+#[cold]
+pub(super) fn close_after_freeze(state: &State) {
+    if cut_off::was_frozen_since(state, state.clients.checked_at_ns.load(Ordering::Relaxed)) {
+        for client in of_the_cluster(state).filter(|client| may_send_late(client)) {
+            state.clients.kill(&client);
+        }
+        state.clients.checked_at_ns.store(state.cluster.now_ns(), Ordering::Relaxed);
+    }
+}
+
 fn sweep(state: &State, unleased: Duration) {
     let now_ms = unix_ms();
-    for client in state.clients.all() {
-        let is_own = client.has_flag(client_flag::EMBEDDED | client_flag::INTERNAL);
-        if is_own || state.upstreams.is_proxied(client.db.load(Ordering::Relaxed)) {
-            continue;
-        }
+    for client in of_the_cluster(state) {
         let misses_messages = client.is_subscribed() || state.tracking.of(client.id).is_some();
         // A blocked request gets as much time as any other. One that has found no node gets its CLUSTERDOWN first.
         let idle_ms = now_ms - client.active_ms.load(Ordering::Relaxed);
         let has_waited =
             unleased >= REQUEST_TIMEOUT && idle_ms > (REQUEST_TIMEOUT + SWEEP_INTERVAL).as_millis() as i64;
-        if misses_messages || (has_waited && waits_for_other_clients(&client)) {
+        let may_be_unreachable = idle_ms > unleased.as_millis() as i64;
+        if misses_messages
+            || (has_waited && waits_for_other_clients(&client))
+            || (may_be_unreachable && may_send_late(&client))
+        {
             state.clients.kill(&client);
         }
     }
+}
+
+/// The clients that could use another node instead.
+fn of_the_cluster(state: &State) -> impl Iterator<Item = Arc<ClientShared>> {
+    state.clients.all().into_iter().filter(|client| {
+        let is_within = client.has_flag(client_flag::EMBEDDED | client_flag::INTERNAL);
+        !is_within && !state.upstreams.is_proxied(client.db.load(Ordering::Relaxed))
+    })
+}
+
+/// Whether a request of `client` may arrive when this machine is back. A client that has timed out writes newer values through
+/// another node, but its kernel goes on sending the old request, which would undo them.
+fn may_send_late(client: &ClientShared) -> bool {
+    !client.is_local() && !client.has_flag(client_flag::FOLLOWER) && client.waiter.lock().is_none()
 }
 
 /// Whether its request blocks as BLPOP does. SAVE and the like count as blocked, too, but end by themselves.

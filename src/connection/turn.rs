@@ -1,7 +1,9 @@
 //! The steps of a connection's turn: read, run, send. None of them waits.
 
 use super::socket::Stream;
-use super::{Behind, Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_no_memory, note_too_much};
+use super::{
+    Behind, Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, cut_off, note_no_memory, note_too_much,
+};
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
@@ -217,6 +219,12 @@ impl Connection {
             return (0, Turn::Close);
         }
         clock.sync();
+        if clock.unix_ms - self.client.shared.active_ms.load(Ordering::Relaxed) > cut_off::SILENCE_MS {
+            cut_off::close_after_freeze(state);
+            if self.client.shared.is_closed() {
+                return (0, self.kill());
+            }
+        }
         self.client.begin_batch(state);
         self.client.shared.active_ms.store(clock.unix_ms, Ordering::Relaxed);
         // Replies are appended to unsent ones, if any; otherwise they go into the worker's buffer.

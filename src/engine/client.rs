@@ -376,8 +376,7 @@ impl Client {
 
     /// Whether the client runs on this machine.
     pub fn is_local(&self) -> bool {
-        let addr = &self.shared.addr;
-        addr.starts_with("127.") || addr.starts_with("[::1]") || self.shared.has_flag(client_flag::UNIX)
+        self.shared.is_local()
     }
 
     /// Call this before a batch of requests runs.

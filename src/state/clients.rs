@@ -304,6 +304,11 @@ impl ClientShared {
         true
     }
 
+    /// Whether it comes from this machine, by a loopback address or a Unix socket.
+    pub(crate) fn is_local(&self) -> bool {
+        self.addr.starts_with("127.") || self.addr.starts_with("[::1]") || self.has_flag(client_flag::UNIX)
+    }
+
     /// How its wait at other nodes must end. For the connection's own worker, which is woken when this is
     /// set.
     pub fn take_unblock(&self) -> Option<Unblock> {
@@ -388,6 +393,8 @@ pub(crate) fn first_id(node: NodeId) -> u64 {
 /// All connections, by id.
 #[derive(Default)]
 pub struct Clients {
+    /// When `connection/cut_off.rs` last ran, by the cluster's clock. A long gap means that the node was frozen.
+    pub(crate) checked_at_ns: AtomicU64,
     /// The number of connections that wait for a key.
     pub blocked: AtomicUsize,
     /// The total memory that connections use, in bytes.

@@ -6,7 +6,7 @@ use crate::state::State;
 use std::time::Duration;
 
 /// How much longer than a lease an election may take on busy machines.
-const ELECTION_TIME: Duration = Duration::from_secs(3);
+pub(crate) const ELECTION_TIME: Duration = Duration::from_secs(3);
 /// The most that one step adds to an [`Absence`]. A node that has stood still has had no chance to ask for a lease.
 const MAX_STEP: Duration = Duration::from_millis(500);
 
@@ -26,9 +26,7 @@ impl Absence {
     pub(crate) fn look(&mut self, state: &State) -> Option<Duration> {
         let cluster = &state.cluster;
         let (now_ns, lease_epoch) = (cluster.now_ns(), cluster.lease_epoch());
-        // A node asks for no lease while it loads its files.
-        let is_excused = !cluster.is_on() || cluster.has_lease() || state.snapshots.is_loading();
-        if is_excused || lease_epoch != self.lease_epoch {
+        if !lacks_lease(state) || lease_epoch != self.lease_epoch {
             self.length = Duration::ZERO;
         } else {
             self.length += MAX_STEP.min(Duration::from_nanos(now_ns.saturating_sub(self.seen_ns)));
@@ -48,6 +46,17 @@ impl Absence {
     pub(crate) fn is_of_new_node(&self, state: &State) -> bool {
         self.length < self.searching + ELECTION_TIME + state.cluster.lease_time()
     }
+}
+
+/// Whether the node has lost its lease by standing still since `since_ns`, for as long as would have cut off a running one.
+pub(crate) fn was_frozen_since(state: &State, since_ns: u64) -> bool {
+    let slept = Duration::from_nanos(state.cluster.now_ns().saturating_sub(since_ns));
+    slept >= ELECTION_TIME + state.cluster.lease_time() && lacks_lease(state)
+}
+
+fn lacks_lease(state: &State) -> bool {
+    // A node asks for no lease while it loads its files.
+    state.cluster.is_on() && !state.cluster.has_lease() && !state.snapshots.is_loading()
 }
 
 impl State {

@@ -8,6 +8,7 @@ import time
 from collections import defaultdict
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
+from signal import SIGCONT, SIGSTOP
 
 import haproxy
 import redis
@@ -82,6 +83,16 @@ class Machines:
             self.start(number)
 
     @contextmanager
+    def frozen(self, number):
+        for process in self.processes[number]:
+            process.send_signal(SIGSTOP)
+        try:
+            yield
+        finally:
+            for process in self.processes[number]:
+                process.send_signal(SIGCONT)
+
+    @contextmanager
     def silent(self, number):
         haproxy.ip(f"link set port{number} nomaster")
         try:
@@ -105,6 +116,10 @@ class Shoal(Machines):
 
     def is_whole(self):
         return haproxy.is_whole() and servers_up() == 2 * len(NODES)
+
+    def has_noticed_silence(self, number):
+        ping = ["ip", "netns", "exec", f"cache{number}", "redis-cli", "-h", host(number), "ping"]
+        return b"CLUSTERDOWN" in subprocess.run(ping, capture_output=True, check=False).stdout
 
     def bystander(self, _mode, spared):
         return redis.Redis(host(spared))
@@ -190,6 +205,10 @@ class Reference(Machines):
             and len(ask(number, SENTINEL_PORT, "SENTINEL", "SENTINELS", "mymaster")) == 2
             and len(ask(number, SENTINEL_PORT, "SENTINEL", "REPLICAS", "mymaster")) == 2
         )
+
+    def has_noticed_silence(self, _number):
+        """A master goes on until a sentinel reaches it, so there is nothing to wait for."""
+        return True
 
     def bystander(self, mode, spared):
         if mode == "cluster":
