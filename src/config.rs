@@ -105,6 +105,8 @@ pub struct Config {
     pub(crate) damage: damage::Damage,
     /// Whether `cluster-port` 0 means none.
     pub(crate) stays_alone: bool,
+    /// Whether a login with an empty name means the default user. redis-cli sends that for a URL such as `Node::url` gives.
+    pub(crate) takes_empty_user: bool,
     /// The caches of the directives, if a program opens others. Then a cache stays although no directive names it.
     pub(crate) declared_caches: Option<cache::Caches>,
     /// See [`Config::module_notes`].
@@ -178,6 +180,7 @@ impl Default for Config {
             ignored: Vec::new(),
             damage: Default::default(),
             stays_alone: false,
+            takes_empty_user: false,
             declared_caches: None,
             modules: Vec::new(),
             memcached: None,
@@ -573,6 +576,13 @@ impl Config {
         Ok(self)
     }
 
+    /// Has a directive that names a file go on meaning it when `dir` changes.
+    pub(crate) fn make_absolute(&self, id: Id) {
+        if let Some(path) = self.path(id) {
+            self.show(id, &encoding::to_text(path.as_os_str().as_encoded_bytes()));
+        }
+    }
+
     /// Leaves the node without a directory: it finds no file by a relative path, and can write none.
     pub(crate) fn remove_dir(&mut self) {
         self.show(id::DIR, NO_DIR);
@@ -647,7 +657,7 @@ impl Config {
     }
 
     /// Gives a directive another default: the `value` applies unless the directive is named.
-    fn preset(&self, id: Id, value: &str) {
+    pub(crate) fn preset(&self, id: Id, value: &str) {
         if !self.is_named(id) {
             let value = parse_given(id, &to_bytes(value), "").expect("a default is valid");
             self.store(&mut self.texts.write(), id, value);

@@ -52,6 +52,8 @@ pub mod error;
 mod export;
 #[doc(hidden)]
 pub mod import;
+#[doc(hidden)]
+pub mod local;
 mod membership;
 pub mod memory;
 #[doc(hidden)]

@@ -25,6 +25,10 @@ fn main() -> ExitCode {
         Some(name @ "compare") => return shoal::import::compare::run(of_subcommand(name)),
         Some(name @ "restore") => return shoal::import::restore::run(of_subcommand(name)),
         Some(name @ "health") => return shoal::node::health::check(of_subcommand(name)),
+        Some(name @ "local") => {
+            take_the_heap();
+            return shoal::local::run(of_subcommand(name));
+        }
         _ => {}
     }
     match run(args) {
@@ -41,10 +45,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: Vec<OsString>) -> Result<(), Error> {
+/// Has the allocator serve a node. This comes first.
+fn take_the_heap() {
     memory::dedicate();
     // SAFETY: that is the global allocator, no thread has been started, and nothing large is allocated.
     unsafe { memory::Mimalloc::install() };
+}
+
+fn run(args: Vec<OsString>) -> Result<(), Error> {
+    take_the_heap();
     let config = match shoal::node::check::parse_command_line(args)? {
         Startup::Print(text) => {
             print!("{text}");

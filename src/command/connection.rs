@@ -256,6 +256,7 @@ pub(super) fn authenticate(
     user: &[u8],
     password: &[u8],
 ) -> Result<(), CmdError> {
+    let user = if user.is_empty() && state.config.takes_empty_user { acl::DEFAULT } else { user };
     match state.acl.authenticate(user, password) {
         Some(user) => {
             client.log_in(user);

@@ -20,6 +20,7 @@ Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
 Runs a node of Shoal, a distributed in-memory cache for the clients of Redis and memcached.
 
 Subcommands, each with its own --help:
+  local [--nodes N]       run a server as the child of a program or test
   compare SOURCE TARGET   check that two servers hold the same data
   restore FILE... TARGET  fill a running node or cluster from snapshots
   health [--safe]         ask a node whether it serves, or may stop

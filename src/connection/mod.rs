@@ -573,6 +573,8 @@ impl Connection {
         if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
             return self.kill();
         }
+        // The mail may have moved the deadline.
+        self.timer = None;
         let turn = self.resume();
         self.account();
         turn

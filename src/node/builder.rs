@@ -3,10 +3,13 @@
 use super::{Node, fit_descriptors, spawn};
 use crate::cache::Eviction;
 use crate::cluster::consensus;
-use crate::config::{Config, id};
+use crate::config::table::Id;
+use crate::config::{Config, id, to_bytes};
 use crate::error::Error;
+use crate::server::free_port::{FreePort, reachable};
 use crate::state::State;
 use crate::state::snapshots::has_rules;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,13 +25,36 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub struct Builder {
     config: Result<Config, Error>,
     join_timeout: Option<Duration>,
+    /// The directive for which the kernel is to choose a port.
+    free_port: Option<Id>,
+    /// Whether a program shares the process, and may open caches.
+    has_host: bool,
 }
 
 impl Node {
     /// Prepares a node that opens no port, uses no file and changes no limit of the process, unless it is told to.
     pub fn builder() -> Builder {
-        let builder = Builder { config: Ok(Config::default()), join_timeout: Some(Duration::from_secs(30)) };
+        let builder = Builder {
+            config: Ok(Config::default()),
+            join_timeout: Some(Duration::from_secs(30)),
+            free_port: None,
+            has_host: true,
+        };
         builder.set("port", 0).set("memcached-port", 0)
+    }
+
+    /// The URL by which Redis clients of this machine reach it, with the value of `requirepass`; `None` unless it [listens](Builder::listen).
+    pub fn url(&self) -> Option<String> {
+        let (scheme, mut address) = match self.addresses().first() {
+            Some(address) => ("redis", *address),
+            None => ("rediss", *self.tls_addresses().first()?),
+        };
+        address.set_ip(reachable(address.ip()));
+        let password = self.state.config.text(id::REQUIREPASS);
+        if password.is_empty() {
+            return Some(format!("{scheme}://{address}"));
+        }
+        Some(format!("{scheme}://:{}@{address}", percent_encode(&to_bytes(&password), NON_ALPHANUMERIC)))
     }
 
     /// Hands the partitions over to other nodes, if there are any, stops the node, and saves its data if it keeps any. The error says
@@ -59,6 +85,11 @@ impl Node {
 }
 
 impl Builder {
+    /// For `shoal local`, whose node has the process to itself. It waits for its cluster without limit, and logs why.
+    pub(crate) fn of_server(config: Config) -> Builder {
+        Builder { config: Ok(config), join_timeout: Some(Duration::MAX), free_port: None, has_host: false }
+    }
+
     /// The memory that all keys and values of this node may take, including copies, and what happens beyond that. 0 is no limit.
     pub fn max_memory(self, bytes: u64, eviction: Eviction) -> Builder {
         self.set("maxmemory", bytes).set("maxmemory-policy", eviction.policy())
@@ -88,11 +119,14 @@ impl Builder {
     }
 
     /// Serves Redis clients at this `address`. In a cluster, other nodes connect to the port 10000 higher.
+    /// With port 0 the system chooses both ports, and [`Node::url`] tells the first.
     pub fn listen(self, address: SocketAddr) -> Builder {
-        match address.port() {
-            0 => self.refuse("listen: the port must not be 0".into()),
-            port => self.set("bind", address.ip()).set("port", port),
-        }
+        self.set("bind", address.ip()).port(id::PORT, address.port())
+    }
+
+    /// Sets the `directive` of a port; 0 is any free one.
+    pub(crate) fn port(self, directive: Id, port: u16) -> Builder {
+        Builder { free_port: (port == 0).then_some(directive), ..self.set(directive.name(), port) }
     }
 
     /// The password that other clients need.
@@ -137,9 +171,11 @@ impl Builder {
 
     /// Starts the node. It is returned once it has loaded its data and has joined its cluster. Dropping the future stops it.
     pub async fn start(self) -> Result<Node, Error> {
-        let (config, join_timeout) = (self.config?, self.join_timeout);
+        let Builder { config, join_timeout, free_port, has_host } = self;
+        let mut config = config?;
         on_thread(move |is_abandoned| {
-            let (node, loaded) = Node::launch(complete(config)?)?;
+            let _reserved = free_port.map(|directive| choose_ports(&mut config, directive)).transpose()?;
+            let (node, loaded) = Node::launch(complete(config, has_host)?)?;
             while loaded.recv_timeout(POLL_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
                 && !is_abandoned()
             {}
@@ -168,11 +204,30 @@ impl Builder {
     }
 }
 
+/// Whether a node with `config` is part of a cluster, or lets others join it.
+pub(crate) fn is_member(config: &Config) -> bool {
+    [id::JOIN, id::CLUSTER_PORT, id::CLUSTER_SECRET].into_iter().any(|id| config.is_named(id))
+        || config.is_named(id::DIR) && consensus::file_in(Path::new(&*config.text(id::DIR))).exists()
+}
+
+/// Gives the `directive` a free port, and a member another one for its cluster. Keep the result until the node listens.
+fn choose_ports(config: &mut Config, directive: Id) -> Result<Vec<FreePort>, Error> {
+    let wanted: &[Id] = if is_member(config) { &[directive, id::CLUSTER_PORT] } else { &[directive] };
+    let mut reserved = Vec::new();
+    for &directive in wanted {
+        if config.int(directive) == 0 {
+            let free = FreePort::find(config, directive)?;
+            config.set(directive.name(), &free.port().to_string())?;
+            reserved.push(free);
+        }
+    }
+    Ok(reserved)
+}
+
 /// Checks the `config`, and gives it the defaults of a guest.
-fn complete(mut config: Config) -> Result<Config, Error> {
+fn complete(mut config: Config, has_host: bool) -> Result<Config, Error> {
     config.check()?;
-    let is_member =
-        [id::JOIN, id::CLUSTER_PORT, id::CLUSTER_SECRET].into_iter().any(|id| config.is_named(id));
+    let is_member = is_member(&config);
     if !config.is_named(id::DIR) {
         if is_member || has_rules(&config) || config.flag(id::APPENDONLY) {
             return Err(Error::Conflict(
@@ -181,13 +236,14 @@ fn complete(mut config: Config) -> Result<Config, Error> {
         }
         config.remove_dir();
     }
-    config.stays_alone = !is_member && !consensus::file_in(Path::new(&*config.text(id::DIR))).exists();
-    config.declared_caches = Some(config.named_caches());
+    config.stays_alone = !is_member;
+    config.takes_empty_user = true;
+    config.declared_caches = has_host.then(|| config.named_caches());
     // Only a port that is named has to be free for the node to start.
     if let Some(port) = config.cluster_port() {
         config.set("cluster-port", &port.to_string())?;
     }
-    if config.is_named(id::MAXCLIENTS) {
+    if config.is_named(id::MAXCLIENTS) || !has_host {
         fit_descriptors(&mut config)?;
     } else {
         // Asking for none only reads the limit.

@@ -34,10 +34,19 @@ pub fn is_in_a_file() -> bool {
 
 /// Starts logging for the whole process. If the embedding program has its own logger, that stays.
 pub fn start(config: &Config) -> Result<(), Error> {
+    start_on(config, BoxMakeWriter::new(io::stdout), io::stdout().is_terminal())
+}
+
+/// [`start`] for a process whose standard output is read by a program.
+pub(crate) fn start_on_stderr(config: &Config) -> Result<(), Error> {
+    start_on(config, BoxMakeWriter::new(io::stderr), io::stderr().is_terminal())
+}
+
+fn start_on(config: &Config, stream: BoxMakeWriter, is_terminal: bool) -> Result<(), Error> {
     let path = config.path(id::LOGFILE);
-    let colours = path.is_none() && io::stdout().is_terminal();
+    let colours = path.is_none() && is_terminal;
     let writer = match path {
-        None => BoxMakeWriter::new(io::stdout),
+        None => stream,
         Some(path) => {
             let first = append(&path).map_err(|source| Error::Write { path: path.clone(), source })?;
             IN_A_FILE.store(true, Ordering::Relaxed);

@@ -10,6 +10,7 @@ mod reconfigure;
 pub mod service;
 
 pub use builder::Builder;
+pub(crate) use builder::is_member;
 
 use super::connection::Batches;
 use crate::broadcast::{sentinel, settings, subscriptions};
@@ -380,6 +381,17 @@ impl Signals {
         drop(within);
         Ok(Signals { runtime, terminate, interrupt })
     }
+
+    /// Runs `work` on this thread; `None` if a signal to stop comes first.
+    pub(crate) fn unless_signalled<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        self.runtime.block_on(erased(async {
+            tokio::select! {
+                done = work => Some(done),
+                _ = self.terminate.recv() => None,
+                _ = self.interrupt.recv() => None,
+            }
+        }))
+    }
 }
 
 impl std::fmt::Debug for Node {
@@ -398,7 +410,7 @@ impl Drop for Node {
 }
 
 /// Starts a thread.
-fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
+pub(crate) fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
     std::thread::Builder::new().name(name).spawn(work).map_err(|source| Error::Thread { source })
 }
 

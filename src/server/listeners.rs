@@ -250,7 +250,7 @@ pub(crate) fn probe(config: &Config, cluster_port: Option<u16>) -> Result<Vec<So
 }
 
 /// Calls `open` for `port` at every configured address. Returns those at which it has succeeded.
-fn at_each_address(
+pub(super) fn at_each_address(
     config: &Config,
     directive: Id,
     port: u16,

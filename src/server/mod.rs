@@ -1,6 +1,7 @@
 //! Accepts clients and other nodes, and assigns them to workers.
 
 pub(crate) mod cache_ports;
+pub(crate) mod free_port;
 pub(crate) mod jobs;
 pub(crate) mod listen;
 pub(crate) mod listeners;

@@ -44,6 +44,8 @@ pub enum Mail {
     },
     /// The awaited keys are no longer served here: repeat the request.
     AskAgain,
+    /// Wait for so much less (DEBUG ADVANCE).
+    TimePassed(std::time::Duration),
     /// Stop blocking (CLIENT UNBLOCK).
     Unblock(Unblock),
     /// Close after answering all requests that have begun: the node is stopping.

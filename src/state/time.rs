@@ -4,6 +4,8 @@
 //! then on it counts with the monotonic clock from a base, which only that node moves. The time belongs to the process and
 //! not to a node, as too much code needs it that knows no node.
 
+use super::State;
+use super::clients::{Mail, client_flag};
 use crate::process::uptime_ns;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -58,6 +60,33 @@ pub fn moved_ns() -> i64 {
 pub fn move_time(seconds: i64) {
     MOVED_NS.fetch_add(seconds.saturating_mul(1_000_000_000), Ordering::Relaxed);
     CHANGES.fetch_add(1, Ordering::Release);
+}
+
+/// Why [`State::advance_time`] fails in a cluster, whose members would correct each other's clocks.
+pub(crate) const NOT_ALONE: &str = "time can be advanced only on a single node, not in a cluster";
+/// Unix time in ns overflows in the year 2262.
+const MAX_ADVANCE_MS: u64 = 100 * 366 * 24 * 3600 * 1000;
+
+impl State {
+    /// Lets `ms` pass at once for lifetimes, locks and the timeouts of blocked requests.
+    pub(crate) fn advance_time(&self, ms: u64) -> Result<(), &'static str> {
+        if self.cluster.is_on() {
+            return Err(NOT_ALONE);
+        }
+        let advanced = |moved_ns: i64| {
+            let total_ms = ms.saturating_add(moved_ns.max(0) as u64 / 1_000_000);
+            (total_ms <= MAX_ADVANCE_MS).then(|| moved_ns + ms as i64 * 1_000_000)
+        };
+        let moved = MOVED_NS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advanced);
+        moved.map_err(|_| "time can be advanced by at most 100 years in all")?;
+        CHANGES.fetch_add(1, Ordering::Release);
+        for client in self.clients.all() {
+            if client.waiter.lock().is_some() || client.has_flag(client_flag::PAUSED) {
+                client.send(Mail::TimePassed(Duration::from_millis(ms)));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A number that changes when the time is set. Whoever counts on from an earlier reading must then take another.

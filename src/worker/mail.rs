@@ -52,6 +52,7 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                     held.drain(..).for_each(|(_, bytes)| push(out, bytes));
                 }
                 Mail::AskAgain => blocking::ask_again(state, client),
+                Mail::TimePassed(time) => blocking::advance(client, time),
                 Mail::Unblock(how) => {
                     let Some(blocked) = &client.request.blocked else { continue };
                     let (nothing, row, is_silent) = (blocked.nothing, blocked.waiter.row, blocked.is_silent);

@@ -79,6 +79,7 @@ fn debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         ("object", 3..=4) => return object(cx, args),
         ("protocol", 3) => return protocol(cx, args),
         ("client-eviction", 2) => return client_eviction(cx),
+        ("advance", 3) => advance(cx, &args[2])?,
         ("config-rewrite-force-all", 2) => rewrite(cx)?,
         ("log", 3) => tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(&args[2])),
         ("pause-cron", 3) => {
@@ -124,6 +125,16 @@ fn sleep(seconds: &[u8]) {
     if let Ok(duration) = Duration::try_from_secs_f64(parse_f64(seconds).unwrap_or(0.0)) {
         std::thread::sleep(duration);
     }
+}
+
+/// DEBUG ADVANCE milliseconds
+fn advance(cx: &mut Cx, ms: &[u8]) -> Result<(), CmdError> {
+    let ms = u64::try_from(parse::int(ms)?).map_err(|_| CmdError::new("ERR time cannot go back"))?;
+    cx.state.advance_time(ms).map_err(|why| CmdError::with(format!("ERR {why}")))?;
+    // The rest of the pipeline or transaction has to see it.
+    cx.clock.sync();
+    cx.keys.now_ms = cx.clock.unix_ms;
+    Ok(())
 }
 
 /// DEBUG COSTS
@@ -482,6 +493,8 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
         cx.out,
         "DEBUG",
         &[
+            "ADVANCE <milliseconds>",
+            "    Move the time of a single node ahead: lifetimes, locks, TIME and timeouts.",
             "CHANGE-REPL-ID",
             "    Accepted; there is no replication id to change.",
             "CLIENT-EVICTION",

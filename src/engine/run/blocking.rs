@@ -234,6 +234,15 @@ pub fn wait_less(client: &mut Client, by: Duration) {
     }
 }
 
+/// Lets `time` pass at once for a blocked request.
+pub(crate) fn advance(client: &mut Client, time: Duration) {
+    let Some(blocked) = &mut client.request.blocked else { return };
+    let now = Instant::now();
+    for due in [&mut blocked.deadline, &mut blocked.again_at].into_iter().flatten() {
+        *due = now + due.saturating_duration_since(now).saturating_sub(time);
+    }
+}
+
 /// The request to send again for a blocked one, with the rest of its timeout.
 fn again(blocked: &Blocked) -> OwnedArgs {
     let Blocked { waiter, deadline, timeout, .. } = blocked;

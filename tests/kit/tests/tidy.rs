@@ -36,6 +36,7 @@ const LAYERS: &[&str] = &[
     "cache",
     "admin",
     "node",
+    "local",
     "main",
 ];
 
@@ -60,6 +61,7 @@ const OUTER: &[&str] = &[
     "cache/",
     "admin/",
     "node/",
+    "local/",
 ];
 
 /// The parts of those that the simulation runs, and which therefore have neither.
