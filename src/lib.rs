@@ -24,7 +24,7 @@
 //! ```
 //!
 //! With [`Builder::listen`] and [`Builder::join`], copies of the program form a cluster. [`Cache`] has the usual methods, and
-//! [`cache`] tags, versions, locks and events. For all other commands, [`Node::connect`] gives a stream that
+//! tags, versions, locks and events. For all other commands, [`Node::connect`] gives a stream that
 //! any Redis client library can use. `maxmemory` limits the keys and values of the node, with any allocator.
 //!
 //! The hidden modules are public for the `shoal` binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.

@@ -3,10 +3,14 @@
 //! The tasks of a node take turns, and nodes take the key's lock. That is short, so that others soon take over from a
 //! node that dies, and a worker renews it for as long as the computation lasts.
 
+use super::error::Cause;
 use super::lock::Lock;
+use super::turns::Turn;
 use super::{Auto, Cache, Codec, Error, Options};
+use futures_util::TryFutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -15,16 +19,41 @@ use tokio::time::timeout;
 const HOLD: Duration = Duration::from_secs(3);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The result of a computation for [`get_or_compute_with`](crate::Cache::get_or_compute_with).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Computed<V> {
+    /// Store it and return it.
+    Store(V),
+    /// Only return it, also to the callers of this node that are waiting for it.
+    Skip(V),
+}
+
+/// What a computation leaves to the callers of this node that wait for it, if they will find no value in the cache.
+#[derive(Clone)]
+pub(super) enum Outcome {
+    Unstored(Arc<[u8]>),
+    Failed(Option<Cause>),
+}
+
+/// How the wait for a value ends.
+enum Claim<T> {
+    Found(T),
+    /// The caller has to compute it. Without the lock, as in an outage, it must not store it.
+    Missing(Option<Lock>),
+}
+
 impl Cache {
     /// The value of `key`. If there is none, or it cannot be decoded as the type has changed, this
     /// awaits `compute` and stores its result with `options`.
     ///
-    /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, panics or is
+    /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, those that wait at its node get
+    /// [`Error::ComputeFailed`], and one at another node tries next. If it panics or is
     /// cancelled, the next one computes; if its node dies, after at most three seconds. A value that somebody sets
     /// meanwhile is not overwritten. If `key` is removed meanwhile, the result is returned and not stored, as it may be out of
     /// date. A removal by tags does not count, as the key has no tags yet. `compute` must not itself ask for `key`, or lock it.
     ///
     /// A result that is larger than the whole cache is returned and not stored. A full cache that may not evict gives [`Error::OutOfMemory`].
+    /// See also [`Options::max_wait`] and [`Options::fail_open`].
     pub async fn get_or_compute<T, E>(
         &self,
         key: &str,
@@ -35,46 +64,101 @@ impl Cache {
         T: Serialize + DeserializeOwned,
         E: From<Error>,
     {
-        self.read_or_compute(key.as_bytes(), &Auto, options, compute).await
+        self.read_or_compute(key.as_bytes(), &Auto, options, compute.map_ok(Computed::Store), |_| None).await
     }
 
-    /// [`Cache::get_or_compute`] for any key and `codec`.
+    /// [`Cache::get_or_compute`] for any key and `codec`. Other callers learn the `cause` of an error.
     pub(super) async fn read_or_compute<T, E: From<Error>>(
         &self,
         key: &[u8],
         codec: &impl Codec<T>,
         options: &Options,
-        compute: impl Future<Output = Result<T, E>>,
+        compute: impl Future<Output = Result<Computed<T>, E>>,
+        cause: fn(&E) -> Option<Cause>,
     ) -> Result<T, E> {
+        let host = &self.named.host;
+        let is_tolerated = |error: &Error| options.fails_open && error.is_outage();
+        let mut turn = None;
+        let claim = match host.within(options.max_wait, self.claim(key, codec, &mut turn)).await {
+            // The source of the value has the most to bear during an outage, so this node's callers still ask it only once.
+            // They queue apart from the computation that they may have given up on.
+            Err(error) if is_tolerated(&error) => {
+                turn = None;
+                inherit(turn.insert(self.named.fallbacks.take(key).await), codec)?
+            }
+            claim => claim?,
+        };
+        let lock = match claim {
+            Claim::Found(value) => return Ok(value),
+            Claim::Missing(lock) => lock,
+        };
+        let turn = turn.expect("a value is claimed in a turn");
+        let _renewing = lock.as_ref().map(|lock| self.keep_renewing(lock));
+        let computed = compute.await.inspect_err(|error| turn.share(Outcome::Failed(cause(error))))?;
+        let storing = matches!(computed, Computed::Store(_)).then_some(options);
+        let (Computed::Store(value) | Computed::Skip(value)) = computed;
+        let bytes = codec.encode(&value).map_err(Error::Encode)?;
+        let is_for_waiters = match lock {
+            Some(lock) => host.within(options.max_wait, self.conclude(key, lock, &bytes, storing)).await,
+            None => Ok(true),
+        };
+        if !matches!(is_for_waiters, Ok(false)) {
+            turn.share(Outcome::Unstored(bytes.into()));
+        }
+        match is_for_waiters {
+            Err(error) if !is_tolerated(&error) => Err(error.into()),
+            _ => Ok(value),
+        }
+    }
+
+    /// Waits until there is a value, or this caller is the one in the cluster to compute it. It then has its `turn`.
+    async fn claim<'a, T>(
+        &'a self,
+        key: &'a [u8],
+        codec: &impl Codec<T>,
+        turn: &mut Option<Turn<'a, Outcome>>,
+    ) -> Result<Claim<T>, Error> {
         let decode = |bytes: &[u8]| Ok(codec.decode(bytes).ok());
         if let Some(value) = self.read(key, decode).await?.flatten() {
-            return Ok(value);
+            return Ok(Claim::Found(value));
         }
-        let turn = self.named.computations.take(key).await;
-        if turn.has_waited
+        let turn = turn.insert(self.named.computations.take(key).await);
+        if let found @ Claim::Found(_) = inherit(turn, codec)? {
+            return Ok(found);
+        }
+        if turn.has_waited()
             && let Some(value) = self.read(key, decode).await?.flatten()
         {
-            return Ok(value);
+            return Ok(Claim::Found(value));
         }
-        let mut lock = self.acquire(key, HOLD, Duration::MAX).await?;
-        if let Some(value) = lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {
-            return Ok(value);
-        }
-        let _renewing = self.keep_renewing(&lock);
-        let value = compute.await?;
-        let bytes = codec.encode(&value).map_err(Error::Encode)?;
-        if let Err(Error::OutOfMemory(_)) = self.named.check_size(&bytes).await {
-            return Ok(value);
-        }
-        let stored = match lock.value.take() {
-            Some(unreadable) => self.put(key, bytes, &[b"IFEQ", &unreadable], options).await.map(drop),
-            None => lock.end(lock.filling(&bytes, options)).await,
+        let lock = self.acquire(key, HOLD, Duration::MAX).await?;
+        Ok(match lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {
+            Some(value) => Claim::Found(value),
+            None => Claim::Missing(Some(lock)),
+        })
+    }
+
+    /// Ends the `lock` of a computation, and stores its `bytes` if there are options for `storing`. Returns whether
+    /// waiters should be given them, as they are up to date but not in the cache.
+    async fn conclude(
+        &self,
+        key: &[u8],
+        mut lock: Lock,
+        bytes: &[u8],
+        storing: Option<&Options>,
+    ) -> Result<bool, Error> {
+        let fits = !matches!(self.named.check_size(bytes).await, Err(Error::OutOfMemory(_)));
+        let ended = match (storing.filter(|_| fits), lock.value.take()) {
+            (None, _) => lock.unlock().await.map(|()| true),
+            (Some(options), Some(unreadable)) => {
+                self.put(key, bytes.into(), &[b"IFEQ", &unreadable], options).await.map(|_| false)
+            }
+            (Some(options), None) => lock.end(lock.filling(bytes, options)).await.map(|()| false),
         };
-        match stored {
-            Ok(()) | Err(Error::Conflict | Error::LockLost) => {}
-            Err(error) => return Err(error.into()),
+        match ended {
+            Err(Error::Conflict | Error::LockLost) => Ok(false),
+            ended => ended,
         }
-        Ok(value)
     }
 
     /// Renews `lock` until the result is dropped.
@@ -88,5 +172,14 @@ impl Cache {
             }
         });
         renewing
+    }
+}
+
+/// Takes what an earlier caller of this node has left to this `turn`.
+fn inherit<T>(turn: &Turn<Outcome>, codec: &impl Codec<T>) -> Result<Claim<T>, Error> {
+    match turn.shared() {
+        Some(Outcome::Failed(cause)) => Err(Error::ComputeFailed(cause)),
+        Some(Outcome::Unstored(bytes)) => Ok(codec.decode(&bytes).map_or(Claim::Missing(None), Claim::Found)),
+        None => Ok(Claim::Missing(None)),
     }
 }

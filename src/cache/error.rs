@@ -4,11 +4,15 @@ use crate::state::keyspace::resharding::{SCRIPT_IS_RUNNING, UNSERVED};
 use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::Reply;
 use std::fmt;
+use std::sync::Arc;
+
+/// The error of a computation, as all its callers get it.
+pub(super) type Cause = Arc<dyn std::error::Error + Send + Sync>;
 
 /// Why a call to a [`Cache`](super::Cache) has failed.
 ///
-/// A write of one key has not taken effect, except perhaps after [`UnknownOutcome`](Error::UnknownOutcome) and
-/// [`Stopped`](Error::Stopped).
+/// A write of one key has not taken effect, except perhaps after [`UnknownOutcome`](Error::UnknownOutcome),
+/// [`TimedOut`](Error::TimedOut) and [`Stopped`](Error::Stopped).
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -40,6 +44,13 @@ pub enum Error {
     Refused(String),
     /// The node has stopped.
     Stopped,
+    /// This process is a fork of the one that runs the node, and has none of its threads.
+    Forked,
+    /// The computation that this call has run or waited for has failed. Its error is here if it was given to
+    /// [`get_or_compute_with`](crate::Cache::get_or_compute_with).
+    ComputeFailed(Option<Cause>),
+    /// The time of [`Options::max_wait`](super::Options::max_wait) has passed.
+    TimedOut,
 }
 
 impl Error {
@@ -73,6 +84,19 @@ impl Error {
         }
     }
 
+    /// Whether the cache is at fault, and not the request.
+    pub(super) fn is_outage(&self) -> bool {
+        matches!(
+            self,
+            Error::Unavailable(_)
+                | Error::UnknownOutcome(_)
+                | Error::OutOfMemory(_)
+                | Error::Loading
+                | Error::Stopped
+                | Error::TimedOut
+        )
+    }
+
     /// The error for a `reply` that is not the expected one.
     pub(super) fn unexpected(reply: Reply) -> Error {
         match reply {
@@ -100,6 +124,9 @@ impl fmt::Display for Error {
             Error::Loading => "the node is loading its data",
             Error::EventsOff => "events need `notify-keyspace-events KA`",
             Error::Stopped => "the node has stopped",
+            Error::Forked => "the node runs in the process from which this one was forked: start a node after the fork",
+            Error::ComputeFailed(_) => "the computation of the value has failed",
+            Error::TimedOut => "the wait for the cache, or for another caller's computation, has timed out",
             Error::OutOfMemory(text)
             | Error::Unavailable(text)
             | Error::UnknownOutcome(text)
@@ -112,6 +139,7 @@ impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Error::Encode(source) | Error::Decode(source) => Some(&**source),
+            Error::ComputeFailed(Some(source)) => Some(&**source),
             _ => None,
         }
     }

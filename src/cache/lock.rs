@@ -77,11 +77,15 @@ impl Lock {
     /// Stores `value` and ends the lock in one step. If the lock had already ended, this stores nothing and returns
     /// [`Error::LockLost`]. The key keeps its lifetime and its tags, unless `options` has others.
     pub async fn set_and_unlock<T: Serialize + ?Sized>(
-        mut self,
+        self,
         value: &T,
         options: &Options,
     ) -> Result<(), Error> {
-        let value = value::encode(value)?;
+        self.store(value::encode(value)?, options).await
+    }
+
+    /// [`Lock::set_and_unlock`] for any format.
+    pub(super) async fn store(mut self, value: Vec<u8>, options: &Options) -> Result<(), Error> {
         self.holder().named.check_size(&value).await?;
         let request = self.holder().request("ITEM.UNLOCK").arg("VALUE").arg(value).options(options);
         self.end(request).await

@@ -1,7 +1,7 @@
 //! The caches of a program that embeds a node.
 //!
 //! There are two handles. [`shoal::Cache<K, V>`](crate::Cache) has one type of keys and one of values, and suits most uses. The untyped
-//! [`Cache`] of this module takes any serde type at each call, and also has tags, versions, locks and events.
+//! [`Cache`] of this module takes any serde type at each call. [`blocking`] is for programs without async code.
 //!
 //! A handle is a client of its node, with all that is promised to clients: a write returns once the replicas have it,
 //! requests wait through a failover, and the cache's settings apply. It needs no socket and no password. Its futures
@@ -51,11 +51,13 @@
 //!
 //! Every future may be dropped. A write that is dropped takes effect wholly or not at all, and leaves no lock behind.
 
+pub mod blocking;
 mod codec;
 mod compute;
 pub(crate) mod connection;
 mod error;
 mod events;
+mod feed;
 pub(crate) mod host;
 mod key;
 mod local;
@@ -73,6 +75,7 @@ mod value;
 mod versions;
 
 pub use codec::{Auto, Codec, CodecError, Json, Postcard};
+pub use compute::Computed;
 pub use error::Error;
 pub use events::{Event, Events};
 pub use key::Key;
@@ -84,8 +87,8 @@ pub use request::Options;
 pub use sessions::SessionStore;
 pub use settings::{Eviction, Settings};
 pub use tags::Match;
-pub use typed::{Entries, Keys, Ttl};
-pub use versions::{Newer, Version};
+pub use typed::{Entries, Keys, Ttl, TypedLock};
+pub use versions::{Newer, Op, Version};
 
 use local::Local;
 use named::{Changes, Named};

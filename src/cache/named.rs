@@ -3,9 +3,9 @@
 //! A request has a connection to itself, so one that waits for a failover or a lock holds up no other. A request that
 //! is cancelled drops its connection; so a connection in the pool owes no reply.
 
+use super::compute::Outcome;
 use super::connection::Connection;
 use super::host::Host;
-use super::local::Readers;
 use super::near::Near;
 use super::request::Request;
 use super::turns::Turns;
@@ -21,7 +21,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 /// How many requests of a cache run at the same time, without those that wait for locks. Further ones queue.
@@ -43,8 +43,7 @@ pub(crate) struct Handles {
 
 impl Handles {
     pub(crate) fn new(state: Arc<State>, jobs: Arc<Jobs>) -> Handles {
-        let readers = Readers::new(Arc::clone(&state));
-        Handles { host: Arc::new(Host { state, jobs, readers }), by_name: Mutex::default() }
+        Handles { host: Arc::new(Host::new(state, jobs)), by_name: Mutex::default() }
     }
 
     pub(crate) fn host(&self) -> Arc<Host> {
@@ -52,6 +51,9 @@ impl Handles {
     }
 
     pub(crate) fn get(&self, name: &str) -> Cache {
+        if self.host.check_process().is_err() {
+            return Cache { named: Arc::new(Named::new(self.host(), name)), near: None };
+        }
         let mut by_name = self.by_name.lock();
         if !by_name.contains_key(name) {
             let exists = |name: &str| self.host.state.caches.find(name.as_bytes()).is_some();
@@ -60,6 +62,11 @@ impl Handles {
         }
         Cache { named: Arc::clone(&by_name[name]), near: None }
     }
+
+    /// Keeps the node's state and connections from ever being dropped, which would take locks.
+    pub(crate) fn leak(&mut self) {
+        std::mem::forget((self.host(), std::mem::take(self.by_name.get_mut())));
+    }
 }
 
 pub(super) struct Named {
@@ -67,9 +74,11 @@ pub(super) struct Named {
     pub name: String,
     pub near: OnceLock<Arc<Near>>,
     /// The callers of `get_or_compute` that have missed.
-    pub computations: Turns,
+    pub computations: Turns<Outcome>,
+    /// Those of them that go on without the cache.
+    pub fallbacks: Turns<Outcome>,
     /// The callers of `update`.
-    pub updates: Turns,
+    pub updates: Turns<()>,
     /// Held by the caller of `open`.
     pub defining: tokio::sync::Mutex<()>,
     /// The database, and above it 1 + the version of the node's caches under which it was looked up.
@@ -92,6 +101,7 @@ impl Named {
             name: name.into(),
             near: OnceLock::new(),
             computations: Turns::default(),
+            fallbacks: Turns::default(),
             updates: Turns::default(),
             defining: tokio::sync::Mutex::default(),
             resolved: AtomicU64::new(0),
@@ -103,6 +113,7 @@ impl Named {
     /// The cache's database, unless it has to be looked up.
     #[inline]
     pub(super) fn known_db(&self) -> Result<Option<usize>, Error> {
+        self.host.check_process()?;
         if self.host.state.is_stopping() {
             return Err(Error::Stopped);
         }
@@ -161,14 +172,14 @@ impl Named {
         requests: [Request; N],
         tracker: Option<&Arc<Tracker>>,
     ) -> Result<[Reply; N], Error> {
-        let _permit = self.requests.acquire().await;
+        let _permit = self.permit().await?;
         let mut replies = [const { Reply::Null }; N];
         self.exchange(&requests, &mut replies, tracker, true).await.map(|()| replies)
     }
 
     /// Runs a request that makes these `changes`.
     pub(super) async fn write(&self, request: Request, changes: Changes<'_>) -> Result<Reply, Error> {
-        let _permit = self.requests.acquire().await;
+        let _permit = self.permit().await?;
         let mut reply = Reply::Null;
         let ended = self.exchange(&[request], std::slice::from_mut(&mut reply), None, false).await;
         // The invalidation from the key's node may come later than the reply.
@@ -178,7 +189,7 @@ impl Named {
 
     /// Runs a pipeline of requests, each of which changes one key.
     pub(super) async fn write_each(&self, requests: &[Request]) -> Result<Vec<Reply>, Error> {
-        let _permit = self.requests.acquire().await;
+        let _permit = self.permit().await?;
         let mut replies = vec![Reply::Null; requests.len()];
         let ended = self.exchange(requests, &mut replies, None, false).await;
         requests.iter().filter_map(Request::key).for_each(|key| self.invalidate(Changes::Key(key)));
@@ -217,6 +228,11 @@ impl Named {
                 Changes::Any => None,
             });
         }
+    }
+
+    async fn permit(&self) -> Result<SemaphorePermit<'_>, Error> {
+        self.host.check_process()?;
+        Ok(self.requests.acquire().await.expect("it is never closed"))
     }
 
     async fn exchange(

@@ -7,12 +7,14 @@ use std::time::Duration;
 /// Longer times, such as [`Duration::MAX`], are shortened to this: a hundred years.
 const MAX_MILLIS: u128 = 100 * 365 * 24 * 3600 * 1000;
 
-/// The lifetime and the tags of a value that is written.
+/// The lifetime and the tags of a value that is written, and how `get_or_compute` deals with trouble.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Options {
     ttl: Option<Duration>,
     tags: Vec<String>,
+    pub(super) max_wait: Option<Duration>,
+    pub(super) fails_open: bool,
 }
 
 impl Options {
@@ -31,6 +33,19 @@ impl Options {
     pub fn tag(mut self, tag: impl Into<String>) -> Options {
         self.tags.push(tag.into());
         self
+    }
+
+    /// Limits how long `get_or_compute` waits for the cache and for other callers, and again for its result to be stored.
+    /// It then fails with [`Error::TimedOut`]. Its own computation has no limit.
+    pub fn max_wait(self, limit: Duration) -> Options {
+        Options { max_wait: Some(limit), ..self }
+    }
+
+    /// Has `get_or_compute` compute and return a value even if the cache is unavailable, loading, full or stopped, or
+    /// [`max_wait`](Options::max_wait) has passed. Such a value is not stored, but the callers of a node that
+    /// need it at the same time still wait for one computation.
+    pub fn fail_open(self) -> Options {
+        Options { fails_open: true, ..self }
     }
 }
 

@@ -4,41 +4,71 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A queue for each key that tasks are busy with.
-#[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<Vec<u8>, Queue>>);
+/// A queue for each key that tasks are busy with. A task can leave an outcome `T` to those that wait behind it.
+pub(super) struct Turns<T>(Mutex<HashMap<Vec<u8>, Queue<T>>>);
 
-#[derive(Default)]
-struct Queue {
+struct Queue<T> {
     mutex: Arc<tokio::sync::Mutex<()>>,
     tasks: usize,
+    /// How many tasks have ever come, which gives each a ticket.
+    arrivals: u64,
+    /// An outcome, and the last ticket that it is meant for.
+    shared: Option<(T, u64)>,
 }
 
 /// A task's place in a queue, and at last its turn.
-pub(super) struct Turn<'a> {
-    turns: &'a Turns,
+pub(super) struct Turn<'a, T> {
+    turns: &'a Turns<T>,
     key: &'a [u8],
     guard: Option<tokio::sync::OwnedMutexGuard<()>>,
-    /// Whether other tasks were there first.
-    pub has_waited: bool,
+    ticket: u64,
 }
 
-impl Turns {
+impl<T> Default for Turns<T> {
+    fn default() -> Self {
+        Turns(Mutex::default())
+    }
+}
+
+impl<T> Turns<T> {
     /// Waits until the earlier turns at `key` have ended.
-    pub(super) async fn take<'a>(&'a self, key: &'a [u8]) -> Turn<'a> {
-        let (mutex, has_waited) = {
+    pub(super) async fn take<'a>(&'a self, key: &'a [u8]) -> Turn<'a, T> {
+        let (mutex, ticket) = {
             let mut all = self.0.lock();
-            let Queue { mutex, tasks } = all.entry(key.into()).or_default();
-            *tasks += 1;
-            (Arc::clone(mutex), *tasks > 1)
+            let empty = || Queue { mutex: Arc::default(), tasks: 0, arrivals: 0, shared: None };
+            let queue = all.entry(key.into()).or_insert_with(empty);
+            queue.tasks += 1;
+            queue.arrivals += 1;
+            (Arc::clone(&queue.mutex), queue.arrivals)
         };
-        let mut turn = Turn { turns: self, key, guard: None, has_waited };
+        let mut turn = Turn { turns: self, key, guard: None, ticket };
         turn.guard = Some(mutex.lock_owned().await);
         turn
     }
 }
 
-impl Drop for Turn<'_> {
+impl<T: Clone> Turn<'_, T> {
+    /// Whether other tasks were there first.
+    pub(super) fn has_waited(&self) -> bool {
+        self.ticket > 1
+    }
+
+    /// Leaves `outcome` to the tasks that wait now, but not to later ones.
+    pub(super) fn share(&self, outcome: T) {
+        let mut all = self.turns.0.lock();
+        let queue = all.get_mut(self.key).expect("this task is counted");
+        queue.shared = Some((outcome, queue.arrivals));
+    }
+
+    /// What an earlier task has shared while this one waited.
+    pub(super) fn shared(&self) -> Option<T> {
+        let all = self.turns.0.lock();
+        let (outcome, last_ticket) = all[self.key].shared.as_ref()?;
+        (self.ticket <= *last_ticket).then(|| outcome.clone())
+    }
+}
+
+impl<T> Drop for Turn<'_, T> {
     fn drop(&mut self) {
         self.guard.take();
         let mut all = self.turns.0.lock();

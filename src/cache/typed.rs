@@ -1,12 +1,16 @@
 //! [`Cache<K, V>`](Cache): a handle that knows the types of its keys and values. It turns both into bytes for an untyped one.
 
+mod items;
 mod many;
+mod scan;
 
-pub use many::{Entries, Keys};
+pub use items::TypedLock;
+pub use scan::{Entries, Keys};
 
 use super::named::Changes;
 use super::request::{Request, integer};
-use super::{Auto, Codec, Error, Key, Options};
+use super::{Auto, Codec, Computed, Error, Key, Op, Options};
+use futures_util::TryFutureExt;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -73,7 +77,7 @@ impl<K: Key, V, C> Cache<K, V, C> {
         self.untyped.near_cache_stats()
     }
 
-    /// The handle that has tags, versions, locks and events. Its keys are strings, and its codec is [`Auto`].
+    /// A handle for values of any type. Its keys are strings and its codec is [`Auto`], so another codec cannot read what it writes.
     pub fn untyped(&self) -> &super::Cache {
         &self.untyped
     }
@@ -119,7 +123,7 @@ impl<K: Key, V, C> Cache<K, V, C> {
 }
 
 impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
-    /// The value of `key`. A key of this node is read on the caller's thread.
+    /// The value of `key`. A key of this node is read on the caller's thread. Every call decodes the value anew.
     pub async fn get(&self, key: &K::Borrowed) -> Result<Option<V>, Error> {
         self.untyped.read(&K::to_bytes(key), |bytes| self.decode(bytes)).await
     }
@@ -147,7 +151,25 @@ impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
         options: &Options,
         compute: impl Future<Output = Result<V, E>>,
     ) -> Result<V, E> {
-        self.untyped.read_or_compute(&K::to_bytes(key), &self.codec, options, compute).await
+        self.untyped
+            .read_or_compute(&K::to_bytes(key), &self.codec, options, compute.map_ok(Computed::Store), |_| {
+                None
+            })
+            .await
+    }
+
+    /// [`get_or_compute`](Cache::get_or_compute) for a computation that decides whether its value is stored. If it fails, its
+    /// caller and all that wait at this node get its error in [`Error::ComputeFailed`].
+    pub async fn get_or_compute_with<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+        &self,
+        key: &K::Borrowed,
+        options: &Options,
+        compute: impl Future<Output = Result<Computed<V>, E>>,
+    ) -> Result<V, Error> {
+        let compute = compute.map_err(|cause| Error::ComputeFailed(Some(cause.into().into())));
+        let cause =
+            |error: &Error| if let Error::ComputeFailed(cause) = error { cause.clone() } else { None };
+        self.untyped.read_or_compute(&K::to_bytes(key), &self.codec, options, compute, cause).await
     }
 
     /// Replaces the value of `key` by what `change` makes of it, and returns that. If somebody else changes the key in
@@ -160,6 +182,16 @@ impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
         change: impl FnMut(Option<V>) -> V,
     ) -> Result<V, Error> {
         self.untyped.replace(&K::to_bytes(key), &self.codec, options, change).await
+    }
+
+    /// [`update`](Cache::update) that may also remove the key or leave it alone. Returns what it has done.
+    pub async fn modify(
+        &self,
+        key: &K::Borrowed,
+        options: &Options,
+        choose: impl FnMut(Option<V>) -> Op<V>,
+    ) -> Result<Op<V>, Error> {
+        self.untyped.modify(&K::to_bytes(key), &self.codec, options, choose).await
     }
 
     fn encode(&self, value: &V) -> Result<Vec<u8>, Error> {

@@ -27,13 +27,30 @@ pub enum Newer<T> {
     Missing,
 }
 
+impl<T> Newer<T> {
+    pub(super) fn changed(self) -> Option<(T, Version)> {
+        match self {
+            Newer::Changed(value, version) => Some((value, version)),
+            Newer::Unchanged | Newer::Missing => None,
+        }
+    }
+}
+
+/// What [`modify`](crate::Cache::modify) does to a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Op<V> {
+    /// Store this value.
+    Set(V),
+    /// Remove the key.
+    Remove,
+    /// Leave it as it is.
+    Keep,
+}
+
 impl Cache {
     /// The value of `key` and its version.
     pub async fn get_versioned<T: DeserializeOwned>(&self, key: &str) -> Result<Option<(T, Version)>, Error> {
-        Ok(match self.get_if_newer(key, Version::MISSING).await? {
-            Newer::Changed(value, version) => Some((value, version)),
-            Newer::Unchanged | Newer::Missing => None,
-        })
+        Ok(self.get_if_newer(key, Version::MISSING).await?.changed())
     }
 
     /// The value of `key`, unless it still has the version `known`.
@@ -45,7 +62,7 @@ impl Cache {
         self.read_newer(key.as_bytes(), known, value::decode).await
     }
 
-    async fn read_newer<T>(
+    pub(super) async fn read_newer<T>(
         &self,
         key: &[u8],
         known: Version,
@@ -92,21 +109,45 @@ impl Cache {
         options: &Options,
         mut change: impl FnMut(Option<T>) -> T,
     ) -> Result<T, Error> {
+        match self.modify(key, codec, options, |old| Op::Set(change(old))).await? {
+            Op::Set(new) => Ok(new),
+            Op::Remove | Op::Keep => unreachable!("only a value was offered"),
+        }
+    }
+
+    /// Does to `key` what `choose` says for its value, until nobody has changed that in between.
+    pub(super) async fn modify<T>(
+        &self,
+        key: &[u8],
+        codec: &impl Codec<T>,
+        options: &Options,
+        mut choose: impl FnMut(Option<T>) -> Op<T>,
+    ) -> Result<Op<T>, Error> {
+        self.named.host.check_process()?;
         let _turn = self.named.updates.take(key).await;
         loop {
-            let (new, version) = match self
-                .read_newer(key, Version::MISSING, |bytes| codec.decode(bytes).map_err(Error::Decode))
-                .await?
-            {
-                Newer::Changed(old, version) => (change(Some(old)), version),
-                Newer::Unchanged | Newer::Missing => (change(None), Version::MISSING),
+            let (old, version) =
+                self.read_newer(key, Version::MISSING, |bytes| Ok(bytes.to_vec())).await?.changed().unzip();
+            let op =
+                choose(old.as_deref().map(|bytes| codec.decode(bytes)).transpose().map_err(Error::Decode)?);
+            let done = match op {
+                Op::Set(ref new) => {
+                    let bytes = codec.encode(new).map_err(Error::Encode)?;
+                    self.store(key, version.unwrap_or(Version::MISSING), bytes, options).await.map(drop)
+                }
+                Op::Remove if let Some(old) = &old => self.remove_if_equal(key, old).await,
+                Op::Remove | Op::Keep => Ok(()),
             };
-            let bytes = codec.encode(&new).map_err(Error::Encode)?;
-            match self.store(key, version, bytes, options).await {
-                Err(Error::Conflict) => {}
-                stored => return stored.map(|_| new),
+            if !matches!(done, Err(Error::Conflict)) {
+                return done.map(|()| op);
             }
         }
+    }
+
+    async fn remove_if_equal(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        let request = Request::new("DELEX").arg(key).arg("IFEQ").arg(value);
+        let removed = integer(self.named.write(request, Changes::Key(key)).await?)?;
+        if removed == 1 { Ok(()) } else { Err(Error::Conflict) }
     }
 
     /// Stores `value` if `key` has the `expected` version.

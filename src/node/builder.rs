@@ -1,7 +1,7 @@
 //! Starts and stops a node inside an async program. Unlike a server's, its defaults touch nothing that the program has not named.
 
 use super::{Node, fit_descriptors, spawn};
-use crate::cache::Eviction;
+use crate::cache::{Eviction, blocking};
 use crate::cluster::consensus;
 use crate::config::table::Id;
 use crate::config::{Config, id, to_bytes};
@@ -62,6 +62,7 @@ impl Node {
     ///
     /// If the future is dropped after it was first polled, this goes on in the background.
     pub async fn shutdown(self) -> Result<(), Error> {
+        self.check_process()?;
         on_thread(move |_| {
             let state = Arc::clone(&self.state);
             self.leave();
@@ -70,15 +71,22 @@ impl Node {
         .await
     }
 
+    /// [`shutdown`](Node::shutdown) for a program without async code.
+    pub fn shutdown_blocking(self) -> Result<(), Error> {
+        blocking::wait(self.shutdown())
+    }
+
     /// Whether a node of its cluster could die now without a loss or an outage, as `/health/safe` tells it; the error says what is missing.
     /// In a rolling restart, wait for this before the next program stops. A node that is alone is never safe.
     pub fn check_safe(&self) -> Result<(), Error> {
+        self.check_process()?;
         crate::command::cluster::safety::check(&self.state).map_err(Error::Failed)
     }
 
     /// Ready once the node stops serving: by a client's `SHUTDOWN`, or with the error that it has failed by.
     /// [`shutdown`](Node::shutdown) must follow, to save its data.
     pub async fn stopped(&self) -> Result<(), Error> {
+        self.check_process()?;
         self.state.stopped().await;
         outcome(&self.state)
     }
@@ -197,6 +205,11 @@ impl Builder {
             outcome(&node.state).map(|()| node)
         })
         .await
+    }
+
+    /// [`start`](Builder::start) for a program without async code.
+    pub fn start_blocking(self) -> Result<Node, Error> {
+        blocking::wait(self.start())
     }
 
     fn refuse(self, why: String) -> Builder {

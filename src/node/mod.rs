@@ -15,7 +15,7 @@ pub(crate) use builder::is_member;
 use super::connection::Batches;
 use crate::broadcast::{sentinel, settings, subscriptions};
 use crate::cache::host::Host;
-use crate::cache::{self, Cache, Handles, Key, Settings, typed};
+use crate::cache::{self, Cache, Handles, Key, Settings, blocking, typed};
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::membership;
@@ -210,6 +210,15 @@ impl Node {
         cache.define(settings).await.map(|()| cache.typed())
     }
 
+    /// [`Node::open_with`] for a program without async code.
+    pub fn open_blocking<K: Key, V>(
+        &self,
+        name: &str,
+        settings: &Settings,
+    ) -> Result<blocking::Cache<K, V>, cache::Error> {
+        blocking::wait(self.open_with(name, settings)).map(typed::Cache::blocking)
+    }
+
     /// An untyped handle to the named cache `name`, which a `cache` directive or `CACHE SET` defines at any node of the
     /// cluster. While there is none, its methods return [`UnknownCache`](crate::cache::Error::UnknownCache).
     pub fn cache(&self, name: &str) -> Cache {
@@ -219,6 +228,7 @@ impl Node {
     /// Opens a connection from within the program, which needs no port. It speaks RESP, so any Redis client
     /// library that accepts a stream can use it.
     pub fn connect(&self) -> io::Result<UnixStream> {
+        self.check_process().map_err(io::Error::other)?;
         let (ours, theirs) = UnixStream::pair()?;
         if self.jobs.welcome(Arrival::within(theirs)?) {
             Ok(ours)
@@ -261,6 +271,9 @@ impl Node {
     /// Hands the partitions over to other nodes, if there are any, then stops the node and waits until it has
     /// stopped. With `save` set, it saves a snapshot. A failure is only logged: [`Node::shutdown`] returns it.
     pub fn leave(self) {
+        if self.check_process().is_err() {
+            return;
+        }
         // After SHUTDOWN NOSAVE, a snapshot would replace the one that the operator wants to keep.
         if !self.state.snapshots.status().is_exit_decided {
             stop::plan(&self.state, Stop::default());
@@ -271,7 +284,9 @@ impl Node {
 
     /// Stops the node at once, as if it had failed.
     pub fn stop(&self) {
-        self.state.stop();
+        if self.check_process().is_ok() {
+            self.state.stop();
+        }
     }
 
     /// Waits until it has stopped.
@@ -336,7 +351,21 @@ impl Node {
         tracing::info!("Shoal is now ready to exit, bye bye...");
     }
 
+    /// Fails in the child of a fork, which has the node's memory but none of its threads.
+    fn check_process(&self) -> Result<(), Error> {
+        self.caches.host().check_process().map_err(|forked| Error::Failed(forked.to_string()))
+    }
+
     fn join_threads(&mut self) {
+        if self.check_process().is_err() {
+            // The threads, files and sockets are the parent's, which goes on using them.
+            std::mem::forget((
+                std::mem::take(&mut self.threads),
+                self.log_writer.take(),
+                Arc::clone(&self.listeners),
+            ));
+            return self.caches.leak();
+        }
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 self.state.fail("a thread ended by a panic".into());

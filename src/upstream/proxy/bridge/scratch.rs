@@ -31,7 +31,8 @@ struct Scratch {
 }
 
 thread_local! {
-    static SCRATCH: RefCell<Scratch> = RefCell::new(Scratch::new());
+    /// Boxed, as a shared library has little room for thread-local values.
+    static SCRATCH: Box<RefCell<Scratch>> = Box::new(RefCell::new(Scratch::new()));
 }
 
 impl Scratch {
@@ -50,7 +51,8 @@ impl Scratch {
 
 /// Runs the `work` on `keys` that have these `items`. Returns its reply, and the items afterwards.
 pub(super) fn run(work: Work, keys: &[Vec<u8>], items: &[Option<Item>]) -> (Vec<u8>, Vec<Option<Item>>) {
-    SCRATCH.with_borrow_mut(|Scratch { state, client, clock }| {
+    SCRATCH.with(|scratch| {
+        let Scratch { state, client, clock } = &mut *scratch.borrow_mut();
         clock.sync();
         let mut out = Output::default();
         let context = &mut RequestContext {
