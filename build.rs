@@ -2,7 +2,9 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    if cfg!(feature = "lua") {
+    // The linkers of Apple and Microsoft have no such option.
+    let target = std::env::var("TARGET").expect("cargo sets it");
+    if cfg!(feature = "lua") && !target.contains("-apple-") && !target.ends_with("-msvc") {
         println!("cargo::rustc-link-arg=-Wl,--wrap=luaS_newlstr");
     }
 }

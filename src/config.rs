@@ -51,6 +51,7 @@ pub(crate) use encoding::{plain, to_bytes, to_path};
 pub use value::{ClientClass, OutputLimit};
 
 use crate::error::{Error, Place};
+use crate::os;
 use crate::text::glob::Glob;
 use table::{COUNT, Id, Kind, Mutability, TABLE};
 use value::{OutputLimits, Reason, Value};
@@ -70,8 +71,6 @@ const PORTS: [Id; 8] = [
 /// The error of a member that has no [`Config::cluster_port`].
 pub(crate) const NO_CLUSTER_PORT: &str =
     "cluster-port must be set: it is port + 10000 otherwise, and there is no such port";
-/// The `dir` of a node that has none. Not even root can create it, and it says in an error what is wrong.
-const NO_DIR: &str = "/proc/this-node-has-no-dir";
 
 /// The directives that switch a feature on unless they are 0.
 const SWITCHED: [(Id, Features); 2] =
@@ -356,6 +355,10 @@ impl Config {
         if self.defines_default_user() && !self.text(id::REQUIREPASS).is_empty() {
             vain.push("requirepass (for clients, beside `user default` or an aclfile)");
         }
+        // A default cannot be refused: sample files name it.
+        if !os::HAS_TITLES && self.is_named(id::SET_PROC_TITLE) && self.flag(id::SET_PROC_TITLE) {
+            vain.push(id::SET_PROC_TITLE.name());
+        }
         (!vain.is_empty()).then(|| vain.join(", "))
     }
 
@@ -575,7 +578,7 @@ impl Config {
 
     /// Leaves the node without a directory: it finds no file by a relative path, and can write none.
     pub(crate) fn remove_dir(&mut self) {
-        self.show(id::DIR, NO_DIR);
+        self.show(id::DIR, os::NO_DIR);
     }
 
     /// Checks that the directives are consistent with each other, and need no cargo feature that is off.

@@ -32,9 +32,6 @@
 // Lower layers have accessors that only these features use. The full build still reports what nothing uses.
 #![cfg_attr(not(all(feature = "admin", feature = "tls")), expect(dead_code))]
 
-#[cfg(not(target_os = "linux"))]
-compile_error!("Shoal runs on Linux only. On other systems, use a container: see the Dockerfile.");
-
 #[cfg_attr(not(feature = "admin"), path = "admin/absent.rs")]
 mod admin;
 mod broadcast;
@@ -58,6 +55,7 @@ pub mod memory;
 pub mod node;
 #[doc(hidden)]
 pub mod ordered;
+mod os;
 #[doc(hidden)]
 pub mod persistence;
 #[doc(hidden)]

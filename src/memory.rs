@@ -289,10 +289,7 @@ mod tests {
             // SAFETY: the call takes a number and returns a number.
             let class = unsafe { libmimalloc_sys::mi_good_size(size) };
             // Some machines have larger pages.
-            assert!(
-                taken(size) == class || size > 0x1_0000 && crate::process::page_bytes() != 4096,
-                "{size}"
-            );
+            assert!(taken(size) == class || size > 0x1_0000 && crate::os::page_bytes() != 4096, "{size}");
         }
         assert_eq!(taken(0), 0);
     }

@@ -3,6 +3,7 @@
 //! When all places are taken, a new connection replaces the oldest one that has never been admitted. So strangers who
 //! hold connections open keep out neither health checks nor users.
 
+use crate::os;
 use crate::server::listeners::Listeners;
 use crate::server::tls::user_names;
 use crate::state::State;
@@ -135,7 +136,7 @@ async fn serve(
     router: Router,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(WRITE_TIMEOUT))?;
+    os::set_delivery_timeout(&stream, WRITE_TIMEOUT)?;
     let mut first = [0];
     timeout(READ_TIMEOUT, stream.peek(&mut first)).await??;
     match tls {

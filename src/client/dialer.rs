@@ -10,6 +10,7 @@ use super::role::{Role, RoleCheck};
 use super::{Client, ClientError, Endpoint, within};
 use crate::config::table::Id;
 use crate::config::{id, to_path};
+use crate::os;
 use crate::state::unix_ms;
 use crate::state::upstream::ServerStats;
 use crate::text::error_code::ErrorCode;
@@ -21,7 +22,6 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep_until};
 
 /// The least time between the beginnings of two checks.
@@ -105,7 +105,7 @@ impl Dialer {
         dialect: Dialect,
     ) -> Result<Client, ClientError> {
         let mut client = if endpoint.address.is_socket() {
-            let socket = UnixStream::connect(to_path(&endpoint.address.host)).await;
+            let socket = os::connect_unix_async(&to_path(&endpoint.address.host)).await;
             Client::over(socket.map_err(ClientError::Connect)?, endpoint.timeout)
         } else {
             Client::connect(&Endpoint { login: Vec::new(), ..endpoint.clone() }).await?

@@ -5,9 +5,8 @@
 //!
 //! Invariant: `to_bytes(&to_text(bytes)) == bytes`.
 
+use crate::os;
 use std::borrow::Cow;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
 /// The character that stands for a byte is this plus the byte, which is at least 0x80.
@@ -45,7 +44,7 @@ pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
 
 /// The path that the text of a value stands for.
 pub(crate) fn to_path(text: &str) -> PathBuf {
-    OsString::from_vec(to_bytes(text)).into()
+    os::path_from_bytes(to_bytes(text))
 }
 
 fn escaped(char: char) -> Option<u8> {

@@ -1,8 +1,10 @@
-//! The cargo features that a build may lack, and the directives that need them or a protection that every build lacks.
+//! The cargo features that a build may lack, and the directives that need them, another system, or a protection that every
+//! build lacks.
 
 use super::table::Id;
 use super::value::Value;
 use super::{id, parse_given};
+use crate::os;
 
 /// The reasons for a refusal.
 pub(crate) const NO_LUA: &str = "this node was built without the cargo feature 'lua'";
@@ -29,7 +31,7 @@ const BELOW_LINK_QUEUE: &str =
 
 /// Whether [`check`] has given this `reason`, to which a list of the valid values would add nothing.
 pub(super) fn is_reason(reason: &str) -> bool {
-    [NO_TLS, NO_ADMIN, BELOW_LINK_QUEUE].contains(&reason)
+    [NO_TLS, NO_ADMIN, BELOW_LINK_QUEUE, os::UNSUPPORTED].contains(&reason)
         || UNENFORCED.iter().any(|(_, known)| *known == reason)
 }
 
@@ -41,6 +43,7 @@ pub(super) fn check(directive: Id, value: &Value) -> Result<(), &'static str> {
     let reason = match directive.name() {
         name if !HAS_TLS && (name.starts_with("tls-") || directive == id::MEMCACHED_TLS_PORT) => NO_TLS,
         name if !HAS_ADMIN && name.starts_with("admin-") => NO_ADMIN,
+        name if os::UNSUPPORTED_DIRECTIVES.contains(&name) => os::UNSUPPORTED,
         "cluster-link-sendbuf-limit" if matches!(value, Value::Number(bytes) if *bytes < LINK_QUEUE_BYTES as i64) => {
             BELOW_LINK_QUEUE
         }

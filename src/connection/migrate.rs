@@ -12,6 +12,7 @@ use crate::engine::client::Client;
 use crate::engine::client::job::Migration;
 use crate::engine::error::{self, CmdError};
 use crate::memory;
+use crate::os::AsyncLocalStream;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;
 use crate::state::unix_ms;
@@ -26,7 +27,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tokio::net::UnixStream;
 
 /// Maximum attempts to transfer keys that keep changing.
 const ATTEMPTS: usize = 100;
@@ -151,7 +151,7 @@ impl Own {
         let mut own = Client::detached(&batches.worker.state);
         own.db = waiter.db;
         let stream = super::open_internal(batches, own)
-            .and_then(UnixStream::from_std)
+            .and_then(AsyncLocalStream::from_std)
             .map_err(|error| CmdError::with(format!("ERR the keys cannot be read: {error}")))?;
         Ok(Own(client::Client::over(stream, Duration::MAX)))
     }

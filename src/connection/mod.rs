@@ -28,6 +28,7 @@ use crate::engine::client::job::BackgroundJob;
 use crate::engine::client::{Blocked, Caller, Client, Ending};
 use crate::engine::run::blocking;
 use crate::memory;
+use crate::os;
 use crate::persistence;
 use crate::routing::flight::Flight;
 use crate::routing::network;
@@ -581,17 +582,17 @@ impl Connection {
 
 /// Opens a connection of the node to itself, over which `client` reaches the keys of all nodes. CLIENT PAUSE and the
 /// slow log ignore it. The stream does not block.
-pub(crate) fn open_internal(
-    batches: &Rc<Batches>,
-    mut client: Client,
-) -> std::io::Result<std::os::unix::net::UnixStream> {
-    let (stream, served) = tokio::net::UnixStream::pair()?;
+pub(crate) fn open_internal(batches: &Rc<Batches>, mut client: Client) -> std::io::Result<os::LocalStream> {
+    let (stream, served) = os::socket_pair()?;
+    stream.set_nonblocking(true)?;
+    served.set_nonblocking(true)?;
+    let served = os::AsyncLocalStream::from_std(served)?;
     client.is_unpaused = true;
     client.shared.set_flag(client_flag::INTERNAL, true);
     let connection =
         Connection::new(Rc::clone(&batches.worker), Stream::Unix(served), Protocol::Resp, client);
     spawn_local(connection.serve(Rc::clone(batches)));
-    stream.into_std()
+    Ok(stream)
 }
 
 /// Records that a client is disconnected as it has sent more than `client-query-buffer-limit`.

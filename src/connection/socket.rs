@@ -1,15 +1,15 @@
 //! A connected socket of any kind.
 
 use super::pipe::Pipe;
+use crate::os::{self, AsyncLocalStream};
 use crate::tls::ServerStream;
 use shoal_protocol::resp::Output;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
-use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 /// Slices handed to one `writev`.
 const SLICES: usize = 64;
@@ -19,7 +19,7 @@ pub enum Stream {
     /// Over TCP.
     Tcp(TcpStream),
     /// Over a Unix socket.
-    Unix(UnixStream),
+    Unix(AsyncLocalStream),
     /// Over TCP, encrypted.
     Tls(Box<Encrypted>),
     /// In memory, from the program that embeds the node.
@@ -143,9 +143,9 @@ impl Stream {
     /// Its file descriptor; negative if it has none.
     pub fn fd(&self) -> i32 {
         match self {
-            Stream::Tcp(stream) => stream.as_raw_fd(),
-            Stream::Unix(stream) => stream.as_raw_fd(),
-            Stream::Tls(encrypted) => encrypted.socket().as_raw_fd(),
+            Stream::Tcp(stream) => os::descriptor(stream),
+            Stream::Unix(stream) => os::descriptor(stream),
+            Stream::Tls(encrypted) => os::descriptor(encrypted.socket()),
             Stream::Pipe(_) => -1,
         }
     }
@@ -202,14 +202,5 @@ impl Encrypted {
 impl Drop for Encrypted {
     fn drop(&mut self) {
         let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
-    }
-}
-
-/// Shuts down the socket with this descriptor in both directions, so that its peer finds it closed. Its owner
-/// still has to close it.
-pub fn hang_up(fd: usize) {
-    if let Ok(fd @ 1..) = i32::try_from(fd) {
-        // SAFETY: the call only takes numbers.
-        unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
     }
 }

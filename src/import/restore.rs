@@ -14,6 +14,7 @@ mod target;
 mod transfer;
 
 use super::tool;
+use crate::os::Signal;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::skipped::Skipped;
 use crate::state::unix_ms;
@@ -29,7 +30,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 use target::Target;
-use tokio::signal::unix::{SignalKind, signal};
 use transfer::Tally;
 
 const FAILED: u8 = 1;
@@ -96,8 +96,9 @@ async fn restore(options: Options) -> Result<u8, String> {
 
 /// Does the `work` until SIGINT or SIGTERM, which must not end the process while settings of the target are raised.
 async fn unless_interrupted(work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-    let catch = |kind| signal(kind).map_err(|error| format!("cannot catch signals: {error}"));
-    let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    let uncaught = |error| format!("cannot catch signals: {error}");
+    let mut interrupt = Signal::interrupt().map_err(uncaught)?;
+    let mut terminate = Signal::terminate().map_err(uncaught)?;
     tokio::select! {
         done = work => return done,
         _ = interrupt.recv() => {}

@@ -7,6 +7,7 @@ use super::{cluster, scan, standby};
 use crate::client::deployment::Deployment;
 use crate::client::{Address, Client, ClientError, Endpoint};
 use crate::config::id;
+use crate::os::{AsyncLocalStream, LocalStream};
 use crate::server::tls;
 use crate::state::State;
 use crate::state::import::{Phase, Plan, Progress};
@@ -14,7 +15,6 @@ use crate::text::error_code::ErrorCode;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::worker::tasks::erased;
 use std::cell::RefCell;
-use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -96,7 +96,7 @@ pub(super) struct Session {
 }
 
 /// Runs a session, which writes to `socket`, until it has `ended` or nobody waits for that.
-pub(super) fn run(setup: Setup, socket: UnixStream, mut ended: oneshot::Sender<Result<(), End>>) {
+pub(super) fn run(setup: Setup, socket: LocalStream, mut ended: oneshot::Sender<Result<(), End>>) {
     let failed = |error| End::Restart(format!("cannot begin: {error}"));
     let runtime =
         match tokio::runtime::Builder::new_current_thread().enable_all().build_local(LocalOptions::default())
@@ -106,7 +106,7 @@ pub(super) fn run(setup: Setup, socket: UnixStream, mut ended: oneshot::Sender<R
         };
     let outcome = runtime.block_on(erased(async {
         let Setup { state, requests, client, method, has_begun } = setup;
-        let own = Client::over(tokio::net::UnixStream::from_std(socket).map_err(failed)?, Duration::MAX);
+        let own = Client::over(AsyncLocalStream::from_std(socket).map_err(failed)?, Duration::MAX);
         let session = Rc::new(Session {
             writer: Mutex::new(Writer::new(Arc::clone(&state), own)),
             recorder: Recorder::new(&state, requests),

@@ -8,7 +8,6 @@ use crate::worker::tasks::erased;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::ffi::OsString;
 use std::io::Write;
-use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -90,7 +89,7 @@ impl Connecting {
         let url = Url::parse(url).map_err(|why| format!("{name}: {why}"))?;
         let password = url
             .password
-            .or_else(|| std::env::var_os(format!("SHOAL_{name}_PASSWORD")).map(OsString::into_vec));
+            .or_else(|| std::env::var_os(format!("SHOAL_{name}_PASSWORD")).map(OsString::into_encoded_bytes));
         let mut login = password
             .filter(|word| !word.is_empty())
             .map_or_else(Vec::new, |password| vec![url.user, password]);

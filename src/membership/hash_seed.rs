@@ -7,15 +7,15 @@ use crate::cluster::consensus;
 use crate::cluster::key::Key;
 use crate::cluster::metadata::Metadata;
 use crate::config::{Config, id, to_path};
+use crate::os;
 use crate::persistence::file;
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::protection::secrets;
 use crate::store::hasher;
 use sha2::{Digest, Sha256};
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +112,7 @@ fn write(path: &Path, seed: Seed) -> io::Result<()> {
         return Ok(());
     }
     file::replace(path, |file| {
-        file.set_permissions(Permissions::from_mode(0o600))?;
+        os::make_private(file)?;
         file.write_all(&seed)
     })
 }

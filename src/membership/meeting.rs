@@ -7,6 +7,7 @@
 use super::{Failure, Membership, POLL_INTERVAL, decode, encode, kind};
 use crate::cluster::link::{Identity, Link, LinkError, Sender};
 use crate::config::id;
+use crate::os;
 use crate::persistence::{aside, file, start};
 use crate::state::cluster::Meeting;
 use crate::state::keyspace::Held;
@@ -15,7 +16,6 @@ use crate::transport::{self, HANDSHAKE_TIMEOUT, Purpose};
 use crate::worker::tasks::spawn_local;
 use serde::{Deserialize, Serialize};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::lookup_host;
@@ -175,7 +175,7 @@ impl Membership {
         Profile {
             obstacle: self.hold_if_free().await.err(),
             databases: self.state.keyspace.databases(),
-            dir: self.dir.metadata().ok().map(|dir| (dir.dev(), dir.ino())),
+            dir: os::file_id(&self.dir).ok(),
         }
     }
 

@@ -8,6 +8,7 @@
 mod mapped;
 
 use super::Occupancy;
+use crate::os::{self, pages};
 use ::mimalloc::MiMalloc;
 use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout};
@@ -46,7 +47,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if mapped::takes(layout.size(), layout.align()) {
-            return mapped::map(layout.size());
+            return pages::map(layout.size());
         }
         // SAFETY: the caller's contract is the same.
         unsafe { MiMalloc.alloc(layout) }
@@ -55,7 +56,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         if mapped::takes(layout.size(), layout.align()) {
-            return mapped::map(layout.size());
+            return pages::map(layout.size());
         }
         // SAFETY: the caller's contract is the same.
         unsafe { MiMalloc.alloc_zeroed(layout) }
@@ -66,7 +67,7 @@ unsafe impl GlobalAlloc for Mimalloc {
         // SAFETY: the caller's contract is the same.
         unsafe {
             if mapped::takes(layout.size(), layout.align()) {
-                mapped::unmap(at, layout.size())
+                pages::unmap(at, layout.size())
             } else {
                 MiMalloc.dealloc(at, layout)
             }
@@ -92,7 +93,7 @@ unsafe impl GlobalAlloc for Mimalloc {
 /// As for [`GlobalAlloc::realloc`], and `size` must not be less than before.
 #[cold]
 unsafe fn grow_huge(old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-    let page = crate::process::page_bytes();
+    let page = os::page_bytes();
     // SAFETY: both blocks have the bytes that are copied. Only whole pages within the copied part of the old block lose
     // their contents, and that block is freed next.
     unsafe {
@@ -104,7 +105,7 @@ unsafe fn grow_huge(old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
             let (from, len) = (old.add(done), COPIED_AT_ONCE.min(layout.size() - done));
             new.add(done).copy_from_nonoverlapping(from, len);
             let skipped = from.align_offset(page).min(len);
-            libc::madvise(from.add(skipped).cast(), (len - skipped) / page * page, libc::MADV_DONTNEED);
+            pages::discard(from.add(skipped), (len - skipped) / page * page);
         }
         MiMalloc.dealloc(old, layout);
         new

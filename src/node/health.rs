@@ -5,17 +5,15 @@
 //! whether the node serves, and in a second line whether it may stop.
 
 use crate::command::cluster::safety;
-use crate::server::unix;
+use crate::os;
 use crate::state::State;
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
-use tokio::net::UnixListener;
 
 /// The variable with the path of the socket.
 const VARIABLE: &str = "SHOAL_HEALTH_SOCKET";
@@ -97,7 +95,7 @@ impl Question {
 
 /// This `line` of the answer of the node at `path`.
 fn ask(path: &Path, line: usize) -> io::Result<String> {
-    let stream = UnixStream::connect(path)?;
+    let stream = os::connect_unix(path)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     let answer = io::read_to_string(stream.take(MAX_ANSWER_BYTES)).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
@@ -113,7 +111,7 @@ fn ask(path: &Path, line: usize) -> io::Result<String> {
 /// Answers health checks, if the environment names a socket. A node that cannot listen there still serves.
 pub(super) async fn serve(state: Arc<State>) {
     let Some(path) = socket() else { return };
-    let listener = match unix::bind(&path).and_then(UnixListener::from_std) {
+    let listener = match os::bind_unix(&path).and_then(os::AsyncLocalListener::from_std) {
         Ok(listener) => listener,
         Err(error) => return tracing::warn!("{VARIABLE}: cannot listen on {}: {error}", path.display()),
     };

@@ -18,6 +18,7 @@ use crate::cache::{self, Cache, Handles, Key, Settings, typed};
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::membership;
+use crate::os::{self, Signal};
 use crate::persistence::{self, claim, stop};
 use crate::replication::eviction;
 use crate::routing::network;
@@ -36,14 +37,10 @@ use crate::worker::{Worker, defrag, tick};
 use crossbeam::sync::WaitGroup;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Once, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use tokio::net::UnixListener;
 use tokio::runtime::{LocalOptions, Runtime};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// Pause between two portions of memory freed in the background, long enough for workers to reuse the first.
@@ -63,7 +60,7 @@ pub struct Node {
 }
 
 /// A worker's Unix sockets, with their protocol and path.
-type UnixSockets = Vec<(Protocol, String, std::os::unix::net::UnixListener)>;
+type UnixSockets = Vec<(Protocol, String, os::LocalListener)>;
 
 impl Node {
     /// Starts a node with the given `config` and returns once it has loaded the data in its `dir`, if there is any, and
@@ -125,7 +122,7 @@ impl Node {
         crate::command::server::declared::note_start(&state);
         reconfigure::warn_of_open_default_user(&state);
         reconfigure::install(&state, &listeners);
-        state.clients.hang_up_with(crate::connection::socket::hang_up);
+        state.clients.hang_up_with(os::hang_up);
         tls.install(&state, &listeners, &mut state.certificates.source.lock());
         let setup = membership::set_up(&state)?;
         state.declared.set_applying(setup.cluster().is_some());
@@ -216,9 +213,12 @@ impl Node {
     }
 
     /// Opens a connection from within the program, which needs no port. It speaks RESP, so any Redis client
-    /// library that accepts a stream can use it.
-    pub fn connect(&self) -> io::Result<UnixStream> {
-        let (ours, theirs) = UnixStream::pair()?;
+    /// library that accepts a stream can use it. It is a `UnixStream`, or on Windows a `TcpStream`.
+    ///
+    /// On Linux, `write_vectored` raises SIGPIPE once the node has closed the connection; `write` does not. Programs whose
+    /// `main` is in Rust ignore that signal.
+    pub fn connect(&self) -> io::Result<os::LocalStream> {
+        let (ours, theirs) = os::socket_pair()?;
         if self.jobs.welcome(Arrival::within(theirs)?) {
             Ok(ours)
         } else {
@@ -368,9 +368,9 @@ impl Signals {
         let thread = |source| Error::Thread { source };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(thread)?;
         let within = runtime.enter();
-        let terminate = signal(SignalKind::terminate()).map_err(thread)?;
-        let interrupt = signal(SignalKind::interrupt()).map_err(thread)?;
-        let mut hangup = signal(SignalKind::hangup()).map_err(thread)?;
+        let terminate = Signal::terminate().map_err(thread)?;
+        let interrupt = Signal::interrupt().map_err(thread)?;
+        let mut hangup = Signal::hangup().map_err(thread)?;
         runtime.spawn(async move {
             // The log file is opened for each line, so this one creates it anew.
             while hangup.recv().await.is_some() {
@@ -397,8 +397,12 @@ impl Drop for Node {
     }
 }
 
-/// Starts a thread.
+/// Starts a thread. All threads of a node that write to sockets descend from these.
 fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
+    let work = || {
+        os::block_sigpipe();
+        work();
+    };
     std::thread::Builder::new().name(name).spawn(work).map_err(|source| Error::Thread { source })
 }
 
@@ -480,9 +484,9 @@ fn run_worker(
     };
     runtime.block_on(erased(async {
         for (protocol, path, socket) in sockets {
-            match UnixListener::from_std(socket) {
+            match os::AsyncLocalListener::from_std(socket) {
                 Ok(listener) => {
-                    note_open(&state, protocol, listener.as_raw_fd(), format!("unix:{path}"));
+                    note_open(&state, protocol, os::descriptor(&listener), format!("unix:{path}"));
                     let accept = listen::accept_unix(Arc::clone(&jobs), protocol, path, listener);
                     drop(spawn_local(accept));
                 }

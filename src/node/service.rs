@@ -3,13 +3,11 @@
 
 use crate::config::{Config, id, to_bytes};
 use crate::error::Error;
+use crate::os;
 use crate::state::State;
-use std::ffi::{CString, OsString};
+use std::ffi::OsString;
 use std::fs;
 use std::io::{self, PipeWriter, Read, Write};
-use std::os::fd::AsRawFd;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,22 +35,15 @@ pub fn detach(config: &Config) -> Result<Option<Background>, Error> {
     }
     let fail = |source| Error::Thread { source };
     let (mut child, parent) = io::pipe().map_err(fail)?;
-    // SAFETY: there is one thread, so the child finds no lock taken by another.
-    match unsafe { libc::fork() } {
-        -1 => Err(fail(io::Error::last_os_error())),
-        0 => {
-            drop(child);
-            // SAFETY: the call has no arguments. It only fails for a process group leader, which a child is
-            // not.
-            unsafe { libc::setsid() };
-            Ok(Some(Background { parent }))
-        }
-        _ => {
-            drop(parent);
-            let is_ready = child.read_exact(&mut [0]).is_ok();
-            std::process::exit(i32::from(!is_ready));
-        }
+    // SAFETY: no thread has been started.
+    if unsafe { os::fork() }.map_err(fail)? {
+        drop(child);
+        os::leave_terminal();
+        return Ok(Some(Background { parent }));
     }
+    drop(parent);
+    let is_ready = child.read_exact(&mut [0]).is_ok();
+    std::process::exit(i32::from(!is_ready));
 }
 
 /// Whether a service manager that `supervised` allows has started this process.
@@ -71,38 +62,19 @@ fn is_supervised(config: &Config) -> bool {
 /// Call this before starting threads.
 pub fn switch_user(config: &Config) -> Result<(), Error> {
     let name = config.text(id::RUN_AS_USER);
-    // SAFETY: the call has no arguments and cannot fail.
-    if name.is_empty() || unsafe { libc::geteuid() } != 0 {
-        return Ok(());
-    }
-    let fail = |why: &dyn std::fmt::Display| Error::Conflict(format!("cannot run as the user {name}: {why}"));
-    let wanted = CString::new(to_bytes(&name)).map_err(|error| fail(&error))?;
-    // SAFETY: `wanted` ends with a NUL. The result is null or valid until the next such call, which no other
-    // thread makes.
-    let found = unsafe { libc::getpwnam(wanted.as_ptr()).as_ref() }.map(|user| (user.pw_uid, user.pw_gid));
-    let (user, group) = found.ok_or_else(|| fail(&"there is no such user"))?;
-    if user == 0 {
+    if name.is_empty() {
         return Ok(());
     }
     // Only root may raise the hard limit. The node reports it if that was not enough.
-    let _ = super::reconfigure::reserve_descriptors(config);
-    // SAFETY: the calls take numbers, and a list of no groups.
-    let is_done = unsafe {
-        libc::setgroups(0, std::ptr::null()) == 0 && libc::setgid(group) == 0 && libc::setuid(user) == 0
-    };
-    if is_done { Ok(()) } else { Err(fail(&io::Error::last_os_error())) }
+    let as_root = || _ = super::reconfigure::reserve_descriptors(config);
+    os::switch_user(&to_bytes(&name), as_root)
+        .map_err(|why| Error::Conflict(format!("cannot run as the user {name}: {why}")))
 }
 
 impl Background {
     /// Detaches from the terminal and lets the parent exit.
     pub fn ready(mut self) -> io::Result<()> {
-        let nothing = fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
-        for stream in 0..3 {
-            // SAFETY: both are open descriptors of this process.
-            if unsafe { libc::dup2(nothing.as_raw_fd(), stream) } < 0 {
-                return Err(io::Error::last_os_error());
-            }
-        }
+        os::silence_standard_streams()?;
         self.parent.write_all(&[1])
     }
 }
@@ -145,18 +117,12 @@ fn pid_in(path: &std::path::Path) -> Option<u32> {
 
 /// Whether the pid file at `path` is that of another process that is running; `None` if there is no such file or process.
 fn names_running_process(path: &std::path::Path) -> Option<bool> {
-    /// The unit of times in /proc, and by how much they may differ from those of files.
-    const TICKS_PER_SECOND: f64 = 100.0;
-    const SLACK_S: f64 = 2.0;
+    /// By how much the times of processes may differ from those of files.
+    const SLACK: Duration = Duration::from_secs(2);
     let pid = pid_in(path).filter(|pid| *pid != std::process::id())?;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-    let (is_zombie, started_s) =
-        (*fields.first()? == "Z", fields.get(19)?.parse::<f64>().ok()? / TICKS_PER_SECOND);
-    let uptime_s: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
-    let file_age_s = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default().as_secs_f64();
+    let file_age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
     // A process that is younger than the file has only inherited the number, as after a reboot.
-    Some(!is_zombie && uptime_s - started_s + SLACK_S >= file_age_s)
+    Some(os::process_age(pid)? + SLACK >= file_age)
 }
 
 /// Reports `READY=1` once the node serves.
@@ -197,15 +163,7 @@ fn notify_socket(config: &Config) -> Option<OsString> {
 /// Reports `news`, such as `READY=1`, to systemd, if systemd started this process and `config` says so.
 pub fn notify(config: &Config, news: &str) {
     let Some(path) = notify_socket(config) else { return };
-    let send = || {
-        let path = path.as_encoded_bytes();
-        let to = match path.strip_prefix(b"@") {
-            Some(name) => SocketAddr::from_abstract_name(name)?,
-            None => SocketAddr::from_pathname(std::path::Path::new(&*String::from_utf8_lossy(path)))?,
-        };
-        UnixDatagram::unbound()?.send_to_addr(news.as_bytes(), &to)
-    };
-    if let Err(error) = send() {
+    if let Err(error) = os::notify_systemd(&path, news) {
         tracing::warn!("cannot tell the service manager {news}: {error}");
     }
 }

@@ -4,9 +4,9 @@
 //! before gets a number at its end, and is never removed.
 
 use super::file;
+use crate::os;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// How a file gets into the copy.
@@ -83,7 +83,7 @@ fn unfinished(kept: &Path) -> PathBuf {
 fn duplicate(path: &Path, second: &Path, way: Way) -> io::Result<()> {
     match way {
         Way::Link => file::link_or_copy(path, second),
-        Way::Copy => fs::copy(path, second).and_then(|_| File::open(second)?.sync_all()),
+        Way::Copy => fs::copy(path, second).and_then(|_| os::sync_path(second)),
     }
 }
 
@@ -105,7 +105,7 @@ fn is_same(path: &Path, copy: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let (ours, theirs) = (path.metadata()?, copy.metadata()?);
-    if ours.len() != theirs.len() || (ours.dev(), ours.ino()) == (theirs.dev(), theirs.ino()) {
+    if ours.len() != theirs.len() || os::file_id(path)? == os::file_id(copy)? {
         return Ok(ours.len() == theirs.len());
     }
     let (mut ours, mut theirs) = (BufReader::new(File::open(path)?), BufReader::new(File::open(copy)?));

@@ -1,19 +1,15 @@
 //! Keeps two nodes from saving the same snapshot, where each would replace the other's data.
 //!
-//! The snapshot itself cannot carry a lock, as it is replaced. So a node locks one byte of the directory, at an offset that
-//! stands for the name. That needs no file and no permission to write, and it ends with the process.
+//! The snapshot itself cannot carry a lock, as it is replaced. So a node locks its name, until the process ends at the latest.
 
 use super::lock::FileLock;
 use super::{file, start};
 use crate::config::Config;
+use crate::os;
 use crate::state::State;
 use crate::state::snapshots::has_rules;
-use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// A snapshot's path, and the guard of its lock.
 pub(crate) type Claim = (PathBuf, Box<dyn Send>);
@@ -52,7 +48,7 @@ fn is_held(state: &State) -> bool {
 /// Claims the snapshot at `path`. Where there are no locks, or no such directory, there is no claim and no error.
 fn take(path: PathBuf) -> Result<Option<Claim>, String> {
     match lock(&path) {
-        Ok(Some(directory)) => Ok(Some((path, Box::new(directory)))),
+        Ok(Some(lock)) => Ok(Some((path, Box::new(lock)))),
         Ok(None) => Err(format!(
             "another node saves its snapshot as {}. Give each node a dir or a dbfilename of its own",
             path.display()
@@ -64,33 +60,10 @@ fn take(path: PathBuf) -> Result<Option<Claim>, String> {
     }
 }
 
-/// The directory of `path`, with the lock for its name; `None` if somebody else has that.
+/// The lock for the name `path`; `None` if somebody else has it.
 fn lock(path: &Path) -> io::Result<Option<FileLock>> {
-    let unlock = |file: &File| control(file, libc::F_OFD_SETLK, libc::F_UNLCK, 0, 0).map(drop);
-    let directory = FileLock { file: File::open(file::directory_of(path))?, unlock };
-    let offset = xxh3_64(path.file_name().unwrap_or_default().as_bytes()) >> 2;
-    // A directory can only have shared locks. Each node takes one and then looks for others, so two never both succeed.
-    control(&directory.file, libc::F_OFD_SETLK, libc::F_RDLCK, offset, 1)?;
-    let is_alone = control(&directory.file, libc::F_OFD_GETLK, libc::F_WRLCK, offset, 1)? == libc::F_UNLCK;
-    Ok(is_alone.then_some(directory))
-}
-
-/// Sets or looks for a lock on `len` bytes at `offset`, and returns its kind. A length of 0 has no end.
-fn control(
-    file: &File,
-    command: libc::c_int,
-    kind: libc::c_int,
-    offset: u64,
-    len: u64,
-) -> io::Result<libc::c_int> {
-    // SAFETY: the struct consists of numbers, for which zeros are valid.
-    let mut range: libc::flock = unsafe { std::mem::zeroed() };
-    (range.l_type, range.l_start, range.l_len) = (kind as _, offset as _, len as _);
-    // SAFETY: the descriptor is open, and both commands take a pointer to this struct, which outlives the call.
-    match unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut range) } {
-        0 => Ok(libc::c_int::from(range.l_type)),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let locked = os::lock_name(file::directory_of(path), path.file_name().unwrap_or_default())?;
+    Ok(locked.map(|file| FileLock { file, unlock: os::unlock_name }))
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! Replaces a file so that a crash or a power cut at any point leaves the old one or the whole new one.
 
+use crate::os;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// How many bytes are written before the kernel is told to begin storing them.
@@ -23,14 +22,14 @@ pub(crate) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<(
 
 /// Makes the names in a directory last through a power cut.
 pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    os::sync_path(path)
 }
 
 /// Gives a file that never changes in place a second name, by a copy where the file system has no hard links. The caller
 /// syncs the directory.
 pub(super) fn link_or_copy(path: &Path, second: &Path) -> io::Result<()> {
     fs::hard_link(path, second).or_else(|_| fs::copy(path, second).map(drop))?;
-    File::open(second)?.sync_all()
+    os::sync_path(second)
 }
 
 /// Removes a file, unless there is none.
@@ -55,7 +54,7 @@ pub(crate) fn create_beside(path: &Path) -> io::Result<(File, PathBuf)> {
     let temporary = path.with_file_name(name);
     let file = File::create_new(&temporary)?;
     // The lock tells it from a leftover. Not all file systems have locks, and none is removed there.
-    let _ = file.try_lock();
+    let _ = os::try_lock_advisory(&file);
     Ok((file, temporary))
 }
 
@@ -68,10 +67,10 @@ pub(super) fn probe(path: &Path) -> io::Result<()> {
 /// Checks that `path` can be written in place or created, and leaves it as it is.
 pub(crate) fn probe_writing(path: &Path) -> io::Result<()> {
     // Opening a pipe would wait for its reader, and closing it might end that.
-    if path.metadata().is_ok_and(|found| std::os::unix::fs::FileTypeExt::is_fifo(&found.file_type())) {
+    if os::is_named_pipe(path) {
         return Ok(());
     }
-    let names_directory = path.as_os_str().as_bytes().ends_with(b"/");
+    let names_directory = path.as_os_str().as_encoded_bytes().ends_with(b"/");
     match File::options().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !names_directory => match path.read_link() {
             Ok(target) => probe_writing(&directory_of(path).join(target)),
@@ -93,10 +92,10 @@ pub(crate) fn replaced_by(name: &[u8]) -> Option<&[u8]> {
 
 /// Removes the temporary files for `path` of processes that were killed.
 fn remove_leftovers(path: &Path) {
-    let name = path.file_name().unwrap_or_default().as_bytes();
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
-        let is_temporary = replaced_by(entry.file_name().as_bytes()) == Some(name);
-        if is_temporary && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok()) {
+        let is_temporary = replaced_by(entry.file_name().as_encoded_bytes()) == Some(name);
+        if is_temporary && File::open(entry.path()).is_ok_and(|file| os::try_lock_advisory(&file).is_ok()) {
             discard(&entry.path());
         }
     }
@@ -121,8 +120,7 @@ impl Write for Writeback<'_> {
         self.pending += written;
         if self.pending >= WRITEBACK_BYTES {
             self.pending = 0;
-            // SAFETY: the call takes only numbers, and the descriptor is open. It is a hint, so its result does not matter.
-            unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+            os::begin_writeback(self.file);
         }
         Ok(written)
     }

@@ -16,7 +16,6 @@ use crate::store::rdb::file::{FileReader, Item};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufReader, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// The path of a kept file beside the snapshot at `path`, without its number.
@@ -30,7 +29,7 @@ fn paths(path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(file::directory_of(path))? {
         let found = path.with_file_name(entry?.file_name());
-        let digits = found.as_os_str().as_bytes().strip_prefix(prefix.as_bytes());
+        let digits = found.as_os_str().as_encoded_bytes().strip_prefix(prefix.as_encoded_bytes());
         let number = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
         paths.extend(number.map(|number| (number, found)));
     }
@@ -133,7 +132,7 @@ pub(super) fn replace(
     let files = &mut saved.all;
     // After CONFIG SET dir or dbfilename, a start would not find the former files.
     files.retain(|(old, _)| {
-        old != path && old.as_os_str().as_bytes().starts_with(kept_prefix(path).as_bytes())
+        old != path && old.as_os_str().as_encoded_bytes().starts_with(kept_prefix(path).as_encoded_bytes())
     });
     files.extend(kept);
     files.extend(copies.map(|copies| (path.to_owned(), copies)));

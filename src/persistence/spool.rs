@@ -1,10 +1,10 @@
 //! A queue of bytes that wait to be sent or applied: the first few megabytes in memory, the rest in files without a name.
 
 use crate::memory;
+use crate::os::{self, FileExt};
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// How much a spool holds before it uses files.
@@ -135,7 +135,7 @@ impl Read for Peek<'_> {
 /// A file in `dir` that disappears when it is closed.
 pub(crate) fn unnamed(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!("shoal-spool-{:016x}.tmp", fastrand::u64(..)));
-    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    let file = os::private_file().read(true).write(true).create_new(true).open(&path)?;
     fs::remove_file(path)?;
     Ok(file)
 }

@@ -4,14 +4,9 @@
 //! into the environment, which follows it and is copied away first. A program that embeds a node keeps its title.
 
 use crate::config::{Config, id, to_bytes};
+use crate::os;
 use parking_lot::Mutex;
-use std::ffi::{CStr, OsString, c_char};
-
-unsafe extern "C" {
-    /// The C library's copy of `argv[0]`.
-    static mut program_invocation_name: *mut c_char;
-    static mut environ: *mut *mut c_char;
-}
+use std::ffi::OsString;
 
 static AREA: Mutex<Option<Area>> = Mutex::new(None);
 
@@ -57,32 +52,10 @@ impl Area {
     /// # Safety
     /// As for [`take_arguments`].
     unsafe fn claim(args: Vec<Vec<u8>>) -> Option<Area> {
-        // SAFETY: the kernel puts the arguments, the environment and the program's path into writable memory one behind
-        // the other, each with a NUL. `end` only passes strings that are found there. No other thread uses `environ`,
-        // a list that ends with null.
-        unsafe {
-            let start = program_invocation_name;
-            if start.is_null() || args.is_empty() {
-                return None;
-            }
-            let mut end = start;
-            for arg in &args {
-                if CStr::from_ptr(end).to_bytes() != arg {
-                    return None;
-                }
-                end = end.add(arg.len() + 1);
-            }
-            let used = end.offset_from_unsigned(start);
-            let mut variable = environ;
-            while !variable.is_null() && *variable == end {
-                let copy = CStr::from_ptr(end).to_owned();
-                end = end.add(copy.count_bytes() + 1);
-                *variable = copy.into_raw();
-                variable = variable.add(1);
-            }
-            let bytes = std::slice::from_raw_parts_mut(start.cast(), end.offset_from_unsigned(start));
-            Some(Area { bytes, used, args })
-        }
+        // SAFETY: the caller's promises are the same.
+        let bytes = unsafe { os::take_argument_memory(&args) }?;
+        let used = args.iter().map(|arg| arg.len() + 1).sum();
+        Some(Area { bytes, used, args })
     }
 
     fn write(&mut self, title: &[u8]) {

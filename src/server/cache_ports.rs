@@ -7,6 +7,7 @@ use super::jobs::Jobs;
 use super::listen::{self, Service};
 use super::listeners::{Unavailable, note_open, open_all};
 use crate::config::{Config, id};
+use crate::os;
 use crate::state::State;
 use crate::worker::codec::Protocol;
 use crate::worker::tasks::erased;
@@ -14,7 +15,6 @@ use parking_lot::Mutex;
 use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::net::{Shutdown, TcpListener as Socket};
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -124,11 +124,11 @@ impl CachePorts {
                             note_open(
                                 state,
                                 port.service.protocol,
-                                listener.as_raw_fd(),
+                                os::descriptor(&listener),
                                 format!("tcp:{address}"),
                             );
                         }
-                        fds.push(listener.as_raw_fd());
+                        fds.push(os::descriptor(&listener));
                         tasks.spawn_local(erased(listen::accept(Arc::clone(jobs), port.service, listener)));
                     }
                     Err(error) => tracing::error!(%error, "cannot listen"),

@@ -1,7 +1,7 @@
 //! Accepts connections and turns them into served clients.
 //!
-//! Each worker has its own socket for every address, and the kernel spreads new connections among them.
-//! `jobs.rs` decides which worker serves a connection.
+//! Each worker has its own socket for every address, and the kernel spreads new connections among them. Where it
+//! cannot, the first worker accepts all. `jobs.rs` decides which worker serves a connection.
 
 use super::jobs::{Jobs, Seat};
 use super::listeners::Listeners;
@@ -13,6 +13,7 @@ use crate::connection::socket::{Encrypted, Stream};
 use crate::connection::{Batches, Connection};
 use crate::engine::admit::permission::certified_user;
 use crate::engine::client::Client;
+use crate::os::{self, AsyncLocalListener, AsyncLocalStream, LocalStream};
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::tls::TlsAcceptor;
@@ -26,7 +27,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream};
 
 /// Opens a listening socket at `addr` that lets other workers share its port (SO_REUSEPORT). The first one
 /// must not itself share (`shares`), so that it fails if another process listens there, even one that starts
@@ -34,7 +35,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 pub fn bind(addr: SocketAddr, backlog: i32, shares: bool) -> io::Result<std::net::TcpListener> {
     let socket = bound(addr, shares)?;
     socket.listen(backlog)?;
-    socket.set_reuse_port(true)?;
+    os::share_port(&socket, true)?;
     Ok(socket.into())
 }
 
@@ -44,8 +45,8 @@ pub(super) fn bound(addr: SocketAddr, shares: bool) -> io::Result<Socket> {
     if addr.is_ipv6() {
         socket.set_only_v6(true)?;
     }
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(shares)?;
+    os::reuse_address(&socket)?;
+    os::share_port(&socket, shares)?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
     Ok(socket)
@@ -108,7 +109,7 @@ enum Way {
     /// By TCP, encrypted or not.
     Tcp { stream: std::net::TcpStream, peer: SocketAddr, service: Service },
     /// By the Unix socket at `path`.
-    Unix { stream: std::os::unix::net::UnixStream, path: String },
+    Unix { stream: LocalStream, path: String },
     /// From the typed API of this program.
     Embedded { pipe: Pipe, client: Box<Client> },
 }
@@ -116,7 +117,7 @@ enum Way {
 impl Arrival {
     /// A connection from within this program. It returns an error if the program has closed its end of
     /// `stream`.
-    pub(crate) fn within(stream: std::os::unix::net::UnixStream) -> io::Result<Arrival> {
+    pub(crate) fn within(stream: LocalStream) -> io::Result<Arrival> {
         stream.set_nonblocking(true)?;
         Ok(Arrival { protocol: Protocol::Resp, way: Way::Unix { stream, path: "embedded".into() } })
     }
@@ -139,7 +140,12 @@ pub(crate) async fn accept(jobs: Arc<Jobs>, service: Service, listener: TcpListe
 }
 
 /// Accepts connections on a Unix socket at `path`, for ever.
-pub(crate) async fn accept_unix(jobs: Arc<Jobs>, protocol: Protocol, path: String, listener: UnixListener) {
+pub(crate) async fn accept_unix(
+    jobs: Arc<Jobs>,
+    protocol: Protocol,
+    path: String,
+    listener: AsyncLocalListener,
+) {
     loop {
         let accepted = match listener.accept().await {
             Ok((stream, _)) => stream.into_std().map(|stream| Way::Unix { stream, path: path.clone() }),
@@ -162,7 +168,7 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
     match arrival.way {
         Way::Embedded { pipe, client } => serve(batches, protocol, seat, Stream::Pipe(pipe), *client),
         Way::Unix { stream, path } => {
-            let Ok(stream) = UnixStream::from_std(stream) else { return };
+            let Ok(stream) = AsyncLocalStream::from_std(stream) else { return };
             let addr = format!("{path}:0");
             if let Some(shared) =
                 admit(batches, Service::plain(protocol), seat, Stream::Unix(stream), addr.clone(), addr, &[])

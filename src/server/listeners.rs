@@ -7,6 +7,7 @@ use super::jobs::Jobs;
 use super::listen::{self, Service};
 use crate::config::table::Id;
 use crate::config::{Config, id};
+use crate::os;
 use crate::process;
 use crate::state::memcache::Listener;
 use crate::state::{State, unix_ms};
@@ -19,7 +20,6 @@ use socket2::SockRef;
 use std::future::poll_fn;
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener as Socket, ToSocketAddrs};
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
@@ -161,7 +161,7 @@ impl Listeners {
             for socket in sockets {
                 match TcpListener::from_std(socket) {
                     Ok(listener) => {
-                        let fd = listener.as_raw_fd();
+                        let fd = os::descriptor(&listener);
                         if let Ok(address) = listener.local_addr() {
                             note_open(&state, service.protocol, fd, format!("tcp:{address}"));
                         }
@@ -279,16 +279,17 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     (host, port).to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into())
 }
 
-/// Opens a socket at the same address for every worker.
+/// Opens a socket at the same address for every worker that accepts connections.
 fn open_one(at: SocketAddr, backlog: i32, own: &[SocketAddr], sockets: &mut [Vec<Socket>]) -> io::Result<()> {
     // Only sockets that share their port can overlap this node's own, and the kernel would let them share it
     // with another process as well.
     let is_own = own.iter().any(|own| overlap(*own, at));
     let is_foreign = |other: &SocketAddr| !own.iter().any(|own| own.ip() == other.ip());
     if is_own && process::listening(at.port()).iter().any(|other| overlap(*other, at) && is_foreign(other)) {
-        return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
+        return Err(os::address_in_use());
     }
-    for (index, worker) in sockets.iter_mut().enumerate() {
+    let acceptors = if os::SPREADS_CONNECTIONS { sockets.len() } else { 1 };
+    for (index, worker) in sockets.iter_mut().take(acceptors).enumerate() {
         worker.push(listen::bind(at, backlog, is_own || index > 0)?);
     }
     Ok(())

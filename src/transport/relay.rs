@@ -13,6 +13,7 @@ use super::{Begin, CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, log_refused_link};
 use crate::cluster::joining::address_of;
 use crate::cluster::link::{Connection, Identity, LinkError, Route, Steering, Wire};
 use crate::cluster::metadata::NodeId;
+use crate::os;
 use crate::state::State;
 use crate::transport;
 use socket2::{SockRef, TcpKeepalive};
@@ -211,7 +212,6 @@ async fn reach(state: &State, asking: &mut Wire, me: &Identity) -> io::Result<Wi
 /// Has the kernel end a connection whose other machine has gone: the relay itself sends nothing that would show it.
 fn end_if_silent(stream: &TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(SILENCE_TIMEOUT / 2).with_interval(SILENCE_TIMEOUT / 5);
-    let socket = SockRef::from(stream);
-    let _ = socket.set_tcp_keepalive(&keepalive);
-    let _ = socket.set_tcp_user_timeout(Some(SILENCE_TIMEOUT));
+    let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
+    let _ = os::set_delivery_timeout(stream, SILENCE_TIMEOUT);
 }

@@ -74,6 +74,7 @@ mod search;
 mod security;
 mod sentinel;
 mod shared_settings;
+mod sigpipe;
 mod snapshots;
 mod state_server;
 mod statistics;

@@ -13,6 +13,7 @@
 use super::StoreError;
 use super::wire::{Types, decode, decode_metadata, encode};
 use crate::cluster::metadata::{Member, NodeId, raw};
+use crate::os;
 use openraft::storage::LogFlushed;
 use openraft::{BasicNode, Entry, EntryPayload, LogId, SnapshotMeta, Vote};
 use parking_lot::Mutex;
@@ -20,10 +21,8 @@ use redb::backends::InMemoryBackend;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -37,9 +36,6 @@ const CACHE: usize = 1 << 20;
 /// How many bytes of disk space are reserved for the file. As old entries are purged, it may never need that
 /// many.
 const ROOM: u64 = 16 << 20;
-
-/// The file's mode: it holds the key that members prove to each other, and the digests of passwords.
-const PRIVATE: u32 = 0o600;
 
 /// The number of writes in one transaction.
 const BATCH: usize = 64;
@@ -187,8 +183,7 @@ impl Disk {
         let result = result?;
         if fresh {
             // The file's name is durable only once the directory is synced.
-            let synced = File::open(directory).and_then(|directory| directory.sync_all());
-            synced.map_err(|error| StoreError::at(directory, &error))?;
+            os::sync_path(directory).map_err(|error| StoreError::at(directory, &error))?;
         }
         Ok(result)
     }
@@ -361,12 +356,10 @@ fn is_begun(path: &Path) -> bool {
 
 /// Opens or creates the file; if it is already open, the error names the process.
 fn open_file(path: &Path) -> io::Result<Database> {
-    let file =
-        File::options().read(true).write(true).create(true).truncate(false).mode(PRIVATE).open(path)?;
+    // It holds the key that members prove to each other, and the digests of passwords.
+    let file = os::private_file().read(true).write(true).create(true).truncate(false).open(path)?;
     // Only a file's owner may change its mode, and some file systems have none.
-    if file.metadata()?.mode() & 0o077 != 0
-        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
-    {
+    if let Err(error) = os::make_private(&file) {
         tracing::warn!(
             "other users may be able to read the cluster's secrets in {}: {error}",
             path.display()
@@ -374,22 +367,13 @@ fn open_file(path: &Path) -> io::Result<Database> {
     }
     builder().create_file(file).map_err(|error| match error {
         redb::DatabaseError::DatabaseAlreadyOpen => {
-            let who =
-                holder(path).map_or_else(|| "another node".into(), |process| format!("process {process}"));
+            let who = os::lock_holder(path)
+                .map_or_else(|| "another node".into(), |process| format!("process {process}"));
             let why = format!("{who} uses this directory: each node needs a dir of its own");
             io::Error::new(io::ErrorKind::ResourceBusy, why)
         }
         error => io::Error::other(error),
     })
-}
-
-/// The process that has locked a file, if the system reports it.
-fn holder(path: &Path) -> Option<u32> {
-    let inode = format!(":{}", std::fs::metadata(path).ok()?.ino());
-    let locks = std::fs::read_to_string("/proc/locks").ok()?;
-    let mut fields = locks.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let lock = fields.find(|fields| fields.get(5).is_some_and(|file| file.ends_with(&inode)))?;
-    lock[4].parse().ok()
 }
 
 fn builder() -> redb::Builder {
@@ -519,10 +503,7 @@ impl Room {
         if len == self.len {
             return;
         }
-        let end = (len + ROOM) as libc::off_t;
-        // SAFETY: the arguments are numbers, and the call changes neither the length nor the contents of the
-        // file.
-        if unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_KEEP_SIZE, 0, end) } == 0 {
+        if os::reserve_space(file, len + ROOM) {
             self.len = len;
         }
     }

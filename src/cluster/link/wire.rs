@@ -1,10 +1,10 @@
 //! The transport of a link: a plain connection, or one encrypted by TLS.
 
+use crate::os;
 use crate::tls::{ServerName, TlsAcceptor, TlsConnector, TlsStream};
+use socket2::SockRef;
 use std::io;
-use std::mem;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd, AsRawFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -49,17 +49,12 @@ impl Wire {
     /// For how long the peer's machine has confirmed nothing, although it was sent something; zero if nothing is
     /// unconfirmed. A machine confirms what it receives even if the process that should read it is stopped.
     pub fn unconfirmed_for(&self) -> Duration {
-        let info = self.info();
-        // While this machine has no way to the peer, data stay here although the peer has room for them. If it has no
-        // room, probes ask whether that is still so.
-        let is_held_back = info.tcpi_notsent_bytes > 0 && info.tcpi_snd_wnd >= info.tcpi_snd_mss;
-        let is_unconfirmed = info.tcpi_unacked > 0 || is_held_back || info.tcpi_probes > 1;
-        Duration::from_millis(if is_unconfirmed { info.tcpi_last_ack_recv.into() } else { 0 })
+        os::unconfirmed_for(self.socket())
     }
 
     /// The shortest recent round trip.
     pub(super) fn round_trip(&self) -> Duration {
-        Duration::from_micros(self.info().tcpi_min_rtt.into())
+        os::round_trip(self.socket())
     }
 
     /// Has the present thread's runtime watch the socket, in place of the one that has opened or accepted it.
@@ -68,30 +63,15 @@ impl Wire {
             Wire::Plain(stream) => stream,
             Wire::Tls(stream) => stream.get_mut().0,
         };
-        *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+        *stream = TcpStream::from_std(SockRef::from(&*stream).try_clone()?.into())?;
         Ok(())
     }
 
-    /// What the kernel knows of the connection; zeros where it does not tell.
-    fn info(&self) -> libc::tcp_info {
-        let stream = match self {
+    fn socket(&self) -> &TcpStream {
+        match self {
             Wire::Plain(stream) => stream,
             Wire::Tls(stream) => stream.get_ref().0,
-        };
-        // SAFETY: zeros are valid for this structure of integers.
-        let mut info: libc::tcp_info = unsafe { mem::zeroed() };
-        let mut length = mem::size_of_val(&info) as libc::socklen_t;
-        // SAFETY: the kernel writes at most `length` bytes to `info`.
-        unsafe {
-            libc::getsockopt(
-                stream.as_raw_fd(),
-                libc::IPPROTO_TCP,
-                libc::TCP_INFO,
-                (&raw mut info).cast(),
-                &raw mut length,
-            )
-        };
-        info
+        }
     }
 }
 

@@ -192,7 +192,7 @@ fn describe_server(cx: &mut Cx, text: &mut Vec<u8>, is_sentinel: bool) {
     line(text, "os", process::system());
     line(text, "arch_bits", usize::BITS);
     line(text, "monotonic_clock", "POSIX clock_gettime");
-    line(text, "multiplexing_api", "epoll");
+    line(text, "multiplexing_api", crate::os::MULTIPLEXING_API);
     line(text, "atomicvar_api", "rust");
     line(text, "process_id", std::process::id());
     line(text, "process_supervised", "no");

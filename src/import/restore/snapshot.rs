@@ -2,6 +2,7 @@
 
 use crate::config::cache::Caches;
 use crate::config::id;
+use crate::os;
 use crate::persistence::outline::Outline;
 use crate::persistence::settings;
 use crate::persistence::spool;
@@ -61,12 +62,11 @@ impl Snapshot {
         let is_input = path == Path::new("-");
         let name = if is_input { "the standard input".into() } else { path.display().to_string() };
         let unread = |error| format!("cannot read {name}: {error}");
-        let mut file = File::open(if is_input { Path::new("/dev/stdin") } else { path }).map_err(unread)?;
-        let kind = file.metadata().map_err(unread)?.file_type();
-        if kind.is_dir() {
+        let mut file = if is_input { os::standard_input() } else { File::open(path) }.map_err(unread)?;
+        if file.metadata().is_ok_and(|found| found.is_dir()) {
             return Err(format!("{name} is a directory: name the snapshots in it"));
         }
-        if !kind.is_file() {
+        if !os::is_regular(&file) {
             let dir = std::env::temp_dir();
             let copied =
                 spool::unnamed(&dir).and_then(|mut copy| io::copy(&mut file, &mut copy).map(|_| copy));

@@ -4,8 +4,8 @@
 //! else lies in its segment. That saves page faults, but a few such blocks are all that a small container has to spare.
 
 use super::Mimalloc;
+use crate::os::{self, pages};
 use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::c_void;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// A block is mapped if it takes one part in this many of the limit, and has at least [`MIN_BYTES`].
@@ -26,7 +26,7 @@ static FROM_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
 pub(super) unsafe fn begin() {
     let limit = crate::memory::system_limit();
     if limit <= MAX_LIMIT_BYTES {
-        let counts_mappings = crate::process::mapping_limits().iter().any(Option::is_some);
+        let counts_mappings = os::mapping_limits().iter().any(Option::is_some);
         FROM_BYTES.store(if counts_mappings { MIN_BYTES } else { limit / LIMIT_DIVISOR }, Relaxed);
     }
 }
@@ -37,22 +37,6 @@ pub(super) fn takes(size: usize, align: usize) -> bool {
     size >= MIN_BYTES && size >= FROM_BYTES.load(Relaxed) && align <= PAGE_BYTES
 }
 
-/// A block of zeros; null if there is no memory.
-#[cold]
-pub(super) fn map(size: usize) -> *mut u8 {
-    let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-    // SAFETY: the system chooses an unused address.
-    block(unsafe { libc::mmap(std::ptr::null_mut(), size, access, flags, -1, 0) })
-}
-
-/// # Safety
-/// The block must be a mapped one of this `size`, and must not be used again.
-#[cold]
-pub(super) unsafe fn unmap(at: *mut u8, size: usize) {
-    // SAFETY: the caller's promise.
-    unsafe { libc::munmap(at.cast(), size) };
-}
-
 /// # Safety
 /// As for [`GlobalAlloc::realloc`].
 #[cold]
@@ -60,8 +44,10 @@ pub(super) unsafe fn resize(at: *mut u8, layout: Layout, size: usize) -> *mut u8
     let kept = layout.size().min(size);
     // SAFETY: the block is remapped only if it is mapped with both sizes. Otherwise both blocks have the bytes that are copied.
     unsafe {
-        if takes(kept, layout.align()) {
-            return block(libc::mremap(at.cast(), layout.size(), size, libc::MREMAP_MAYMOVE));
+        if takes(kept, layout.align())
+            && let Some(block) = pages::remap(at, layout.size(), size)
+        {
+            return block;
         }
         let new = Mimalloc.alloc(Layout::from_size_align_unchecked(size, layout.align()));
         if !new.is_null() {
@@ -70,8 +56,4 @@ pub(super) unsafe fn resize(at: *mut u8, layout: Layout, size: usize) -> *mut u8
         }
         new
     }
-}
-
-fn block(mapped: *mut c_void) -> *mut u8 {
-    if mapped == libc::MAP_FAILED { std::ptr::null_mut() } else { mapped.cast() }
 }

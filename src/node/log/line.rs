@@ -3,6 +3,7 @@
 //! Invariant: each event is one line with the same fields, whatever text of clients or peers it quotes.
 
 use crate::config::{Config, id};
+use crate::os::{LocalTime, local_time};
 use parking_lot::RwLock;
 use std::fmt::{self, Debug, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -174,33 +175,23 @@ impl<W: Write> Write for Escaped<W> {
 impl FormatTime for Timestamp {
     fn format_time(&self, line: &mut Writer<'_>) -> fmt::Result {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let clock = |at: &libc::tm| {
-            format!("{:02}:{:02}:{:02}.{:03}", at.tm_hour, at.tm_min, at.tm_sec, now.subsec_millis())
+        let clock = |at: &LocalTime| {
+            format!("{:02}:{:02}:{:02}.{:03}", at.hour, at.minute, at.second, now.subsec_millis())
         };
         match self {
             Timestamp::Utc => time::SystemTime.format_time(line),
             Timestamp::Milliseconds => write!(line, "{}", now.as_millis()),
             Timestamp::Local => {
                 let at = local_time(now.as_secs());
-                let month = MONTHS[at.tm_mon as usize];
-                write!(line, "{:02} {month} {} {}", at.tm_mday, 1900 + at.tm_year, clock(&at))
+                let month = MONTHS[at.month as usize - 1];
+                write!(line, "{:02} {month} {} {}", at.day, at.year, clock(&at))
             }
             Timestamp::Iso8601 => {
                 let at = local_time(now.as_secs());
-                let (sign, minutes) = (if at.tm_gmtoff < 0 { '-' } else { '+' }, at.tm_gmtoff.abs() / 60);
-                write!(line, "{}-{:02}-{:02}T{}", 1900 + at.tm_year, at.tm_mon + 1, at.tm_mday, clock(&at))?;
+                let (sign, minutes) = (if at.offset_s < 0 { '-' } else { '+' }, at.offset_s.abs() / 60);
+                write!(line, "{}-{:02}-{:02}T{}", at.year, at.month, at.day, clock(&at))?;
                 write!(line, "{sign}{:02}:{:02}", minutes / 60, minutes % 60)
             }
         }
-    }
-}
-
-/// The date and time in the machine's zone, which only the C library knows.
-fn local_time(unix_s: u64) -> libc::tm {
-    // SAFETY: a tm is plain data, valid when zeroed, and both arguments live through the call.
-    unsafe {
-        let mut at = std::mem::zeroed();
-        libc::localtime_r(&(unix_s as libc::time_t), &mut at);
-        at
     }
 }

@@ -5,6 +5,7 @@
 
 use super::format::{self, HEAD};
 use crate::config::{Config, id};
+use crate::os::FileExt;
 use crate::persistence::aside::{self, Way};
 use crate::persistence::file;
 use crate::persistence::lock::FileLock;
@@ -12,7 +13,6 @@ use crate::state::log::item::Item;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -88,7 +88,8 @@ impl Directory {
     pub(super) fn lock(&self) -> io::Result<FileLock> {
         let file = File::options()
             .create(true)
-            .append(true)
+            .write(true)
+            .truncate(false)
             .open(self.path.join(format!("{}.shoal.lock", self.name)))?;
         match file.try_lock() {
             Err(fs::TryLockError::WouldBlock) => Err(io::Error::other("another node writes its log there")),

@@ -5,10 +5,9 @@
 //! by somebody else.
 
 use super::directory::{Directory, Reach};
+use crate::os::FileExt;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -57,7 +56,7 @@ pub(super) fn read(directory: &Directory) -> io::Result<Vec<Known>> {
 
 /// [`Known::name`] of the snapshot at `path`.
 pub(super) fn name_of(path: &Path) -> u64 {
-    xxh3_64(path.file_name().unwrap_or_default().as_bytes())
+    xxh3_64(path.file_name().unwrap_or_default().as_encoded_bytes())
 }
 
 /// [`Known::contents`] of the snapshot at `path`.

@@ -108,7 +108,7 @@ pub(super) mod partitions {
     pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
         Vec::<u16>::deserialize(from)?
             .into_iter()
-            .map(|number| number.try_into().map_err(D::Error::custom))
+            .map(|number| u8::try_from(number).map_err(D::Error::custom))
             .collect()
     }
 }

@@ -66,7 +66,7 @@ const OUTER: &[&str] = &[
 const PURE: &[&str] = &["replication/reconciler", "replication/follower.rs", "routing/dedup.rs"];
 
 /// Modules that every layer above `text` may use; they may use `text` and each other.
-const EVERYWHERE: &[&str] = &["config", "error", "memory", "ordered", "process"];
+const EVERYWHERE: &[&str] = &["config", "error", "memory", "ordered", "os", "process"];
 
 /// Identifiers that access the outside world, and the files or directories under `src` that may use them. `OUTER`
 /// stands for the layers of that name.
@@ -78,6 +78,7 @@ const REACH: &[(&str, &[&str])] = &[
             "cluster/link",
             "cluster/consensus",
             "state/sync/",
+            "os/",
             "tls/",
             "worker/",
             "transaction/attempt/commit.rs",
@@ -88,13 +89,13 @@ const REACH: &[(&str, &[&str])] = &[
     ),
     // The function of that name there builds faster.
     ("task::spawn_local", &["worker/tasks.rs"]),
-    ("TcpStream", &["cluster/link", "OUTER"]),
-    ("TcpListener", &["cluster/link", "OUTER"]),
+    ("TcpStream", &["cluster/link", "os/", "OUTER"]),
+    ("TcpListener", &["cluster/link", "os/", "OUTER"]),
     // Determines the local address of the route to another node.
     ("UdpSocket", &["membership/joining.rs"]),
-    ("UnixListener", &["OUTER"]),
+    ("LocalListener", &["os/", "OUTER"]),
     // The configuration is a file, and the process and its machine are described by files.
-    ("std::fs", &["cluster/consensus", "config/", "process.rs", "process/", "memory.rs", "OUTER", "main.rs"]),
+    ("std::fs", &["cluster/consensus", "config/", "os/", "memory.rs", "OUTER", "main.rs"]),
     // The clock is read once per batch of commands.
     (
         "Instant::now",
@@ -103,6 +104,7 @@ const REACH: &[(&str, &[&str])] = &[
             "cluster/consensus",
             "worker/",
             "OUTER",
+            "os/",
             "state/mod.rs",
             "state/keyspace/evict.rs",
             "state/sync/queue.rs",
@@ -114,6 +116,29 @@ const REACH: &[(&str, &[&str])] = &[
     ("SystemTime::now", &["state/time.rs", "node/log/"]),
     ("std::process::exit", &["main.rs", "node/service.rs"]),
     ("println!", &["main.rs"]),
+];
+
+/// Identifiers that exist only on some systems, or test for one.
+const OF_A_SYSTEM: &[&str] = &[
+    "libc::",
+    "use libc",
+    "windows_sys",
+    "std::os",
+    "os::unix",
+    "os::windows",
+    "os::fd",
+    "signal::unix",
+    "signal::windows",
+    "UnixStream",
+    "UnixListener",
+    "UnixDatagram",
+    "consts::OS",
+    "target_os",
+    "target_family",
+    "target_env",
+    "target_vendor",
+    "\"/proc/",
+    "\"/sys/",
 ];
 
 /// Identifiers that the protocol crate must not use, because it handles only bytes.
@@ -180,6 +205,32 @@ fn the_world_is_reached_from_few_places() {
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn only_one_module_knows_the_system() {
+    let mut wrong = Vec::new();
+    for file in sources("src").iter().filter(|file| !file.name.starts_with("src/os/")) {
+        let lines = file.code.iter().filter(|(_, text)| names_system(text));
+        wrong.extend(lines.map(|(line, text)| format!("{}:{line}: {}", file.name, text.trim())));
+    }
+    assert!(wrong.is_empty(), "move these to src/os:\n{}", wrong.join("\n"));
+}
+
+fn names_system(line: &str) -> bool {
+    let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let tests_family = line.contains("cfg") && words.any(|word| word == "unix" || word == "windows");
+    tests_family || OF_A_SYSTEM.iter().any(|word| line.contains(word))
+}
+
+#[test]
+fn systems_are_found_however_they_are_named() {
+    for line in
+        ["#[cfg(not(unix))]", "if cfg!(any(test, windows)) {", "use std::{io, os::fd::AsFd};", "libc::fork()"]
+    {
+        assert!(names_system(line), "{line}");
+    }
+    assert!(!names_system("bytes.windows(2)") && !names_system("unix::listen(config, path)"));
 }
 
 /// All else asks a command's row, so that a new command needs nothing but that.
