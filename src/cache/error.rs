@@ -124,7 +124,7 @@ impl fmt::Display for Error {
             Error::Loading => "the node is loading its data",
             Error::EventsOff => "events need `notify-keyspace-events KA`",
             Error::Stopped => "the node has stopped",
-            Error::Forked => "the node runs in the process from which this one was forked: start a node after the fork",
+            Error::Forked => "the node runs in the process from which this one was forked: start it after the fork instead",
             Error::ComputeFailed(_) => "the computation of the value has failed",
             Error::TimedOut => "the wait for the cache, or for another caller's computation, has timed out",
             Error::OutOfMemory(text)

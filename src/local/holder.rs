@@ -5,7 +5,7 @@ use super::child::{Access, Child, Role};
 use super::options::Options;
 use super::protocol::{Order, Status};
 use super::shared::{HOLDERS, LockFile, SERVING, STARTING, STATUS, WATCH_INTERVAL, read_status};
-use crate::client::endpoint::Url;
+use crate::client::Url;
 use crate::error::Error;
 use crate::os;
 use std::fs::{File, TryLockError};

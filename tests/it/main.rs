@@ -39,6 +39,7 @@ mod keyspace;
 mod large_values;
 mod lifecycle;
 mod limits;
+mod local;
 mod local_reads;
 mod log_format;
 mod machine;

@@ -2,6 +2,9 @@
 
 mod built;
 mod cluster;
+mod compute;
+mod hosts;
+mod items;
 mod single;
 mod values;
 

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 const KEYS: usize = 60;
 
 /// Three nodes that serve a third of the keys each, and their files. Only the first is given `directives`.
-async fn three(directives: &[(&str, &str)]) -> ([Node; 3], TempDir) {
+pub(super) async fn three(directives: &[(&str, &str)]) -> ([Node; 3], TempDir) {
     let base = TempDir::new().expect("a directory");
     let member = |name: &str, directives: &[(&str, &str)]| {
         let (dir, [port, link]) =

@@ -1,0 +1,51 @@
+use super::{Local, MINUTE, await_end, refusal, signal};
+use crate::harness::eventually_within;
+use serde_json::Value;
+use shoal_testkit::TempDir;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+const SHARED: &[&str] = &["--shared", "run/cache"];
+
+#[test]
+fn workers_share_one_server_through_their_replacement_and_it_ends_after_the_last() {
+    let dir = TempDir::new().unwrap();
+    let (mut count, mut pid) = (0, Value::Null);
+    for _generation in 0..2 {
+        for mut worker in [(); 8].map(|()| Local::spawn(&dir, SHARED)).map(Local::serving) {
+            count += 1;
+            assert_eq!(worker.ask(0, "INCR k"), format!(":{count}"));
+            worker.child.kill().unwrap();
+            worker.ends();
+            pid = worker.status["pid"].take();
+        }
+    }
+    let listing = dir.join("run/cache/server.json");
+    assert_eq!(listing.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    await_end(&pid);
+    assert!(!listing.exists());
+}
+
+#[test]
+fn a_crashed_server_returns_at_its_url_and_one_that_is_shut_down_does_not() {
+    let dir = TempDir::new().unwrap();
+    let mut workers = [(); 3].map(|()| Local::spawn(&dir, SHARED)).map(Local::serving);
+    assert!(workers[0].order("advance 1").is_err());
+    signal(&workers[0].status["pid"], "-KILL");
+    eventually_within(MINUTE, "a holder starts it again", || {
+        let listed = serde_json::from_slice::<Value>(&fs::read(dir.join("run/cache/server.json")).unwrap());
+        listed.is_ok_and(|listed| listed["pid"] != workers[0].status["pid"])
+    });
+    assert_eq!(workers[1].ask(0, "INCR k"), ":1");
+    assert!(workers[2].client(0).line("SHUTDOWN").is_err());
+    assert!(workers.iter_mut().all(Local::ends));
+}
+
+#[test]
+fn errors_of_the_server_and_the_directory_reach_the_program() {
+    let dir = TempDir::new().unwrap();
+    assert!(refusal(&dir, &[SHARED, &["--aclfile", "missing.acl"]].concat()).contains("missing.acl"));
+    fs::set_permissions(dir.join("run/cache"), Permissions::from_mode(0o777)).unwrap();
+    assert!(refusal(&dir, SHARED).contains("other users"));
+    assert!(refusal(&dir, &["--shared", "run/cache/server.log"]).contains("server.log"));
+}
