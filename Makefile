@@ -102,7 +102,7 @@ test-host: build-tests
 
 # Whether the library compiles with each of its features alone.
 features:
-	for feature in mimalloc lua admin tls tower-sessions; do \
+	for feature in mimalloc lua admin tls tower-sessions uuid; do \
 		cargo clippy --no-default-features --features $$feature --lib -- -D warnings || exit; \
 	done
 

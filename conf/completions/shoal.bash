@@ -19,8 +19,9 @@ _shoal() {
 
 _shoal_words() {
     # generated: variables
-    subcommands=(compare restore health)
+    subcommands=(local compare restore health)
     case $first in
+        local) flags=(--shared --nodes) ;;
         compare) flags=(--expiry-tolerance --max-lines --timeout --cacert --cert --key --help) ;;
         restore) flags=(--keep-existing --skip-unknown-types --partial --timeout --cacert --cert --key --help) ;;
         health) flags=(--safe --wait) ;;
@@ -240,7 +241,7 @@ _shoal_words() {
         ) ;;
     esac
     case $first:$previous in
-        compare:* | restore:* | health:*) ;;
+        local:* | compare:* | restore:* | health:*) ;;
         *:--tls-auth-clients-user) values=(CN URI off) ;;
         *:--acl-pubsub-default) values=(allchannels resetchannels) ;;
         *:--repl-modules) values=(auto yes no) ;;

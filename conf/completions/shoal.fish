@@ -1,6 +1,9 @@
 # Completes the arguments of shoal in fish.
 
 # generated: fish
+complete -c shoal -n 'test (count (commandline -opc)) = 1' -a local -d "run a server as the child of a program or test"
+complete -c shoal -n '__fish_seen_subcommand_from local' -l shared
+complete -c shoal -n '__fish_seen_subcommand_from local' -l nodes
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a compare -d "check that two servers hold the same data"
 complete -c shoal -n '__fish_seen_subcommand_from compare' -l expiry-tolerance
 complete -c shoal -n '__fish_seen_subcommand_from compare' -l max-lines
@@ -21,7 +24,7 @@ complete -c shoal -n '__fish_seen_subcommand_from restore' -l help
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a health -d "ask a node whether it serves, or may stop"
 complete -c shoal -n '__fish_seen_subcommand_from health' -l safe
 complete -c shoal -n '__fish_seen_subcommand_from health' -l wait
-set -l node 'not __fish_seen_subcommand_from compare restore health'
+set -l node 'not __fish_seen_subcommand_from local compare restore health'
 complete -c shoal -n $node -l check-config
 complete -c shoal -n $node -l version
 complete -c shoal -n $node -l help

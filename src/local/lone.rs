@@ -78,6 +78,8 @@ impl Lone {
         config.set("cluster-port", &seat.cluster_port.to_string())?;
         config.set("dir", &seat.dir.to_string_lossy())?;
         config.preset(id::CLUSTER_SECRET, &seat.secret);
+        // Machines that run tests are often too busy for the usual lease.
+        config.preset(id::CLUSTER_LEASE_TIME, "2000");
         preset_private(&config, &seat.access.password);
         // New nodes that all name each other wait for seconds before one founds the cluster.
         if consensus::file_in(&seat.dir).exists() {
@@ -149,7 +151,7 @@ pub(super) fn preset(config: &Config) {
 
 /// The defaults of a server that only its parent is to use.
 fn preset_private(config: &Config, password: &str) {
-    config.preset(id::ENABLE_DEBUG_COMMAND, "local");
+    config.preset(id::ENABLE_DEBUG_COMMAND, if config.is_named(id::BIND) { "local" } else { "yes" });
     // The permissions of a Unix socket protect it.
     if main_port(config).is_some() && !config.defines_default_user() {
         config.preset(id::REQUIREPASS, password);

@@ -131,9 +131,8 @@ fn sleep(seconds: &[u8]) {
 fn advance(cx: &mut Cx, ms: &[u8]) -> Result<(), CmdError> {
     let ms = u64::try_from(parse::int(ms)?).map_err(|_| CmdError::new("ERR time cannot go back"))?;
     cx.state.advance_time(ms).map_err(|why| CmdError::with(format!("ERR {why}")))?;
-    // The rest of the pipeline or transaction has to see it.
+    // The rest of the pipeline has to see it. A transaction keeps the time at which it began.
     cx.clock.sync();
-    cx.keys.now_ms = cx.clock.unix_ms;
     Ok(())
 }
 

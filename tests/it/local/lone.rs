@@ -52,7 +52,7 @@ fn it_ends_in_every_way_and_also_while_it_is_busy() {
 }
 
 #[test]
-fn time_moves_for_lifetimes_locks_timeouts_and_the_rest_of_a_transaction() {
+fn time_moves_for_lifetimes_locks_timeouts_and_the_rest_of_a_pipeline() {
     let dir = TempDir::new().unwrap();
     let mut local = Local::start(&dir, &[]);
     let seconds = |local: &Local| {
@@ -90,9 +90,8 @@ fn time_moves_for_lifetimes_locks_timeouts_and_the_rest_of_a_transaction() {
     local.ask(0, "RPUSH q job");
     assert_eq!(patient.recv().unwrap().items().len(), 2);
 
-    let [.., replies] =
-        ["MULTI", "DEBUG ADVANCE 3600000", "EXISTS lasting", "EXEC"].map(|line| pop.line(line).unwrap());
-    assert_eq!(replies.items()[1].int(), Some(0));
+    pop.send_raw(b"DEBUG ADVANCE 3600000\r\nEXISTS lasting\r\n").unwrap();
+    assert_eq!([(); 2].map(|()| pop.recv().unwrap().to_string()), ["+OK", ":0"]);
 }
 
 #[test]
