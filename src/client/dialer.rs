@@ -20,7 +20,7 @@ use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -143,7 +143,7 @@ impl Dialer {
     pub(crate) fn count_failures(&self, requests: usize, why: &str) {
         if !self.stats.is_failing.load(Relaxed) {
             self.stats.failing_since_ms.store(unix_ms(), Relaxed);
-            self.stats.is_failing.store(true, Relaxed);
+            self.stats.is_failing.store(true, Release);
         }
         self.report(requests, why);
     }

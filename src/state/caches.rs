@@ -11,7 +11,7 @@ use crate::config::key_patterns::KeyPatterns;
 use crate::config::{Config, id};
 use crossbeam::sync::ShardedLock;
 use parking_lot::{Mutex, RwLock};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, PoisonError};
 
@@ -113,12 +113,13 @@ impl Caches {
             settings.tombstone_ms.store(cache.tombstone_ms, Relaxed);
             settings.stale_ms.store(cache.stale_ms, Relaxed);
         }
-        self.named.store(configured.overriding(0, |_| Some(true)), Relaxed);
-        self.limited.store(configured.overriding(0, |cache| Some(cache.max_bytes > 0)), Relaxed);
+        // Whoever finds a database in these sets, or the new version, also finds its settings.
+        self.named.store(configured.overriding(0, |_| Some(true)), Release);
+        self.limited.store(configured.overriding(0, |cache| Some(cache.max_bytes > 0)), Release);
         config.switches.set(Features::QUOTAS, self.limited() != 0);
         self.unreplicated.store(configured.unreplicated(), Relaxed);
         self.have_ports.store(configured.iter().any(|cache| cache.port != 0), Relaxed);
-        self.version.fetch_add(1, Relaxed);
+        self.version.fetch_add(1, Release);
     }
 
     /// All caches, in the order of their databases.
@@ -140,19 +141,19 @@ impl Caches {
     /// A number that grows whenever a cache changes.
     #[inline]
     pub(crate) fn version(&self) -> u64 {
-        self.version.load(Relaxed)
+        self.version.load(Acquire)
     }
 
     /// The databases that are caches.
     #[inline(always)]
     pub(crate) fn named(&self) -> u64 {
-        self.named.load(Relaxed)
+        self.named.load(Acquire)
     }
 
     /// The databases that have a quota.
     #[inline(always)]
     pub(crate) fn limited(&self) -> u64 {
-        self.limited.load(Relaxed)
+        self.limited.load(Acquire)
     }
 
     /// The databases whose keys have no replicas.

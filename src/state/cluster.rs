@@ -49,7 +49,7 @@ use contact::Contact;
 use lease::Lease;
 use map::CurrentMap;
 use parking_lot::{Mutex, RwLock};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
@@ -206,7 +206,7 @@ impl Cluster {
     /// Whether this node belongs to a cluster.
     #[inline]
     pub fn is_on(&self) -> bool {
-        self.on.load(Ordering::Relaxed)
+        self.on.load(Ordering::Acquire)
     }
 
     /// Sets this node's identity, and turns on the check of whether it serves a partition. Call this before
@@ -333,8 +333,10 @@ impl Cluster {
         let lacks = |stream: Arc<ReplicationStream>| {
             !stream.is_over() && stream.lanes().any(|lane| !lane.has_all_kept())
         };
-        Arc::strong_count(&self.relying) > 1
-            || self.streams.lock().iter().filter_map(Weak::upgrade).any(lacks)
+        let is_held = Arc::strong_count(&self.relying) > 1;
+        // The count is read without ordering, and the streams must show what was kept under a token that is gone.
+        fence(Ordering::Acquire);
+        is_held || self.streams.lock().iter().filter_map(Weak::upgrade).any(lacks)
     }
 
     /// Begins a stream to `node`, whose number is at least `number`, and greater than that of all earlier ones: hint holders

@@ -72,7 +72,7 @@ impl ServerStats {
 
     /// Whether all requests have failed for this `time`.
     pub(crate) fn has_failed_for(&self, time: Duration) -> bool {
-        self.is_failing.load(Relaxed)
+        self.is_failing.load(Acquire)
             && unix_ms() - self.failing_since_ms.load(Relaxed) > time.as_millis() as i64
     }
 
@@ -176,7 +176,7 @@ impl Upstreams {
         self.warm.store(warm, Relaxed);
         self.proxied.store(proxied, Relaxed);
         self.proxied_to_redis.store(before_redis(&all), Relaxed);
-        self.is_on.store(warm | proxied != 0, Relaxed);
+        self.is_on.store(warm | proxied != 0, Release);
         self.version.increase();
     }
 
@@ -197,7 +197,7 @@ impl Upstreams {
     /// Whether any database has servers.
     #[inline(always)]
     pub(crate) fn is_on(&self) -> bool {
-        self.is_on.load(Relaxed)
+        self.is_on.load(Acquire)
     }
 
     /// The databases in warm mode.

@@ -26,7 +26,7 @@ const ENDING: u8 = 3;
 #[derive(Default)]
 pub struct Pause {
     /// Which requests are held, or that some have yet to continue. It may be out of date once the time is up.
-    /// It changes under the lock of `held`.
+    /// It changes under the lock of `held`, and publishes `until_ms`.
     mode: AtomicU8,
     until_ms: AtomicI64,
     held: Mutex<BTreeMap<u64, Arc<ClientShared>>>,
@@ -52,7 +52,7 @@ impl Pause {
     /// Which requests are held at `now_ms` (Unix time), and until when.
     #[inline]
     pub fn at(&self, now_ms: i64) -> Option<(Paused, i64)> {
-        let paused = match self.mode.load(Ordering::Relaxed) {
+        let paused = match self.mode.load(Ordering::Acquire) {
             WRITES => Paused::Writes,
             ALL => Paused::All,
             _ => return None,
@@ -93,7 +93,7 @@ impl Pause {
 
     /// Sets the mode, and wakes the `held` connections.
     fn change(&self, held: &BTreeMap<u64, Arc<ClientShared>>, mode: u8) {
-        self.mode.store(mode, Ordering::Relaxed);
+        self.mode.store(mode, Ordering::Release);
         self.switches.set(Features::PAUSE, mode != NONE);
         held.values().for_each(|client| client.wake());
     }

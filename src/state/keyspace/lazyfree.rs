@@ -152,7 +152,8 @@ impl Lazyfree {
                 rest();
             });
             crate::memory::report();
-            self.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            // Whoever finds these bytes no longer pending must find them no longer used, or it would evict keys for them.
+            self.pending_bytes.fetch_sub(bytes, Ordering::Release);
             self.pending.fetch_sub(len, Ordering::Relaxed);
             self.freed.fetch_add(len as u64, Ordering::Relaxed);
         }
@@ -187,7 +188,7 @@ impl Lazyfree {
 
     /// The approximate size of the queued values, in bytes.
     pub fn pending_bytes(&self) -> usize {
-        self.pending_bytes.load(Ordering::Relaxed)
+        self.pending_bytes.load(Ordering::Acquire)
     }
 
     /// The number of values that the thread has dropped since the start or the last reset.

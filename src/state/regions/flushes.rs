@@ -4,6 +4,7 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
 
 /// A flush that may have run in some partitions only. No region takes a step until it is dropped.
 #[derive(Clone, Default)]
@@ -41,7 +42,10 @@ impl Flushes {
 
     /// Whether they are held for the step that follows `revision`, and all that have begun have ended.
     pub(super) fn allow_step(&self, revision: u64) -> bool {
-        *self.held_for.lock() == Some(revision) && Arc::strong_count(&self.original.0) == 1
+        let is_allowed = *self.held_for.lock() == Some(revision) && Arc::strong_count(&self.original.0) == 1;
+        // The count is read without ordering, and the step must see all that the flushes have done.
+        fence(Ordering::Acquire);
+        is_allowed
     }
 }
 

@@ -175,7 +175,9 @@ impl Scope {
 pub(super) fn node_bytes(state: &State) -> usize {
     state.usage.total().unwrap_or_else(|| {
         crate::memory::report();
-        crate::memory::counted().saturating_sub(state.lazyfree.pending_bytes())
+        // In the other order, bytes that are freed in between would count as staying.
+        let pending = state.lazyfree.pending_bytes();
+        crate::memory::counted().saturating_sub(pending)
     })
 }
 
