@@ -579,6 +579,11 @@ impl Config {
         Ok(self)
     }
 
+    /// Has CONFIG REWRITE refused, as for a node that has no file.
+    pub(crate) fn forget_file(&mut self) {
+        self.file = None;
+    }
+
     /// Has a directive that names a file go on meaning it when `dir` changes.
     pub(crate) fn make_absolute(&self, id: Id) {
         if let Some(path) = self.path(id) {

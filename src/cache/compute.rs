@@ -42,6 +42,16 @@ enum Claim<T> {
     Missing(Option<Lock>),
 }
 
+/// What has become of a value that was computed under the lock.
+enum Conclusion {
+    /// The cache has it, or one that was set meanwhile.
+    Stored,
+    /// The key was removed meanwhile.
+    Outdated,
+    /// It is up to date, but too large or not meant for the cache.
+    Unstored,
+}
+
 impl Cache {
     /// The value of `key`. If there is none, or it cannot be decoded as the type has changed, this
     /// awaits `compute` and stores its result with `options`.
@@ -80,11 +90,12 @@ impl Cache {
         let is_tolerated = |error: &Error| options.fails_open && error.is_outage();
         let mut turn = None;
         let claim = match host.within(options.max_wait, self.claim(key, codec, &mut turn)).await {
-            // The source of the value has the most to bear during an outage, so this node's callers still ask it only once.
+            // The source of the value has the most to bear during an outage, so this node's callers still take turns.
             // They queue apart from the computation that they may have given up on.
             Err(error) if is_tolerated(&error) => {
                 turn = None;
-                inherit(turn.insert(self.named.fallbacks.take(key).await), codec)?
+                let turn = turn.insert(self.named.fallbacks.take(key).await);
+                inherit(turn, codec)?.map_or(Claim::Missing(None), Claim::Found)
             }
             claim => claim?,
         };
@@ -94,21 +105,27 @@ impl Cache {
         };
         let turn = turn.expect("a value is claimed in a turn");
         let _renewing = lock.as_ref().map(|lock| self.keep_renewing(lock));
-        let computed = compute.await.inspect_err(|error| turn.share(Outcome::Failed(cause(error))))?;
+        let early_waiters = turn.waiters();
+        let computed =
+            compute.await.inspect_err(|error| turn.share(Outcome::Failed(cause(error)), turn.waiters()))?;
         let storing = matches!(computed, Computed::Store(_)).then_some(options);
         let (Computed::Store(value) | Computed::Skip(value)) = computed;
         let bytes = codec.encode(&value).map_err(Error::Encode)?;
-        let is_for_waiters = match lock {
-            Some(lock) => host.within(options.max_wait, self.conclude(key, lock, &bytes, storing)).await,
-            None => Ok(true),
+        let waiters = turn.waiters();
+        let concluded = match lock {
+            Some(lock) => {
+                Some(host.within(options.max_wait, self.conclude(key, lock, &bytes, storing)).await)
+            }
+            None => None,
         };
-        if !matches!(is_for_waiters, Ok(false)) {
-            turn.share(Outcome::Unstored(bytes.into()));
+        match concluded {
+            Some(Ok(Conclusion::Stored | Conclusion::Outdated)) => {}
+            Some(Ok(Conclusion::Unstored)) => turn.share(Outcome::Unstored(bytes.into()), waiters),
+            Some(Err(error)) if !is_tolerated(&error) => return Err(error.into()),
+            // No lock tells whether the key was removed meanwhile, so the value may be too old for later callers.
+            Some(Err(_)) | None => turn.share(Outcome::Unstored(bytes.into()), early_waiters),
         }
-        match is_for_waiters {
-            Err(error) if !is_tolerated(&error) => Err(error.into()),
-            _ => Ok(value),
-        }
+        Ok(value)
     }
 
     /// Waits until there is a value, or this caller is the one in the cluster to compute it. It then has its `turn`.
@@ -123,8 +140,8 @@ impl Cache {
             return Ok(Claim::Found(value));
         }
         let turn = turn.insert(self.named.computations.take(key).await);
-        if let found @ Claim::Found(_) = inherit(turn, codec)? {
-            return Ok(found);
+        if let Some(value) = inherit(turn, codec)? {
+            return Ok(Claim::Found(value));
         }
         if turn.has_waited()
             && let Some(value) = self.read(key, decode).await?.flatten()
@@ -138,25 +155,27 @@ impl Cache {
         })
     }
 
-    /// Ends the `lock` of a computation, and stores its `bytes` if there are options for `storing`. Returns whether
-    /// waiters should be given them, as they are up to date but not in the cache.
+    /// Ends the `lock` of a computation, and stores its `bytes` if there are options for `storing`.
     async fn conclude(
         &self,
         key: &[u8],
         mut lock: Lock,
         bytes: &[u8],
         storing: Option<&Options>,
-    ) -> Result<bool, Error> {
+    ) -> Result<Conclusion, Error> {
         let fits = !matches!(self.named.check_size(bytes).await, Err(Error::OutOfMemory(_)));
         let ended = match (storing.filter(|_| fits), lock.value.take()) {
-            (None, _) => lock.unlock().await.map(|()| true),
-            (Some(options), Some(unreadable)) => {
-                self.put(key, bytes.into(), &[b"IFEQ", &unreadable], options).await.map(|_| false)
+            (None, _) => lock.unlock().await.map(|()| Conclusion::Unstored),
+            (Some(options), Some(unreadable)) => self
+                .put(key, bytes.into(), &[b"IFEQ", &unreadable], options)
+                .await
+                .map(|_| Conclusion::Stored),
+            (Some(options), None) => {
+                lock.end(lock.filling(bytes, options)).await.map(|()| Conclusion::Stored)
             }
-            (Some(options), None) => lock.end(lock.filling(bytes, options)).await.map(|()| false),
         };
         match ended {
-            Err(Error::Conflict | Error::LockLost) => Ok(false),
+            Err(Error::Conflict | Error::LockLost) => Ok(Conclusion::Outdated),
             ended => ended,
         }
     }
@@ -176,10 +195,10 @@ impl Cache {
 }
 
 /// Takes what an earlier caller of this node has left to this `turn`.
-fn inherit<T>(turn: &Turn<Outcome>, codec: &impl Codec<T>) -> Result<Claim<T>, Error> {
+fn inherit<T>(turn: &Turn<Outcome>, codec: &impl Codec<T>) -> Result<Option<T>, Error> {
     match turn.shared() {
         Some(Outcome::Failed(cause)) => Err(Error::ComputeFailed(cause)),
-        Some(Outcome::Unstored(bytes)) => Ok(codec.decode(&bytes).map_or(Claim::Missing(None), Claim::Found)),
-        None => Ok(Claim::Missing(None)),
+        Some(Outcome::Unstored(bytes)) => Ok(codec.decode(&bytes).ok()),
+        None => Ok(None),
     }
 }

@@ -33,7 +33,11 @@ impl<T> Feed<T> {
         let item = ready!(self.items.get_mut().poll_next_unpin(task)).and_then(Result::transpose);
         self.has_failed = matches!(
             item,
-            Some(Err(Error::Stopped | Error::Forked | Error::UnknownCache(_) | Error::EventsOff))
+            Some(Err(Error::Stopped
+                | Error::Forked
+                | Error::UnknownCache(_)
+                | Error::EventsOff
+                | Error::Refused(_)))
         );
         Poll::Ready(item)
     }

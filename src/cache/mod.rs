@@ -132,6 +132,9 @@ impl Cache {
     /// against `maxmemory`. It keeps no value of more than a sixteenth of its size.
     #[must_use]
     pub fn with_near_cache(&self, max_bytes: usize) -> Cache {
+        if self.named.host.check_process().is_err() {
+            return self.clone();
+        }
         let near = self.named.near.get_or_init(|| Arc::new(Near::new(&self.named.host.state)));
         near.resize(max_bytes);
         Cache { named: Arc::clone(&self.named), near: Some(Arc::clone(near)) }
@@ -139,7 +142,8 @@ impl Cache {
 
     /// The figures of the near cache; all 0 if there is none.
     pub fn near_cache_stats(&self) -> NearCacheStats {
-        self.named.near.get().map(|near| near.stats()).unwrap_or_default()
+        let near = self.named.near.get().filter(|_| self.named.host.check_process().is_ok());
+        near.map(|near| near.stats()).unwrap_or_default()
     }
 
     /// The value of `key`. A key of this node is read on the caller's thread.

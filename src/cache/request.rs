@@ -42,8 +42,8 @@ impl Options {
     }
 
     /// Has `get_or_compute` compute and return a value even if the cache is unavailable, loading, full or stopped, or
-    /// [`max_wait`](Options::max_wait) has passed. Such a value is not stored, but the callers of a node that
-    /// need it at the same time still wait for one computation.
+    /// [`max_wait`](Options::max_wait) has passed. Such a value is not stored, and a node still runs one such
+    /// computation of a key at a time, for all callers that were waiting when it began.
     pub fn fail_open(self) -> Options {
         Options { fails_open: true, ..self }
     }

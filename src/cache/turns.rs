@@ -12,8 +12,11 @@ struct Queue<T> {
     tasks: usize,
     /// How many tasks have ever come, which gives each a ticket.
     arrivals: u64,
-    /// An outcome, and the last ticket that it is meant for.
-    shared: Option<(T, u64)>,
+    shared: Option<(T, Waiters)>,
+}
+
+pub(super) struct Waiters {
+    last_ticket: u64,
 }
 
 /// A task's place in a queue, and at last its turn.
@@ -53,18 +56,22 @@ impl<T: Clone> Turn<'_, T> {
         self.ticket > 1
     }
 
-    /// Leaves `outcome` to the tasks that wait now, but not to later ones.
-    pub(super) fn share(&self, outcome: T) {
-        let mut all = self.turns.0.lock();
-        let queue = all.get_mut(self.key).expect("this task is counted");
-        queue.shared = Some((outcome, queue.arrivals));
+    /// The tasks that have come so far.
+    pub(super) fn waiters(&self) -> Waiters {
+        Waiters { last_ticket: self.turns.0.lock()[self.key].arrivals }
+    }
+
+    /// Leaves `outcome` to these `waiters`, but not to later ones.
+    pub(super) fn share(&self, outcome: T, waiters: Waiters) {
+        self.turns.0.lock().get_mut(self.key).expect("this task is counted").shared =
+            Some((outcome, waiters));
     }
 
     /// What an earlier task has shared while this one waited.
     pub(super) fn shared(&self) -> Option<T> {
         let all = self.turns.0.lock();
-        let (outcome, last_ticket) = all[self.key].shared.as_ref()?;
-        (self.ticket <= *last_ticket).then(|| outcome.clone())
+        let (outcome, waiters) = all[self.key].shared.as_ref()?;
+        (self.ticket <= waiters.last_ticket).then(|| outcome.clone())
     }
 }
 

@@ -18,6 +18,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// How often connections are closed. It also slows down the clients that keep coming back.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a node that has woken takes to accept the connections that were made during its freeze.
+const BACKLOG_TIME: Duration = Duration::from_millis(250);
 /// A connection that was used more recently than this has not been through a long freeze.
 pub(super) const SILENCE_MS: i64 = cut_off::ELECTION_TIME.as_millis() as i64;
 
@@ -27,7 +29,6 @@ pub(crate) async fn run(state: Arc<State>) {
     let mut swept: Option<Instant> = None;
     let mut has_warned = false;
     loop {
-        state.clients.checked_at_ns.store(state.cluster.now_ns(), Ordering::Relaxed);
         tokio::time::sleep(until_due(INTERVAL)).await;
         close_after_freeze(&state);
         let Some(unleased) = absence.look(&state) else {
@@ -50,12 +51,20 @@ pub(crate) async fn run(state: Arc<State>) {
 /// connection calls this before its first batch after a silence, as it may be polled before the timer of [`run`].
 #[cold]
 pub(super) fn close_after_freeze(state: &State) {
-    if cut_off::was_frozen_since(state, state.clients.checked_at_ns.load(Ordering::Relaxed)) {
+    let mut watch = state.clients.freezes.lock();
+    let now_ns = state.cluster.now_ns();
+    if watch.running_at_ns.replace(now_ns).is_some_and(|at_ns| cut_off::was_frozen_since(state, at_ns)) {
         for client in of_the_cluster(state).filter(|client| may_send_late(client)) {
             state.clients.kill(&client);
         }
-        state.clients.checked_at_ns.store(state.cluster.now_ns(), Ordering::Relaxed);
+        watch.backlog_until_ns = state.cluster.now_ns() + BACKLOG_TIME.as_nanos() as u64;
     }
+}
+
+/// Whether a new connection from another machine may have been made during a freeze, and so hold a late request.
+pub(crate) fn is_backlog_late(state: &State) -> bool {
+    close_after_freeze(state);
+    state.cluster.now_ns() < state.clients.freezes.lock().backlog_until_ns
 }
 
 fn sweep(state: &State, unleased: Duration) {

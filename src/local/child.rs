@@ -14,11 +14,8 @@ const VARIABLE: &str = "SHOAL_LOCAL_ROLE";
 #[derive(Serialize, Deserialize)]
 pub(super) enum Role {
     Member(Seat),
-    /// `access` is that of a server which has crashed, and whose clients still use it.
-    Shared {
-        dir: PathBuf,
-        access: Option<Access>,
-    },
+    /// It may get the access of a server which has crashed, and whose clients still use that.
+    Shared(Option<Access>),
 }
 
 /// What a URL says, unless directives say otherwise.
@@ -36,8 +33,22 @@ pub(super) struct Seat {
     pub(super) cluster_port: u16,
     pub(super) secret: String,
     pub(super) dir: PathBuf,
+    /// Whether `dir` and the directory above it are to go with the cluster.
+    pub(super) is_temporary: bool,
     /// The addresses of all members, as `join` takes them.
     pub(super) members: Vec<String>,
+}
+
+impl Seat {
+    /// Does a member's part of the cleaning up, if the process that would do that was killed. Nobody is left to hear of an error.
+    pub(super) fn clean_up(&self) {
+        if self.is_temporary
+            && let Some(all) = self.dir.parent()
+        {
+            // This may fail while other members still write. The last one succeeds.
+            let _ = std::fs::remove_dir_all(all);
+        }
+    }
 }
 
 impl Role {
@@ -47,8 +58,12 @@ impl Role {
 
     /// The command that runs this program in this role.
     pub(super) fn command(&self, options: &Options) -> Result<Command, Error> {
-        let mut command = Command::new(std::env::current_exe().map_err(cannot_start)?);
-        command.args(["local", "--nodes", &options.nodes.to_string()]).args(&options.of_node);
+        let mut command = Command::new(options.program.as_ref().map_err(cannot_start)?);
+        command.args(["local", "--nodes", &options.nodes.to_string()]);
+        if let Some(dir) = &options.shared {
+            command.arg("--shared").arg(dir);
+        }
+        command.args(&options.of_node);
         command.env(VARIABLE, serde_json::to_string(self).map_err(cannot_start)?);
         Ok(command)
     }
@@ -94,21 +109,21 @@ impl Child {
                 Answer::Failed { error } => failure = Some(error),
             }
         }
-        let status = self.process.wait().map_err(cannot_start)?;
-        Err(Error::Failed(failure.unwrap_or_else(|| format!("the server has ended with {status}"))))
+        Err(ended(failure, self.process.wait().map_err(cannot_start)?))
     }
 
-    /// Has a member begin to stop.
-    pub(super) fn close_input(&mut self) {
-        self.process.stdin = None;
-    }
-
-    /// Waits until it has ended.
+    /// Waits until it has ended, after an order that has no answer or a start that has failed.
     pub(super) async fn wait(&mut self) -> Result<(), Error> {
-        // No line is the one awaited, so this reads to the end.
-        self.answers_due = usize::MAX;
-        let ended = self.answer().await;
-        if self.process.wait().is_ok_and(|status| status.success()) { Ok(()) } else { ended.map(drop) }
+        let mut failure = None;
+        while let Some(line) = self.output.next().await {
+            if let Ok(Answer::Failed { error }) = serde_json::from_str(&line) {
+                failure = Some(error);
+            }
+        }
+        match self.process.wait().map_err(cannot_start)? {
+            status if status.success() => Ok(()),
+            status => Err(ended(failure, status)),
+        }
     }
 
     pub(super) fn kill(&mut self) {
@@ -121,6 +136,11 @@ impl Child {
     pub(super) fn release(mut self) -> Result<(), Error> {
         crate::node::spawn("child".into(), move || drop(self.process.wait())).map(drop)
     }
+}
+
+/// `failure` is what it has said last.
+fn ended(failure: Option<String>, status: process::ExitStatus) -> Error {
+    Error::Failed(failure.unwrap_or_else(|| format!("the server has ended with {status}")))
 }
 
 fn cannot_start(why: impl std::fmt::Display) -> Error {

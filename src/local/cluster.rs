@@ -6,7 +6,7 @@ use super::Server;
 use super::child::{Access, Child, Role, Seat};
 use super::lone::{self, random_word};
 use super::options::Options;
-use super::protocol::{NodeStatus, Order, Status};
+use super::protocol::{NodeStatus, Order, QUIT, Status};
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::os;
@@ -15,9 +15,11 @@ use futures_util::future::try_join_all;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const REAP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the members may take to form their cluster or to make it whole.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -33,6 +35,7 @@ pub(super) struct Cluster<'a> {
 
 struct Member {
     seat: Seat,
+    address: SocketAddr,
     url: String,
     child: Option<Child>,
 }
@@ -81,11 +84,20 @@ impl<'a> Cluster<'a> {
             let for_members = FreePort::find(config, id::CLUSTER_PORT)?;
             let port = first_port.take().unwrap_or(for_clients.port());
             let cluster_port = for_members.port();
-            addresses.push(format!("{}@{cluster_port}", SocketAddr::new(for_clients.ip(), port)));
+            let address = SocketAddr::new(for_clients.ip(), port);
+            addresses.push(format!("{address}@{cluster_port}"));
             self.ports.extend([for_clients, for_members]);
             let access = Access { port, password: password.clone() };
-            let seat = Seat { index, access, cluster_port, secret: secret.clone(), dir, members: Vec::new() };
-            self.members.push(Member { seat, url: String::new(), child: None });
+            let seat = Seat {
+                index,
+                access,
+                cluster_port,
+                secret: secret.clone(),
+                dir,
+                is_temporary: self.temporary.is_some(),
+                members: Vec::new(),
+            };
+            self.members.push(Member { seat, address, url: String::new(), child: None });
         }
         for member in &mut self.members {
             member.seat.members.clone_from(&addresses);
@@ -161,6 +173,17 @@ impl<'a> Cluster<'a> {
 }
 
 impl Member {
+    /// Waits until it accepts clients. Without a majority, that is as far as it gets.
+    async fn listens(&mut self) -> Result<(), Error> {
+        while TcpStream::connect(self.address).await.is_err() {
+            if let Some(mut child) = self.child.take_if(|child| child.pid().is_none()) {
+                return child.wait().await;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// What keeps its cluster of `running` members from being settled, in its view.
     async fn obstacle(&mut self, running: usize) -> Result<Option<String>, Error> {
         let Some(child) = &mut self.child else { return Ok(None) };
@@ -198,11 +221,12 @@ impl Server for Cluster<'_> {
             }
             Order::Stop(index) => {
                 let child = self.running(index)?;
-                child.close_input();
+                child.send(QUIT);
                 child.wait().await
             }
             Order::Start(index) => {
                 self.spawn(index)?;
+                self.members[index].listens().await?;
                 self.settle().await
             }
             Order::Check { .. } => self.settle().await,
@@ -213,8 +237,14 @@ impl Server for Cluster<'_> {
     /// It goes on without any member, as they can be started again.
     async fn ended(&mut self) -> Result<(), Error> {
         loop {
-            sleep(4 * CHECK_INTERVAL).await;
+            sleep(REAP_INTERVAL).await;
             self.reap();
+            // Nobody can order a shared cluster to start a member.
+            if self.options.shared.is_some()
+                && let Some(index) = self.members.iter().position(|member| member.child.is_none())
+            {
+                self.spawn(index)?;
+            }
         }
     }
 
@@ -222,7 +252,7 @@ impl Server for Cluster<'_> {
         self.reap();
         let mut saved = Ok(());
         if self.temporary.is_none() {
-            self.children().for_each(Child::close_input);
+            self.children().for_each(|child| child.send(QUIT));
             for child in self.children() {
                 saved = saved.and(child.wait().await);
             }

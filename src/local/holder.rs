@@ -9,14 +9,18 @@ use crate::client::Url;
 use crate::error::Error;
 use crate::os;
 use std::fs::{File, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::time::sleep;
 
 /// The server's warnings. It outlives the program that has started it, and so cannot use that one's standard error.
 const LOG: &str = "server.log";
 const LOCK_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a server may keep its lock after it has removed its status.
+const EXIT_TIME: Duration = Duration::from_secs(5);
+/// How often a restart may fail in a row. The members of a crashed cluster keep their ports until they have stopped.
+const MAX_FAILURES: u32 = 100;
 
 pub(super) struct Holder<'a> {
     options: &'a Options,
@@ -34,25 +38,38 @@ impl<'a> Holder<'a> {
         holding.with(|file| file.set_modified(SystemTime::now()))?;
         let starting = lock(dir, STARTING, File::try_lock).await?;
         let serving = LockFile::open(dir, SERVING)?;
-        let status = match (is_locked(&serving)?, read_status(&dir.join(STATUS))?) {
-            (true, Some(status)) => {
-                if starting.with(|file| io::read_to_string(file))? != fingerprint(options) {
-                    tracing::warn!(
-                        "the server of {dir:?} keeps the version and directives that it has started with"
-                    );
+        let path = dir.join(STATUS);
+        let mut unlisted_since = None;
+        let status = loop {
+            match (is_locked(&serving)?, read_status(&path)?) {
+                (true, Some(status)) => break status,
+                // The server is starting or stopping.
+                (true, None)
+                    if path.exists()
+                        || unlisted_since.get_or_insert_with(Instant::now).elapsed() < EXIT_TIME =>
+                {
+                    sleep(LOCK_INTERVAL).await
                 }
-                status
+                (true, None) => {
+                    return Err(Error::Failed(format!("a server runs in {dir:?}, but its {STATUS} is gone")));
+                }
+                (false, crashed) => {
+                    match launch(options, dir, &starting, crashed.as_ref().and_then(access_of)).await {
+                        Ok(status) => break status,
+                        // The server of a holder that was killed has been quicker.
+                        Err(_) if is_locked(&serving)? => {}
+                        // After a reboot, another program may have the old port.
+                        Err(_) if crashed.is_some() => break launch(options, dir, &starting, None).await?,
+                        Err(error) => return Err(error),
+                    }
+                }
             }
-            (true, None) => {
-                return Err(Error::Failed(format!("a server runs in {dir:?}, but its {STATUS} is gone")));
-            }
-            (false, None) => launch(options, dir, &starting, None).await?,
-            // After a reboot, another program may have the old port.
-            (false, Some(crashed)) => match launch(options, dir, &starting, access_of(&crashed)).await {
-                Ok(status) => status,
-                Err(_) => launch(options, dir, &starting, None).await?,
-            },
         };
+        if starting.with(|mut file| file.rewind().and_then(|()| io::read_to_string(file)))?
+            != fingerprint(options)
+        {
+            tracing::warn!("the server of {dir:?} keeps the version and directives that it has started with");
+        }
         Ok(Holder { options, dir, status, _holding: holding, serving })
     }
 }
@@ -67,15 +84,23 @@ impl Server for Holder<'_> {
     }
 
     async fn ended(&mut self) -> Result<(), Error> {
+        let mut failures = 0;
         loop {
             sleep(WATCH_INTERVAL).await;
             let starting = lock(self.dir, STARTING, File::try_lock).await;
             if is_locked(&self.serving)? {
+                failures = 0;
                 continue;
             }
-            let Some(crashed) = read_status(&self.dir.join(STATUS))? else { return Ok(()) };
-            tracing::warn!("the server of {:?} has died, and is started again", self.dir);
-            self.status = launch(self.options, self.dir, &starting?, access_of(&crashed)).await?;
+            // A directory that was made anew has a server and holders of its own.
+            if !self.dir.join(STATUS).exists() || is_locked(&LockFile::open(self.dir, SERVING)?)? {
+                return Ok(());
+            }
+            match launch(self.options, self.dir, &starting?, access_of(&self.status)).await {
+                Ok(_) => tracing::warn!("the server of {:?} has died, and was started again", self.dir),
+                Err(_) if failures < MAX_FAILURES => failures += 1,
+                Err(error) => return Err(error),
+            }
         }
     }
 
@@ -121,15 +146,14 @@ async fn launch(
 ) -> Result<Status, Error> {
     let path = dir.join(LOG);
     let log = os::private_file().append(true).create(true).open(&path);
-    let mut command = Role::Shared { dir: dir.into(), access }.command(options)?;
+    let mut command = Role::Shared(access).command(options)?;
     command.stderr(log.map_err(|source| Error::Write { path, source })?);
     os::detached(&mut command);
+    starting.with(|mut file| file.rewind().and_then(|()| file.write_all(fingerprint(options).as_bytes())))?;
     let mut child = Child::spawn(&mut command)?;
     let answer = child.answer().await?;
     child.release()?;
-    let status = answer.map_err(Error::Failed)?;
-    starting.with(|mut file| file.write_all(fingerprint(options).as_bytes()))?;
-    Ok(status)
+    answer.map_err(Error::Failed)
 }
 
 /// It has a fixed length, so a new one overwrites all of the old one.

@@ -65,7 +65,7 @@ impl Lone {
     }
 
     /// Starts one of the members of `--nodes`.
-    pub(super) async fn start_member(mut config: Config, seat: Seat) -> Result<Lone, Error> {
+    pub(super) async fn start_member(mut config: Config, seat: &Seat) -> Result<Lone, Error> {
         preset(&config);
         let main_port = main_port(&config).unwrap_or(id::PORT);
         if seat.index > 0 {
@@ -92,6 +92,8 @@ impl Lone {
 
     /// `port` applies unless a directive names one; 0 is any free port.
     async fn launch(mut config: Config, port: u16) -> Result<Lone, Error> {
+        // CONFIG REWRITE would put the random port and password into the user's file.
+        config.forget_file();
         // Unless it is named, this port opens again whenever another directive is set.
         if !config.is_named(id::MEMCACHED_PORT) {
             config.set("memcached-port", "0")?;
@@ -151,9 +153,13 @@ pub(super) fn preset(config: &Config) {
 
 /// The defaults of a server that only its parent is to use.
 fn preset_private(config: &Config, password: &str) {
+    // `requirepass` has no effect then, and the default user may be open to all.
+    if config.defines_default_user() {
+        return;
+    }
     config.preset(id::ENABLE_DEBUG_COMMAND, if config.is_named(id::BIND) { "local" } else { "yes" });
     // The permissions of a Unix socket protect it.
-    if main_port(config).is_some() && !config.defines_default_user() {
+    if main_port(config).is_some() {
         config.preset(id::REQUIREPASS, password);
     }
 }

@@ -76,17 +76,23 @@ fn start(args: impl Iterator<Item = OsString>, role: Option<Role>) -> Result<(),
         process::avoid_huge_pages();
     }
     service::switch_user(&config)?;
-    let _pid_file = if is_holder || is_member { None } else { PidFile::write(&config) };
+    let _pid_file = if is_holder || is_member { None } else { PidFile::write_if_free(&config) };
     let mut session = Session { signals: Signals::catch()?, input: Lines::of(io::stdin())? };
     match (role, &options.shared) {
-        (Some(Role::Member(seat)), _) => session.serve_parent(Lone::start_member(config, seat)),
-        (Some(Role::Shared { dir, access }), _) if options.nodes > 1 => {
-            session.serve_holders(&dir, Cluster::start(&options, &config, access))
+        (Some(Role::Member(seat)), _) => {
+            let served = session.serve_parent(Lone::start_member(config, &seat));
+            if session.input.is_broken() {
+                seat.clean_up();
+            }
+            served
         }
-        (Some(Role::Shared { dir, access }), _) => session.serve_holders(&dir, Lone::start(config, access)),
+        (Some(Role::Shared(access)), Some(dir)) if options.nodes > 1 => {
+            session.serve_holders(dir, Cluster::start(&options, &config, access))
+        }
+        (Some(Role::Shared(access)), Some(dir)) => session.serve_holders(dir, Lone::start(config, access)),
         (None, Some(dir)) => session.serve_parent(Holder::start(&options, dir)),
-        (None, None) if options.nodes > 1 => session.serve_parent(Cluster::start(&options, &config, None)),
-        (None, None) => session.serve_parent(Lone::start(config, None)),
+        (_, None) if options.nodes > 1 => session.serve_parent(Cluster::start(&options, &config, None)),
+        (_, None) => session.serve_parent(Lone::start(config, None)),
     }
 }
 
@@ -111,8 +117,9 @@ impl Session {
         dir: &Path,
         start: impl Future<Output = Result<impl Server, Error>>,
     ) -> Result<(), Error> {
+        let listing = shared::Listing::claim(dir)?;
         let Some(mut server) = self.await_start(start)? else { return Ok(()) };
-        let listing = shared::Listing::publish(dir, &server.status())?;
+        listing.publish(&server.status())?;
         Answer::Serving(server.status()).print();
         let served = self.signals.unless_signalled(async {
             tokio::select! {
@@ -120,7 +127,8 @@ impl Session {
                 abandoned = listing.abandoned() => abandoned,
             }
         });
-        self.stop(server, served).and(listing.withdraw())
+        let hidden = listing.hide();
+        self.stop(server, served).and(hidden).and(listing.withdraw())
     }
 
     /// `None` if nobody waits for the server any more.

@@ -29,13 +29,16 @@ const MAX_NODES: usize = 64;
 pub(super) struct Options {
     pub(super) shared: Option<PathBuf>,
     pub(super) nodes: usize,
+    /// The path of this program. It is looked up at the start, as an upgrade may replace the file.
+    pub(super) program: std::io::Result<PathBuf>,
     /// The files and directives.
     pub(super) of_node: Vec<OsString>,
 }
 
 impl Options {
     pub(super) fn parse(mut args: impl Iterator<Item = OsString>) -> Result<Options, Error> {
-        let mut options = Options { shared: None, nodes: 1, of_node: Vec::new() };
+        let mut options =
+            Options { shared: None, nodes: 1, program: std::env::current_exe(), of_node: Vec::new() };
         while let Some(arg) = args.next() {
             let text = arg.to_str().unwrap_or_default();
             let (name, attached) = match text.split_once('=') {

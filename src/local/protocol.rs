@@ -97,22 +97,24 @@ impl Answer {
 /// The lines of a pipe that are not blank, until it ends or says [`QUIT`]. A thread reads them, as not every system can poll a pipe.
 pub(super) struct Lines {
     lines: mpsc::Receiver<String>,
-    /// Closed at the end, even if lines are still waiting.
-    reader: watch::Receiver<()>,
+    /// Closed at the end, even if lines are still waiting. Its value is whether the pipe has closed without [`QUIT`].
+    reader: watch::Receiver<bool>,
 }
 
 impl Lines {
     pub(super) fn of(pipe: impl Read + Send + 'static) -> Result<Lines, Error> {
         let (sender, lines) = mpsc::channel(MAX_WAITING_LINES);
-        let (reading, reader) = watch::channel(());
+        let (reading, reader) = watch::channel(false);
         crate::node::spawn("pipe".into(), move || {
             let mut pipe = BufReader::new(pipe);
-            while let Some(line) = read_line(&mut pipe).filter(|line| !line.eq_ignore_ascii_case(QUIT)) {
-                if !line.is_empty() && sender.blocking_send(line).is_err() {
-                    break;
+            while let Some(line) = read_line(&mut pipe) {
+                if line.eq_ignore_ascii_case(QUIT)
+                    || (!line.is_empty() && sender.blocking_send(line).is_err())
+                {
+                    return;
                 }
             }
-            drop(reading);
+            reading.send_replace(true);
         })?;
         Ok(Lines { lines, reader })
     }
@@ -123,6 +125,11 @@ impl Lines {
 
     pub(super) fn has_ended(&self) -> bool {
         self.lines.is_closed()
+    }
+
+    /// Whether the writer has gone without a word.
+    pub(super) fn is_broken(&self) -> bool {
+        *self.reader.borrow()
     }
 
     /// Awaits `work`, but not for long after the pipe has ended.

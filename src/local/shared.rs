@@ -17,7 +17,7 @@ pub(super) const HOLDERS: &str = "holders.lock";
 pub(super) const STARTING: &str = "starting.lock";
 /// Locked by the server.
 pub(super) const SERVING: &str = "serving.lock";
-/// The server's [`Status`]. If it is there while nobody has [`SERVING`], the server has crashed.
+/// The server's [`Status`]; empty while it starts or stops. If it is there while nobody has [`SERVING`], the server has crashed.
 pub(super) const STATUS: &str = "server.json";
 
 /// How long the server waits for a new holder, as while an application restarts.
@@ -56,25 +56,35 @@ impl LockFile {
 
 /// A server's entry in the directory.
 pub(super) struct Listing {
-    status: PathBuf,
+    status: LockFile,
+    /// The directory may be removed and made anew, as by systemd at a restart. The path then names another server's file.
+    status_id: (u64, u64),
     // Fields are dropped in order: a holder that has waited for the second must not find the first still locked.
     _serving: LockFile,
     holders: LockFile,
 }
 
 impl Listing {
-    /// The holder that has started this server has [`STARTING`] meanwhile, so nobody reads half a status.
-    pub(super) fn publish(dir: &Path, status: &Status) -> Result<Listing, Error> {
+    /// Makes this process the directory's server, which is yet to start.
+    pub(super) fn claim(dir: &Path) -> Result<Listing, Error> {
+        let status = LockFile::open(dir, STATUS)?;
         let serving = LockFile::open(dir, SERVING)?;
         if !serving.attempt(File::try_lock)? {
             return Err(Error::Conflict(format!("another server has just started in {}", dir.display())));
         }
-        let line = serde_json::to_string(status).expect("plain data") + "\n";
-        LockFile::open(dir, STATUS)?.with(|mut file| {
-            file.set_len(0)?;
-            file.write_all(line.as_bytes())
-        })?;
-        Ok(Listing { status: dir.join(STATUS), _serving: serving, holders: LockFile::open(dir, HOLDERS)? })
+        let status_id = status.with(|_| os::file_id(&status.path))?;
+        let listing =
+            Listing { status, status_id, _serving: serving, holders: LockFile::open(dir, HOLDERS)? };
+        listing.hide().map(|()| listing)
+    }
+
+    pub(super) fn publish(&self, status: &Status) -> Result<(), Error> {
+        self.status.with(|mut file| writeln!(file, "{}", serde_json::to_string(status).expect("plain data")))
+    }
+
+    /// Has new holders wait until the status is published, or this is dropped.
+    pub(super) fn hide(&self) -> Result<(), Error> {
+        self.status.with(|file| file.set_len(0))
     }
 
     /// Ready once there has been no holder for [`LINGER`]. New ones then wait until this is dropped.
@@ -100,16 +110,14 @@ impl Listing {
 
     /// Tells the holders that the server has ended on purpose.
     pub(super) fn withdraw(self) -> Result<(), Error> {
-        // The directory may have been removed and made anew, as by systemd at a restart. Then the file is another server's.
-        if read_status(&self.status)?.is_some_and(|status| status.pid == std::process::id()) {
-            fs::remove_file(&self.status)
-                .map_err(|source| Error::Write { path: self.status.clone(), source })?;
+        if os::file_id(&self.status.path).is_ok_and(|id| id == self.status_id) {
+            self.status.with(|_| fs::remove_file(&self.status.path))?;
         }
         Ok(())
     }
 }
 
-/// `None` if the file is missing, or was torn by a crash.
+/// `None` if the file is missing, empty or half written.
 pub(super) fn read_status(path: &Path) -> Result<Option<Status>, Error> {
     match fs::read(path) {
         Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),

@@ -10,7 +10,7 @@ use super::tls::user_names;
 use crate::config::id;
 use crate::connection::pipe::Pipe;
 use crate::connection::socket::{Encrypted, Stream};
-use crate::connection::{Batches, Connection};
+use crate::connection::{Batches, Connection, cut_off};
 use crate::engine::admit::permission::certified_user;
 use crate::engine::client::Client;
 use crate::os::{self, AsyncLocalListener, AsyncLocalStream, LocalStream};
@@ -292,6 +292,10 @@ fn admit_tcp(
                 b"ERROR protected mode: only connections from this machine are accepted\r\n"
             }
         });
+        return None;
+    }
+    if !peer.ip().is_loopback() && cut_off::is_backlog_late(state) {
+        worker.stats().rejected_connections.add(1);
         return None;
     }
     admit(batches, service, seat, stream, peer.to_string(), local, names)

@@ -395,8 +395,7 @@ pub(crate) fn first_id(node: NodeId) -> u64 {
 /// All connections, by id.
 #[derive(Default)]
 pub struct Clients {
-    /// When `connection/cut_off.rs` last ran, by the cluster's clock. A long gap means that the node was frozen.
-    pub(crate) checked_at_ns: AtomicU64,
+    pub(crate) freezes: Mutex<super::cluster::cut_off::Freezes>,
     /// The number of connections that wait for a key.
     pub blocked: AtomicUsize,
     /// The total memory that connections use, in bytes.

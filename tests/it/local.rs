@@ -110,6 +110,7 @@ fn signal(pid: &Value, name: &str) {
 }
 
 fn await_end(pid: &Value) {
+    assert!(pid.is_u64());
     let runs =
         || std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "));
     eventually_within(MINUTE, "the process ends", || !runs());

@@ -48,6 +48,15 @@ impl Absence {
     }
 }
 
+/// What `connection/cut_off.rs` needs to notice that the node was frozen. Times are by the cluster's clock.
+#[derive(Default)]
+pub(crate) struct Freezes {
+    /// When the node was last seen running.
+    pub(crate) running_at_ns: Option<u64>,
+    /// Connections that are accepted before this may have been made during the last freeze.
+    pub(crate) backlog_until_ns: u64,
+}
+
 /// Whether the node has lost its lease by standing still since `since_ns`, for as long as would have cut off a running one.
 pub(crate) fn was_frozen_since(state: &State, since_ns: u64) -> bool {
     let slept = Duration::from_nanos(state.cluster.now_ns().saturating_sub(since_ns));

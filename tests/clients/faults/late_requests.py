@@ -22,14 +22,15 @@ class LateRequests(unittest.TestCase):
     def setUpClass(cls):
         cls.servers = Reference() if os.environ.get("AGAINST") == "reference" else Shoal()
 
-    def go_through(self, fault, has_lasted):
+    def go_through(self, fault, has_lasted, reconnects=False):
         eventually(self.servers.is_whole, "the cluster is whole")
         away = self.servers.master()
         other = self.servers.bystander("balanced", next(number for number in NODES if number != away))
-        clients = {
-            f"cart:{index}": self.enterContext(socket.create_connection((host(away), 6379), stage.PATIENCE_S))
-            for index in range(KEYS)
-        }
+
+        def connect():
+            return self.enterContext(socket.create_connection((host(away), 6379), stage.PATIENCE_S))
+
+        clients = {f"cart:{index}": connect() for index in range(KEYS)}
         for key, client in clients.items():
             client.sendall(f"SET {key} first\r\n".encode())
             self.assertEqual(client.recv(100), b"+OK\r\n")
@@ -40,6 +41,8 @@ class LateRequests(unittest.TestCase):
 
         with fault(away):
             began = time.monotonic()
+            if reconnects:
+                clients.update({key: connect() for key in list(clients)[::2]})
             # The kernel goes on sending these, even if a client closes its socket after a timeout.
             for key, client in clients.items():
                 client.sendall(f"SET {key} older\r\n".encode())
@@ -55,7 +58,7 @@ class LateRequests(unittest.TestCase):
         self.go_through(self.servers.silent, lambda away, _: self.servers.has_noticed_silence(away))
 
     def test_a_frozen_node(self):
-        self.go_through(self.servers.frozen, lambda _, seconds: seconds > FROZEN_S)
+        self.go_through(self.servers.frozen, lambda _, seconds: seconds > FROZEN_S, reconnects=True)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,9 @@
-use super::{Local, await_end, files_in, signal};
+use super::{Local, MINUTE, await_end, files_in, signal};
 use crate::harness::cluster::Cluster;
+use crate::harness::eventually_within;
+use serde_json::Value;
 use shoal_testkit::TempDir;
+use std::net::TcpStream;
 
 #[test]
 fn members_are_killed_and_started_in_turn_without_a_loss() {
@@ -24,6 +27,7 @@ fn members_are_killed_and_started_in_turn_without_a_loss() {
 
     for line in ["kill 0", "kill 1", "kill 2", "start 0", "start 1", "start 2"] {
         local.order(line).unwrap();
+        assert_eq!(TcpStream::connect(local.access(0).1).is_ok(), line.starts_with("start"));
     }
     assert_eq!(local.ask(1, "INCR k"), ":1");
     signal(&local.status["nodes"][1]["pid"], "-STOP");
@@ -61,4 +65,25 @@ fn an_application_is_a_member_of_a_cluster_and_hands_over_its_keys_when_it_ends(
         }
         assert!(local.close());
     }
+}
+
+#[test]
+fn a_shared_cluster_replaces_its_members_and_itself_and_leaves_no_files() {
+    let dir = TempDir::new().unwrap();
+    let mut holder = Local::start(&dir, &["--nodes", "3", "--shared", "run"]);
+    let listed = || serde_json::from_slice::<Value>(&std::fs::read(dir.join("run/server.json")).unwrap());
+    holder.ask(0, "INCR k");
+    signal(&holder.status["nodes"][0]["pid"], "-KILL");
+    await_end(&holder.status["nodes"][0]["pid"]);
+    eventually_within(MINUTE, "the member is back", || TcpStream::connect(holder.access(0).1).is_ok());
+    assert_eq!(holder.ask(0, "INCR k"), ":2");
+
+    signal(&holder.status["pid"], "-KILL");
+    eventually_within(2 * MINUTE, "the cluster is back", || {
+        listed().is_ok_and(|new| new["pid"] != holder.status["pid"])
+    });
+    assert_eq!(holder.ask(0, "INCR k"), ":1");
+    signal(&listed().unwrap()["pid"], "-TERM");
+    assert!(holder.ends());
+    eventually_within(MINUTE, "only the shared directory is left", || files_in(&dir) == 1);
 }

@@ -167,3 +167,15 @@ fn with_a_certificate_the_free_ports_speak_tls() {
         assert!(local.close());
     }
 }
+
+#[test]
+fn its_own_defaults_reach_neither_a_file_nor_a_user_that_is_open_to_all() {
+    let dir = TempDir::new().unwrap();
+    fs::write(dir.join("users.acl"), "user app on >secret ~* +@all\n").unwrap();
+    fs::write(dir.join("app.conf"), "aclfile users.acl\n").unwrap();
+    let mut local = Local::start(&dir, &["app.conf"]);
+    assert!(local.ask(0, "DEBUG ADVANCE 1").contains("not allowed"));
+    assert!(local.client(0).line("CONFIG REWRITE").unwrap().is_error());
+    assert!(local.close());
+    assert_eq!(fs::read_to_string(dir.join("app.conf")).unwrap(), "aclfile users.acl\n");
+}

@@ -49,3 +49,17 @@ fn errors_of_the_server_and_the_directory_reach_the_program() {
     assert!(refusal(&dir, SHARED).contains("other users"));
     assert!(refusal(&dir, &["--shared", "run/cache/server.log"]).contains("server.log"));
 }
+
+/// The server of the killed holder went on starting, and made that of the next one fail.
+#[test]
+fn a_worker_that_dies_while_it_starts_the_server_fails_no_other() {
+    for _ in 0..5 {
+        let dir = TempDir::new().unwrap();
+        let mut first = Local::spawn(&dir, SHARED);
+        eventually_within(MINUTE, "it starts the server", || dir.join("run/cache/server.log").exists());
+        first.child.kill().unwrap();
+        let mut second = Local::start(&dir, SHARED);
+        assert!(second.client(0).line("SHUTDOWN").is_err());
+        assert!(second.ends() && !first.ends());
+    }
+}

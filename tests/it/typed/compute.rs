@@ -92,5 +92,6 @@ async fn a_cache_that_is_locked_full_or_stopped_fails_the_call_unless_it_is_to_f
     check(Options::new(), |error| matches!(error, Error::OutOfMemory(_))).await;
 
     node.stop();
-    assert_eq!(check(Options::new().max_wait(MINUTE), |error| matches!(error, Error::Stopped)).await, 1);
+    // The first caller begins before the others come, so its value may be too old for them.
+    assert_eq!(check(Options::new().max_wait(MINUTE), |error| matches!(error, Error::Stopped)).await, 2);
 }

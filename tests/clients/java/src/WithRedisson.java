@@ -58,7 +58,7 @@ final class WithRedisson extends Client {
 
     private static Config config(Mode mode, List<String> addresses) {
         String[] uris = addresses.stream().map(address -> "redis://" + address).toArray(String[]::new);
-        var config = new Config().setCodec(StringCodec.INSTANCE).setNettyThreads(4).setThreads(2);
+        var config = new Config().setCodec(StringCodec.INSTANCE).setNettyThreads(4).setThreads(2).setLockWatchdogTimeout(90_000);
         switch (mode) {
             case CLUSTER -> config.useClusterServers().addNodeAddress(uris)
                 .setShardedSubscriptionMode(ShardedSubscriptionMode.OFF)
