@@ -66,7 +66,7 @@ test("both clients connect by TLS as an ACL user", async () => {
     "tls-cert-file": join(cwd, "cert"),
     "tls-key-file": join(cwd, "key"),
     "tls-auth-clients": false,
-    user: "app on >secret ~app:* +@all",
+    user: ["app", "on", ">secret", "~app:*", "+@all"],
   });
   assert.match(server.url, /^rediss:/);
   const url = `rediss://app:secret@${new URL(server.url).host}`;
