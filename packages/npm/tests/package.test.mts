@@ -25,7 +25,11 @@ function project(binaries: Record<string, string>): string {
 test("the packages have the server's version, the licence, and no script", async () => {
   await using server = await start();
   const manifest = (name: string) => JSON.parse(readFileSync(`node_modules/${name}/package.json`, "utf8"));
-  assert.deepEqual(manifest("shoal-cache").optionalDependencies, { [`${PLATFORM}-gnu`]: server.version });
+  assert.deepEqual(manifest("shoal-cache").optionalDependencies, {
+    [`${PLATFORM}-gnu`]: server.version,
+    "shoal-cache-win32-x64": server.version,
+  });
+  assert(!existsSync("node_modules/shoal-cache-win32-x64"));
   for (const name of ["shoal-cache", `${PLATFORM}-gnu`]) {
     assert.equal(manifest(name).version, server.version);
     assert.equal(manifest(name).scripts, undefined);
