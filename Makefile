@@ -1,7 +1,7 @@
 # What people do with this repository. `make test` is for every change, and `make test-long` has the long tests.
 
-.PHONY: run cluster dist deb check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
-	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts lint-clients bench-compare bench-compare-quick \
+.PHONY: run cluster dist deb release check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
+	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts lint-clients lint-packages test-packages test-platforms bench-compare bench-compare-quick \
 	bench-targets bench-sweep bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
 
 # Where `.ci/run` and this file install tools. Its Go comes first, as it is only there if the system's is too old.
@@ -23,20 +23,24 @@ dist:
 deb: dist
 	cargo deb --locked --package shoal --profile dist --no-build
 
+# Archives, Debian packages and the packages for pip, npm and NuGet, in target/release-files. TARGETS names fewer platforms than all.
+release:
+	packages/release
+
 # The lints, and the tests that need no other program and start no cluster.
 check: lint test-docs
 	cargo test --workspace --lib --test tidy --test old_paths --test loom
 
 # For every change. Tests whose tools are missing are skipped and listed. A failure does not keep the other parts from running.
 test:
-	SHOAL_SIM_SEEDS=4 SHOAL_DIFF_SECONDS=2 $(MAKE) --jobs 1 --keep-going test-docs test-rust test-clients \
+	SHOAL_SIM_SEEDS=4 SHOAL_DIFF_SECONDS=2 $(MAKE) --jobs 1 --keep-going test-docs test-rust test-clients test-packages PACKAGES=npm/test \
 		SUITES='c/hiredis@3 perl/memcached@3 ruby/dalli@3'
 
 # All that `test` leaves out or cuts short. The upgrade has a step of its own.
 LONG := (not default() or binary(sim) or binary(diff)) and not test(/^upgrade::/)
 
 test-long:
-	$(MAKE) --jobs 1 --keep-going test-rust test-clients test-upgrade test-sessions test-host fuzz-if-possible \
+	$(MAKE) --jobs 1 --keep-going test-rust test-clients test-packages test-upgrade test-sessions test-host test-platforms fuzz-if-possible \
 		POOL="--profile long --ignore-default-filter --filterset '$(LONG)'"
 
 # Plain `cargo test` has the same profile and features, so it shares this build.
@@ -63,7 +67,24 @@ test-docs:
 test-clients: build-tests
 	tests/clients/run $(SUITES)
 
-# The example and the documentation of the one feature that is not a default, which needs a build of its own.
+# $(call with,PROGRAMS,COMMAND) runs the command, or says which program it lacks.
+with = (for program in $(1); do command -v $$program >/dev/null || { echo "not tested: $(2), as $$program is missing"; exit; }; done; $(2))
+
+# Each package is built, installed outside the checkout, and tested there.
+PACKAGES ?= npm/test python/test dotnet/test test-release
+NEEDS_npm/test := npm openssl
+NEEDS_python/test := python3
+NEEDS_dotnet/test := dotnet
+NEEDS_test-release := npm python3 dotnet cargo-deb
+
+test-packages: build-tests
+	failed=0; $(foreach test,$(PACKAGES),$(call with,$(NEEDS_$(test)),packages/$(test) target/debug/shoal) || failed=1;) exit $$failed
+
+# The commands under Wine and QEMU and with musl, and whether macOS links. packages/cross/install installs the tools.
+test-platforms:
+	$(call with,wine qemu-aarch64,packages/cross/test $(TARGETS))
+
+# The example and the documentation of the feature `tower-sessions`, which needs a build of its own.
 UNOPTIMISED := --config profile.dev.package.shoal.opt-level=0
 
 test-sessions:
@@ -177,6 +198,14 @@ ifeq ($(filter go,$(SHOAL_TEST_WITHOUT)),)
 	! gofmt -d $(GO_DRIVER) 2>&1 | grep .
 	CGO_ENABLED=0 go -C $(GO_DRIVER) vet -gcflags 'all=-N -l -dwarf=false'
 endif
+
+# The packages for npm, pip and NuGet, and the scripts and the workflow of a release.
+lint-packages:
+	shellcheck -x packages/release packages/test-release packages/cross/install packages/*/build packages/*/test packages/*/lint packages/*/*.sh
+	packages/npm/lint
+	packages/python/lint
+	$(call with,dotnet,packages/dotnet/lint)
+	$(call with,actionlint,actionlint)
 
 target/tools/python/bin/ruff:
 	python3 -m venv target/tools/python

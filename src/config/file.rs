@@ -91,6 +91,10 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
     }
     let refuse = |reason: &str, expected: &str| Err(bad(place, words, reason, expected));
     match name.to_ascii_lowercase().as_str() {
+        // A name has no spaces, so this is a whole line in one argument.
+        "user" if given.len() == 1 && given[0].trim_ascii().contains(' ') => {
+            config.users.push(given[0].split_ascii_whitespace().map(to_bytes).collect());
+        }
         "user" if !given.is_empty() => {
             config.users.push(given.iter().map(|word| to_bytes(word)).collect());
         }

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const REAP_INTERVAL: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_secs(10);
 /// How long the members may take to form their cluster or to make it whole.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -120,6 +121,11 @@ impl<'a> Cluster<'a> {
         }
         member.child = Some(Child::spawn(&mut Role::Member(member.seat.clone()).command(options)?)?);
         Ok(())
+    }
+
+    async fn restart(&mut self, index: usize) -> Result<(), Error> {
+        self.spawn(index)?;
+        self.members[index].listens().await
     }
 
     fn running(&mut self, index: usize) -> Result<&mut Child, Error> {
@@ -225,8 +231,7 @@ impl Server for Cluster<'_> {
                 child.wait().await
             }
             Order::Start(index) => {
-                self.spawn(index)?;
-                self.members[index].listens().await?;
+                self.restart(index).await?;
                 self.settle().await
             }
             Order::Check { .. } => self.settle().await,
@@ -242,8 +247,10 @@ impl Server for Cluster<'_> {
             // Nobody can order a shared cluster to start a member.
             if self.options.shared.is_some()
                 && let Some(index) = self.members.iter().position(|member| member.child.is_none())
+                && let Err(error) = self.restart(index).await
             {
-                self.spawn(index)?;
+                tracing::warn!("member {index} cannot start again: {}", crate::error::chain(&error));
+                sleep(RESTART_DELAY).await;
             }
         }
     }

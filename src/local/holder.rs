@@ -34,10 +34,10 @@ pub(super) struct Holder<'a> {
 impl<'a> Holder<'a> {
     pub(super) async fn start(options: &'a Options, dir: &'a Path) -> Result<Holder<'a>, Error> {
         prepare(dir)?;
+        let serving = LockFile::open(dir, SERVING)?;
+        let starting = await_turn(dir, &serving).await?;
         let holding = lock(dir, HOLDERS, File::try_lock_shared).await?;
         holding.with(|file| file.set_modified(SystemTime::now()))?;
-        let starting = lock(dir, STARTING, File::try_lock).await?;
-        let serving = LockFile::open(dir, SERVING)?;
         let path = dir.join(STATUS);
         let mut unlisted_since = None;
         let status = loop {
@@ -118,6 +118,19 @@ fn prepare(dir: &Path) -> Result<(), Error> {
         )));
     }
     Ok(())
+}
+
+/// Locks [`STARTING`] for a new holder. A crashed server is left to its holders, as it has to return at the URL that they have.
+async fn await_turn(dir: &Path, serving: &LockFile) -> Result<LockFile, Error> {
+    loop {
+        let starting = lock(dir, STARTING, File::try_lock).await?;
+        let has_crashed = !is_locked(serving)? && dir.join(STATUS).exists();
+        if !has_crashed || LockFile::open(dir, HOLDERS)?.attempt(File::try_lock)? {
+            return Ok(starting);
+        }
+        drop(starting);
+        sleep(WATCH_INTERVAL).await;
+    }
 }
 
 /// Polls, so that the wait can end with the parent.

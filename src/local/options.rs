@@ -74,7 +74,7 @@ impl Options {
                 return Err(Error::Conflict("shoal local stays with its parent: add --daemonize no".into()));
             }
             // A healthy cluster warns of much while it forms, and tests kill its members on purpose.
-            let is_quiet = self.nodes > 1 && !config.is_named(id::LOGFILE);
+            let is_quiet = self.nodes > 1 && self.shared.is_none() && !config.is_named(id::LOGFILE);
             config.preset(id::LOGLEVEL, if is_quiet { "nothing" } else { "warning" });
         }
         Ok(startup)

@@ -31,7 +31,9 @@ export class Child {
     const binary = findBinary();
     let spawned;
     try {
-      spawned = spawn(binary, ["local", ...args], { stdio: ["pipe", "pipe", "inherit"], windowsHide: true });
+      // On Windows, Node's exit kills a child that is not detached, before it has saved its data.
+      const detached = process.platform === "win32";
+      spawned = spawn(binary, ["local", ...args], { stdio: ["pipe", "pipe", "inherit"], windowsHide: true, detached });
       await once(spawned, "spawn");
     } catch (cause) {
       throw new ShoalError(`cannot run ${binary}: ${(cause as Error).message}`, { cause });

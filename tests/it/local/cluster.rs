@@ -79,6 +79,8 @@ fn a_shared_cluster_replaces_its_members_and_itself_and_leaves_no_files() {
     assert_eq!(holder.ask(0, "INCR k"), ":2");
 
     signal(&holder.status["pid"], "-KILL");
+    await_end(&holder.status["pid"]);
+    assert_eq!(Local::start(&dir, &["--nodes", "3", "--shared", "run"]).status["url"], holder.status["url"]);
     eventually_within(2 * MINUTE, "the cluster is back", || {
         listed().is_ok_and(|new| new["pid"] != holder.status["pid"])
     });

@@ -97,7 +97,8 @@ fn time_moves_for_lifetimes_locks_timeouts_and_the_rest_of_a_pipeline() {
 #[test]
 fn wrong_orders_and_arguments_are_named() {
     let dir = TempDir::new().unwrap();
-    let mut local = Local::start(&dir, &[]);
+    let mut local = Local::start(&dir, &["--user", "app on >secret +@all"]);
+    assert_eq!(local.ask(0, "AUTH app secret"), "OK");
     let long = "x".repeat(1 << 20);
     for (line, cause) in
         [("advance", "number"), ("advance -1", "number"), (&long, "none of"), ("kill 0", "--nodes")]
