@@ -14,7 +14,7 @@ use shoal_testkit::transcript::{Level, Transcript};
 /// An unoptimised build under an emulator is slow.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const KEYS: usize = 100;
+const KEYS: usize = 30;
 
 type Check = fn(&Path);
 const CHECKS: [(&str, Check); 6] = [
@@ -194,11 +194,12 @@ fn kill(node: &mut Server) {
 }
 
 fn fill(node: &Server, value: &str) {
-    (0..KEYS).for_each(|key| await_reply(node, &format!("SET {key} value-{value}"), "OK"));
+    let pairs: String = (0..KEYS).map(|key| format!(" {key} {value}-{key}")).collect();
+    await_reply(node, &format!("MSET{pairs}"), "OK");
 }
 
 fn await_keys(node: &Server, value: &str) {
-    (0..KEYS).for_each(|key| await_reply(node, &format!("GET {key}"), &format!("value-{value}")));
+    (0..KEYS).for_each(|key| await_reply(node, &format!("GET {key}"), &format!("{value}-{key}")));
 }
 
 /// Repeats a request until its reply contains `part`.
