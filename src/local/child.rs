@@ -65,6 +65,7 @@ impl Role {
         }
         command.args(&options.of_node);
         command.env(VARIABLE, serde_json::to_string(self).map_err(cannot_start)?);
+        crate::os::detached(&mut command);
         Ok(command)
     }
 }

@@ -161,7 +161,6 @@ async fn launch(
     let log = os::private_file().append(true).create(true).open(&path);
     let mut command = Role::Shared(access).command(options)?;
     command.stderr(log.map_err(|source| Error::Write { path, source })?);
-    os::detached(&mut command);
     starting.with(|mut file| file.rewind().and_then(|()| file.write_all(fingerprint(options).as_bytes())))?;
     let mut child = Child::spawn(&mut command)?;
     let answer = child.answer().await?;

@@ -76,6 +76,11 @@ pub fn unlock_name(file: &File) -> io::Result<()> {
     file.unlock()
 }
 
+/// These systems let a socket take 127.0.0.1 from a program that listens on all addresses, and with it that program's local clients.
+pub fn would_hide_listener(at: SocketAddr) -> bool {
+    at.ip().is_loopback() && std::net::TcpStream::connect_timeout(&at, Duration::from_millis(20)).is_ok()
+}
+
 pub fn lock_holder(_: &Path) -> Option<u32> {
     None
 }

@@ -288,6 +288,9 @@ fn open_one(at: SocketAddr, backlog: i32, own: &[SocketAddr], sockets: &mut [Vec
     if is_own && process::listening(at.port()).iter().any(|other| overlap(*other, at) && is_foreign(other)) {
         return Err(os::address_in_use());
     }
+    if !is_own && os::would_hide_listener(at) {
+        return Err(os::address_in_use());
+    }
     let acceptors = if os::SPREADS_CONNECTIONS { sockets.len() } else { 1 };
     for (index, worker) in sockets.iter_mut().take(acceptors).enumerate() {
         worker.push(listen::bind(at, backlog, is_own || index > 0)?);

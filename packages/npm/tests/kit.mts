@@ -48,8 +48,9 @@ export function application(body: string, options: SpawnOptionsWithoutStdio = {}
 
 /** Zombies do not count, as a container may have no process that reaps orphans. */
 export function countRunning(pids: number[]): number {
-  const { stdout, error } = spawnSync("ps", ["-o", "state=", "-p", pids.join()], { encoding: "utf8" });
+  const { stdout, stderr, error } = spawnSync("ps", ["-o", "state=", "-p", pids.join()], { encoding: "utf8" });
   assert.ifError(error);
+  assert.equal(stderr, "");
   return stdout.split("\n").filter((state) => state !== "" && state !== "Z").length;
 }
 

@@ -63,6 +63,11 @@ fn tcp_info(stream: &TcpStream) -> libc::tcp_info {
     info
 }
 
+/// Whether a socket could be bound at `at` although another program accepts its connections. Linux refuses that.
+pub fn would_hide_listener(_at: SocketAddr) -> bool {
+    false
+}
+
 /// The addresses at which any process of this network namespace listens on the TCP port `port`.
 pub fn listening(port: u16) -> Vec<SocketAddr> {
     /// The local address in a line of the kernel's table, if the socket listens.

@@ -7,7 +7,7 @@ use std::process::Command;
 use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
 use windows_sys::Win32::Foundation::{HANDLE_FLAG_INHERIT, SetHandleInformation, TRUE};
 use windows_sys::Win32::System::Console::SetConsoleCtrlHandler;
-use windows_sys::Win32::System::Threading::{CREATE_NEW_PROCESS_GROUP, DETACHED_PROCESS};
+use windows_sys::Win32::System::Threading::{CREATE_NEW_PROCESS_GROUP, CREATE_NO_WINDOW};
 
 pub enum Signal {
     Terminate(CtrlBreak, CtrlClose),
@@ -55,7 +55,8 @@ pub fn detached(command: &mut Command) {
         // SAFETY: the call fails for a number that is no handle, and otherwise changes only this flag.
         unsafe { SetHandleInformation(handle as _, HANDLE_FLAG_INHERIT, 0) };
     }
-    command.creation_flags(DETACHED_PROCESS | CREATE_NEW_PROCESS_GROUP);
+    // With no console at all, each of its own children would open a window.
+    command.creation_flags(CREATE_NO_WINDOW | CREATE_NEW_PROCESS_GROUP);
 }
 
 #[inline]

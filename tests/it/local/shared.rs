@@ -10,6 +10,7 @@ const SHARED: &[&str] = &["--shared", "run/cache"];
 #[test]
 fn workers_share_one_server_through_their_replacement_and_it_ends_after_the_last() {
     let dir = TempDir::new().unwrap();
+    let held = Local::start(&dir, &["--shared", "held"]);
     let (mut count, mut pid) = (0, Value::Null);
     for _generation in 0..2 {
         for mut worker in [(); 8].map(|()| Local::spawn(&dir, SHARED)).map(Local::serving) {
@@ -24,6 +25,9 @@ fn workers_share_one_server_through_their_replacement_and_it_ends_after_the_last
     assert_eq!(listing.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     await_end(&pid);
     assert!(!listing.exists());
+    // By now this one is older than ten seconds, so only its holder keeps it running.
+    assert_eq!(held.ask(0, "INCR k"), ":1");
+    signal(&held.status["pid"], "-TERM");
 }
 
 #[test]

@@ -3,13 +3,15 @@
 //! It needs no build of Shoal for this machine, and uses neither absolute paths nor signals but SIGKILL.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
-use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
 use shoal_testkit::transcript::{Level, Transcript};
+use shoal_testkit::{Server, TempDir};
 
 /// An unoptimised build under an emulator is slow.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -17,13 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KEYS: usize = 30;
 
 type Check = fn(&Path);
-const CHECKS: [(&str, Check); 6] = [
+const CHECKS: [(&str, Check); 7] = [
     ("commands", commands),
     ("scripts", scripts),
     ("sockets", sockets),
     ("snapshot", snapshot),
     ("log", log),
     ("cluster", cluster),
+    ("local", local),
 ];
 
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
@@ -84,7 +87,7 @@ fn scripts(binary: &Path) {
 fn sockets(binary: &Path) {
     let (node, other) = (start(binary, &[]), start(binary, &[]));
     let taken = other.resp_addr().port();
-    assert_ne!(ask(&node, &format!("CONFIG SET port {taken}")), "OK");
+    assert!(ask(&node, &format!("CONFIG SET port {taken}")).contains("CONFIG SET failed"));
     // MIGRATE reads the key through a pair of sockets.
     assert_eq!(ask(&node, "SET moved here"), "OK");
     assert_eq!(ask(&node, &format!("MIGRATE 127.0.0.1 {taken} moved 0 60000")), "OK");
@@ -156,6 +159,56 @@ fn cluster(binary: &Path) {
     await_keys(&third, "before");
     fill(&second, "after");
     await_keys(&first.start_again().expect("it starts"), "after");
+}
+
+fn local(binary: &Path) {
+    let dir = TempDir::new().expect("a directory");
+    let answer = |child: &mut Child| {
+        let mut lines = BufReader::new(child.stdout.as_mut().expect("a pipe")).lines();
+        let line = lines.next().expect("an answer").expect("text");
+        let (_, address) = line.split_once("redis://").expect(&line);
+        let (address, _) = address.split_once('"').expect(&line);
+        address.parse().expect(&line)
+    };
+    let spawn = |args: &[&str]| {
+        let mut command = Command::new("timeout");
+        command
+            .arg((3 * TIMEOUT.as_secs()).to_string())
+            .arg(binary)
+            .args(["local", "--requirepass="])
+            .args(args);
+        command.current_dir(&*dir).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts")
+    };
+    let count = |address| {
+        Client::connect(address).and_then(|mut client| client.line("INCR k")).expect("a reply").int()
+    };
+
+    // `wait` closes the child's input.
+    let mut lone = spawn(&[]);
+    assert_eq!(count(answer(&mut lone)), Some(1));
+    assert!(lone.wait().expect("it ends").success());
+    assert_eq!(fs::read_dir(&*dir).expect("a directory").count(), 0);
+
+    let mut holders = [(); 2].map(|()| spawn(&["--shared", "run"]));
+    for (holder, expected) in holders.iter_mut().zip(1..) {
+        assert_eq!(count(answer(holder)), Some(expected));
+        assert!(holder.wait().expect("it ends").success());
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    while dir.join("run/server.json").exists() {
+        assert!(Instant::now() < deadline, "the shared server goes on");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+
+    let mut cluster = spawn(&["--nodes", "3", "--cluster-lease-time", "5000"]);
+    let first = answer(&mut cluster);
+    assert_eq!(count(first), Some(1));
+    for order in ["kill 1", "start 1"] {
+        writeln!(cluster.stdin.as_mut().expect("a pipe"), "{order}").expect("it reads");
+        answer(&mut cluster);
+    }
+    assert_eq!(count(first), Some(2));
+    assert!(cluster.wait().expect("it ends").success());
 }
 
 /// Checks that a second node with this `directive` cannot start in the directory of `node`.
