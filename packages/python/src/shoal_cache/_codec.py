@@ -1,0 +1,61 @@
+"""The forms of a value: the caller's object, the server's bytes, and the near cache's snapshot."""
+
+import json
+import marshal
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+from ._errors import log
+
+MISSING: Final = object()
+"""Stands for no value, as None is a value."""
+
+PLACEHOLDER: Final = b"\xffshoal-loading:"
+"""How a key's bytes begin while its value is being computed. Such a key counts as missing."""
+
+Snapshot = tuple[Callable[[Any], Any] | None, Any]
+"""A function and the argument from which it makes a copy of a value; or None and an immutable value."""
+
+_IMMUTABLE = frozenset({str, bytes, int, float, bool, type(None)})
+
+
+class Serializer(Protocol):
+    """Anything with `dumps` and `loads`, such as the modules json and pickle."""
+
+    def dumps(self, value: Any, /) -> bytes | str: ...
+
+    def loads(self, data: bytes, /) -> Any: ...
+
+
+class Codec:
+    def __init__(self, serializer: Serializer) -> None:
+        if not (hasattr(serializer, "dumps") and hasattr(serializer, "loads")):
+            raise TypeError(f"a serializer needs dumps and loads, like the module pickle; got {serializer!r}")
+        self.serializer = serializer
+
+    def encode(self, value: object) -> bytes:
+        data = self.serializer.dumps(value)
+        if isinstance(data, str):
+            return data.encode()
+        if data.startswith(PLACEHOLDER):
+            raise ValueError(f"a serialized value must not begin with {PLACEHOLDER!r}")
+        return data
+
+    def decode(self, data: bytes | None) -> Any:
+        """The value, or MISSING. Unreadable data is a miss, so that a deployment may change its classes."""
+        if data is None or data.startswith(PLACEHOLDER):
+            return MISSING
+        try:
+            return self.serializer.loads(data)
+        except Exception as error:
+            log.warning("a cached value is unreadable and counts as missing: %s", error)
+            return MISSING
+
+    def snapshot(self, value: Any, data: bytes) -> Snapshot:
+        """The cheapest form of a decoded value that no caller can change."""
+        if type(value) in _IMMUTABLE:
+            return None, value
+        if self.serializer is json:
+            # marshal knows all of JSON's types and loads faster. These bytes never leave the process.
+            return marshal.loads, marshal.dumps(value)
+        return self.serializer.loads, data

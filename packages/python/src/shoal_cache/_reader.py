@@ -1,0 +1,145 @@
+"""Reads values from the cluster, and keeps a near cache right by CLIENT TRACKING.
+
+A node tracks keys for one connection, and forgets them when it closes. So a single connection carries the
+reads that fill the near cache, their invalidations, and a heartbeat. Callers take turns on it, and a
+listener thread serves it in between. A caller that finds it busy reads through the pool and keeps nothing.
+
+Invariant: the near cache holds only values that were read through the current connection.
+"""
+
+import selectors
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from ._cluster import Cluster, is_refusal
+from ._codec import MISSING, Codec
+from ._connection import Address, Command, Connection
+from ._errors import Error, Unavailable, log
+from ._near import Near
+
+_HEARTBEAT_S = 0.5
+# How long an answered request vouches for the near cache, counted from when it was sent.
+_TRUST_S = 2
+# The key's node hears of no near hits, and would evict it as unused if it were never read again.
+_MAX_AGE_S = 30
+_MAX_TURN_WAIT_S = 0.002
+
+
+class Reader:
+    def __init__(self, cluster: Cluster, codec: Codec, near_bytes: int) -> None:
+        self.near = Near(near_bytes)
+        self._cluster = cluster
+        self._codec = codec
+        self._turn = threading.Lock()
+        self._connection: Connection | None = None
+        self._next_heartbeat = 0.0
+
+    def fetch(self, keys: Sequence[bytes]) -> list[Any]:
+        """The value of each key, or MISSING."""
+        if self.near.max_bytes and self._turn.acquire(timeout=_MAX_TURN_WAIT_S):
+            try:
+                return self._fetch_and_keep(keys)
+            finally:
+                self._turn.release()
+        replies = self._cluster.request(*(("GET", key) for key in keys))
+        return [self._codec.decode(data) for data in replies]
+
+    def close(self) -> None:
+        with self._turn:
+            self._disconnect()
+
+    def _fetch_and_keep(self, keys: Sequence[bytes]) -> list[Any]:
+        asked = time.monotonic()
+        replies = self._cluster.with_failover(lambda address: self._read(address, keys))
+        values = []
+        for index, key in enumerate(keys):
+            data, ttl_ms, tags = replies[3 * index : 3 * index + 3]
+            value = self._codec.decode(data)
+            # The node has cut the lifetime to whole milliseconds; -1 means that there is none.
+            age = _MAX_AGE_S if ttl_ms == -1 else min(_MAX_AGE_S, (ttl_ms - 1) / 1000)
+            if value is not MISSING and age > 0:
+                self.near.fill(key, self._codec.snapshot(value, data), asked + age, tuple(tags or ()))
+            else:
+                # An older value must not be served after this answer, even if its invalidation is late.
+                self.near.invalidate([key])
+            values.append(value)
+        return values
+
+    def _read(self, address: Address, keys: Sequence[bytes]) -> list[Any]:
+        try:
+            connection = self._connect(address)
+            self.near.enter(keys)
+            commands = [(name, key) for key in keys for name in ("GET", "PTTL", "TAG.GET")]
+            return self._request(connection, commands)
+        except BaseException as error:
+            if not is_refusal(error):
+                self._disconnect()
+            raise
+
+    def _connect(self, address: Address) -> Connection:
+        # redis-py would reopen a closed connection by itself, but without tracking.
+        if self._connection and self._connection.address == address and self._connection.is_open():
+            # The server may have closed it before the listener could notice.
+            with suppress(Unavailable):
+                _drain(self._connection)
+                return self._connection
+        self._disconnect()
+        connection = self._cluster.connection(address, self.near.invalidate)
+        try:
+            self._request(connection, [["CLIENT", "TRACKING", "ON"]])
+            arguments = (connection, connection.selector())
+            threading.Thread(target=self._listen, args=arguments, name="shoal-near", daemon=True).start()
+        except BaseException:
+            connection.close()
+            raise
+        self._connection = connection
+        return connection
+
+    def _disconnect(self) -> None:
+        self.near.invalidate(None)
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def _request(self, connection: Connection, commands: Sequence[Command]) -> list[Any]:
+        sent = time.monotonic()
+        replies = connection.request(*commands)
+        self._cluster.discover(connection)
+        # Invalidations that are already in the parser's buffer would not wake the listener.
+        _drain(connection)
+        self.near.trusted_until = sent + _TRUST_S
+        self._next_heartbeat = sent + _HEARTBEAT_S
+        return replies
+
+    def _listen(self, connection: Connection, selector: selectors.BaseSelector) -> None:
+        with selector:
+            while True:
+                # Another thread may have closed the socket, which the check below finds.
+                with suppress(OSError):
+                    selector.select(self._next_heartbeat - time.monotonic())
+                with self._turn:
+                    if self._connection is not connection:
+                        return
+                    if self._cluster.is_closed or not connection.is_open() or not self._poll(connection):
+                        self._disconnect()
+                        return
+
+    def _poll(self, connection: Connection) -> bool:
+        """Applies invalidations, and sends a heartbeat if one is due. False if the connection has failed."""
+        try:
+            _drain(connection)
+            if time.monotonic() >= self._next_heartbeat:
+                self._request(connection, [["PING"]])
+        except Error as error:
+            log.info("emptying the near cache: %s", error)
+            self._cluster.demote(connection.address)
+            return False
+        return True
+
+
+def _drain(connection: Connection) -> None:
+    while connection.has_input():
+        connection.receive_invalidation()

@@ -1,0 +1,15 @@
+# shellcheck shell=bash
+# What build, lint and test share: the pinned tools, and a temporary directory.
+
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+top=$(cd "$here/../.." && pwd)
+tools=$top/target/tools/python-package
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+export PIP_DISABLE_PIP_VERSION_CHECK=1
+
+# Installs packages into $tools, in the versions of constraints.txt.
+install_tools() {
+    [ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
+    "$tools/bin/pip" install --quiet --no-compile --constraint "$here/constraints.txt" "$@"
+}
