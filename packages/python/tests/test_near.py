@@ -34,6 +34,18 @@ def test_it_hears_of_every_kind_of_change(cache, raw):
         eventually(lambda: cache.get("k") != 1, INVALIDATION_S)
 
 
+def test_thousands_of_invalidations_ahead_of_a_reply(open_cache, other):
+    cache = open_cache(near="8mb")
+    values = {str(number): 1 for number in range(2000)}
+    other.set_many(values)
+    eventually(lambda: cache.get_many(values) and cache.near_stats().keys == 2000)
+    reader = cache._reader.get()
+    with reader._turn:
+        other.clear()
+        assert reader._connection.request(["PING"]) == [b"PONG"]
+    eventually(lambda: cache.near_stats().keys == 0, INVALIDATION_S)
+
+
 def test_own_writes_and_lifetimes_need_no_invalidation(cache, monkeypatch):
     connection = cache._cluster.connection
     monkeypatch.setattr(cache._cluster, "connection", lambda at, hear=None: connection(at, hear and id))

@@ -32,6 +32,10 @@ class Address(NamedTuple):
         return self.host if self.port is None else f"{self.host}:{self.port}"
 
 
+class _Invalidation(NamedTuple):
+    keys: list[bytes] | None
+
+
 def parse(url: str) -> tuple[Address, dict[str, Any]]:
     """The address in a URL, and its other parts as options of redis-py."""
     options = parse_url(url)  # type: ignore[no-untyped-call]
@@ -65,9 +69,10 @@ class Connection:
             arguments.update(protocol=3, parser_class=_RESP3Parser)
         self.address = address
         self._redis = arguments.pop("connection_class", redis.Connection)(**arguments)
+        self._invalidate = invalidate
         if invalidate is not None:
             # redis-py has no public way to hear of invalidations, so pyproject.toml bounds its version.
-            self._redis._parser.set_invalidation_push_handler(lambda push: invalidate(push[1]))
+            self._redis._parser.set_invalidation_push_handler(lambda push: _Invalidation(push[1]))
 
     def request(self, *commands: Command) -> list[Any]:
         self.send(commands)
@@ -84,21 +89,21 @@ class Connection:
 
     def receive(self, count: int) -> list[Any]:
         """Reads all replies before it raises the first error, so that the connection stays usable."""
-        replies = []
-        errors = []
+        replies: list[Any] = []
         with self._translating():
-            for _ in range(count):
-                try:
-                    replies.append(self._redis.read_response())
-                except redis.ResponseError as error:
-                    errors.append(error)
-            if errors:
-                raise errors[0]
+            while len(replies) < count:
+                if not isinstance(message := self._read(), _Invalidation):
+                    replies.append(message)
+            for reply in replies:
+                if isinstance(reply, redis.ResponseError):
+                    raise reply
         return replies
 
-    def receive_invalidation(self) -> None:
+    def receive_invalidations(self) -> None:
+        """Applies those that have arrived. No reply may be due."""
         with self._translating():
-            self._redis.read_response(push_request=True)
+            while self._redis.can_read(0):
+                self._read()
 
     def has_input(self, timeout: float = 0) -> bool:
         with self._translating():
@@ -115,6 +120,20 @@ class Connection:
 
     def close(self) -> None:
         self._redis.disconnect()
+
+    def _read(self) -> Any:
+        """The next reply, error reply or invalidation."""
+        try:
+            if self._invalidate is None:
+                return self._redis._parser.read_response()
+            # Left to itself, redis-py 6.0 recurses for each push, or with hiredis waits for a reply after it.
+            message = self._redis._parser.read_response(push_request=True)
+            if isinstance(message, _Invalidation):
+                self._invalidate(message.keys)
+            return message
+        except BaseException:
+            self.close()
+            raise
 
     @contextmanager
     def _translating(self) -> Iterator[None]:

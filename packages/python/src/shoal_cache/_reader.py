@@ -84,7 +84,7 @@ class Reader:
         if self._connection and self._connection.address == address and self._connection.is_open():
             # The server may have closed it before the listener could notice.
             with suppress(Unavailable):
-                _drain(self._connection)
+                self._connection.receive_invalidations()
                 return self._connection
         self._disconnect()
         connection = self._cluster.connection(address, self.near.invalidate)
@@ -109,7 +109,7 @@ class Reader:
         replies = connection.request(*commands)
         self._cluster.discover(connection)
         # Invalidations that are already in the parser's buffer would not wake the listener.
-        _drain(connection)
+        connection.receive_invalidations()
         self.near.trusted_until = sent + _TRUST_S
         self._next_heartbeat = sent + _HEARTBEAT_S
         return replies
@@ -130,7 +130,7 @@ class Reader:
     def _poll(self, connection: Connection) -> bool:
         """Applies invalidations, and sends a heartbeat if one is due. False if the connection has failed."""
         try:
-            _drain(connection)
+            connection.receive_invalidations()
             if time.monotonic() >= self._next_heartbeat:
                 self._request(connection, [["PING"]])
         except Error as error:
@@ -138,8 +138,3 @@ class Reader:
             self._cluster.demote(connection.address)
             return False
         return True
-
-
-def _drain(connection: Connection) -> None:
-    while connection.has_input():
-        connection.receive_invalidation()
