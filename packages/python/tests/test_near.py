@@ -173,35 +173,30 @@ def test_random_use_leaves_nothing_stale(open_cache, raw, pool, seed):
     caches = [open_cache(node, near=near) for node, near in enumerate(["1mb", "1mb", "5kb"])]
     database = dict.fromkeys("abcdef", 0)
 
-    def read(cache, key, delay_s=0):
+    def change(key, rng):
+        database[key] = rng.random()
+        cache = rng.choice(caches)
+        removals = [lambda: cache.delete(key), lambda: cache.delete_tagged(f"row:{key}"), cache.clear]
+        rng.choices(removals, [4, 4, 1])[0]()
+
+    def read(cache, key, rng=None):
         def load():
             value = database[key]
-            time.sleep(delay_s)
+            if rng is not None and rng.random() < 0.3:
+                change(key, rng)
             return value
 
         return cache.get_or_compute(key, load, tags=[f"row:{key}"])
 
     def work(thread_seed):
         rng = random.Random(thread_seed)
-        for _ in range(12):
-            cache = rng.choice(caches)
+        # Rounds are short, as a later removal would hide a stale value.
+        for _ in range(4):
             key = rng.choice("abcdef")
-            action = rng.choices(["read", "read many", "delete", "delete tagged", "clear"], [16, 4, 3, 3, 1])[
-                0
-            ]
-            if not action.startswith("read"):
-                database[key] = rng.random()
-            match action:
-                case "read":
-                    read(cache, key, rng.random() / 300)
-                case "read many":
-                    cache.get_many(database)
-                case "delete":
-                    cache.delete(key)
-                case "delete tagged":
-                    cache.delete_tagged(f"row:{key}")
-                case "clear":
-                    cache.clear()
+            if rng.random() < 0.3:
+                change(key, rng)
+            read(rng.choice(caches), key, rng)
+        rng.choice(caches).get_many(database)
 
     for step in range(40):
         if step % 8 == 7:

@@ -132,29 +132,46 @@ def application(environ, start_response):
 """
 
 
-@pytest.mark.parametrize("options", [[], ["--preload"]], ids=["plain", "preload"])
-def test_eight_gunicorn_workers_share_a_server_through_their_replacement(tmp_path, options):
-    (tmp_path / "shop.py").write_text(APPLICATION)
-    visits = []
+# Each worker uses the cache once when it is ready, as the kernel need not give each a request.
+CONFIGURATION = """
+import os, pathlib, shoal_cache
+workers = 8
+timeout = 120
 
-    def visit(port):
-        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
-            connection.request("GET", "/")
-            visits.append(json.load(connection.getresponse()))
-        return {worker for worker, *_ in visits}
+def post_worker_init(worker):
+    report = pathlib.Path(str(os.getpid()))
+    report.write_bytes(*worker.wsgi({}, lambda *_: None))
+    report.rename(report.with_suffix(".ready"))
+"""
+
+
+@pytest.mark.parametrize(
+    ("in_master", "killed_at_once"),
+    [("", 4), ("preload_app = True", 8), ("shoal_cache.shared(os.path.abspath('shared'))", 8)],
+    ids=["held_by_workers", "preloaded", "held_by_master"],
+)
+def test_eight_gunicorn_workers_share_a_server_through_their_replacement(tmp_path, in_master, killed_at_once):
+    (tmp_path / "shop.py").write_text(APPLICATION)
+    (tmp_path / "gunicorn.conf.py").write_text(CONFIGURATION + in_master)
+
+    def reports(count):
+        eventually(lambda: len(list(tmp_path.glob("*.ready"))) == count)
+        return [json.loads(report.read_text()) for report in tmp_path.glob("*.ready")]
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
-        command = ["gunicorn", "--workers=8", "--max-requests=4", "--no-control-socket", "--timeout=120"]
-        command += [f"--bind=fd://{listener.fileno()}", *options, "shop"]
+        command = ["gunicorn", "--no-control-socket", f"--bind=fd://{listener.fileno()}", "shop"]
         with subprocess.Popen(command, cwd=tmp_path, pass_fds=[listener.fileno()]) as master:
             try:
-                eventually(lambda: len(visit(port)) >= 8)
-                first_workers = visit(port)
-                eventually(lambda: len(visit(port)) >= 17 and not any(map(is_running, first_workers)), 120)
+                for killed, (worker, *_) in enumerate(reports(8), start=1):
+                    os.kill(worker, signal.SIGKILL if killed % 2 else signal.SIGTERM)
+                    if killed % killed_at_once == 0:
+                        reports(8 + killed)
+                with closing(HTTPConnection(*listener.getsockname(), timeout=PATIENCE_S)) as connection:
+                    connection.request("GET", "/")
+                    visits = [*reports(16), json.load(connection.getresponse())]
             finally:
                 master.terminate()
     _, servers, pages, counts = zip(*visits, strict=True)
     assert len(set(servers)) == len(set(pages)) == 1
-    assert list(counts) == list(range(1, len(visits) + 1))
+    assert sorted(counts) == list(range(1, 18))
     eventually(lambda: not is_running(servers[0]))
