@@ -1,0 +1,109 @@
+using Shoal.Cache.Resp;
+
+namespace Shoal.Cache.Hybrid;
+
+/// <summary>
+/// The right to compute a key's value, which one process in the cluster has. The lock is short and is renewed, so another process
+/// soon takes over from a dead one.
+/// TAG.DEL does not find a missing key. So the key holds a placeholder with the entry's tags while the loader runs, and the result
+/// is stored only over that placeholder. A locked key is neither expired nor evicted.
+/// </summary>
+internal sealed class LoadLock : IAsyncDisposable
+{
+    private readonly Client _client;
+    private readonly EntrySpec _spec;
+    private readonly TimeSpan _timeout;
+    private readonly byte[] _handle;
+    private readonly byte[] _placeholder = Payload.NewPlaceholder();
+    private readonly PeriodicTimer _renewals;
+    private bool _isReleased;
+
+    private LoadLock(Client client, EntrySpec spec, TimeSpan timeout, Reply[] grant)
+    {
+        _client = client;
+        _spec = spec;
+        _timeout = timeout;
+        Current = grant[0].Bytes;
+        _handle = grant[1].Bytes!;
+        _renewals = new(timeout / 10);
+        _ = KeepRenewingAsync();
+    }
+
+    /// <summary>What the key holds, unless somebody has changed it since it was locked.</summary>
+    public byte[]? Current { get; private set; }
+
+    private Argument[] IfUnchanged => Current is null ? ["NX"] : ["IFEQ", Current];
+
+    private Argument[][] Release => [["DELIFEQ", _spec.ServerKey, _placeholder], ["ITEM.UNLOCK", _spec.ServerKey, _handle]];
+
+    /// <summary>Null if the key is locked. It cannot be cancelled, as the lock would then stay until it runs out.</summary>
+    public static async Task<LoadLock?> TryTakeAsync(Client client, EntrySpec spec, TimeSpan timeout)
+    {
+        // WAIT would hold up all other requests of the connection.
+        var replies = await client.SendAsync([["ITEM.LOCK", spec.ServerKey, timeout, "CREATE"]]).ConfigureAwait(false);
+        return replies[0].ErrorCode == "LOCKED" ? null : new(client, spec, timeout, replies[0].Items);
+    }
+
+    /// <summary>Makes removals by the entry's tags find the key. False if the key has changed, or the lock is lost.</summary>
+    public async Task<bool> PrepareAsync()
+    {
+        if (Current is not null && Payload.HasValue(Current))
+        {
+            // An old value with the same tags serves as the placeholder, and others can read it during a refresh.
+            var tags = await _client.SendAsync([["TAG.GET", _spec.ServerKey]]).ConfigureAwait(false);
+            if (!_spec.ServerTags.Except(tags[0].Items.Select(tag => tag.Text)).Any())
+                return true;
+        }
+        var replies = await _client.SendAsync([_spec.SetCommand(_placeholder, _timeout, IfUnchanged), RenewCommand()]).ConfigureAwait(false);
+        if (replies[0].IsNull || replies[1].ErrorCode == "NOTLOCKED")
+            return false;
+        replies[1].ThrowIfError();
+        Current = _placeholder;
+        return true;
+    }
+
+    /// <summary>Stores the result and unlocks. False if the key was removed or set meanwhile.</summary>
+    public async Task<bool> StoreAsync(byte[] payload)
+    {
+        _isReleased = true;
+        var replies = await _client.SendAsync([_spec.SetCommand(payload, _spec.Expiration, IfUnchanged), .. Release]).ConfigureAwait(false);
+        return !replies[0].IsNull;
+    }
+
+    /// <summary>Unlocks without a result. True if the placeholder was still there.</summary>
+    public async Task<bool> ReleaseAsync()
+    {
+        _isReleased = true;
+        return (await _client.SendAsync(Release).ConfigureAwait(false))[0].Number == 1;
+    }
+
+    public async ValueTask DisposeAsync()
+    {
+        _renewals.Dispose();
+        // If this fails, the lock runs out by itself.
+        if (!_isReleased)
+            await ((Task)ReleaseAsync()).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+    }
+
+    private Argument[] RenewCommand() => ["ITEM.RENEW", _spec.ServerKey, _handle, _timeout];
+
+    private async Task KeepRenewingAsync()
+    {
+        while (await _renewals.WaitForNextTickAsync().ConfigureAwait(false))
+        {
+            try
+            {
+                if ((await _client.SendAsync([RenewCommand()]).ConfigureAwait(false))[0].ErrorCode == "NOTLOCKED")
+                    return;
+            }
+            catch (ShoalException)
+            {
+                // The lock survives a failover, so the next renewal may still be in time.
+            }
+            catch (ObjectDisposedException)
+            {
+                return;
+            }
+        }
+    }
+}

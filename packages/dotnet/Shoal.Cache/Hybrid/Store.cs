@@ -1,0 +1,239 @@
+using System.Diagnostics;
+using Microsoft.Extensions.Logging;
+using Shoal.Cache.Resp;
+using static Microsoft.Extensions.Caching.Hybrid.HybridCacheEntryFlags;
+
+namespace Shoal.Cache.Hybrid;
+
+/// <summary>The result of a load. It reflects all changes that ended before the <see cref="Stopwatch"/> timestamp.</summary>
+internal readonly record struct Loaded<T>(Item<T>? Item, long CurrentAt);
+
+/// <summary>Moves values between the loader, the cluster and the near cache.</summary>
+internal sealed class Store(ShoalCacheOptions options, Client client, NearCache near, Codecs codecs, ILogger logger)
+{
+    // The cluster hears of no near hits, and would evict a hot key as unused.
+    private const long MaxNearMs = 30_000;
+    // An invalidation wakes a waiter at once, but a lock can also end without one.
+    private static readonly TimeSpan LockRetryInterval = TimeSpan.FromMilliseconds(250);
+
+    private long _quietUntilMs;
+
+    public async Task<Loaded<T>> LoadAsync<T>(EntrySpec spec, Func<CancellationToken, ValueTask<T>> loader, CancellationToken token)
+    {
+        var startedAt = Stopwatch.GetTimestamp();
+        LoadLock? held = null;
+        try
+        {
+            (var found, held) = await ReadOrLockAsync<T>(spec, token).ConfigureAwait(false);
+            if (found.Item is not null)
+                return found;
+        }
+        catch (ShoalException error) when (error.IsTransient)
+        {
+            WarnNotCached(error.Message);
+        }
+        if (spec.Has(DisableUnderlyingData))
+            return new(null, startedAt);
+        if (held is null)
+            return await ComputeLocallyAsync(spec, loader, token).ConfigureAwait(false);
+        await using (held.ConfigureAwait(false))
+            return await ComputeAndStoreAsync(spec, held, loader, token).ConfigureAwait(false);
+    }
+
+    public async Task SetAsync<T>(EntrySpec spec, T value, CancellationToken token)
+    {
+        var (payload, item) = Encode(value);
+        // No caller takes the first copy, and the near cache does not count its memory.
+        item.Read();
+        var fits = Fits(payload);
+        if (spec.Has(DisableDistributedCacheWrite))
+        {
+            if (spec.Has(DisableLocalCacheWrite))
+                return;
+            near.Remove(spec.Key);
+            using var ticket = near.EnterLocal(spec.Key, spec.ServerTags);
+            if (fits)
+                ticket.Fill(item, spec.NearMs);
+            return;
+        }
+        try
+        {
+            // If the new value is too large, the old one must not stay.
+            await WriteAsync(fits ? spec.SetCommand(payload, spec.Expiration) : ["UNLINK", spec.ServerKey], token).ConfigureAwait(false);
+        }
+        finally
+        {
+            near.Remove(spec.Key);
+        }
+        if (fits)
+            await KeepWrittenAsync(spec, payload, item, token).ConfigureAwait(false);
+    }
+
+    /// <summary>Returns once the near cache has had the write's invalidations.</summary>
+    public async Task WriteAsync(Argument[] command, CancellationToken token)
+    {
+        // They may come just behind the write's reply, but not behind the next one.
+        var replies = await client.SendAsync([command, ["PING"]], token).ConfigureAwait(false);
+        replies[0].ThrowIfError();
+    }
+
+    /// <summary>Logs about once a second at most, as an outage affects every call.</summary>
+    public void WarnNotCached(string reason)
+    {
+        var nowMs = Environment.TickCount64;
+        if (nowMs < Volatile.Read(ref _quietUntilMs))
+            return;
+        Volatile.Write(ref _quietUntilMs, nowMs + 1000);
+        logger.NotCached(reason);
+    }
+
+    /// <summary>Waits for the value or the lock. Returns neither if the flags forbid storing, or the wait takes too long.</summary>
+    private async Task<(Loaded<T>, LoadLock?)> ReadOrLockAsync<T>(EntrySpec spec, CancellationToken token)
+    {
+        var waiting = Stopwatch.StartNew();
+        while (waiting.Elapsed < options.MaximumLoadWait)
+        {
+            token.ThrowIfCancellationRequested();
+            using var ticket = near.Enter(spec.Key);
+            byte[]? seen = null;
+            if (!spec.Has(DisableDistributedCacheRead))
+            {
+                var askedAt = Stopwatch.GetTimestamp();
+                var replies = await client.SendAsync([["GET", spec.ServerKey], ["PTTL", spec.ServerKey]], token).ConfigureAwait(false);
+                seen = replies[0].Bytes;
+                var ttlMs = replies[1].Number;
+                // The lock of a refresh keeps a key beyond its lifetime.
+                if (ttlMs != 0 && TryDecode<T>(seen) is { } item)
+                {
+                    Keep(spec, ticket, item, ttlMs);
+                    return (new(item, askedAt), null);
+                }
+            }
+            if (spec.Has(DisableUnderlyingData) || spec.Has(DisableDistributedCacheWrite))
+                return default;
+
+            var held = await LoadLock.TryTakeAsync(client, spec, options.LockTimeout).ConfigureAwait(false);
+            if (held is null)
+                await ticket.WhenInvalidated().WaitAsync(LockRetryInterval, token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            else if (await PrepareOrReleaseAsync(spec, held, seen).ConfigureAwait(false))
+                return (default, held);
+        }
+        WarnNotCached("another loader has held its lock for longer than MaximumLoadWait");
+        return default;
+    }
+
+    private static async Task<bool> PrepareOrReleaseAsync(EntrySpec spec, LoadLock held, byte[]? seen)
+    {
+        var isPrepared = false;
+        try
+        {
+            // Another process may have stored its result between the read and the lock.
+            var hasNewValue = held.Current is { } current && Payload.HasValue(current) && !current.SequenceEqual(seen);
+            if (!hasNewValue || spec.Has(DisableDistributedCacheRead))
+                isPrepared = await held.PrepareAsync().ConfigureAwait(false);
+            return isPrepared;
+        }
+        finally
+        {
+            if (!isPrepared)
+                await held.DisposeAsync().ConfigureAwait(false);
+        }
+    }
+
+    private async Task<Loaded<T>> ComputeAndStoreAsync<T>(EntrySpec spec, LoadLock held, Func<CancellationToken, ValueTask<T>> loader, CancellationToken token)
+    {
+        token.ThrowIfCancellationRequested();
+        var startedAt = Stopwatch.GetTimestamp();
+        var (payload, item) = Encode(await loader(token).ConfigureAwait(false));
+        var endedAt = Stopwatch.GetTimestamp();
+        try
+        {
+            if (!Fits(payload))
+                return new(item, await held.ReleaseAsync().ConfigureAwait(false) ? endedAt : startedAt);
+            if (await held.StoreAsync(payload).ConfigureAwait(false))
+            {
+                near.Remove(spec.Key);
+                await KeepWrittenAsync(spec, payload, item, token).ConfigureAwait(false);
+                return new(item, endedAt);
+            }
+        }
+        catch (ShoalException error) when (error.IsTransient)
+        {
+            WarnNotCached(error.Message);
+        }
+        return new(item, startedAt);
+    }
+
+    private async Task<Loaded<T>> ComputeLocallyAsync<T>(EntrySpec spec, Func<CancellationToken, ValueTask<T>> loader, CancellationToken token)
+    {
+        token.ThrowIfCancellationRequested();
+        using var ticket = near.EnterLocal(spec.Key, spec.ServerTags);
+        var startedAt = Stopwatch.GetTimestamp();
+        var (payload, item) = Encode(await loader(token).ConfigureAwait(false));
+        var endedAt = Stopwatch.GetTimestamp();
+        // No other process can invalidate this value, so it is kept only if the caller has asked for a local one.
+        if (spec.Has(DisableDistributedCacheWrite) && spec.NearMs > 0 && Fits(payload))
+            ticket.Fill(item, spec.NearMs);
+        return new(item, ticket.IsValid ? endedAt : startedAt);
+    }
+
+    /// <summary>Only a read makes the node track a key. The header is enough to show that the value is still ours.</summary>
+    private async Task KeepWrittenAsync<T>(EntrySpec spec, byte[] payload, Item<T> item, CancellationToken token)
+    {
+        if (spec.NearMs == 0)
+            return;
+        using var ticket = near.Enter(spec.Key);
+        try
+        {
+            Argument[][] commands = [["GETRANGE", spec.ServerKey, 0, Payload.HeaderBytes - 1], ["PTTL", spec.ServerKey]];
+            var replies = await client.SendAsync(commands, token).ConfigureAwait(false);
+            if (payload.AsSpan(0, Payload.HeaderBytes).SequenceEqual(replies[0].Bytes))
+                Keep(spec, ticket, item, replies[1].Number);
+        }
+        catch (ShoalException error) when (error.IsTransient)
+        {
+            // The write has succeeded, and the next read fills the near cache.
+        }
+    }
+
+    private static void Keep<T>(EntrySpec spec, NearCache.Ticket ticket, Item<T> item, long ttlMs)
+    {
+        const long noExpiry = -1;
+        var lifetimeMs = Math.Min(spec.NearMs, ttlMs == noExpiry ? MaxNearMs : Math.Min(ttlMs, MaxNearMs));
+        if (lifetimeMs > 0)
+            ticket.Fill(item, lifetimeMs);
+    }
+
+    private bool Fits(byte[] payload)
+    {
+        var bytes = payload.Length - Payload.HeaderBytes;
+        if (bytes <= options.MaximumPayloadBytes)
+            return true;
+        WarnNotCached($"its {bytes} bytes exceed MaximumPayloadBytes");
+        return false;
+    }
+
+    private (byte[], Item<T>) Encode<T>(T value)
+    {
+        var codec = codecs.Of<T>();
+        var payload = Payload.Encode(value, codec);
+        return (payload, new(payload, codec));
+    }
+
+    private Item<T>? TryDecode<T>(byte[]? payload)
+    {
+        if (payload is null || !Payload.HasValue(payload))
+            return null;
+        var codec = codecs.Of<T>();
+        try
+        {
+            return new(payload, codec);
+        }
+        catch (Exception error)
+        {
+            // The type may have changed in a deployment, and each serializer has its own exceptions.
+            logger.Unreadable(typeof(T), error);
+            return null;
+        }
+    }
+}
