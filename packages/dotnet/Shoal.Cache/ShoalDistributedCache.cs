@@ -28,11 +28,11 @@ public sealed class ShoalDistributedCache : IBufferDistributedCache, IDisposable
         """;
 
     // The deadline is by the server's clock, as the clocks of clients may differ.
-    private static readonly Argument SetWithDeadline = """
+    private static readonly FencedWrite SetWithDeadline = new("""
         local now = redis.call('TIME')
         local deadline = now[1] * 1000 + math.floor(now[2] / 1000) + ARGV[3]
-        return redis.call('SET', KEYS[1], string.format('shoal %s %.0f\n', ARGV[2], deadline) .. ARGV[1], 'PX', ARGV[2])
-        """;
+        redis.call('SET', KEYS[1], string.format('shoal %s %.0f\n', ARGV[2], deadline) .. ARGV[1], 'PX', ARGV[2])
+        """);
 
     private readonly Client _client;
     private readonly string _prefix;
@@ -107,10 +107,10 @@ public sealed class ShoalDistributedCache : IBufferDistributedCache, IDisposable
             throw new ArgumentOutOfRangeException(nameof(options), "AbsoluteExpiration must be in the future.");
         return (options.SlidingExpiration, absolute) switch
         {
-            ({ } sliding, { } limit) when sliding < limit => ["EVAL", SetWithDeadline, 1, ServerKey(key), value.ToArray(), sliding, limit],
-            (_, { } limit) => ["SET", ServerKey(key), WithHeader(0, value), "PX", limit],
-            ({ } sliding, null) => ["SET", ServerKey(key), WithHeader(sliding, value), "PX", sliding],
-            (null, null) => ["SET", ServerKey(key), WithHeader(0, value)],
+            ({ } sliding, { } limit) when sliding < limit => SetWithDeadline.Command(ServerKey(key), value.ToArray(), sliding, limit),
+            (_, { } limit) => FencedWrite.Set.Command(ServerKey(key), WithHeader(0, value), "PX", limit),
+            ({ } sliding, null) => FencedWrite.Set.Command(ServerKey(key), WithHeader(sliding, value), "PX", sliding),
+            (null, null) => FencedWrite.Set.Command(ServerKey(key), WithHeader(0, value)),
         };
     }
 

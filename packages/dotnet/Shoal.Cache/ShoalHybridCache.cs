@@ -62,12 +62,16 @@ public sealed class ShoalHybridCache : HybridCache, IDisposable
     {
         string[] all = [.. keys ?? []];
         foreach (var key in all)
-        {
             ArgumentNullException.ThrowIfNull(key);
-            _near.Remove(key);
+        try
+        {
+            foreach (var batch in all.Select(key => _options.KeyPrefix + key).Chunk(KeysPerRequest))
+                await _store.WriteAsync(["UNLINK", .. batch], cancellationToken).ConfigureAwait(false);
         }
-        foreach (var batch in all.Select(key => _options.KeyPrefix + key).Chunk(KeysPerRequest))
-            await _store.WriteAsync(["UNLINK", .. batch], cancellationToken).ConfigureAwait(false);
+        finally
+        {
+            Array.ForEach(all, _near.Remove);
+        }
     }
 
     /// <inheritdoc/>
@@ -77,9 +81,16 @@ public sealed class ShoalHybridCache : HybridCache, IDisposable
     public override async ValueTask RemoveByTagAsync(IEnumerable<string> tags, CancellationToken cancellationToken = default)
     {
         var all = (tags ?? []).Select(tag => EntrySpec.ServerTag(_options.KeyPrefix, tag)).ToHashSet();
-        _near.RemoveLocal(all);
-        foreach (var batch in all.Chunk(EntrySpec.MaxTags))
-            await _store.WriteAsync(["TAG.DEL", "ANY", .. batch], cancellationToken).ConfigureAwait(false);
+        try
+        {
+            foreach (var batch in all.Chunk(EntrySpec.MaxTags))
+                await _store.WriteAsync(["TAG.DEL", "ANY", .. batch], cancellationToken).ConfigureAwait(false);
+        }
+        finally
+        {
+            // Tracking is not enough: if another client has just removed a key, its invalidation may still be on its way.
+            _near.RemoveByTags(all);
+        }
     }
 
     /// <summary>Closes the connection, and empties the near cache.</summary>

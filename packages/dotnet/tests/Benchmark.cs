@@ -17,9 +17,10 @@ internal static class Benchmark
         {
             HybridCache cache = f.Hybrid();
             await Task.WhenAll(keys.Select(key => cache.SetAsync(new string(key), value).AsTask()));
+            Func<CancellationToken, ValueTask<T>> loader = _ => throw new InvalidOperationException("A miss");
             bool Hit(string key)
             {
-                var read = cache.GetOrCreateAsync<T>(key, static _ => throw new InvalidOperationException("A miss"));
+                var read = cache.GetOrCreateAsync(key, loader);
                 return (read.IsCompleted ? read.Result : read.AsTask().Result) is not null;
             }
             // The first rounds let the compiler optimize both.

@@ -9,6 +9,8 @@ namespace Shoal.Cache.Tests;
 /// <summary>Logins, TLS, and peers that misbehave.</summary>
 internal static class ConnectionTests
 {
+    private static readonly string[] AppUser = ["--user", "app", "on", ">pw", "~*", "+@all"];
+
     /// <summary>The rights are those that the manual lists.</summary>
     public static async Task AnAclUserNeedsOnlyItsPrefix(Fixture f)
     {
@@ -44,7 +46,7 @@ internal static class ConnectionTests
         using var certificate = request.CreateSelfSigned(DateTimeOffset.Now.AddDays(-1), DateTimeOffset.Now.AddDays(1));
         var pem = $"{folder.Path}/node.pem";
         File.WriteAllLines(pem, [certificate.ExportCertificatePem(), key.ExportPkcs8PrivateKeyPem()]);
-        using var f = new Fixture(nodes, "--tls-cert-file", pem, "--tls-key-file", pem, "--tls-ca-cert-file", pem, "--user", "app on >pw ~* +@all");
+        using var f = new Fixture(nodes, ["--tls-cert-file", pem, "--tls-key-file", pem, "--tls-ca-cert-file", pem, .. AppUser]);
 
         void Trust(ShoalCacheOptions options) => options.Tls = tls =>
         {
@@ -57,7 +59,7 @@ internal static class ConnectionTests
             };
         };
         void ByName(ShoalCacheOptions options) => options.Nodes = $"rediss://app:pw@localhost:{new Uri(f.Url(0)).Port}";
-        await Fails<ShoalException>("UntrustedRoot", () => f.Hybrid(0, ByName).Load("k", "v"));
+        await Fails<ShoalException>("UntrustedRoot", () => f.Distributed(0, ByName).GetAsync("k"));
         await Fails<ShoalException>("NameMismatch", () => f.Hybrid(0, Trust).Load("k", "v"));
 
         var cache = f.Hybrid(0, (Action<ShoalCacheOptions>)Trust + ByName);
@@ -66,6 +68,46 @@ internal static class ConnectionTests
         if (nodes > 1)
             f.Own(f.Silence(0));
         That(await cache.Peek("k") == page);
+    }
+
+    public static async Task FollowsNewAddressesButNotIntoAnotherCluster()
+    {
+        using Fixture f = new(3, AppUser), foreign = new(1, AppUser);
+        async Task Announce(Fixture ports)
+        {
+            for (var node = 1; node < 3; node++)
+            {
+                var port = new Uri(ports.Url(node)).Port;
+                f.Ask($"CONFIG SET cluster-announce-client-port {port}", node);
+                var id = f.Ask("CLUSTER MYID", node);
+                await Eventually(() => f.Ask("CLUSTER NODES").Contains($"{id} 127.0.0.1:{port}@"));
+            }
+        }
+        await Announce(foreign);
+        var cache = f.Distributed(0, options => options.Nodes = $"redis://app:pw@{new Uri(f.Url(0)).Authority}");
+        await cache.SetStringAsync("k", "v");
+        using (f.Silence(0))
+            await Fails<ShoalException>("another cluster", () => cache.GetAsync("k"));
+        await Eventually(() => cache.GetAsync("k").ContinueWith(read => read.IsCompletedSuccessfully, TaskScheduler.Default));
+
+        await Announce(f);
+        // When the client asks for the second time, it has dealt with the first reply.
+        f.Ask("CONFIG RESETSTAT");
+        await Eventually(() => f.Ask("INFO commandstats").Contains("cluster|slots:calls=2"));
+        f.Server.KillNode(0);
+        Equal("v", await cache.GetStringAsync("k"));
+    }
+
+    /// <summary>A listener whose backlog is full ignores new connections, as a dead machine does.</summary>
+    public static async Task ConnectingTimesOutAndLeavesNoThread()
+    {
+        using var listener = new TcpListener(IPAddress.Loopback, 0);
+        listener.Start(backlog: 0);
+        using var filler = new TcpClient();
+        filler.Connect((IPEndPoint)listener.LocalEndpoint);
+        using (var cache = new ShoalDistributedCache(new() { Nodes = $"{listener.LocalEndpoint}", NodeTimeout = Seconds(0.5) }))
+            await Fails<ShoalException>("timed out", () => cache.GetAsync("k"));
+        await Eventually(() => !HasClientThreads());
     }
 
     public static async Task MalformedRepliesGiveAnError()

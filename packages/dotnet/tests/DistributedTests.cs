@@ -60,5 +60,20 @@ internal static class DistributedTests
         }
     }
 
+    public static async Task ObeysTheTombstonesAndQuotaOfANamedCache(Fixture f)
+    {
+        f.Ask("CACHE SET sessions db=1 maxmemory=2mb policy=noeviction tombstone=1m");
+        var cache = f.Distributed(0, options => options.Nodes += "/1");
+        cache.SetString("k", "v");
+        cache.Remove("k");
+        cache.SetString("k", "late");
+        Equal(null, cache.Get("k"));
+        await Throws<ShoalException>("OOM", () =>
+        {
+            for (var i = 0; i < 500; i++)
+                cache.Set($"k{i}", new byte[100_000]);
+        });
+    }
+
     public static void BlockingCallsNeedNoThreadPool(Fixture f) => Equal("served", f.Own(new Child(["starved", f.Url(0)])).Line);
 }

@@ -154,9 +154,8 @@ internal static class FailureTests
         var load = loader.Load(cache, "slow");
         await loader.Started;
         for (var i = 0; i < 400; i++)
-            await cache.SetAsync($"k{i}", new byte[100_000], tags: ["filler"]);
-        await cache.RemoveByTagAsync("filler");
-        Equal(0, cache.NearCacheBytes);
+            await cache.SetAsync($"k{i}", new byte[100_000]);
+        await Eventually(() => cache.NearCacheBytes is > 0 and < 12 << 20);
         loader.End.SetResult("v");
         Equal(await load, await f.Hybrid().Peek("slow"));
     }

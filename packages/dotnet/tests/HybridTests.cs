@@ -30,6 +30,15 @@ internal static class HybridTests
         await RoundTrip<int?>("nullable", null, 1);
     }
 
+    public static async Task KeysMayHaveBracesAndThousandsOfTags(Fixture f)
+    {
+        foreach (var key in new[] { "{a}b", "a{", "}{}" })
+        {
+            await f.Hybrid(0).SetAsync(key, "v", tags: Enumerable.Range(0, 4095).Select(i => $"t{i}"));
+            Equal("v", await f.Hybrid(1).Peek(key));
+        }
+    }
+
     public static async Task OnlyImmutableObjectsAreShared(Fixture f)
     {
         var cache = f.Hybrid();

@@ -36,7 +36,7 @@ internal static class NearTests
     /// <summary>Clients change rows of a database and remove their entries, while others load them and connections break.</summary>
     public static async Task NeverStaysStaleAfterRandomOperations(Fixture f)
     {
-        HybridCache[] caches = [f.Hybrid(0), f.Hybrid(1), f.Hybrid(2)];
+        var caches = Enumerable.Range(0, 3).Select(node => f.Hybrid(node, options => options.LockTimeout = Seconds(1))).ToArray();
         var rows = new int[6];
         for (var seed = 0; seed < 60; seed++)
         {

@@ -57,6 +57,7 @@ internal sealed class EntrySpec
 
     public bool Has(HybridCacheEntryFlags flag) => (Flags & flag) != 0;
 
-    public Argument[] SetCommand(byte[] payload, TimeSpan lifetime, params Argument[] condition) =>
-        ["SET", ServerKey, payload, .. condition, "PX", lifetime, "TAGS", ServerTags.Length, .. ServerTags];
+    /// <summary>What follows the key in a SET.</summary>
+    public Argument[] SetArguments(byte[] payload, TimeSpan lifetime, params Argument[] condition) =>
+        [payload, .. condition, "PX", lifetime, "TAGS", ServerTags.Length, .. ServerTags];
 }

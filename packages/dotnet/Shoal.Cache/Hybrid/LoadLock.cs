@@ -32,8 +32,6 @@ internal sealed class LoadLock : IAsyncDisposable
     /// <summary>What the key holds, unless somebody has changed it since it was locked.</summary>
     public byte[]? Current { get; private set; }
 
-    private Argument[] IfUnchanged => Current is null ? ["NX"] : ["IFEQ", Current];
-
     private Argument[][] Release => [["DELIFEQ", _spec.ServerKey, _placeholder], ["ITEM.UNLOCK", _spec.ServerKey, _handle]];
 
     /// <summary>Null if the key is locked. It cannot be cancelled, as the lock would then stay until it runs out.</summary>
@@ -54,7 +52,7 @@ internal sealed class LoadLock : IAsyncDisposable
             if (!_spec.ServerTags.Except(tags[0].Items.Select(tag => tag.Text)).Any())
                 return true;
         }
-        var replies = await _client.SendAsync([_spec.SetCommand(_placeholder, _timeout, IfUnchanged), RenewCommand()]).ConfigureAwait(false);
+        var replies = await _client.SendAsync([SetIfUnchanged(_placeholder, _timeout), RenewCommand()]).ConfigureAwait(false);
         if (replies[0].IsNull || replies[1].ErrorCode == "NOTLOCKED")
             return false;
         replies[1].ThrowIfError();
@@ -66,7 +64,7 @@ internal sealed class LoadLock : IAsyncDisposable
     public async Task<bool> StoreAsync(byte[] payload)
     {
         _isReleased = true;
-        var replies = await _client.SendAsync([_spec.SetCommand(payload, _spec.Expiration, IfUnchanged), .. Release]).ConfigureAwait(false);
+        var replies = await _client.SendAsync([SetIfUnchanged(payload, _spec.Expiration), .. Release]).ConfigureAwait(false);
         return !replies[0].IsNull;
     }
 
@@ -83,6 +81,12 @@ internal sealed class LoadLock : IAsyncDisposable
         // If this fails, the lock runs out by itself.
         if (!_isReleased)
             await ((Task)ReleaseAsync()).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+    }
+
+    private Argument[] SetIfUnchanged(byte[] payload, TimeSpan lifetime)
+    {
+        Argument[] condition = Current is null ? ["NX"] : ["IFEQ", Current];
+        return ["SET", _spec.ServerKey, .. _spec.SetArguments(payload, lifetime, condition)];
     }
 
     private Argument[] RenewCommand() => ["ITEM.RENEW", _spec.ServerKey, _handle, _timeout];

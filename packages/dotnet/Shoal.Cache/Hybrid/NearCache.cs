@@ -12,12 +12,13 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
 {
     // The objects that an entry needs beside its key and value.
     private const int EntryBytes = 320;
+    private const int TagBytes = 160;
 
     private readonly ConcurrentDictionary<string, Entry> _entries = new();
     private readonly Lock _gate = new();
     private readonly LinkedList<Entry> _filled = new();
-    // The cluster does not know these entries, so a removal by tag has to find them here.
-    private readonly Dictionary<Entry, string[]> _localTags = [];
+    private readonly Dictionary<string, HashSet<Entry>> _byTag = [];
+    private readonly HashSet<Ticket> _tickets = [];
     private long _bytes;
     private long _trustedUntilMs;
 
@@ -38,26 +39,16 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
         return content.Item as Item<T>;
     }
 
-    /// <summary>Enters a key before it is read from the cluster.</summary>
+    /// <summary>Enters a key before it is read from the cluster, or computed.</summary>
     public Ticket Enter(string key)
     {
         lock (_gate)
         {
             var entry = _entries.GetOrAdd(key, static key => new(key));
             entry.Tickets++;
-            return new(this, entry, isLocal: false);
-        }
-    }
-
-    /// <summary>Enters a key before computing a value that the cluster will not hold.</summary>
-    public Ticket EnterLocal(string key, string[] tags)
-    {
-        lock (_gate)
-        {
-            var entry = _entries.GetOrAdd(key, static key => new(key));
-            entry.Tickets++;
-            _localTags[entry] = [.. tags.Union(_localTags.GetValueOrDefault(entry, []))];
-            return new(this, entry, isLocal: true);
+            var ticket = new Ticket(this, entry);
+            _tickets.Add(ticket);
+            return ticket;
         }
     }
 
@@ -70,12 +61,15 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
         }
     }
 
-    public void RemoveLocal(HashSet<string> tags)
+    public void RemoveByTags(HashSet<string> tags)
     {
         lock (_gate)
         {
-            foreach (var (entry, _) in _localTags.Where(local => tags.Overlaps(local.Value)).ToArray())
+            foreach (var entry in tags.SelectMany(tag => _byTag.GetValueOrDefault(tag, [])).ToHashSet())
                 Drop(entry);
+            // The tags of a value that is on its way are not known yet.
+            foreach (var ticket in _tickets)
+                ticket.RemovedTags.Add(tags);
         }
     }
 
@@ -96,14 +90,21 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
 
     public void TrustUntil(long ms) => Volatile.Write(ref _trustedUntilMs, Math.Max(ms, Volatile.Read(ref _trustedUntilMs)));
 
-    private void Fill(Entry entry, Content content, long valueBytes)
+    private bool IsValid(Ticket ticket, string[] tags)
     {
         lock (_gate)
+            return !ticket.Entry.IsDropped && !ticket.RemovedTags.Exists(removed => removed.Overlaps(tags));
+    }
+
+    private void Fill(Ticket ticket, Content content, long valueBytes)
+    {
+        var entry = ticket.Entry;
+        lock (_gate)
         {
-            if (entry.IsDropped)
+            if (!IsValid(ticket, content.Tags))
                 return;
             Empty(entry);
-            var tagBytes = _localTags.GetValueOrDefault(entry, []).Sum(tag => 32L + 2 * tag.Length);
+            var tagBytes = content.Tags.Sum(tag => TagBytes + 2L * tag.Length);
             entry.Bytes = EntryBytes + 2L * entry.Key.Length + tagBytes + valueBytes;
             if (entry.Bytes > maxBytes)
                 return;
@@ -111,6 +112,12 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
             entry.Content = content;
             entry.Place = _filled.AddLast(entry);
             _bytes += entry.Bytes;
+            foreach (var tag in content.Tags)
+            {
+                if (!_byTag.TryGetValue(tag, out var tagged))
+                    _byTag[tag] = tagged = [];
+                tagged.Add(entry);
+            }
         }
     }
 
@@ -133,10 +140,12 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
         }
     }
 
-    private void Leave(Entry entry)
+    private void Leave(Ticket ticket)
     {
+        var entry = ticket.Entry;
         lock (_gate)
         {
+            _tickets.Remove(ticket);
             entry.Tickets--;
             if (entry is { Tickets: 0, Content: null, IsDropped: false })
                 Drop(entry);
@@ -158,7 +167,6 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
     {
         Empty(entry);
         _entries.TryRemove(entry.Key, out _);
-        _localTags.Remove(entry);
         entry.IsDropped = true;
         entry.Waiters?.SetResult();
     }
@@ -167,6 +175,11 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
     {
         if (entry.Place is null)
             return;
+        foreach (var tag in entry.Content!.Tags)
+        {
+            if (_byTag.TryGetValue(tag, out var tagged) && tagged.Remove(entry) && tagged.Count == 0)
+                _byTag.Remove(tag);
+        }
         _filled.Remove(entry.Place);
         _bytes -= entry.Bytes;
         entry.Place = null;
@@ -174,31 +187,36 @@ internal sealed class NearCache(string prefix, long maxBytes) : ITracker
     }
 
     /// <summary>The right to fill an entry, until its key is invalidated.</summary>
-    internal sealed class Ticket(NearCache near, Entry entry, bool isLocal) : IDisposable
+    internal sealed class Ticket(NearCache near, Entry entry) : IDisposable
     {
         private readonly long _enteredMs = Environment.TickCount64;
 
-        public bool IsValid => !entry.IsDropped;
+        public Entry Entry => entry;
+
+        public List<HashSet<string>> RemovedTags { get; } = [];
+
+        public bool IsValidFor(string[] tags) => near.IsValid(this, tags);
 
         public Task WhenInvalidated() => near.WhenDropped(entry);
 
-        public void Fill<T>(Item<T> item, long lifetimeMs)
-        {
-            // The cluster may have measured the lifetime at any moment since the key was entered.
-            var fromMs = isLocal ? Environment.TickCount64 : _enteredMs;
-            near.Fill(entry, new(item, fromMs + lifetimeMs, isLocal), item.Bytes);
-        }
+        /// <summary>The lifetime counts from when the key was entered, as the cluster may have measured it at any moment since.</summary>
+        public void Fill<T>(Item<T> item, string[] tags, long lifetimeMs) =>
+            near.Fill(this, new(item, tags, _enteredMs + lifetimeMs, IsLocal: false), item.Bytes);
 
-        public void Dispose() => near.Leave(entry);
+        /// <summary>Keeps a value that the cluster does not hold. It can be used without a connection.</summary>
+        public void FillLocal<T>(Item<T> item, string[] tags, long lifetimeMs) =>
+            near.Fill(this, new(item, tags, Environment.TickCount64 + lifetimeMs, IsLocal: true), item.Bytes);
+
+        public void Dispose() => near.Leave(this);
     }
 
-    internal sealed record Content(object Item, long UntilMs, bool IsLocal);
+    internal sealed record Content(object Item, string[] Tags, long UntilMs, bool IsLocal);
 
     internal sealed class Entry(string key)
     {
         public readonly string Key = key;
         public volatile Content? Content;
-        public volatile bool IsDropped;
+        public bool IsDropped;
         public bool IsUsed;
         public int Tickets;
         public long Bytes;

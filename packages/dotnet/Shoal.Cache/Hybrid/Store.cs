@@ -51,15 +51,16 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
             if (spec.Has(DisableLocalCacheWrite))
                 return;
             near.Remove(spec.Key);
-            using var ticket = near.EnterLocal(spec.Key, spec.ServerTags);
+            using var ticket = near.Enter(spec.Key);
             if (fits)
-                ticket.Fill(item, spec.NearMs);
+                ticket.FillLocal(item, spec.ServerTags, spec.NearMs);
             return;
         }
         try
         {
             // If the new value is too large, the old one must not stay.
-            await WriteAsync(fits ? spec.SetCommand(payload, spec.Expiration) : ["UNLINK", spec.ServerKey], token).ConfigureAwait(false);
+            var command = fits ? FencedWrite.Set.Command(spec.ServerKey, spec.SetArguments(payload, spec.Expiration)) : ["UNLINK", spec.ServerKey];
+            await WriteAsync(command, token).ConfigureAwait(false);
         }
         finally
         {
@@ -99,13 +100,14 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
             if (!spec.Has(DisableDistributedCacheRead))
             {
                 var askedAt = Stopwatch.GetTimestamp();
-                var replies = await client.SendAsync([["GET", spec.ServerKey], ["PTTL", spec.ServerKey]], token).ConfigureAwait(false);
+                Argument[][] commands = [["GET", spec.ServerKey], ["PTTL", spec.ServerKey], ["TAG.GET", spec.ServerKey]];
+                var replies = await client.SendAsync(commands, token).ConfigureAwait(false);
                 seen = replies[0].Bytes;
                 var ttlMs = replies[1].Number;
                 // The lock of a refresh keeps a key beyond its lifetime.
                 if (ttlMs != 0 && TryDecode<T>(seen) is { } item)
                 {
-                    Keep(spec, ticket, item, ttlMs);
+                    Keep(spec, ticket, item, [.. replies[2].Items.Select(tag => tag.Text)], ttlMs);
                     return (new(item, askedAt), null);
                 }
             }
@@ -167,14 +169,14 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
     private async Task<Loaded<T>> ComputeLocallyAsync<T>(EntrySpec spec, Func<CancellationToken, ValueTask<T>> loader, CancellationToken token)
     {
         token.ThrowIfCancellationRequested();
-        using var ticket = near.EnterLocal(spec.Key, spec.ServerTags);
+        using var ticket = near.Enter(spec.Key);
         var startedAt = Stopwatch.GetTimestamp();
         var (payload, item) = Encode(await loader(token).ConfigureAwait(false));
         var endedAt = Stopwatch.GetTimestamp();
         // No other process can invalidate this value, so it is kept only if the caller has asked for a local one.
         if (spec.Has(DisableDistributedCacheWrite) && spec.NearMs > 0 && Fits(payload))
-            ticket.Fill(item, spec.NearMs);
-        return new(item, ticket.IsValid ? endedAt : startedAt);
+            ticket.FillLocal(item, spec.ServerTags, spec.NearMs);
+        return new(item, ticket.IsValidFor(spec.ServerTags) ? endedAt : startedAt);
     }
 
     /// <summary>Only a read makes the node track a key. The header is enough to show that the value is still ours.</summary>
@@ -188,7 +190,7 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
             Argument[][] commands = [["GETRANGE", spec.ServerKey, 0, Payload.HeaderBytes - 1], ["PTTL", spec.ServerKey]];
             var replies = await client.SendAsync(commands, token).ConfigureAwait(false);
             if (payload.AsSpan(0, Payload.HeaderBytes).SequenceEqual(replies[0].Bytes))
-                Keep(spec, ticket, item, replies[1].Number);
+                Keep(spec, ticket, item, spec.ServerTags, replies[1].Number);
         }
         catch (ShoalException error) when (error.IsTransient)
         {
@@ -196,12 +198,13 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         }
     }
 
-    private static void Keep<T>(EntrySpec spec, NearCache.Ticket ticket, Item<T> item, long ttlMs)
+    private static void Keep<T>(EntrySpec spec, NearCache.Ticket ticket, Item<T> item, string[] tags, long ttlMs)
     {
         const long noExpiry = -1;
         var lifetimeMs = Math.Min(spec.NearMs, ttlMs == noExpiry ? MaxNearMs : Math.Min(ttlMs, MaxNearMs));
-        if (lifetimeMs > 0)
-            ticket.Fill(item, lifetimeMs);
+        // Every entry has a tag, so a key without any was removed just after the read.
+        if (lifetimeMs > 0 && tags.Length > 0)
+            ticket.Fill(item, tags, lifetimeMs);
     }
 
     private bool Fits(byte[] payload)

@@ -136,7 +136,7 @@ internal sealed class Client : IDisposable
     private void DeclareOutage(ShoalException error)
     {
         if (_outage?.Code != error.Code && !_isDisposed)
-            _logger.Unavailable(error.Message);
+            TryLog(() => _logger.Unavailable(error.Message));
         lock (_gate)
         {
             _outage = error;
@@ -154,7 +154,7 @@ internal sealed class Client : IDisposable
             _waiting.ForEach(connection.Send);
             _waiting.Clear();
         }
-        _logger.Connected(connection.Node);
+        TryLog(() => _logger.Connected(connection.Node));
     }
 
     private void Watch(Connection connection)
@@ -184,17 +184,30 @@ internal sealed class Client : IDisposable
             if (_isDisposed)
                 return;
             _waiting.AddRange(connection.Unanswered());
+            _waiting.ForEach(request => request.IsRetry = true);
             // The oldest request may be the cause, and must not take down one connection after another.
             if (_waiting is [var oldest, ..] && ++oldest.Failures >= MaxFailures)
                 oldest.Fail(new ShoalException(ShoalException.Unavailable, $"The request failed {MaxFailures} times: {reason.Message}", reason));
         }
-        _logger.Disconnected(connection.Node, reason.Message);
+        TryLog(() => _logger.Disconnected(connection.Node, reason.Message));
     }
 
     private void FailWaiting(Func<Exception> error)
     {
         _waiting.ForEach(request => request.Fail(error()));
         _waiting.Clear();
+    }
+
+    private static void TryLog(Action log)
+    {
+        try
+        {
+            log();
+        }
+        catch (AggregateException)
+        {
+            // A provider has failed, as that of a test does once the test is over. On this thread, it would end the process.
+        }
     }
 
     // Throwing an exception changes its stack trace, so requests cannot share one.

@@ -205,7 +205,7 @@ internal sealed class Connection
             WriteHeader(output, '*', command.Length);
             foreach (var argument in command)
             {
-                var rest = argument.Bytes.AsSpan();
+                var rest = (request.IsRetry ? argument.BytesInRetry : argument.Bytes).AsSpan();
                 WriteHeader(output, '$', rest.Length);
                 for (; rest.Length > ChunkBytes; rest = rest[ChunkBytes..])
                 {

@@ -118,25 +118,30 @@ internal sealed class Dialer(ShoalCacheOptions options, ITracker? tracker, ILogg
         }
     }
 
-    /// <summary>A blocking connect has no timeout, and an asynchronous one needs the thread pool.</summary>
+    /// <summary>
+    /// A blocking connect has no timeout, so it gets a thread. Any other kind would leave the socket non-blocking on Unix, where its
+    /// reads then depend on the thread pool.
+    /// </summary>
     private void ConnectSocket(Socket socket, IPEndPoint address)
     {
-        socket.Blocking = false;
-        try
+        Exception? failure = null;
+        void Run()
         {
-            socket.Connect(address);
+            try
+            {
+                socket.Connect(address);
+            }
+            catch (Exception error)
+            {
+                failure = error;
+            }
         }
-        catch (SocketException error) when (error.SocketErrorCode is SocketError.WouldBlock or SocketError.InProgress)
-        {
-            List<Socket> writable = [socket];
-            List<Socket> failed = [socket];
-            Socket.Select(null, writable, failed, options.NodeTimeout);
-            if (writable.Count + failed.Count == 0)
-                throw new SocketException((int)SocketError.TimedOut);
-            if (socket.GetSocketOption(SocketOptionLevel.Socket, SocketOptionName.Error) is int code and not 0)
-                throw new SocketException(code);
-        }
-        socket.Blocking = true;
+        var thread = new Thread(Run) { Name = "Shoal dialer", IsBackground = true };
+        thread.UnsafeStart();
+        if (!thread.Join(options.NodeTimeout))
+            throw new SocketException((int)SocketError.TimedOut);
+        if (failure is not null)
+            throw failure;
     }
 
     private SslStream StartTls(Stream plain, Node node)

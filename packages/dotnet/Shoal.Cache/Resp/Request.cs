@@ -13,6 +13,8 @@ internal sealed class Request(params Argument[][] commands) : TaskCompletionSour
     /// <summary>The number of connections that failed while this was their oldest request.</summary>
     public int Failures { get; set; }
 
+    public bool IsRetry { get; set; }
+
     public void Fail(Exception error)
     {
         // Nobody awaits a heartbeat. Reading its exception keeps it from being reported as unobserved.
@@ -22,12 +24,17 @@ internal sealed class Request(params Argument[][] commands) : TaskCompletionSour
 }
 
 /// <summary>A word of a command.</summary>
-internal readonly struct Argument(byte[] bytes)
+internal readonly struct Argument(byte[] bytes, byte[]? bytesInRetry = null)
 {
     /// <summary>Throws at half a surrogate pair. Replacing it would give different keys the same bytes.</summary>
     public static readonly UTF8Encoding StrictUtf8 = new(encoderShouldEmitUTF8Identifier: false, throwOnInvalidBytes: true);
 
+    /// <summary>0 in a request's first attempt, and 1 in the others.</summary>
+    public static readonly Argument RetryFlag = new([(byte)'0'], [(byte)'1']);
+
     public byte[] Bytes => bytes;
+
+    public byte[] BytesInRetry => bytesInRetry ?? bytes;
 
     public static implicit operator Argument(byte[] bytes) => new(bytes);
 
