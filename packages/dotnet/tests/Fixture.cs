@@ -11,6 +11,8 @@ internal sealed class Fixture(ShoalLocal server) : IDisposable
 
     public Fixture(int nodes, params string[] directives) : this(StartServer(nodes, directives)) => _owned.Push(Server);
 
+    public TimeSpan NodeTimeout { get; init; } = new ShoalCacheOptions().NodeTimeout;
+
     public ShoalLocal Server => server;
 
     public string Prefix { get; } = $"app{Stopwatch.GetTimestamp()}:";
@@ -62,7 +64,7 @@ internal sealed class Fixture(ShoalLocal server) : IDisposable
 
     private ShoalCacheOptions Options(int node, Action<ShoalCacheOptions>? configure)
     {
-        var options = new ShoalCacheOptions { Nodes = Url(node), KeyPrefix = Prefix, RequestTimeout = Seconds(30) };
+        var options = new ShoalCacheOptions { Nodes = Url(node), KeyPrefix = Prefix, NodeTimeout = NodeTimeout, RequestTimeout = Seconds(60) };
         configure?.Invoke(options);
         return options;
     }

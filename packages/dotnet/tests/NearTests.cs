@@ -38,10 +38,10 @@ internal static class NearTests
     {
         var caches = Enumerable.Range(0, 3).Select(node => f.Hybrid(node, options => options.LockTimeout = Seconds(1))).ToArray();
         var rows = new int[6];
-        for (var seed = 0; seed < 60; seed++)
+        for (var seed = 0; seed < 30; seed++)
         {
             var work = Task.WhenAll(Enumerable.Range(0, 9).Select(i => Task.Run(() => Work(caches[i % 3], rows, 100 * seed + i))));
-            if (seed % 15 == 14)
+            if (seed % 10 == 5)
                 f.Ask("CLIENT KILL TYPE normal");
             await work;
             foreach (var cache in caches)

@@ -38,7 +38,8 @@ internal static class Program
             using var server = Fixture.StartServer(nodes);
             foreach (var test in sharing)
             {
-                using var fixture = new Fixture(server);
+                // These tests silence no node, so a slow one must not count as failed.
+                using var fixture = new Fixture(server) { NodeTimeout = Seconds(30) };
                 results.Add(await Run($"{NameOf(test)} on {nodes}", test, fixture));
             }
         }
