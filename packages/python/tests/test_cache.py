@@ -1,5 +1,6 @@
 """Reads, writes, tags, serializers and limits."""
 
+import asyncio
 import pickle
 import random
 from datetime import date, timedelta
@@ -137,6 +138,8 @@ def test_bad_arguments_are_named(shoal_server):
         "already open": lambda: shoal_server.cache("c", near=100),
         "dumps and loads": lambda: shoal_server.cache("d", serializer="pickle"),
         "at least one URL": lambda: shoal_cache.connect([]),
+        "needs a URL": lambda: shoal_cache.connect(None),
+        "needs aget_or_compute": lambda: cache.get_or_compute("a", lambda: asyncio.sleep(0)),
         "schemes": lambda: shoal_cache.connect("cache"),
         "no host": lambda: shoal_cache.connect("redis://"),
         "number of a database": lambda: shoal_cache.connect(f"{url}/pages"),

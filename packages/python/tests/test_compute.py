@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 from concurrent.futures import wait
+from contextlib import ExitStack
 
 import pytest
 from support import eventually, in_child, loading, lock_waiters, never, python
@@ -126,14 +127,43 @@ def test_a_child_does_not_wait_for_a_thread_of_its_parent(cache):
     assert cache.get("k") == "child"
 
 
-def test_a_database_with_rules():
-    rules = ["pages", "db=1", "ttl=1h", "sliding=yes", "tombstone=1m", "stale=30s"]
-    with shoal_cache.start(cache=rules) as server, shoal_cache.connect(f"{server.url}/1") as client:
-        cache = client.cache("c", near="1mb")
-        for value in range(2):
-            assert cache.get_or_compute("k", lambda value=value: value) == cache.get("k") == value
-            assert "k" not in server.cache("c")
-            cache.delete("k")
+@pytest.mark.parametrize("in_same_process", [True, False])
+def test_a_hanging_loader_does_not_block_its_key_for_good(cache, other, raw, monkeypatch, in_same_process):
+    monkeypatch.setattr(shoal_cache._claim, "_MIN_TERM_S", 0)
+    with loading(cache, "k", "late", wait=1):
+        eventually(lambda: not raw.execute_command("ITEM.LOCKS"), 15)
+        (cache if in_same_process else other).get_or_compute("k", lambda: "second", wait=5)
+        assert other.get("k") == "second"
+    assert other.get("k") == "second"
+
+
+@pytest.mark.parametrize(("tags", "stored"), [(["t"], "first"), (["u"], "second")])
+def test_an_overdue_loader_still_stores_if_its_tags_are_watched(cache, other, raw, monkeypatch, tags, stored):
+    monkeypatch.setattr(shoal_cache._claim, "_MIN_TERM_S", 0)
+    with ExitStack() as later, loading(cache, "k", "first", tags=["t"], wait=1):
+        eventually(lambda: not raw.execute_command("ITEM.LOCKS"), 15)
+        later.enter_context(loading(other, "k", "second", tags=tags))
+    assert other.get("k") == stored
+
+
+def test_a_value_written_during_a_load_expires(cache, other):
+    with loading(cache, "k", "slow"):
+        other.set("k", "brief", ttl=0.01)
+        eventually(lambda: "k" not in other, 15)
+    assert "k" not in other
+
+
+def test_closures_do_not_get_each_others_results(cache):
+    def make(tenant):
+        @cache.cached()
+        def name():
+            return tenant
+
+        return name
+
+    assert make("a")() == "a"
+    with pytest.raises(TypeError, match="pass key="):
+        make("b")
 
 
 def test_decorator(cache):
@@ -199,3 +229,41 @@ def test_a_cancelled_task_hands_over(cache, raw):
 
     asyncio.run(main())
     eventually(lambda: not raw.execute_command("ITEM.LOCKS"), 15)
+
+
+async def begin_load(cache, may_end):
+    began = asyncio.Event()
+    task = asyncio.create_task(cache.aget_or_compute("k", lambda: began.set() or may_end.wait()))
+    await began.wait()
+    return task
+
+
+def test_a_waiter_stays_cancelled_if_its_flight_ends_at_that_moment(cache, monkeypatch):
+    wrap_future = asyncio.wrap_future
+
+    async def main():
+        def end_and_cancel(future):
+            ended = wrap_future(future)
+            ended.add_done_callback(lambda _: waiter.cancel())
+            may_end.set()
+            return ended
+
+        may_end = asyncio.Event()
+        leader = await begin_load(cache, may_end)
+        monkeypatch.setattr(asyncio, "wrap_future", end_and_cancel)
+        waiter = asyncio.create_task(cache.aget_or_compute("k", never))
+        await asyncio.wait([leader, waiter])
+        assert waiter.cancelled()
+
+    asyncio.run(main())
+
+
+def test_a_plain_call_does_not_wait_for_a_task_that_it_blocks(cache, monkeypatch):
+    monkeypatch.setattr("concurrent.futures.wait", lambda *_: pytest.fail("the loop is blocked"))
+
+    async def main():
+        leader = await begin_load(cache, asyncio.Event())
+        assert cache.get_or_compute("k", lambda: "own") == "own"
+        leader.cancel()
+
+    asyncio.run(main())

@@ -119,3 +119,10 @@ def test_bad_settings_are_named(shoal_url):
         ShoalCache(shoal_url, {})
     with configured(shoal_url, nearr="1mb"), pytest.raises(ImproperlyConfigured, match="nearr"):
         caches["default"].get("k")
+    with configured("var/cache"), pytest.raises(ImproperlyConfigured, match="absolute path"):
+        caches["default"].get("k")
+
+
+def test_settings_as_for_djangos_own_backends(shoal_url):
+    with configured(f"{shoal_url}/1,{shoal_url}/1", MAX_ENTRIES=5, CULL_FREQUENCY=2):
+        assert caches["default"].add("k", 1)

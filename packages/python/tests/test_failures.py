@@ -55,6 +55,17 @@ def test_a_client_moves_to_a_node_that_it_was_not_told_of(failure, pool):
         change(3)
 
 
+def test_the_cache_of_a_local_cluster_outlasts_a_failover():
+    with shoal_cache.start(nodes=3) as server:
+        cache = server.cache("c")
+        cache.get("k")
+        first = cache._cluster._addresses[0]
+        next(node for node in server.nodes if not node.url.endswith(str(first))).kill()
+        values = {str(number): number for number in range(30)}
+        assert cache.get_many(values) == {}
+        assert cache._cluster._addresses[0] == first
+
+
 def test_the_loader_runs_without_a_majority():
     with start(3) as server:
         cache = server.cache("c", near="1mb")

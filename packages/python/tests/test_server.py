@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from contextlib import closing
+from datetime import timedelta
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -36,7 +37,8 @@ def test_advance(shoal_server):
     cache.set("k", 1, ttl=5400)
     shoal_server.advance(hours=1)
     warm(cache, "k", 1)
-    shoal_server.advance(minutes=30, seconds=1)
+    shoal_server.advance(timedelta(minutes=15))
+    shoal_server.advance(901)
     assert "k" not in cache
     with pytest.raises(ValueError, match="forward"):
         shoal_server.advance(hours=-1)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
 from ._arguments import Duration, to_ms, to_seconds, to_tags
-from ._claim import Claim
+from ._claim import Claim, read_head
 from ._codec import MISSING, PLACEHOLDER, Codec
 from ._connection import Command
 from ._decorator import Cached, decorate
@@ -44,6 +45,7 @@ class Cache:
         self._tag = f"cache:{name}"
         self._reader = PerProcess(lambda: Reader(self._cluster, codec, near_bytes))
         self._flights = PerProcess(Flights)
+        self._closure_names: set[str] = set()
 
     def get(self, key: str, default: Any = None) -> Any:
         """The value of `key`, or `default`."""
@@ -113,13 +115,13 @@ class Cache:
         """Gives `key` a new lifetime, and returns whether it exists. Every near cache drops the key."""
         full_key = self._full_key(key)
         renew: Command = ["PERSIST", full_key] if ttl is None else ["PEXPIRE", full_key, to_ms("ttl", ttl)]
-        head, exists, _ = self._write([full_key], _read_head(full_key), ["EXISTS", full_key], renew)
+        head, exists, _ = self._write([full_key], read_head(full_key), ["EXISTS", full_key], renew)
         return bool(exists and head != PLACEHOLDER)
 
     def delete(self, key: str) -> bool:
         """Deletes `key`, and returns whether it existed."""
         full_key = self._full_key(key)
-        head, existed = self._write([full_key], _read_head(full_key), ["UNLINK", full_key])
+        head, existed = self._write([full_key], read_head(full_key), ["UNLINK", full_key])
         return bool(existed and head != PLACEHOLDER)
 
     def delete_many(self, keys: Iterable[str]) -> None:
@@ -159,15 +161,21 @@ class Cache:
         A caller runs the loader without storing its result after `wait`, or if the cluster is unavailable
         or full. Every caller gets the value as the serializer reads it back.
         """
+
+        def load() -> bytes:
+            result = loader()
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError("an async loader needs aget_or_compute")
+            return self._codec.encode(result)
+
         full_key = self._full_key(key)
         value = self._reader.get().near.get(full_key)
         if value is MISSING:
             value = self._fetch_if_available(full_key)
         if value is MISSING:
-            claim = self._claim(full_key, ttl, tags)
-            data = self._flights.get().compute(
-                full_key, claim, lambda: self._codec.encode(loader()), to_seconds("wait", wait)
-            )
+            claim = self._claim(full_key, ttl, tags, wait)
+            data = self._flights.get().compute(full_key, claim, load)
             value = self._codec.serializer.loads(data)
         return cast("T", value)
 
@@ -190,8 +198,8 @@ class Cache:
         if value is MISSING:
             value = await asyncio.to_thread(self._fetch_if_available, full_key)
         if value is MISSING:
-            claim = self._claim(full_key, ttl, tags)
-            data = await self._flights.get().acompute(full_key, claim, load, to_seconds("wait", wait))
+            claim = self._claim(full_key, ttl, tags, wait)
+            data = await self._flights.get().acompute(full_key, claim, load)
             value = self._codec.serializer.loads(data)
         return cast("T", value)
 
@@ -206,7 +214,7 @@ class Cache:
         """A decorator that puts a plain or async function behind `get_or_compute`.
 
         `key`, and `tags` if it is callable, get the function's arguments. The default key is made from the
-        function's qualified name and its arguments, so closures of one name share their results.
+        function's qualified name and its arguments, so a second closure of one name needs `key`.
         """
         fixed_tags = [] if callable(tags) else [tag.decode() for tag in to_tags(tags)]
         tags_of = tags if callable(tags) else lambda *_args, **_kwargs: fixed_tags
@@ -230,8 +238,9 @@ class Cache:
         encoded = to_tags(tags)
         return ["TAGS", 1 + len(encoded), self._tag, *encoded]
 
-    def _claim(self, key: bytes, ttl: Duration | None, tags: Iterable[str]) -> Claim:
-        return Claim(self._cluster, self._codec, key, _lifetime(ttl), self._tagging(tags))
+    def _claim(self, key: bytes, ttl: Duration | None, tags: Iterable[str], wait: Duration) -> Claim:
+        wait_s = to_seconds("wait", wait)
+        return Claim(self._cluster, self._codec, key, _lifetime(ttl), self._tagging(tags), wait_s)
 
     def _fetch_if_available(self, key: bytes) -> Any:
         try:
@@ -249,11 +258,6 @@ class Cache:
 
 def _lifetime(ttl: Duration | None) -> Command:
     return [] if ttl is None else ["PX", to_ms("ttl", ttl)]
-
-
-def _read_head(key: bytes) -> Command:
-    """Reads just enough of a value to recognise a placeholder."""
-    return ["GETRANGE", key, 0, len(PLACEHOLDER) - 1]
 
 
 def _batches(items: Sequence[T]) -> Iterator[Sequence[T]]:

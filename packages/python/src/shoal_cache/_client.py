@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ._arguments import Duration, to_bytes, to_seconds
@@ -23,6 +23,8 @@ def connect(
     It leaves a node that is silent for `timeout`. With `discover`, it also uses the nodes that the cluster
     announces. Other `options`, such as `password` or `ssl_ca_certs`, go to redis-py's connections.
     """
+    if not isinstance(url, Iterable):
+        raise TypeError(f"connect needs a URL or a list of URLs, not {url!r}")
     urls = [url] if isinstance(url, str) else url
     return Client(Cluster(urls, to_seconds("timeout", timeout), discover, options))
 

@@ -47,7 +47,7 @@ def decorate(
     ttl: Duration | None,
     wait: Duration,
 ) -> Any:
-    key_of = key or _default_key(function)
+    key_of = key or _default_key(function, cache._closure_names)
 
     def run(compute: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         loader = functools.partial(function, *args, **kwargs)
@@ -64,10 +64,15 @@ def decorate(
     return wrapper
 
 
-def _default_key(function: Callable[..., Any]) -> Callable[..., str]:
+def _default_key(function: Callable[..., Any], closure_names: set[str]) -> Callable[..., str]:
     if inspect.ismethod(function) or getattr(function, "__name__", "<lambda>") == "<lambda>":
         raise TypeError(f"no name identifies {function!r}; pass key= to cached()")
     name = f"{function.__module__}.{function.__qualname__}"
+    # Closures of one name differ in what they have captured, and would get each other's results.
+    if "<locals>" in name:
+        if name in closure_names:
+            raise TypeError(f"another cached function is also named {name}; pass key= to cached()")
+        closure_names.add(name)
     signature = inspect.signature(function)
 
     def key(*args: Any, **kwargs: Any) -> str:

@@ -7,6 +7,7 @@ So they join a second flight, which normally just finds the stored value.
 
 import asyncio
 import concurrent.futures
+import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
@@ -18,7 +19,9 @@ _POLL_INTERVAL_S = 0.05
 
 
 class _Flight:
-    def __init__(self) -> None:
+    def __init__(self, term_s: float) -> None:
+        self.term_end = time.monotonic() + term_s
+        self.thread = threading.get_ident()
         self.data: bytes | None = None
         self.error: Exception | None = None
         self.ended: concurrent.futures.Future[None] = concurrent.futures.Future()
@@ -38,16 +41,21 @@ _led: ContextVar[tuple[_Flight, ...]] = ContextVar("shoal_cache_flights", defaul
 class Flights:
     def __init__(self) -> None:
         self._flights: dict[bytes, _Flight] = {}
+        # Reentrant, as the garbage collector may end an abandoned task's flight at any point.
+        self._lock = threading.RLock()
 
-    def compute(self, key: bytes, claim: Claim, load: Callable[[], bytes], wait_s: float) -> bytes:
-        deadline = time.monotonic() + wait_s
+    def compute(self, key: bytes, claim: Claim, load: Callable[[], bytes]) -> bytes:
+        deadline = time.monotonic() + claim.wait_s
         has_waited = False
         while _left(deadline):
-            flight, is_leader = self._join(key)
+            flight, is_leader = self._join(key, claim.term_s)
             if is_leader:
                 with self._leading(key, flight), closing(claim):
                     flight.data = _lead(claim, load, deadline)
                 return flight.data
+            if flight.thread == threading.get_ident():
+                # The leader is a task of this thread, and cannot go on while this call blocks.
+                break
             concurrent.futures.wait([flight.ended], _left(deadline))
             data = flight.result()
             if data is not None and has_waited:
@@ -55,33 +63,36 @@ class Flights:
             has_waited = True
         return load()
 
-    async def acompute(
-        self, key: bytes, claim: Claim, load: Callable[[], Awaitable[bytes]], wait_s: float
-    ) -> bytes:
-        deadline = time.monotonic() + wait_s
+    async def acompute(self, key: bytes, claim: Claim, load: Callable[[], Awaitable[bytes]]) -> bytes:
+        deadline = time.monotonic() + claim.wait_s
         has_waited = False
         while _left(deadline):
-            flight, is_leader = self._join(key)
+            flight, is_leader = self._join(key, claim.term_s)
             if is_leader:
                 with self._leading(key, flight), closing(claim):
                     flight.data = await _alead(claim, load, deadline)
                 return flight.data
+            # Before Python 3.12, wait_for would swallow a cancellation that comes as the flight ends.
+            ended = asyncio.wrap_future(flight.ended)
             try:
-                await asyncio.wait_for(asyncio.wrap_future(flight.ended), _left(deadline))
-            except asyncio.TimeoutError:
-                break
+                await asyncio.wait([ended], timeout=_left(deadline))
+            finally:
+                ended.cancel()
             data = flight.result()
             if data is not None and has_waited:
                 return data
             has_waited = True
         return await load()
 
-    def _join(self, key: bytes) -> tuple[_Flight, bool]:
-        new = _Flight()
-        flight = self._flights.setdefault(key, new)
-        if flight in _led.get():
-            raise RuntimeError(f"the loader of {key.decode()!r} asks for its own key")
-        return flight, flight is new
+    def _join(self, key: bytes, term_s: float) -> tuple[_Flight, bool]:
+        with self._lock:
+            flight = self._flights.get(key)
+            if flight in _led.get():
+                raise RuntimeError(f"the loader of {key.decode()!r} asks for its own key")
+            if flight is not None and _left(flight.term_end):
+                return flight, False
+            flight = self._flights[key] = _Flight(term_s)
+            return flight, True
 
     @contextmanager
     def _leading(self, key: bytes, flight: _Flight) -> Iterator[None]:
@@ -92,7 +103,9 @@ class Flights:
             flight.error = error
             raise
         finally:
-            del self._flights[key]
+            with self._lock:
+                if self._flights.get(key) is flight:
+                    del self._flights[key]
             flight.ended.set_result(None)
             _led.reset(token)
 

@@ -58,8 +58,8 @@ class Reader:
         for index, key in enumerate(keys):
             data, ttl_ms, tags = replies[3 * index : 3 * index + 3]
             value = self._codec.decode(data)
-            # The node has cut the lifetime to whole milliseconds; -1 means that there is none.
-            age = _MAX_AGE_S if ttl_ms == -1 else min(_MAX_AGE_S, (ttl_ms - 1) / 1000)
+            # A read after half of the lifetime is in time to renew a sliding one. -1 means no lifetime.
+            age = _MAX_AGE_S if ttl_ms == -1 else min(_MAX_AGE_S, (ttl_ms - 1) / 2000)
             if value is not MISSING and age > 0:
                 self.near.fill(key, self._codec.snapshot(value, data), asked + age, tuple(tags or ()))
             else:

@@ -16,6 +16,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from ._arguments import Duration
 from ._cache import Cache
 from ._client import connect
 from ._codec import Serializer
@@ -25,6 +26,8 @@ StrPath = str | os.PathLike[str]
 Directive = StrPath | int | Sequence[StrPath | int]
 
 _EXIT_TIMEOUT_S = 60
+# Above twice the lease of a local cluster, so that a request outlasts a failover.
+_CLUSTER_TIMEOUT_S = 5
 
 # Keeps the pipes open for a program that holds on to nothing but a URL or a cache.
 _running: set[Server] = set()
@@ -71,7 +74,8 @@ class Server:
         self._answers_due = 1
         try:
             self._status = self._read_answer()
-            self._client = connect([node["url"] for node in self._status["nodes"]])
+            urls = [node["url"] for node in self._status["nodes"]]
+            self._client = connect(urls, timeout=_CLUSTER_TIMEOUT_S) if len(urls) > 1 else connect(urls)
         except BaseException:
             self._end_child()
             raise
@@ -90,9 +94,11 @@ class Server:
         """As `Client.cache`. For TLS options or another user, pass `url` to `connect`."""
         return self._client.cache(name, near=near, serializer=serializer)
 
-    def advance(self, **duration: float) -> None:
-        """Moves the clock of a lone, private server forward. It takes timedelta's keywords: `hours=1`."""
-        ms = round(timedelta(**duration) / timedelta(milliseconds=1))
+    def advance(self, duration: Duration = 0, /, **units: float) -> None:
+        """Moves the clock of a lone, private server by seconds, a timedelta, or its keywords: `hours=1`."""
+        if not isinstance(duration, timedelta):
+            duration = timedelta(seconds=duration)
+        ms = round((duration + timedelta(**units)) / timedelta(milliseconds=1))
         if ms < 0:
             raise ValueError("time can only move forward")
         self._ask(f"advance {ms}")

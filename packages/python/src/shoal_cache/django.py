@@ -3,6 +3,7 @@
 import inspect
 import os
 import pkgutil
+import re
 import threading
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
@@ -36,6 +37,9 @@ class ShoalCache(BaseCache):
         self._location = location
         self._options = dict(params.get("OPTIONS", {}))
         self._fails_silently = self._options.pop("fail_silently", False)
+        # Django lets every backend have these. As with Redis and memcached, the server decides what to evict.
+        self._options.pop("MAX_ENTRIES", None)
+        self._options.pop("CULL_FREQUENCY", None)
         self._shoal: Cache | None = None
         if "serializer" not in self._options:
             raise ImproperlyConfigured(
@@ -217,10 +221,19 @@ def _open(location: Any, serializer: Any, name: str = "django", near: int | str 
             serializer = pkgutil.resolve_name(serializer)
         is_directory = isinstance(location, str | os.PathLike) and os.path.isabs(location)
         with ExitStack() as on_failure:
-            source = shared(location, **options) if is_directory else connect(location, **options)
+            source = shared(location, **options) if is_directory else connect(_urls(location), **options)
             on_failure.callback(source.close)
             cache = source.cache(name, near=near, serializer=serializer)
             on_failure.pop_all()
     except (AttributeError, ImportError, TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"ShoalCache has a bad LOCATION or OPTIONS: {error}") from error
     return cache
+
+
+def _urls(location: Any) -> Any:
+    if not isinstance(location, str | os.PathLike):
+        return location
+    if "://" not in str(location):
+        raise ValueError("LOCATION must be a URL such as redis://host:6379, or a directory's absolute path")
+    # Django's own backends take several servers in one string. A password may contain a comma too.
+    return re.split(r"[,;]\s*(?=\w+://)", str(location))
