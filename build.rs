@@ -5,6 +5,7 @@ fn main() {
     // The linkers of Apple and Microsoft have no such option.
     let target = std::env::var("TARGET").expect("cargo sets it");
     if cfg!(feature = "lua") && !target.contains("-apple-") && !target.ends_with("-msvc") {
-        println!("cargo::rustc-link-arg=-Wl,--wrap=luaS_newlstr");
+        // Zig, which links for other systems, knows only this spelling.
+        println!("cargo::rustc-link-arg=-Wl,-wrap,luaS_newlstr");
     }
 }
