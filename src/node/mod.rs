@@ -10,11 +10,12 @@ mod reconfigure;
 pub mod service;
 
 pub use builder::Builder;
+pub(crate) use builder::is_member;
 
 use super::connection::Batches;
 use crate::broadcast::{sentinel, settings, subscriptions};
 use crate::cache::host::Host;
-use crate::cache::{self, Cache, Handles, Key, Settings, typed};
+use crate::cache::{self, Cache, Handles, Key, Settings, blocking, typed};
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::membership;
@@ -206,6 +207,15 @@ impl Node {
         cache.define(settings).await.map(|()| cache.typed())
     }
 
+    /// [`Node::open_with`] for a program without async code.
+    pub fn open_blocking<K: Key, V>(
+        &self,
+        name: &str,
+        settings: &Settings,
+    ) -> Result<blocking::Cache<K, V>, cache::Error> {
+        blocking::wait(self.open_with(name, settings)).map(typed::Cache::blocking)
+    }
+
     /// An untyped handle to the named cache `name`, which a `cache` directive or `CACHE SET` defines at any node of the
     /// cluster. While there is none, its methods return [`UnknownCache`](crate::cache::Error::UnknownCache).
     pub fn cache(&self, name: &str) -> Cache {
@@ -218,6 +228,7 @@ impl Node {
     /// On Linux, `write_vectored` raises SIGPIPE once the node has closed the connection; `write` does not. Programs whose
     /// `main` is in Rust ignore that signal.
     pub fn connect(&self) -> io::Result<os::LocalStream> {
+        self.check_process().map_err(io::Error::other)?;
         let (ours, theirs) = os::socket_pair()?;
         if self.jobs.welcome(Arrival::within(theirs)?) {
             Ok(ours)
@@ -260,6 +271,9 @@ impl Node {
     /// Hands the partitions over to other nodes, if there are any, then stops the node and waits until it has
     /// stopped. With `save` set, it saves a snapshot. A failure is only logged: [`Node::shutdown`] returns it.
     pub fn leave(self) {
+        if self.check_process().is_err() {
+            return;
+        }
         // After SHUTDOWN NOSAVE, a snapshot would replace the one that the operator wants to keep.
         if !self.state.snapshots.status().is_exit_decided {
             stop::plan(&self.state, Stop::default());
@@ -270,7 +284,9 @@ impl Node {
 
     /// Stops the node at once, as if it had failed.
     pub fn stop(&self) {
-        self.state.stop();
+        if self.check_process().is_ok() {
+            self.state.stop();
+        }
     }
 
     /// Waits until it has stopped.
@@ -335,7 +351,21 @@ impl Node {
         tracing::info!("Shoal is now ready to exit, bye bye...");
     }
 
+    /// Fails in the child of a fork, which has the node's memory but none of its threads.
+    fn check_process(&self) -> Result<(), Error> {
+        self.caches.host().check_process().map_err(|forked| Error::Failed(forked.to_string()))
+    }
+
     fn join_threads(&mut self) {
+        if self.check_process().is_err() {
+            // The threads, files and sockets are the parent's, which goes on using them.
+            std::mem::forget((
+                std::mem::take(&mut self.threads),
+                self.log_writer.take(),
+                Arc::clone(&self.listeners),
+            ));
+            return self.caches.leak();
+        }
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 self.state.fail("a thread ended by a panic".into());
@@ -380,6 +410,17 @@ impl Signals {
         drop(within);
         Ok(Signals { runtime, terminate, interrupt })
     }
+
+    /// Runs `work` on this thread; `None` if a signal to stop comes first.
+    pub(crate) fn unless_signalled<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        self.runtime.block_on(erased(async {
+            tokio::select! {
+                done = work => Some(done),
+                _ = self.terminate.recv() => None,
+                _ = self.interrupt.recv() => None,
+            }
+        }))
+    }
 }
 
 impl std::fmt::Debug for Node {
@@ -398,7 +439,7 @@ impl Drop for Node {
 }
 
 /// Starts a thread. All threads of a node that write to sockets descend from these.
-fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
+pub(crate) fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
     let work = || {
         os::block_sigpipe();
         work();

@@ -250,7 +250,7 @@ pub(crate) fn probe(config: &Config, cluster_port: Option<u16>) -> Result<Vec<So
 }
 
 /// Calls `open` for `port` at every configured address. Returns those at which it has succeeded.
-fn at_each_address(
+pub(super) fn at_each_address(
     config: &Config,
     directive: Id,
     port: u16,
@@ -286,6 +286,9 @@ fn open_one(at: SocketAddr, backlog: i32, own: &[SocketAddr], sockets: &mut [Vec
     let is_own = own.iter().any(|own| overlap(*own, at));
     let is_foreign = |other: &SocketAddr| !own.iter().any(|own| own.ip() == other.ip());
     if is_own && process::listening(at.port()).iter().any(|other| overlap(*other, at) && is_foreign(other)) {
+        return Err(os::address_in_use());
+    }
+    if !is_own && os::would_hide_listener(at) {
         return Err(os::address_in_use());
     }
     let acceptors = if os::SPREADS_CONNECTIONS { sockets.len() } else { 1 };

@@ -44,6 +44,8 @@ pub enum Mail {
     },
     /// The awaited keys are no longer served here: repeat the request.
     AskAgain,
+    /// Wait for so much less (DEBUG ADVANCE).
+    TimePassed(std::time::Duration),
     /// Stop blocking (CLIENT UNBLOCK).
     Unblock(Unblock),
     /// Close after answering all requests that have begun: the node is stopping.
@@ -304,6 +306,11 @@ impl ClientShared {
         true
     }
 
+    /// Whether it comes from this machine, by a loopback address or a Unix socket.
+    pub(crate) fn is_local(&self) -> bool {
+        self.addr.starts_with("127.") || self.addr.starts_with("[::1]") || self.has_flag(client_flag::UNIX)
+    }
+
     /// How its wait at other nodes must end. For the connection's own worker, which is woken when this is
     /// set.
     pub fn take_unblock(&self) -> Option<Unblock> {
@@ -388,6 +395,7 @@ pub(crate) fn first_id(node: NodeId) -> u64 {
 /// All connections, by id.
 #[derive(Default)]
 pub struct Clients {
+    pub(crate) freezes: Mutex<super::cluster::cut_off::Freezes>,
     /// The number of connections that wait for a key.
     pub blocked: AtomicUsize,
     /// The total memory that connections use, in bytes.
