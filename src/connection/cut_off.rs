@@ -61,7 +61,7 @@ pub(super) fn close_after_freeze(state: &State) {
     }
 }
 
-/// Whether a new connection from another machine may have been made during a freeze, and so hold a late request.
+/// Whether a new connection may have been made during a freeze, and so hold a late request.
 pub(crate) fn is_backlog_late(state: &State) -> bool {
     close_after_freeze(state);
     state.cluster.now_ns() < state.clients.freezes.lock().backlog_until_ns
@@ -96,7 +96,9 @@ fn of_the_cluster(state: &State) -> impl Iterator<Item = Arc<ClientShared>> {
 /// Whether a request of `client` may arrive when this machine is back. A client that has timed out writes newer values through
 /// another node, but its kernel goes on sending the old request, which would undo them.
 fn may_send_late(client: &ClientShared) -> bool {
-    !client.is_local() && !client.has_flag(client_flag::FOLLOWER) && client.waiter.lock().is_none()
+    // On this machine no packet is delayed, so it shows at once if a client has given up.
+    let may_have_given_up = !client.is_local() || client.has_hung_up();
+    may_have_given_up && !client.has_flag(client_flag::FOLLOWER) && client.waiter.lock().is_none()
 }
 
 /// Whether its request blocks as BLPOP does. SAVE and the like count as blocked, too, but end by themselves.

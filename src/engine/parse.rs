@@ -94,10 +94,18 @@ pub fn operand<'a>(args: &Args<'a>, at: &mut usize) -> Result<&'a [u8], CmdError
     args.get(*at).ok_or(error::SYNTAX)
 }
 
-/// Whether any of `options` is among the `words` before a list of tags or fields.
+/// Whether any of `options` is among the `words`, outside a list of tags and before one of fields.
 pub(crate) fn has_option(words: Args, options: &[&str]) -> bool {
-    let mut words = words.iter().take_while(|word| !is(word, "tags") && !is(word, "fields"));
-    words.any(|word| options.iter().any(|option| is(word, option)))
+    let mut words = words.iter();
+    while let Some(word) = words.next().filter(|word| !is(word, "fields")) {
+        if is(word, "tags") {
+            let count = words.next().and_then(|count| int(count).ok()).unwrap_or(0);
+            words.by_ref().take(count as usize).for_each(drop);
+        } else if options.iter().any(|option| is(word, option)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether the argument at `index` is one of the `count` after `word`.

@@ -110,6 +110,9 @@ impl Server for Holder<'_> {
 }
 
 fn prepare(dir: &Path) -> Result<(), Error> {
+    if dir.is_file() {
+        return Err(Error::Conflict(format!("--shared: {dir:?} is not a directory")));
+    }
     let metadata = os::create_private_dir(dir).and_then(|()| dir.metadata());
     // They could point this program to a server of their own.
     if os::is_writable_by_others(&metadata.map_err(|source| Error::Write { path: dir.into(), source })?) {

@@ -294,7 +294,8 @@ fn admit_tcp(
         });
         return None;
     }
-    if !peer.ip().is_loopback() && cut_off::is_backlog_late(state) {
+    let may_have_given_up = || !peer.ip().is_loopback() || os::has_hung_up(stream.fd() as usize, false);
+    if cut_off::is_backlog_late(state) && may_have_given_up() {
         worker.stats().rejected_connections.add(1);
         return None;
     }

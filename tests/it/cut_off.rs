@@ -198,3 +198,22 @@ async fn the_typed_api_fails_meanwhile_and_recovers_by_itself() {
     };
     tokio::time::timeout(PATIENCE, heard).await.expect("events go on");
 }
+
+/// Clients had timed out and written elsewhere. The node woke, and ran their old requests.
+#[test]
+fn after_a_freeze_only_the_requests_of_clients_that_still_wait_are_run() {
+    let cluster = Cluster::start(3);
+    let frozen = &cluster.nodes[2];
+    let [mut patient, mut early] = [frozen.connect(), frozen.connect()];
+    assert_eq!(says(&mut patient, "PING"), says(&mut early, "PING"));
+    signal(frozen, "STOP");
+    patient.send(&["INCR", "awaited"]).unwrap();
+    for mut impatient in [early, frozen.connect()] {
+        impatient.send(&["MSET", "a", "late", "b", "late", "c", "late"]).unwrap();
+    }
+    assert!(patient.recv_within(Duration::from_secs(5)).unwrap().is_none());
+    signal(frozen, "CONT");
+    assert_eq!(patient.recv().unwrap().int(), Some(1));
+    cluster.settle(3);
+    assert_eq!(patient.line("EXISTS a b c").unwrap().int(), Some(0));
+}

@@ -127,6 +127,16 @@ fn a_tombstone_drops_plain_writes_and_nothing_else() {
     check(&mut client, &[("SET k v", "+OK"), ("EXISTS k", ":1")]);
 }
 
+/// With NX behind its tags, a SET was answered with OK and dropped.
+#[test]
+fn an_option_behind_tags_passes_a_tombstone_and_a_tag_of_its_name_does_not() {
+    let node = node(&["--cache", "c db=0 tombstone=1h"]);
+    let mut client = node.connect();
+    pipeline(&mut client, ["SET k v", "DEL k"]);
+    check(&mut client, &[("SET k v TAGS 2 a nx", "+OK"), ("EXISTS k", ":0")]);
+    check(&mut client, &[("SET k v TAGS 2 tags fields NX", "+OK"), ("EXISTS k", ":1")]);
+}
+
 #[test]
 fn only_an_option_makes_zadd_pass_a_tombstone() {
     let node = node(&["--cache", "c db=0 tombstone=1h"]);

@@ -1,5 +1,5 @@
 use super::{Local, MINUTE, await_end, files_in, signal};
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::member_with;
 use crate::harness::eventually_within;
 use serde_json::Value;
 use shoal_testkit::TempDir;
@@ -51,14 +51,16 @@ fn a_cluster_with_a_directory_comes_back_on_other_ports_and_outlives_no_supervis
 
 #[test]
 fn an_application_is_a_member_of_a_cluster_and_hands_over_its_keys_when_it_ends() {
-    let (dir, cluster) = (TempDir::new().unwrap(), Cluster::start_with(2, &["--copies", "1"]));
-    let seed = cluster.nodes[0].resp_addr().to_string();
+    let dir = TempDir::new().unwrap();
+    let first = member_with(None, &["--copies", "1"]);
+    let _second = member_with(Some(&first), &[]);
+    let seed = first.resp_addr().to_string();
     for round in [":1", ":2"] {
         let mut local = Local::start(&dir, &["--dir", ".", "--join", &seed]);
         assert_eq!(local.access(0).0, "");
-        cluster.await_that("it serves", || {
+        eventually_within(MINUTE, "it serves", || {
             local.ask(0, "CLUSTER INFO").contains("cluster_size:3")
-                && cluster.status().contains("left to do: nothing")
+                && local.ask(0, "CLUSTER STATUS").contains("left to do: nothing")
         });
         for key in 0..50 {
             assert_eq!(local.ask(0, &format!("INCR {key}")), round);

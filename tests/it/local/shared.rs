@@ -51,7 +51,7 @@ fn errors_of_the_server_and_the_directory_reach_the_program() {
     assert!(refusal(&dir, &[SHARED, &["--aclfile", "missing.acl"]].concat()).contains("missing.acl"));
     fs::set_permissions(dir.join("run/cache"), Permissions::from_mode(0o777)).unwrap();
     assert!(refusal(&dir, SHARED).contains("other users"));
-    assert!(refusal(&dir, &["--shared", "run/cache/server.log"]).contains("server.log"));
+    assert!(refusal(&dir, &["--shared", "run/cache/server.log"]).contains("not a directory"));
 }
 
 /// The server of the killed holder went on starting, and made that of the next one fail.
