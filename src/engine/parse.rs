@@ -94,13 +94,14 @@ pub fn operand<'a>(args: &Args<'a>, at: &mut usize) -> Result<&'a [u8], CmdError
     args.get(*at).ok_or(error::SYNTAX)
 }
 
-/// Whether any of `options` is among the `words`, outside a list of tags and before one of fields.
+/// Whether any of `options` is among the `words`, outside a list of tags, or of fields with their values.
 pub(crate) fn has_option(words: Args, options: &[&str]) -> bool {
     let mut words = words.iter();
-    while let Some(word) = words.next().filter(|word| !is(word, "fields")) {
-        if is(word, "tags") {
+    while let Some(word) = words.next() {
+        if is(word, "tags") || is(word, "fields") {
+            let width = if is(word, "tags") { 1 } else { 2 };
             let count = words.next().and_then(|count| int(count).ok()).unwrap_or(0);
-            words.by_ref().take(count as usize).for_each(drop);
+            words.by_ref().take((count as usize).saturating_mul(width)).for_each(drop);
         } else if options.iter().any(|option| is(word, option)) {
             return true;
         }

@@ -134,7 +134,9 @@ fn an_option_behind_tags_passes_a_tombstone_and_a_tag_of_its_name_does_not() {
     let mut client = node.connect();
     pipeline(&mut client, ["SET k v", "DEL k"]);
     check(&mut client, &[("SET k v TAGS 2 a nx", "+OK"), ("EXISTS k", ":0")]);
-    check(&mut client, &[("SET k v TAGS 2 tags fields NX", "+OK"), ("EXISTS k", ":1")]);
+    check(&mut client, &[("SET k v TAGS 2 tags fields NX", "+OK"), ("DEL k", ":1")]);
+    check(&mut client, &[("HSETEX k FIELDS 1 f fnx", ":1"), ("EXISTS k", ":0")]);
+    check(&mut client, &[("HSETEX k FIELDS 1 f v FNX", ":1"), ("EXISTS k", ":1")]);
 }
 
 #[test]
