@@ -36,6 +36,13 @@ public sealed class ShoalLocal : IDisposable
     /// <summary>The server, or the members of the cluster.</summary>
     public IReadOnlyList<ShoalLocalNode> Nodes { get; private set; } = [];
 
+    /// <summary>The URLs of all nodes, as <c>AddShoalCache</c> and <c>ShoalCacheOptions.Nodes</c> take them.</summary>
+    public static implicit operator string(ShoalLocal server)
+    {
+        ArgumentNullException.ThrowIfNull(server);
+        return string.Join(',', server.Nodes.Select(node => node.Url));
+    }
+
     /// <summary>Starts a private server, with directives such as <c>"--maxmemory", "64mb"</c>.</summary>
     public static ShoalLocal Start(params string[] directives) => new(directives);
 
@@ -49,11 +56,12 @@ public sealed class ShoalLocal : IDisposable
         return new(["--shared", directory, .. directives]);
     }
 
-    /// <summary>Moves the clock of a private, lone server forward.</summary>
+    /// <summary>Moves the clock of a private, lone server forward, and empties its near caches in this process.</summary>
     public void Advance(TimeSpan time)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(time, TimeSpan.Zero);
         Ask($"advance {(long)time.TotalMilliseconds}");
+        LocalClock.Announce(new Uri(Url).Port);
     }
 
     /// <summary>Kills a member of the cluster, counting from 0.</summary>

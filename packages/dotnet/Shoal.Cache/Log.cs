@@ -27,4 +27,7 @@ internal static partial class Log
 
     [LoggerMessage(6, LogLevel.Warning, "Cannot find other nodes: {Reason}")]
     public static partial void NoDiscovery(this ILogger logger, string reason);
+
+    [LoggerMessage(7, LogLevel.Warning, "A loader took longer than MaximumLoadWait, so its result may not be cached")]
+    public static partial void SlowLoader(this ILogger logger);
 }

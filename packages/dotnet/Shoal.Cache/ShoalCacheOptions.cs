@@ -1,6 +1,7 @@
 using System.Net.Security;
 using System.Runtime.CompilerServices;
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Microsoft.Extensions.Caching.Hybrid;
 
 namespace Shoal.Cache;
@@ -36,7 +37,7 @@ public sealed class ShoalCacheOptions
     public int MaximumKeyLength { get; set; } = 1024;
 
     /// <summary>The settings for types without a serializer of their own. Fields are included, or tuples would come back empty.</summary>
-    public JsonSerializerOptions Json { get; set; } = new() { IncludeFields = true };
+    public JsonSerializerOptions Json { get; set; } = new() { IncludeFields = true, NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals };
 
     /// <summary>How long a node may be silent before the near cache is emptied and another node is tried.</summary>
     public TimeSpan NodeTimeout { get; set; } = TimeSpan.FromSeconds(3);
@@ -47,7 +48,7 @@ public sealed class ShoalCacheOptions
     /// <summary>How long the lock of a load outlasts its process. Leave time for a change of node.</summary>
     public TimeSpan LockTimeout { get; set; } = TimeSpan.FromSeconds(10);
 
-    /// <summary>How long to wait for another process's loader, which may hang, before running one's own.</summary>
+    /// <summary>How long to wait for another process's loader, which may hang, before running one's own. A loader's lock is renewed for as long.</summary>
     public TimeSpan MaximumLoadWait { get; set; } = TimeSpan.FromMinutes(5);
 
     internal ShoalCacheOptions ValidatedCopy()

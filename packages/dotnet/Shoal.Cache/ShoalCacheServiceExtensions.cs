@@ -3,6 +3,7 @@ using Microsoft.Extensions.Caching.Hybrid;
 using Microsoft.Extensions.DependencyInjection.Extensions;
 using Microsoft.Extensions.Options;
 using Shoal.Cache;
+using Shoal.Cache.Resp;
 
 namespace Microsoft.Extensions.DependencyInjection;
 
@@ -11,11 +12,13 @@ public static class ShoalCacheServiceExtensions
 {
     /// <summary>Makes Shoal the application's <see cref="HybridCache"/> and <see cref="IDistributedCache"/>.</summary>
     /// <param name="services">The application's services.</param>
-    /// <param name="nodes">See <see cref="ShoalCacheOptions.Nodes"/>.</param>
+    /// <param name="nodes">See <see cref="ShoalCacheOptions.Nodes"/>. A <c>ShoalLocal</c> converts to it.</param>
     /// <param name="configure">Changes further settings.</param>
     public static IServiceCollection AddShoalCache(this IServiceCollection services, string nodes, Action<ShoalCacheOptions>? configure = null)
     {
         ArgumentException.ThrowIfNullOrWhiteSpace(nodes);
+        // A malformed address should stop the application's start, not its first request.
+        _ = new ConnectionString(nodes);
         services.Configure<ShoalCacheOptions>(options =>
         {
             options.Nodes = nodes;

@@ -13,25 +13,31 @@ public sealed class ShoalDistributedCache : IBufferDistributedCache, IDisposable
     // A value begins with the line "shoal <sliding ms> <deadline in Unix ms>", where 0 means none.
     private const int MaxHeaderBytes = 48;
 
+    // Returns null unless the entry is alive. GET cannot tell: the rules "sliding" and "stale" of a named cache keep expired values.
     // A renewal is written to replicas and the log, so one that adds less than 1 % is skipped.
     private static readonly Argument Renew = $"""
         local sliding, deadline = redis.call('GETRANGE', KEYS[1], 0, {MaxHeaderBytes}):match('^shoal (%d+) (%d+)\n')
-        if not sliding or sliding == '0' then return end
+        if not sliding then return end
         local ttl = tonumber(sliding)
         if deadline ~= '0' then
             local now = redis.call('TIME')
-            ttl = math.min(ttl, deadline - now[1] * 1000 - math.floor(now[2] / 1000))
+            local left = deadline - now[1] * 1000 - math.floor(now[2] / 1000)
+            if left <= 0 then return end
+            ttl = math.min(ttl, left)
         end
-        if ttl - redis.call('PTTL', KEYS[1]) > sliding / 100 then
+        if ttl > 0 and ttl - redis.call('PTTL', KEYS[1]) > sliding / 100 then
             redis.call('PEXPIRE', KEYS[1], string.format('%.0f', ttl))
         end
+        return 1
         """;
 
-    // The deadline is by the server's clock, as the clocks of clients may differ.
+    private static readonly FencedWrite SetWithoutDeadline = new("redis.call('SET', KEYS[1], unpack(ARGV))");
+
+    // ARGV has the value, and the sliding, absolute and first lifetimes. The server sets the deadline, as the clocks of clients may differ.
     private static readonly FencedWrite SetWithDeadline = new("""
         local now = redis.call('TIME')
         local deadline = now[1] * 1000 + math.floor(now[2] / 1000) + ARGV[3]
-        redis.call('SET', KEYS[1], string.format('shoal %s %.0f\n', ARGV[2], deadline) .. ARGV[1], 'PX', ARGV[2])
+        redis.call('SET', KEYS[1], string.format('shoal %s %.0f\n', ARGV[2], deadline) .. ARGV[1], 'PX', ARGV[4])
         """);
 
     private readonly Client _client;
@@ -107,10 +113,10 @@ public sealed class ShoalDistributedCache : IBufferDistributedCache, IDisposable
             throw new ArgumentOutOfRangeException(nameof(options), "AbsoluteExpiration must be in the future.");
         return (options.SlidingExpiration, absolute) switch
         {
-            ({ } sliding, { } limit) when sliding < limit => SetWithDeadline.Command(ServerKey(key), value.ToArray(), sliding, limit),
-            (_, { } limit) => FencedWrite.Set.Command(ServerKey(key), WithHeader(0, value), "PX", limit),
-            ({ } sliding, null) => FencedWrite.Set.Command(ServerKey(key), WithHeader(sliding, value), "PX", sliding),
-            (null, null) => FencedWrite.Set.Command(ServerKey(key), WithHeader(0, value)),
+            ({ } sliding, { } limit) when sliding < limit => SetWithDeadline.Command(ServerKey(key), value.ToArray(), sliding, limit, sliding),
+            (_, { } limit) => SetWithDeadline.Command(ServerKey(key), value.ToArray(), 0, limit, limit),
+            ({ } sliding, null) => SetWithoutDeadline.Command(ServerKey(key), WithHeader(sliding, value), "PX", sliding),
+            (null, null) => SetWithoutDeadline.Command(ServerKey(key), WithHeader(0, value)),
         };
     }
 
@@ -138,6 +144,8 @@ public sealed class ShoalDistributedCache : IBufferDistributedCache, IDisposable
         // A node that cannot write at present still serves reads.
         if (renewal.ErrorCode is not ("OOM" or "MISCONF" or "NOREPLICAS" or "READONLY"))
             Check(renewal);
+        if (renewal.ErrorCode is null && renewal.IsNull)
+            return null;
         if (value.ErrorCode == "WRONGTYPE" || value.Bytes is not { } bytes || !bytes.StartsWith("shoal "u8))
             return null;
         var end = bytes.IndexOf((byte)'\n');

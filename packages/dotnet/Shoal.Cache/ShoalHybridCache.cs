@@ -28,6 +28,7 @@ public sealed class ShoalHybridCache : HybridCache, IDisposable
         _near = new(_options.KeyPrefix, _options.NearCacheBytes);
         _client = new(_options, _near, logger);
         _store = new(_options, _client, _near, new(services, _options.Json), logger);
+        LocalClock.Subscribe(OnClockAdvanced);
     }
 
     /// <summary>The approximate memory that the near cache uses now.</summary>
@@ -94,12 +95,25 @@ public sealed class ShoalHybridCache : HybridCache, IDisposable
     }
 
     /// <summary>Closes the connection, and empties the near cache.</summary>
-    public void Dispose() => _client.Dispose();
+    public void Dispose()
+    {
+        LocalClock.Unsubscribe(OnClockAdvanced);
+        _client.Dispose();
+    }
+
+    private void OnClockAdvanced(int port)
+    {
+        if (new ConnectionString(_options.Nodes).Seeds.Exists(node => node.Port == port))
+            _near.InvalidateAll();
+    }
 
     private async Task<T> LoadAsync<TState, T>(EntrySpec spec, TState state, Func<TState, CancellationToken, ValueTask<T>> factory, CancellationToken token)
     {
         if (!IsCacheable(spec.Key))
             return spec.Has(DisableUnderlyingData) ? default! : await factory(state, token).ConfigureAwait(false);
+        // Two layers of an application may cache under one key. The inner call would wait for the outer one, which waits for it.
+        if (!spec.Has(DisableUnderlyingData) && _flights.IsInsideLoadOf(spec.Key))
+            return await factory(state, token).ConfigureAwait(false);
 
         ValueTask<T> Loader(CancellationToken shared) => factory(state, shared);
         async Task<Loaded<T>> Load(CancellationToken shared)

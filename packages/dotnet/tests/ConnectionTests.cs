@@ -19,6 +19,7 @@ internal static class ConnectionTests
         var cache = f.Hybrid(0, AsShop);
         await cache.Load("k", "v", tags: ["t"]);
         await cache.Warm("k", "v");
+        await cache.SetAsync("k", "new", tags: ["t"]);
         await cache.RemoveByTagAsync("t");
         Equal(null, await cache.Peek("k"));
         var sessions = f.Distributed(0, AsShop);
@@ -28,7 +29,7 @@ internal static class ConnectionTests
         f.Ask("ACL SETUSER shop resetkeys");
         await Fails<ShoalException>("NOPERM", () => cache.Load("k", "v"));
         await Fails<ShoalException>("WRONGPASS", () => f.Hybrid(0, options => options.Password = "wrong").Load("k", "v"));
-        await Fails<ShoalException>("NOAUTH", () => f.Hybrid(0, options => options.Nodes = new Uri(f.Url(0)).Authority).Load("k", "v"));
+        await Fails<ShoalException>("needs a password", () => f.Hybrid(0, options => options.Nodes = new Uri(f.Url(0)).Authority).Load("k", "v"));
     }
 
     public static Task TlsOnOneNode() => UsesTls(1);

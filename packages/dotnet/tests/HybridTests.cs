@@ -25,6 +25,7 @@ internal static class HybridTests
         await RoundTrip("empty", "", "other");
         await RoundTrip("null", null, "other");
         await RoundTrip("number", 1.25m, 0);
+        await RoundTrip("nan", double.NaN, 0);
         await RoundTrip("tuple", (7, "seven"), default);
         await RoundTrip("record", new Product(7, "net"), null);
         await RoundTrip<int?>("nullable", null, 1);
@@ -68,7 +69,7 @@ internal static class HybridTests
         {
             await cache.SetAsync("k", value);
             Equal(value, await cache.Load("k", default(T), With(DisableLocalCache)));
-            return f.Ask($"GETRANGE {f.Prefix}k 10 -1");
+            return f.Ask($"GETRANGE {f.Prefix}k 18 -1");
         }
         Equal("own1.2", await Stored(new Version(1, 2)));
         Equal("2ndTrue", await Stored(true));
@@ -183,6 +184,9 @@ internal static class HybridTests
         Equal("one", await cache.Peek("k"));
         await cache.SetAsync("k", "four");
         Equal(null, await cache.Peek("k"));
+        await cache.SetAsync("k", "old");
+        Equal("four", await cache.Load("k", "four", With(DisableLocalCacheRead | DisableDistributedCacheRead)));
+        Equal(null, await cache.Peek("k"));
         foreach (var key in new[] { " ", new string('k', 1025) })
         {
             Equal(1, await cache.Load(key, 1));
@@ -201,6 +205,7 @@ internal static class HybridTests
         await Fails<ArgumentException>("Expiration", () => cache.Load("k", 1, new() { Expiration = TimeSpan.Zero }));
         await Throws<ArgumentException>("NodeTimeout", () => f.Hybrid(0, options => options.NodeTimeout = TimeSpan.Zero));
         var address = new Uri(f.Url(0)).Authority;
+        await Throws<ArgumentException>("StackExchange", () => new ServiceCollection().AddShoalCache($"{address},ssl=true"));
         foreach (var bad in new[] { "", $"http://{address}", $"{address}x", $"{address}/db", "password=secret", $"redis://:secret@{address}" })
         {
             var error = await Throws<ArgumentException>("Address 2", () => f.Hybrid(0, options => options.Nodes += $",{bad}"));

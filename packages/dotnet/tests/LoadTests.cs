@@ -62,6 +62,25 @@ internal static class LoadTests
         Equal(1, loader.Runs);
     }
 
+    public static async Task ALoaderThatHangsLosesItsLock(Fixture f)
+    {
+        var loader = new SlowLoader();
+        var hung = loader.Load(f.Hybrid(0, options => options.LockTimeout = options.MaximumLoadWait = Seconds(2)), "k");
+        await loader.Started;
+        Equal("second", await f.Hybrid(1).Load("k", "second"));
+        loader.End.SetResult("late");
+        await hung;
+        Equal("second", await f.Hybrid(2).Peek("k"));
+    }
+
+    public static async Task ALoaderMayAskForItsOwnKey(Fixture f)
+    {
+        var cache = f.Hybrid();
+        Equal("7", await cache.GetOrCreateAsync("k", token => cache.GetOrCreateAsync("between",
+            async _ => await cache.Load("k", "") + await cache.Load("k", 7), cancellationToken: token)));
+        Equal("7", await f.Hybrid(1).Peek("k"));
+    }
+
     public static async Task AChangeDuringALoadWins(Fixture f)
     {
         var (cache, other) = (f.Hybrid(0), f.Hybrid(1));

@@ -10,6 +10,47 @@ internal static class LocalTests
         That(BinaryOf($"{f.Server.Nodes[0].ProcessId}").StartsWith(AppContext.BaseDirectory, StringComparison.Ordinal));
     }
 
+    public static async Task AServerSurvivesGarbageCollection()
+    {
+        var services = new ServiceCollection();
+        // Nothing on this thread's stack may refer to the server.
+        var weak = await Task.Run(() =>
+        {
+            var server = ShoalLocal.Start();
+            services.AddShoalCache(server);
+            return new WeakReference(server);
+        });
+        GC.Collect();
+        GC.WaitForPendingFinalizers();
+        using var survivor = weak.Target as ShoalLocal;
+        That(survivor is not null);
+        using var provider = services.BuildServiceProvider();
+        var cache = provider.GetRequiredService<IDistributedCache>();
+        cache.SetString("k", "v");
+        Equal("v", cache.GetString("k"));
+    }
+
+    public static void ConvertsToTheAddressesOfAllNodes(Fixture f)
+    {
+        string nodes = f.Server;
+        Equal(f.Server.Nodes.Count, nodes.Split(',').Distinct().Count());
+        f.Distributed(0, options => options.Nodes = nodes).SetString("k", "v");
+        Equal("v", f.Distributed(1).GetString("k"));
+    }
+
+    public static async Task AdvanceReachesOnlyItsOwnNearCachesAtOnce()
+    {
+        using Fixture f = new(1), other = new(1);
+        var (cache, bystander) = (f.Hybrid(), other.Hybrid());
+        await bystander.SetAsync("k", "v", With(DisableDistributedCache));
+        for (var i = 0; i < 20; i++)
+        {
+            Equal(i, await cache.Load("k", i));
+            f.Server.Advance(Seconds(301));
+        }
+        Equal("v", await bystander.PeekNear("k"));
+    }
+
     public static async Task TwentyServersStartAtOnce()
     {
         var servers = await Task.WhenAll(Enumerable.Range(0, 20).Select(_ => Task.Factory.StartNew(() => new Fixture(1), TaskCreationOptions.LongRunning)));

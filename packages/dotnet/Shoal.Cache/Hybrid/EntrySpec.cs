@@ -59,5 +59,5 @@ internal sealed class EntrySpec
 
     /// <summary>What follows the key in a SET.</summary>
     public Argument[] SetArguments(byte[] payload, TimeSpan lifetime, params Argument[] condition) =>
-        [payload, .. condition, "PX", lifetime, "TAGS", ServerTags.Length, .. ServerTags];
+        [payload, "PX", lifetime, .. condition, "TAGS", ServerTags.Length, .. ServerTags];
 }

@@ -7,6 +7,10 @@ internal sealed class Flights
 {
     private readonly Lock _gate = new();
     private readonly Dictionary<Id, object> _running = [];
+    // The loads from which the present code was called.
+    private readonly AsyncLocal<(string Key, Task Load)[]> _enclosing = new();
+
+    public bool IsInsideLoadOf(string key) => _enclosing.Value?.Any(outer => outer.Key == key && !outer.Load.IsCompleted) ?? false;
 
     public async Task<T> ShareAsync<T>(EntrySpec spec, Func<CancellationToken, Task<T>> load, CancellationToken token)
     {
@@ -51,6 +55,7 @@ internal sealed class Flights
 
     private async Task RunAsync<T>(Id id, Flight<T> flight, Func<CancellationToken, Task<T>> load)
     {
+        _enclosing.Value = [.. _enclosing.Value?.Where(outer => !outer.Load.IsCompleted) ?? [], (id.Key, flight.Task)];
         try
         {
             var result = await load(flight.Cancellation.Token).ConfigureAwait(false);

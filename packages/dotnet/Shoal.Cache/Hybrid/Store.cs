@@ -16,6 +16,12 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
     // An invalidation wakes a waiter at once, but a lock can also end without one.
     private static readonly TimeSpan LockRetryInterval = TimeSpan.FromMilliseconds(250);
 
+    // A tombstone would drop a plain SET after a removal, and also after a failed load has deleted its placeholder. NX overrides it.
+    private static readonly FencedWrite Set = new($"""
+        {Payload.StampDeadline}
+        if not redis.call('SET', KEYS[1], ARGV[1], 'NX', unpack(ARGV, 2)) then redis.call('SET', KEYS[1], unpack(ARGV)) end
+        """);
+
     private long _quietUntilMs;
 
     public async Task<Loaded<T>> LoadAsync<T>(EntrySpec spec, Func<CancellationToken, ValueTask<T>> loader, CancellationToken token)
@@ -59,7 +65,7 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         try
         {
             // If the new value is too large, the old one must not stay.
-            var command = fits ? FencedWrite.Set.Command(spec.ServerKey, spec.SetArguments(payload, spec.Expiration)) : ["UNLINK", spec.ServerKey];
+            var command = fits ? Set.Command(spec.ServerKey, spec.SetArguments(payload, spec.Expiration)) : ["UNLINK", spec.ServerKey];
             await WriteAsync(command, token).ConfigureAwait(false);
         }
         finally
@@ -96,16 +102,15 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         {
             token.ThrowIfCancellationRequested();
             using var ticket = near.Enter(spec.Key);
-            byte[]? seen = null;
+            byte[] seen = [];
             if (!spec.Has(DisableDistributedCacheRead))
             {
                 var askedAt = Stopwatch.GetTimestamp();
-                Argument[][] commands = [["GET", spec.ServerKey], ["PTTL", spec.ServerKey], ["TAG.GET", spec.ServerKey]];
+                Argument[][] commands = [["GET", spec.ServerKey], ["TIME"], ["TAG.GET", spec.ServerKey]];
                 var replies = await client.SendAsync(commands, token).ConfigureAwait(false);
-                seen = replies[0].Bytes;
-                var ttlMs = replies[1].Number;
-                // The lock of a refresh keeps a key beyond its lifetime.
-                if (ttlMs != 0 && TryDecode<T>(seen) is { } item)
+                seen = replies[0].Bytes ?? [];
+                var ttlMs = Payload.RemainingMs(seen, replies[1].UnixMs);
+                if (ttlMs > 0 && TryDecode<T>(seen) is { } item)
                 {
                     Keep(spec, ticket, item, [.. replies[2].Items.Select(tag => tag.Text)], ttlMs);
                     return (new(item, askedAt), null);
@@ -114,7 +119,7 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
             if (spec.Has(DisableUnderlyingData) || spec.Has(DisableDistributedCacheWrite))
                 return default;
 
-            var held = await LoadLock.TryTakeAsync(client, spec, options.LockTimeout).ConfigureAwait(false);
+            var held = await LoadLock.TryTakeAsync(client, spec, options).ConfigureAwait(false);
             if (held is null)
                 await ticket.WhenInvalidated().WaitAsync(LockRetryInterval, token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
             else if (await PrepareOrReleaseAsync(spec, held, seen).ConfigureAwait(false))
@@ -124,7 +129,7 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         return default;
     }
 
-    private static async Task<bool> PrepareOrReleaseAsync(EntrySpec spec, LoadLock held, byte[]? seen)
+    private static async Task<bool> PrepareOrReleaseAsync(EntrySpec spec, LoadLock held, byte[] seen)
     {
         var isPrepared = false;
         try
@@ -148,10 +153,12 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         var startedAt = Stopwatch.GetTimestamp();
         var (payload, item) = Encode(await loader(token).ConfigureAwait(false));
         var endedAt = Stopwatch.GetTimestamp();
+        if (Stopwatch.GetElapsedTime(startedAt, endedAt) > options.MaximumLoadWait)
+            logger.SlowLoader();
         try
         {
             if (!Fits(payload))
-                return new(item, await held.ReleaseAsync().ConfigureAwait(false) ? endedAt : startedAt);
+                return new(item, await held.DiscardAsync().ConfigureAwait(false) ? endedAt : startedAt);
             if (await held.StoreAsync(payload).ConfigureAwait(false))
             {
                 near.Remove(spec.Key);
@@ -187,10 +194,10 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         using var ticket = near.Enter(spec.Key);
         try
         {
-            Argument[][] commands = [["GETRANGE", spec.ServerKey, 0, Payload.HeaderBytes - 1], ["PTTL", spec.ServerKey]];
+            Argument[][] commands = [["GETRANGE", spec.ServerKey, 0, Payload.HeaderBytes - 1], ["TIME"]];
             var replies = await client.SendAsync(commands, token).ConfigureAwait(false);
-            if (payload.AsSpan(0, Payload.HeaderBytes).SequenceEqual(replies[0].Bytes))
-                Keep(spec, ticket, item, spec.ServerTags, replies[1].Number);
+            if (replies[0].Bytes is { } header && Payload.IsSameWrite(payload, header))
+                Keep(spec, ticket, item, spec.ServerTags, Payload.RemainingMs(header, replies[1].UnixMs));
         }
         catch (ShoalException error) when (error.IsTransient)
         {
@@ -200,8 +207,7 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
 
     private static void Keep<T>(EntrySpec spec, NearCache.Ticket ticket, Item<T> item, string[] tags, long ttlMs)
     {
-        const long noExpiry = -1;
-        var lifetimeMs = Math.Min(spec.NearMs, ttlMs == noExpiry ? MaxNearMs : Math.Min(ttlMs, MaxNearMs));
+        var lifetimeMs = Math.Min(spec.NearMs, Math.Min(ttlMs, MaxNearMs));
         // Every entry has a tag, so a key without any was removed just after the read.
         if (lifetimeMs > 0 && tags.Length > 0)
             ticket.Fill(item, tags, lifetimeMs);
@@ -223,10 +229,8 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         return (payload, new(payload, codec));
     }
 
-    private Item<T>? TryDecode<T>(byte[]? payload)
+    private Item<T>? TryDecode<T>(byte[] payload)
     {
-        if (payload is null || !Payload.HasValue(payload))
-            return null;
         var codec = codecs.Of<T>();
         try
         {

@@ -10,6 +10,8 @@ internal sealed class ConnectionString
         foreach (var part in text.Split(',', StringSplitOptions.TrimEntries))
         {
             var hasScheme = part.Contains("://", StringComparison.Ordinal);
+            if (!hasScheme && part.Contains('=') && !part.Contains('@'))
+                throw Invalid("looks like an option of StackExchange.Redis. Write redis[s]://user:password@host:port/database");
             if (!Uri.TryCreate(hasScheme ? part : $"redis://{part}", UriKind.Absolute, out var url)
                 || url is not { Scheme: "redis" or "rediss", Host.Length: > 0, Port: not 0, Query: "", Fragment: "" })
             {

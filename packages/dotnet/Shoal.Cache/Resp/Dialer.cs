@@ -196,6 +196,12 @@ internal sealed class Dialer(ShoalCacheOptions options, ITracker? tracker, ILogg
             AuthenticationException => "TLS",
             _ => ShoalException.Unavailable,
         };
-        return new(code, $"{node}: {error.GetBaseException().Message}", error);
+        var reason = code switch
+        {
+            "NOAUTH" => "NOAUTH The node needs a password. Put it into the URL, or set the option Password.",
+            "TLS" => $"The TLS handshake failed: {error.GetBaseException().Message}",
+            _ => error.GetBaseException().Message,
+        };
+        return new(code, $"{node}: {reason}", error);
     }
 }

@@ -18,8 +18,6 @@ internal sealed class FencedWrite(string write)
         if is_retry then redis.call('SET', KEYS[2], '', 'EX', {FenceSeconds}) end
         """;
 
-    public static FencedWrite Set { get; } = new("redis.call('SET', KEYS[1], unpack(ARGV))");
-
     public Argument[] Command(Argument key, params Argument[] arguments)
     {
         // The fence begins with the key, for ACL patterns. Its hash tag puts it into the key's partition.

@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text;
 
 namespace Shoal.Cache.Resp;
@@ -29,6 +30,9 @@ internal readonly struct Reply(char kind, object? content)
     public string Text => Encoding.UTF8.GetString(Bytes ?? []);
 
     public Reply[] Items => As<Reply[]>();
+
+    /// <summary>The reply to TIME, in milliseconds.</summary>
+    public long UnixMs => long.Parse(Items[0].Text, CultureInfo.InvariantCulture) * 1000 + long.Parse(Items[1].Text, CultureInfo.InvariantCulture) / 1000;
 
     public void ThrowIfError()
     {
