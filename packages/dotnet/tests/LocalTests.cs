@@ -82,7 +82,7 @@ internal static class LocalTests
         using (var second = ShoalLocal.Shared(folder.Path))
         {
             Equal(first.Line, $"{second.Nodes[0].ProcessId}");
-            using var cache = new ShoalDistributedCache(new() { Nodes = second.Url });
+            using var cache = new ShoalDistributedCache(new() { Nodes = second });
             cache.SetString("k", "v");
             first.Kill();
             Equal("v", cache.GetString("k"));
