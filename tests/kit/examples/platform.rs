@@ -14,7 +14,7 @@ use shoal_testkit::transcript::{Level, Transcript};
 use shoal_testkit::{Server, TempDir};
 
 /// An unoptimised build under an emulator is slow.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KEYS: usize = 30;
 

@@ -65,7 +65,12 @@ impl Client {
     /// Reads the next reply or push; an error if the server closes the connection or sends nothing within
     /// [`PATIENCE`].
     pub fn recv(&mut self) -> io::Result<Value> {
-        match self.recv_within(PATIENCE)? {
+        self.recv_patiently(PATIENCE)
+    }
+
+    /// [`Client::recv`] with another `patience`.
+    pub(crate) fn recv_patiently(&mut self, patience: Duration) -> io::Result<Value> {
+        match self.recv_within(patience)? {
             Some(value) => Ok(value),
             None => Err(io::Error::new(
                 io::ErrorKind::TimedOut,

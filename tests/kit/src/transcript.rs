@@ -43,6 +43,9 @@ use crate::{memcache, resp};
 /// Waiting time after which "no reply comes" is accepted.
 const SILENCE: Duration = Duration::from_millis(30);
 
+/// An unoptimised node under an emulator takes many seconds for the largest steps.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Maximum number of attempts to run a section with a cluster, if its nodes [had no time to
 /// serve](Server::lapses).
 const ATTEMPTS: usize = 3;
@@ -459,7 +462,7 @@ impl Run<'_> {
             }
             Expected::Reply { resp2, resp3 } => {
                 let expected = if version == 2 { resp2 } else { resp3 };
-                let got = client.recv()?;
+                let got = client.recv_patiently(REPLY_TIMEOUT)?;
                 if let Action::Call(args) = &step.action {
                     self.tell_others(args);
                 }
