@@ -1,3 +1,5 @@
+//! `--nodes`, and a member of another cluster.
+
 use super::{Local, MINUTE, await_end, files_in, signal};
 use crate::harness::cluster::member_with;
 use crate::harness::eventually_within;

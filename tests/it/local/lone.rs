@@ -1,3 +1,5 @@
+//! A single private node: its start, its end, its time and its files.
+
 use super::{Local, await_end, files_in, refusal, signal};
 use crate::harness::eventually;
 use crate::tls::{Authority, tunnel};

@@ -1,3 +1,5 @@
+//! `--shared`: one server for several programs.
+
 use super::{Local, MINUTE, await_end, refusal, signal};
 use crate::harness::eventually_within;
 use serde_json::Value;

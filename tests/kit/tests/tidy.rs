@@ -114,8 +114,8 @@ const REACH: &[(&str, &[&str])] = &[
             "transaction/participant/watch.rs",
         ],
     ),
-    // The system's clock may be wrong, so only the lines of the log show it.
-    ("SystemTime::now", &["state/time.rs", "node/log/"]),
+    // The system's clock may be wrong, so only the lines of the log and the times of files show it.
+    ("SystemTime::now", &["state/time.rs", "node/log/", "local/holder.rs"]),
     ("std::process::exit", &["main.rs", "node/service.rs"]),
     ("println!", &["main.rs"]),
 ];
