@@ -111,8 +111,10 @@ fn signal(pid: &Value, name: &str) {
 
 fn await_end(pid: &Value) {
     assert!(pid.is_u64());
+    // The first thread is a zombie while the others may still hold its sockets and locks.
+    let has_ended = |status: &str| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
     let runs =
-        || std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "));
+        || std::fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| !has_ended(&status));
     eventually_within(MINUTE, "the process ends", || !runs());
 }
 
