@@ -38,6 +38,7 @@ pub mod notify;
 pub(crate) mod optional;
 pub(crate) mod passwords;
 mod rewrite;
+mod setup;
 mod substitute;
 pub mod table;
 mod twemproxy;
@@ -50,7 +51,6 @@ pub use command_line::{Startup, parse_command_line};
 pub(crate) use encoding::{plain, to_bytes, to_path};
 pub use value::{ClientClass, OutputLimit};
 
-use crate::error::{Error, Place};
 use crate::os;
 use crate::text::glob::Glob;
 use table::{COUNT, Id, Kind, Mutability, TABLE};
@@ -67,6 +67,11 @@ const PORTS: [Id; 8] = [
     id::ADMIN_PORT,
     id::CLUSTER_PORT,
 ];
+
+/// The directives that name a port for clients, as opposed to other nodes.
+pub(crate) fn client_ports() -> impl Iterator<Item = Id> {
+    PORTS.into_iter().filter(|port| *port != id::CLUSTER_PORT)
+}
 
 /// The error of a member that has no [`Config::cluster_port`].
 pub(crate) const NO_CLUSTER_PORT: &str =
@@ -557,118 +562,6 @@ impl Config {
                 }
                 texts[id.place()] = text;
             }
-        }
-    }
-}
-
-// Construction, before the configuration is shared.
-impl Config {
-    /// Reads a configuration file. Directives that it does not contain keep their defaults.
-    pub fn load(path: impl AsRef<Path>) -> Result<Config, Error> {
-        let mut config = Config::default();
-        file::load(&mut config, path.as_ref())?;
-        memcached::finish(&mut config)?;
-        config.check()?;
-        Ok(config)
-    }
-
-    /// Sets one directive like a line in a file: `set("save", "900 1")`. For embedding and tests. Any
-    /// directive may be set; call [`Config::check`] afterwards.
-    pub fn set(&mut self, name: &str, value: &str) -> Result<&mut Config, Error> {
-        file::apply(self, &Place::Program, &[name.to_string(), encoding::to_text(value.as_bytes())], 0)?;
-        Ok(self)
-    }
-
-    /// Has CONFIG REWRITE refused, as for a node that has no file.
-    pub(crate) fn forget_file(&mut self) {
-        self.file = None;
-    }
-
-    /// Has a directive that names a file go on meaning it when `dir` changes.
-    pub(crate) fn make_absolute(&self, id: Id) {
-        if let Some(path) = self.path(id) {
-            self.show(id, &encoding::to_text(path.as_os_str().as_encoded_bytes()));
-        }
-    }
-
-    /// Leaves the node without a directory: it finds no file by a relative path, and can write none.
-    pub(crate) fn remove_dir(&mut self) {
-        self.show(id::DIR, os::NO_DIR);
-    }
-
-    /// Checks that the directives are consistent with each other, and need no cargo feature that is off.
-    pub fn check(&self) -> Result<(), Error> {
-        for id in Id::all() {
-            optional::check(id, &self.value(&self.texts.read(), id))
-                .map_err(|reason| Error::Conflict(format!("{}: {reason}", id.name())))?;
-        }
-        if self.flag(id::CLUSTER_ENABLED) && !self.text(id::REPLICAOF).is_empty() {
-            return Err(Error::Conflict("replicaof directive not allowed in cluster mode".into()));
-        }
-        for (place, &port) in PORTS.iter().enumerate() {
-            let number = self.int(port);
-            if let Some(&other) =
-                PORTS[..place].iter().find(|&&other| number != 0 && self.int(other) == number)
-            {
-                let (port, other) = (port.name(), other.name());
-                return Err(Error::Conflict(format!(
-                    "{other} and {port} are both {number}: one of them must change"
-                )));
-            }
-        }
-        self.upstreams().map_err(Error::Conflict)?;
-        self.check_caches().map_err(Error::Conflict)
-    }
-
-    /// Checks that other nodes could reach this one, and that no file has two uses. A lone node may start without that.
-    fn check_listeners(&self) -> Result<(), Error> {
-        let is_cluster_port = |port: &Id| {
-            *port != id::CLUSTER_PORT && self.cluster_port().map(i64::from) == Some(self.int(*port))
-        };
-        let files = [
-            id::UNIXSOCKET,
-            id::MEMCACHED_UNIXSOCKET,
-            id::LOGFILE,
-            id::PIDFILE,
-            id::DBFILENAME,
-            id::APPENDDIRNAME,
-        ];
-        let shared = files.iter().enumerate().find_map(|(at, file)| {
-            let path = self.path(*file).filter(|path| path != Path::new("/dev/null"))?;
-            let other = files[at + 1..].iter().find(|other| self.path(**other).as_ref() == Some(&path))?;
-            Some((file.name(), other.name()))
-        });
-        Err(Error::Conflict(if let Some(port) = PORTS.into_iter().find(is_cluster_port) {
-            let (name, number) = (port.name(), self.int(port));
-            format!(
-                "{name} and cluster-port, which is port + 10000 unless it is set, are both {number}: one of them must change"
-            )
-        } else if self.cluster_port().is_none() && !self.text(id::JOIN).is_empty() {
-            NO_CLUSTER_PORT.into()
-        } else if let Some((file, other)) = shared {
-            format!("{file} and {other} are the same file: one of them must change")
-        } else {
-            return Ok(());
-        }))
-    }
-
-    /// Parses and stores the words of a directive.
-    fn assign(&mut self, id: Id, words: &[&str]) -> Result<(), Reason> {
-        let value = parse(id, words, &self.texts.read()[id.place()])?;
-        optional::check(id, &value)?;
-        self.store(&mut self.texts.write(), id, value);
-        self.named[id.place()] = true;
-        self.named_later[id.place()] = true;
-        let is_closed = self.avoids_plain_tcp(&self.texts.read());
-        self.preset(id::MEMCACHED_PORT, if is_closed { "0" } else { id::MEMCACHED_PORT.row().default });
-        Ok(())
-    }
-
-    /// Gives a directive another default: the `value` applies unless the directive is named.
-    pub(crate) fn preset(&self, id: Id, value: &str) {
-        if !self.is_named(id) {
-            let value = parse_given(id, &to_bytes(value), "").expect("a default is valid");
-            self.store(&mut self.texts.write(), id, value);
         }
     }
 }

@@ -68,13 +68,21 @@ impl Cache {
         known: Version,
         decode: impl Fn(&[u8]) -> Result<T, Error>,
     ) -> Result<Newer<T>, Error> {
+        Ok(match self.read_newer_bytes(key, known).await? {
+            Newer::Changed(bytes, version) => Newer::Changed(decode(&bytes)?, version),
+            Newer::Unchanged => Newer::Unchanged,
+            Newer::Missing => Newer::Missing,
+        })
+    }
+
+    async fn read_newer_bytes(&self, key: &[u8], known: Version) -> Result<Newer<Vec<u8>>, Error> {
         let reply = self.named.read(Request::new("ITEM.GET").arg(key).arg("IFNEWER").number(known.0)).await?;
         if reply == Reply::Null {
             return Ok(Newer::Missing);
         }
         let [bytes, version] = pair(reply)?;
         let Some(bytes) = string(bytes)? else { return Ok(Newer::Unchanged) };
-        Ok(Newer::Changed(decode(&bytes)?, Version(integer(version)? as u64)))
+        Ok(Newer::Changed(bytes, Version(integer(version)? as u64)))
     }
 
     /// Stores `value` at `key` if that has the `expected` version, and returns the new one; else [`Error::Conflict`].
@@ -126,8 +134,7 @@ impl Cache {
         self.named.host.check_process()?;
         let _turn = self.named.updates.take(key).await;
         loop {
-            let (old, version) =
-                self.read_newer(key, Version::MISSING, |bytes| Ok(bytes.to_vec())).await?.changed().unzip();
+            let (old, version) = self.read_newer_bytes(key, Version::MISSING).await?.changed().unzip();
             let op =
                 choose(old.as_deref().map(|bytes| codec.decode(bytes)).transpose().map_err(Error::Decode)?);
             let done = match op {

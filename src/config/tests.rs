@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use shoal_testkit::TempDir;
 
 use super::*;
+use crate::error::Error;
 
 mod brought;
 

@@ -32,7 +32,8 @@ pub(crate) async fn run(state: Arc<State>) {
         tokio::time::sleep(until_due(INTERVAL)).await;
         close_after_freeze(&state);
         let Some(unleased) = absence.look(&state) else {
-            (swept, has_warned) = (None, false);
+            swept = None;
+            has_warned = false;
             continue;
         };
         // A new node fails health checks too, but logs by itself what it waits for.
@@ -48,9 +49,10 @@ pub(crate) async fn run(state: Arc<State>) {
 }
 
 /// If the node has just woken from a long freeze, closes the connections whose requests have waited in the kernel meanwhile. A
-/// connection calls this before its first batch after a silence, as it may be polled before the timer of [`run`].
+/// connection calls this before its first batch after a silence, as it may be polled before the timer of [`run`]. Returns
+/// whether the node has woken less than [`BACKLOG_TIME`] ago.
 #[cold]
-pub(super) fn close_after_freeze(state: &State) {
+pub(super) fn close_after_freeze(state: &State) -> bool {
     let mut watch = state.clients.freezes.lock();
     let now_ns = state.cluster.now_ns();
     if watch.running_at_ns.replace(now_ns).is_some_and(|at_ns| cut_off::was_frozen_since(state, at_ns)) {
@@ -59,12 +61,12 @@ pub(super) fn close_after_freeze(state: &State) {
         }
         watch.backlog_until_ns = state.cluster.now_ns() + BACKLOG_TIME.as_nanos() as u64;
     }
+    now_ns < watch.backlog_until_ns
 }
 
 /// Whether a new connection may have been made during a freeze, and so hold a late request.
 pub(crate) fn is_backlog_late(state: &State) -> bool {
-    close_after_freeze(state);
-    state.cluster.now_ns() < state.clients.freezes.lock().backlog_until_ns
+    state.cluster.is_on() && close_after_freeze(state)
 }
 
 fn sweep(state: &State, unleased: Duration) {

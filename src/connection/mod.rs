@@ -570,12 +570,15 @@ impl Connection {
 
     /// Delivers incoming mail.
     fn deliver(&mut self) -> Turn {
+        let deadline = |client: &Client| client.request.blocked.as_ref().and_then(Blocked::due);
+        let old_deadline = deadline(&self.client);
         mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
         if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
             return self.kill();
         }
-        // The mail may have moved the deadline.
-        self.timer = None;
+        if deadline(&self.client) != old_deadline {
+            self.timer = None;
+        }
         let turn = self.resume();
         self.account();
         turn

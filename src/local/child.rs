@@ -1,7 +1,7 @@
 //! A further `shoal local` that this one starts: a member of its cluster, or a shared server.
 
 use super::options::Options;
-use super::protocol::{Answer, Lines, Status};
+use super::protocol::{Answer, Lines, QUIT, Status};
 use crate::error::Error;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
@@ -94,6 +94,14 @@ impl Child {
         // If it has ended, the wait for its answer says so.
         let _ = self.process.stdin.as_mut().map(|input| input.write_all(format!("{order}\n").as_bytes()));
         self.answers_due += 1;
+    }
+
+    /// Tells it to end in order. A test may have suspended it, to get a silent node.
+    pub(super) fn quit(&mut self) {
+        self.send(QUIT);
+        if matches!(self.process.try_wait(), Ok(None)) {
+            crate::os::resume(&self.process);
+        }
     }
 
     /// The answer to the last order, or else the first line. The outer error means that it has ended.

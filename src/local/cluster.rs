@@ -6,7 +6,7 @@ use super::Server;
 use super::child::{Access, Child, Role, Seat};
 use super::lone::{self, random_word};
 use super::options::Options;
-use super::protocol::{NodeStatus, Order, QUIT, Status};
+use super::protocol::{NodeStatus, Order, Status};
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::os;
@@ -136,10 +136,12 @@ impl<'a> Cluster<'a> {
     }
 
     /// Forgets the members that have ended without an order, as by SHUTDOWN or a signal.
-    fn reap(&mut self) {
+    async fn reap(&mut self) {
         for member in &mut self.members {
-            if let Some(mut child) = member.child.take_if(|child| child.pid().is_none()) {
-                child.kill();
+            if let Some(mut child) = member.child.take_if(|child| child.pid().is_none())
+                && let Err(error) = child.wait().await
+            {
+                tracing::warn!("member {}: {}", member.seat.index, crate::error::chain(&error));
             }
         }
     }
@@ -218,7 +220,7 @@ impl Server for Cluster<'_> {
     }
 
     async fn obey(&mut self, order: Order) -> Result<(), Error> {
-        self.reap();
+        self.reap().await;
         match order {
             Order::Kill(index) => {
                 self.running(index)?.kill();
@@ -227,7 +229,7 @@ impl Server for Cluster<'_> {
             }
             Order::Stop(index) => {
                 let child = self.running(index)?;
-                child.send(QUIT);
+                child.quit();
                 child.wait().await
             }
             Order::Start(index) => {
@@ -243,7 +245,7 @@ impl Server for Cluster<'_> {
     async fn ended(&mut self) -> Result<(), Error> {
         loop {
             sleep(REAP_INTERVAL).await;
-            self.reap();
+            self.reap().await;
             // Nobody can order a shared cluster to start a member.
             if self.options.shared.is_some()
                 && let Some(index) = self.members.iter().position(|member| member.child.is_none())
@@ -256,10 +258,10 @@ impl Server for Cluster<'_> {
     }
 
     async fn stop(mut self) -> Result<(), Error> {
-        self.reap();
+        self.reap().await;
         let mut saved = Ok(());
         if self.temporary.is_none() {
-            self.children().for_each(|child| child.send(QUIT));
+            self.children().for_each(Child::quit);
             for child in self.children() {
                 saved = saved.and(child.wait().await);
             }

@@ -7,7 +7,7 @@ use crate::cluster::consensus;
 use crate::command::cluster::health::Health;
 use crate::command::cluster::safety;
 use crate::config::table::Id;
-use crate::config::{Config, id};
+use crate::config::{Config, client_ports, id};
 use crate::error::Error;
 use crate::node::{Builder, Node};
 use crate::state::State;
@@ -28,16 +28,6 @@ const NAMED_FILES: [Id; 11] = [
     id::TLS_CLIENT_KEY_FILE,
     id::TLS_KEY_FILE,
     id::UNIXSOCKET,
-];
-/// Only one process can have each of these, so with `--nodes` they go to the first.
-const CLIENT_PORTS: [Id; 7] = [
-    id::PORT,
-    id::TLS_PORT,
-    id::MEMCACHED_PORT,
-    id::MEMCACHED_TLS_PORT,
-    id::SENTINEL_PORT,
-    id::STATE_SERVER_PORT,
-    id::ADMIN_PORT,
 ];
 /// How long a node that has nothing to save may take to stop. A script or DEBUG SLEEP must not let it outlive its parent.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,7 +59,8 @@ impl Lone {
         preset(&config);
         let main_port = main_port(&config).unwrap_or(id::PORT);
         if seat.index > 0 {
-            for port in CLIENT_PORTS {
+            // Only one process can have each port or socket, so they go to the first.
+            for port in client_ports() {
                 config.set(port.name(), "0")?;
             }
             config.set("unixsocket", "")?.set("memcached-unixsocket", "")?;
@@ -143,7 +134,7 @@ impl Server for Lone {
 pub(super) fn preset(config: &Config) {
     config.preset(id::BIND, "127.0.0.1");
     config.preset(id::WORKERS, "1");
-    for port in CLIENT_PORTS {
+    for port in client_ports() {
         config.preset(port, "0");
     }
     for file in NAMED_FILES {

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -36,6 +36,12 @@ impl Signal {
 pub fn leave_terminal() {
     // SAFETY: the call has no arguments.
     unsafe { libc::setsid() };
+}
+
+/// Lets a child run again if SIGSTOP has suspended it. It must not have been waited for.
+pub fn resume(child: &Child) {
+    // SAFETY: the call takes only numbers.
+    unsafe { libc::kill(child.id() as libc::pid_t, libc::SIGCONT) };
 }
 
 /// Lets the child outlive this process. It inherits no descriptors but the standard streams that `command` gives it.

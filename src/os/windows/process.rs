@@ -3,7 +3,7 @@
 use crate::os::fallback::unsupported;
 use std::io;
 use std::os::windows::process::CommandExt;
-use std::process::Command;
+use std::process::{Child, Command};
 use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
 use windows_sys::Win32::Foundation::{HANDLE_FLAG_INHERIT, SetHandleInformation, TRUE};
 use windows_sys::Win32::System::Console::SetConsoleCtrlHandler;
@@ -45,6 +45,8 @@ pub fn leave_terminal() {
     // SAFETY: without a handler, the call only sets a flag of the process.
     unsafe { SetConsoleCtrlHandler(None, TRUE) };
 }
+
+pub fn resume(_: &Child) {}
 
 /// No other thread may be starting a process, as that could lose its standard streams.
 pub fn detached(command: &mut Command) {

@@ -44,6 +44,7 @@ fn a_cluster_with_a_directory_comes_back_on_other_ports_and_outlives_no_supervis
     let args = ["--nodes", "3", "--dir", ".", "--appendonly", "yes"];
     let mut local = Local::start(&dir, &args);
     local.ask(0, "DEBUG POPULATE 1000");
+    signal(&local.status["nodes"][1]["pid"], "-STOP");
     assert!(local.close());
     let local = Local::start(&dir, &args);
     assert_eq!(local.ask(2, "DBSIZE"), ":1000");
