@@ -59,8 +59,8 @@ impl Cache {
     /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, those that wait at its node get
     /// [`Error::ComputeFailed`], and one at another node tries next. If it panics or is
     /// cancelled, the next one computes; if its node dies, after at most three seconds. A value that somebody sets
-    /// meanwhile is not overwritten. If `key` is removed meanwhile, the result is returned and not stored, as it may be out of
-    /// date. A removal by tags does not count, as the key has no tags yet. `compute` must not itself ask for `key`, or lock it.
+    /// meanwhile is not overwritten. If `key` is removed meanwhile, also by a tag of `options`, the result is returned and not
+    /// stored, as it may be out of date. `compute` must not itself ask for `key`, or lock it.
     ///
     /// A result that is larger than the whole cache is returned and not stored. A full cache that may not evict gives [`Error::OutOfMemory`].
     /// See also [`Options::max_wait`] and [`Options::fail_open`].
@@ -89,16 +89,17 @@ impl Cache {
         let host = &self.named.host;
         let is_tolerated = |error: &Error| options.fails_open && error.is_outage();
         let mut turn = None;
-        let claim = match host.within(options.max_wait, self.claim(key, codec, &mut turn)).await {
-            // The source of the value has the most to bear during an outage, so this node's callers still take turns.
-            // They queue apart from the computation that they may have given up on.
-            Err(error) if is_tolerated(&error) => {
-                turn = None;
-                let turn = turn.insert(self.named.fallbacks.take(key).await);
-                inherit(turn, codec)?.map_or(Claim::Missing(None), Claim::Found)
-            }
-            claim => claim?,
-        };
+        let claim =
+            match host.within(options.max_wait, self.claim(key, codec, &options.tags, &mut turn)).await {
+                // The source of the value has the most to bear during an outage, so this node's callers still take turns.
+                // They queue apart from the computation that they may have given up on.
+                Err(error) if is_tolerated(&error) => {
+                    turn = None;
+                    let turn = turn.insert(self.named.fallbacks.take(key).await);
+                    inherit(turn, codec)?.map_or(Claim::Missing(None), Claim::Found)
+                }
+                claim => claim?,
+            };
         let lock = match claim {
             Claim::Found(value) => return Ok(value),
             Claim::Missing(lock) => lock,
@@ -133,6 +134,7 @@ impl Cache {
         &'a self,
         key: &'a [u8],
         codec: &impl Codec<T>,
+        tags: &[String],
         turn: &mut Option<Turn<'a, Outcome>>,
     ) -> Result<Claim<T>, Error> {
         let decode = |bytes: &[u8]| Ok(codec.decode(bytes).ok());
@@ -148,7 +150,11 @@ impl Cache {
         {
             return Ok(Claim::Found(value));
         }
-        let lock = self.acquire(key, HOLD, Duration::MAX).await?;
+        let lock = match self.acquire(key, HOLD, Duration::MAX, tags).await {
+            // Locks take no tags during an upgrade from 0.2.0.
+            Err(Error::Refused(_)) if !tags.is_empty() => self.acquire(key, HOLD, Duration::MAX, &[]).await?,
+            lock => lock?,
+        };
         Ok(match lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {
             Some(value) => Claim::Found(value),
             None => Claim::Missing(Some(lock)),

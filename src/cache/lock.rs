@@ -36,11 +36,19 @@ impl Cache {
     /// Locks `key`, which need not exist, for at most `hold`. If it is locked, this waits for at most `wait` and then
     /// returns [`Error::Locked`]. Waiters of all nodes are served in order.
     pub async fn lock(&self, key: &str, hold: Duration, wait: Duration) -> Result<Lock, Error> {
-        self.acquire(key.as_bytes(), hold, wait).await
+        self.acquire(key.as_bytes(), hold, wait, &[]).await
     }
 
-    pub(super) async fn acquire(&self, key: &[u8], hold: Duration, wait: Duration) -> Result<Lock, Error> {
-        let request = Request::new("ITEM.LOCK").arg(key).millis(hold).arg("WAIT").millis(wait).arg("CREATE");
+    /// If `key` is missing, a removal by one of the `tags` ends the lock.
+    pub(super) async fn acquire(
+        &self,
+        key: &[u8],
+        hold: Duration,
+        wait: Duration,
+        tags: &[String],
+    ) -> Result<Lock, Error> {
+        let request =
+            Request::new("ITEM.LOCK").arg(key).millis(hold).arg("WAIT").millis(wait).arg("CREATE").tags(tags);
         let (named, key) = (Arc::clone(&self.named), key.to_owned());
         let (mut caller, granted) = oneshot::channel();
         self.named.host.spawn(async move {

@@ -12,7 +12,7 @@ const MAX_MILLIS: u128 = 100 * 365 * 24 * 3600 * 1000;
 #[must_use]
 pub struct Options {
     ttl: Option<Duration>,
-    tags: Vec<String>,
+    pub(super) tags: Vec<String>,
     pub(super) max_wait: Option<Duration>,
     pub(super) fails_open: bool,
 }
@@ -83,10 +83,11 @@ impl Request {
         if let Some(ttl) = options.ttl {
             self = self.arg("PX").millis(ttl);
         }
-        if !options.tags.is_empty() {
-            self = self.arg("TAGS").number(options.tags.len()).args(&options.tags);
-        }
-        self
+        self.tags(&options.tags)
+    }
+
+    pub(super) fn tags(self, tags: &[String]) -> Request {
+        if tags.is_empty() { self } else { self.arg("TAGS").number(tags.len()).args(tags) }
     }
 
     /// Appends it in RESP.

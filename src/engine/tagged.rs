@@ -57,6 +57,8 @@ impl<'a> Selection<'a> {
                     keys.modified(notify::GENERIC, "del", key);
                     keys.note_delete(key, true);
                     removed += 1;
+                } else if keys.placeholder(key).is_some_and(matches) {
+                    keys.void_lock_of_missing(key);
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 mod caches;
 mod stored;
+mod tagged;
 
 use crate::harness::cluster::{Cluster, key_at, member, signal};
 use crate::harness::{self, eventually, text};

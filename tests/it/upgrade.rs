@@ -601,6 +601,7 @@ fn clients_wait_for_keys_of_the_other_release() {
         let ([list, stream], own) = (["list", "stream"].map(|name| key_at(far, name)), key_at(near, "own"));
         let (push, add) = (format!("RPUSH {list} job"), format!("XADD {stream} * job 1"));
         let (mut client, mut producer) = (near.connect(), far.connect());
+        assert!(client.line(&format!("ITEM.LOCK {list} 1 CREATE TAGS 1 t")).expect("a reply").is_error());
         assert!(client.line(&format!("BLPOP {list} 0.05")).is_ok_and(|reply| reply.text().is_none()));
         for (wait, give) in [
             (format!("XREAD BLOCK 0 STREAMS {stream} $"), &add),

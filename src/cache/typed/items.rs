@@ -68,7 +68,7 @@ impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
     where
         C: Clone,
     {
-        let lock = self.untyped.acquire(&K::to_bytes(key), hold, wait).await?;
+        let lock = self.untyped.acquire(&K::to_bytes(key), hold, wait, &[]).await?;
         Ok(TypedLock { lock, codec: self.codec.clone(), value: PhantomData })
     }
 }

@@ -10,7 +10,7 @@
 
 use super::{Changes, string_extras};
 use crate::command::string::reply_text;
-use crate::command::tag::SINCE;
+use crate::command::tag::{self, SINCE};
 use crate::engine::admit::permission::KeyFilter;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
@@ -24,7 +24,7 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::{self, spec};
 use crate::state::acl::selector::Access;
 use crate::state::clients::guests::Standing;
-use crate::store::attachment::Lock;
+use crate::store::attachment::{Lock, OwnedTags};
 use crate::store::table::Keyed;
 use shoal_protocol::resp::Args;
 
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .inspect(&Inspect { is_ready: |entry, now_ms| !entry.is_some_and(|entry| entry.is_locked(now_ms)), timeout, ..Inspect::NONE })
         .doc(
             SINCE,
-            "key milliseconds [WAIT timeout] [CREATE]",
+            "key milliseconds [WAIT timeout] [CREATE] [TAGS tag-count tag [tag ...]]",
             "Locks a key for some time, and returns its string value and the lock's handle.",
         ),
     command("item.locks", 1, Group::Generic, item_locks).fact(Fact::RunsOnEach)
@@ -114,20 +114,32 @@ fn is_behind_others(cx: &mut Cx, key: &[u8]) -> bool {
 
 /// The argument of WAIT, and its unit in seconds. With 0, the request does not wait.
 fn timeout(args: Args<'_>) -> Option<(&[u8], f64)> {
-    let at = (3..args.len()).find(|at| is(&args[*at], "wait"))?;
+    let mut options = (3..args.len()).take_while(|at| !is(&args[*at], "tags"));
+    let at = options.find(|at| is(&args[*at], "wait"))?;
     args.get(at + 1).filter(|ms| *ms != b"0").map(|ms| (ms, 0.001))
 }
 
-/// ITEM.LOCK key milliseconds [WAIT timeout] [CREATE]
+/// ITEM.LOCK key milliseconds [WAIT timeout] [CREATE] [TAGS tag-count tag ...]
 fn item_lock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (key, until_ms) = (&args[1], until_ms(cx, &args[2])?);
     let (mut timeout, mut creates, mut at) = (None, false, 3);
+    let mut tags = OwnedTags::default();
     while at < args.len() {
         if is(&args[at], "wait") && timeout.is_none() {
             operand(&args, &mut at)?;
             timeout = Some(blocking::timeout_ms(args, at)?);
         } else if is(&args[at], "create") {
             creates = true;
+        } else if is(&args[at], "tags") && creates {
+            tags = tag::option(&args, &mut at)?;
+            // The tags come last, so that one named WAIT is not taken for the option.
+            if at + 1 < args.len() {
+                return Err(error::SYNTAX);
+            }
+            // A node of 0.2.0 would take a snapshot with such a lock for damaged.
+            if cx.state.cluster.may_have_old_nodes() {
+                return Err(CmdError::new("ERR a lock takes TAGS only when all nodes run 0.3.0 or later"));
+            }
         } else {
             return Err(error::SYNTAX);
         }
@@ -151,8 +163,12 @@ fn item_lock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         None if creates => cx.out.null(),
         None => return Err(error::NO_SUCH_KEY),
     }
-    let lock = Lock { is_placeholder: !exists, ..new_lock(cx, until_ms) };
-    cx.keys.set_lock(key, Some(lock));
+    let lock = new_lock(cx, until_ms);
+    if exists {
+        cx.keys.set_lock(key, Some(lock));
+    } else {
+        cx.keys.lock_missing(key, lock, tags.as_tags());
+    }
     cx.out.bulk(handle_text(lock.handle).as_bytes());
     Ok(())
 }

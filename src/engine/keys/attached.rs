@@ -5,6 +5,7 @@ use super::warm::Touch;
 use crate::config::notify;
 use crate::state::replication::exported::Audience;
 use crate::store::attachment::{Attachment, Lock, Tags};
+use crate::store::entry::Entry;
 use crate::store::extra::Extra;
 
 impl Keys<'_> {
@@ -38,8 +39,22 @@ impl Keys<'_> {
         }
     }
 
+    /// Locks the missing `key`, whose value is going to have these `tags`.
+    pub(crate) fn lock_missing(&mut self, key: &[u8], lock: Lock, tags: Tags) {
+        let (db, now_ms) = (self.db, self.now_ms);
+        self.enter(key).0.lock_missing(db, key, Lock { is_placeholder: true, ..lock }, tags, now_ms);
+        self.dirty += 1;
+    }
+
+    /// The entry that holds the lock of `key`, if that is missing.
+    pub(crate) fn placeholder(&mut self, key: &[u8]) -> Option<&Entry> {
+        let db = self.db;
+        let (partition, h) = self.enter(key);
+        partition.dbs[db].find(h, key).filter(|entry| entry.is_placeholder())
+    }
+
     /// Ends the lock of `key` if that is missing. Its holder is making a value, which a delete has just outdated.
-    pub(super) fn void_lock_of_missing(&mut self, key: &[u8]) {
+    pub(crate) fn void_lock_of_missing(&mut self, key: &[u8]) {
         let db = self.db;
         // A replica is told of it: a delete that is replayed ends no such lock, as those in the logs of 0.1.0 did not.
         if !self.is_confined && self.enter(key).0.remove_placeholder(db, key) {

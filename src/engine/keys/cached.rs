@@ -69,8 +69,12 @@ enum Use {
     /// It has removed the expiry and nothing else.
     Persisted,
     Deleted,
-    /// It has written the key in spite of this tombstone.
-    Dropped(Tombstone),
+    /// It has written the key in spite of this tombstone. If that has cost the key's lock its tags, the lock ends, as a removal by
+    /// tag would no longer find it.
+    Dropped {
+        tombstone: Tombstone,
+        ends_lock: bool,
+    },
 }
 
 /// What the rules have yet to do for a command, transaction or script.
@@ -181,7 +185,10 @@ impl Keys<'_> {
             && self.rules_for(key).tombstone_ms > 0
             && tombstone.run != self.run(at)
         {
-            self.note_use(key, Use::Dropped(tombstone));
+            let entry = self.held[at].1.dbs[self.db].find(h, key);
+            let ends_lock =
+                entry.is_some_and(|entry| entry.is_placeholder() && !entry.attachment().tags.is_empty());
+            self.note_use(key, Use::Dropped { tombstone, ends_lock });
         }
     }
 
@@ -190,7 +197,7 @@ impl Keys<'_> {
     #[inline(never)]
     pub(super) fn note_event(&mut self, event: &str, key: &[u8], is_change: bool) -> bool {
         let new = match (self.use_of(key), event) {
-            (Some(Use::Dropped(_)), _) => return true,
+            (Some(Use::Dropped { .. }), _) => return true,
             (_, "expire" | "restore") => Use::Timed,
             (None | Some(Use::Read), "persist") => Use::Persisted,
             (None | Some(Use::Read), _) if is_change && self.purpose == Purpose::Count => Use::Counted,
@@ -277,7 +284,7 @@ impl Keys<'_> {
     fn apply_rule(&mut self, at: usize, h: u32, key: &[u8], what: Use) {
         let (db, now_ms, rules) = (self.db, self.now_ms, self.rules_for(key));
         let tombstone = match what {
-            Use::Dropped(tombstone) => {
+            Use::Dropped { tombstone, .. } => {
                 self.stats.cache(db).dropped_writes.add(1);
                 tombstone
             }
@@ -307,5 +314,8 @@ impl Keys<'_> {
         let mut remains = tombstone.entry(key);
         remains.set_clock(self.recorder().fresh(now_ms));
         self.held[at].1.put_remains(db, remains, now_ms);
+        if matches!(what, Use::Dropped { ends_lock: true, .. }) {
+            self.void_lock_of_missing(key);
+        }
     }
 }

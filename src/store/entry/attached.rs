@@ -71,16 +71,11 @@ impl Entry {
         unsafe { std::slice::from_raw_parts_mut(self.at_mut::<u8>(at), len) }
     }
 
-    /// The placeholder for a `lock` on the missing `key`.
-    pub(crate) fn placeholder(key: &[u8], lock: Lock) -> Entry {
+    /// The placeholder for a `lock` on the missing `key`. A removal by one of the `tags` ends the lock.
+    pub(crate) fn placeholder(key: &[u8], lock: Lock, tags: Tags) -> Entry {
         debug_assert!(lock.is_placeholder);
         let extras = Extras { expires_at: LONG_AGO, ..Extras::default() };
-        Entry::with_attachment(
-            key,
-            Payload::Inline(b""),
-            extras,
-            Attachment { lock: Some(lock), tags: Tags::NONE },
-        )
+        Entry::with_attachment(key, Payload::Inline(b""), extras, Attachment { lock: Some(lock), tags })
     }
 
     /// Whether this only holds the lock of a missing key.
@@ -95,10 +90,9 @@ impl Entry {
         self.expires_at() == LONG_AGO
     }
 
-    /// Whether `attachment`, which is of unknown origin, fits this entry: a placeholder has expired and has no tags.
+    /// Whether `attachment`, which is of unknown origin, fits this entry: a placeholder has expired.
     pub(crate) fn may_have(&self, attachment: &Attachment) -> bool {
-        attachment.lock.is_none_or(|lock| !lock.is_placeholder)
-            || self.is_no_key() && attachment.tags.is_empty()
+        attachment.lock.is_none_or(|lock| !lock.is_placeholder) || self.is_no_key()
     }
 
     /// Whether it must not be evicted.

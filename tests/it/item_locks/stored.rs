@@ -29,6 +29,7 @@ fn write(client: &mut Client) -> Known {
     let released = lock(client, "released 600000");
     ask(client, &format!("ITEM.UNLOCK released {released}"));
     let handles = [lock(client, "overdue 600000"), lock(client, "missing 600000 CREATE")];
+    lock(client, "outdated 600000 CREATE TAGS 1 price");
     ask(client, "PEXPIRE overdue 1");
     Known { version: version(client, "page"), handles }
 }
@@ -38,6 +39,7 @@ fn check(node: &Server, known: &Known) {
     eventually("the data is loaded", || said(&mut client, "DBSIZE") == ":4");
     assert_eq!(said(&mut client, "TAG.KEYS ALL shop product"), "[\"page\"]");
     assert_eq!(ask(&mut client, "TAG.KEYS ANY shop product old").items().len(), 2);
+    assert_eq!(said(&mut client, "TAG.DEL ANY price"), ":0");
     assert_eq!(ask(&mut client, "ITEM.LOCKS").items().len(), known.handles.len());
     assert_eq!(said(&mut client, "MGET overdue missing"), "[\"v\" nil]");
     assert!(ask(&mut client, &format!("ITEM.SET page {} new", known.version)).int() > Some(known.version));

@@ -255,6 +255,11 @@ async fn a_value_that_was_computed_before_a_removal_is_not_stored() {
     let outdated = async { shop.remove("k").await.map(|_| 1) };
     assert_eq!(shop.get_or_compute("k", &Options::new(), outdated).await.unwrap(), 1);
     assert_eq!(shop.get::<u8>("k").await.unwrap(), None);
+    for (removed, stored) in [("price", None), ("other", Some(2))] {
+        let compute = async { shop.remove_tagged(Match::Any, &[removed]).await.map(|_| 2) };
+        assert_eq!(shop.get_or_compute("k", &Options::new().tag("price"), compute).await.unwrap(), 2);
+        assert_eq!(shop.get::<u8>("k").await.unwrap(), stored);
+    }
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use super::{DbKey, Partition};
 use crate::state::State;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::replication::effect;
-use crate::store::attachment::Lock;
+use crate::store::attachment::{Lock, Tags};
 use crate::store::entry::{Entry, Extras};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
@@ -60,8 +60,8 @@ impl Partition {
         self.cache_effect(db, |out| effect::write_remains(out, db, &remains));
         let old = self.dbs[db].remove(hash(remains.key()), remains.key());
         if let Some(lock) = old.and_then(|old| old.attachment().lock) {
-            self.dbs[db]
-                .insert(Entry::placeholder(remains.key(), Lock { is_placeholder: true, ..lock }), now_ms);
+            let lock = Lock { is_placeholder: true, ..lock };
+            self.dbs[db].insert(Entry::placeholder(remains.key(), lock, Tags::NONE), now_ms);
         }
         self.dbs[db].put_remains(remains, now_ms);
     }

@@ -3,7 +3,7 @@
 
 use super::Partition;
 use crate::state::replication::effect;
-use crate::store::attachment::Lock;
+use crate::store::attachment::{Lock, Tags};
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 
@@ -12,14 +12,30 @@ impl Partition {
     /// exists must have been saved.
     pub(crate) fn set_lock(&mut self, db: usize, key: &[u8], lock: Option<Lock>, now_ms: i64) {
         let (table, h) = (&mut self.dbs[db], hash(key));
-        let old = match lock {
-            Some(lock) if lock.is_placeholder => table.insert(Entry::placeholder(key, lock), now_ms),
-            None if table.find(h, key).is_some_and(Entry::is_placeholder) => table.remove(h, key),
+        let placeholder = table.find(h, key).filter(|entry| entry.is_placeholder());
+        match lock {
+            Some(lock) if lock.is_placeholder => {
+                let tags = placeholder.map(|entry| entry.attachment().tags.owned()).unwrap_or_default();
+                self.lock_missing(db, key, lock, tags.as_tags(), now_ms);
+            }
+            None if placeholder.is_some() => {
+                let old = table.remove(h, key);
+                self.note_placeholder_change(db, key, old);
+            }
             _ => {
                 table.set_lock(h, key, lock, now_ms);
-                return self.note_attachment(db, key);
+                self.note_attachment(db, key);
             }
-        };
+        }
+    }
+
+    /// Gives the missing `key` a placeholder with this `lock` and these `tags`.
+    pub(crate) fn lock_missing(&mut self, db: usize, key: &[u8], lock: Lock, tags: Tags, now_ms: i64) {
+        let old = self.dbs[db].insert(Entry::placeholder(key, lock, tags), now_ms);
+        self.note_placeholder_change(db, key, old);
+    }
+
+    fn note_placeholder_change(&mut self, db: usize, key: &[u8], old: Option<Entry>) {
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.save(db, key, old);
         }
