@@ -15,6 +15,8 @@ RUN groupadd --system --gid 999 shoal \
 COPY --from=build /shoal/target/dist/shoal /usr/local/bin/shoal
 COPY conf/shoal.conf /usr/share/doc/shoal/shoal.conf
 COPY NOTICE /usr/share/doc/shoal/NOTICE
+COPY LICENSE /usr/share/doc/shoal/LICENSE
+COPY LICENSE.dependencies /usr/share/doc/shoal/LICENSE.dependencies
 # CONFIG REWRITE replaces the file, so it lies in a directory that the user may write to. /etc/shoal is left for mounts.
 RUN install -d -o shoal -g shoal /etc/shoal-image && install -m 644 -o shoal -g shoal /dev/null /etc/shoal-image/shoal.conf \
     && ln -s shoal-image/shoal.conf /etc/shoal.conf

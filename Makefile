@@ -67,8 +67,11 @@ test-docs:
 test-clients: build-tests
 	tests/clients/run $(SUITES)
 
-# $(call with,PROGRAMS,COMMAND) runs the command, or says which program it lacks.
-with = (for program in $(1); do command -v $$program >/dev/null || { echo "not tested: $(2), as $$program is missing"; exit; }; done; $(2))
+# $(call with,PROGRAMS,COMMAND) runs the command, or says which program it lacks. With SHOAL_TEST_ALL that is a failure, unless
+# SHOAL_TEST_WITHOUT names the program.
+may_lack = $(if $(SHOAL_TEST_ALL),$(if $(filter $(1),$(SHOAL_TEST_WITHOUT)),true,false),true)
+with = ($(foreach program,$(1),command -v $(program) >/dev/null || \
+	{ echo "not tested: $(2), as $(program) is missing"; $(call may_lack,$(program)); exit; };) $(2))
 
 # Each package is built, installed outside the checkout, and tested there.
 PACKAGES ?= npm/test python/test dotnet/test test-release
@@ -178,14 +181,15 @@ lint:
 	cargo clippy --workspace --all-features --all-targets -- -D warnings
 	cargo check --workspace --all-features --lib --config profile.dev.package.shoal.opt-level=3 --config profile.dev.package.shoal.incremental=false
 	python3 .ci/licences
+	packages/licences.py --check
 	if command -v cargo-deny >/dev/null; then .ci/deny; else echo "cargo-deny is not installed: advisories were not looked up"; fi
 
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff, mypy and eslint.
 lint-scripts: target/tools/python/bin/ruff
 	shellcheck -x .ci/run benches/build-dist tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
-	$< check --no-cache tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py
-	$< format --no-cache --check --line-length 110 tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py
-	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py
+	$< check --no-cache tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
+	$< format --no-cache --check --line-length 110 tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
+	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py packages/licences.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
 

@@ -46,7 +46,7 @@ for (const pair of pairs) {
   const copy = join(folder, os === "win32" ? "shoal.exe" : "shoal");
   copyFileSync(binary, copy);
   chmodSync(copy, 0o755);
-  copyFileSync(join(top, "src/admin/page/uplot/LICENSE"), join(folder, "LICENSE.uplot"));
+  copyFileSync(join(top, "LICENSE.dependencies"), join(folder, "LICENSE.dependencies"));
 }
 copyFileSync(join(here, "README.md"), join(stage(main.name, { ...main, optionalDependencies }), "README.md"));
 

@@ -22,7 +22,7 @@ import shoal_cache
 def test_the_wheel_has_the_command_and_the_licence(shoal_server):
     package = importlib.metadata.distribution("shoal-cache")
     assert Path(shoal_cache.__file__).is_relative_to(sys.prefix)
-    assert {"LICENSE", "NOTICE", "py.typed"} <= {file.name for file in package.files}
+    assert {"LICENSE", "LICENSE.dependencies", "NOTICE", "py.typed"} <= {file.name for file in package.files}
     assert package.version == shoal_server.version
     assert package.version in subprocess.check_output(["shoal", "--version"], text=True)
 
