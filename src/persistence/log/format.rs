@@ -1,4 +1,4 @@
-//! How records lie in a file, and how a torn end is told from corruption. docs/formats.md describes the layout.
+//! How records lie in a file, and how a torn end is told from corruption. FORMATS.md describes the layout.
 //!
 //! A record's head has its length, a check of the length, and a check of its items. Both checks also cover the record's
 //! offset, so bytes from another place, such as a value that holds a log, never pass for a record.

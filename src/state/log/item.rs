@@ -1,4 +1,4 @@
-//! The items that a record of the log consists of. This layout is stored on disk: see docs/formats.md.
+//! The items that a record of the log consists of. This layout is stored on disk: see FORMATS.md.
 
 use super::Record;
 use crate::state::replication::effect::{Reader, append_large, number};

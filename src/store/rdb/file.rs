@@ -10,7 +10,7 @@
 //! [`Record`] encodes a key, in steps if it is large, and [`FileWriter`] makes a file of records.
 //!
 //! What only Shoal knows of a key is in a field named `shoal-key` before it, which the others skip: a version byte, then
-//! sections of a tag byte and a string. `docs/formats.md` describes it.
+//! sections of a tag byte and a string. `FORMATS.md` describes it.
 //!
 //! Invariant: a file is untrusted. Reading one never panics, and takes memory in proportion to the bytes that it has,
 //! not to the lengths that it states.
