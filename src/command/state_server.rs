@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "key value minutes [COOKIE cookie | UNINITIALIZED]",
         "Stores and unlocks a session of ASP.NET, unless another cookie locks it.",
     ),
-    row("aspnet.touch", 2, aspnet_touch).doc(SINCE, "key", "Renews the lifetime of a session of ASP.NET."),
+    row("aspnet.touch", 2, aspnet_touch).doc(SINCE, "key", "Renews the TTL of a session of ASP.NET."),
     row("aspnet.unlock", 3, aspnet_unlock).doc(
         SINCE,
         "key cookie",

@@ -4,6 +4,7 @@
 //! `SHOAL_WRITE_CONF=1 cargo test --test it reference::the_generated` writes those parts. The patterns of a page say what
 //! is Shoal's own, and `servers` checks that against Redis and Valkey.
 
+mod links;
 mod pages;
 mod servers;
 pub mod shells;
@@ -26,16 +27,6 @@ fn the_generated_parts_are_current() {
             fs::write(path(file), &right).expect(file);
         }
         assert!(read(file) == right, "{file} is out of date: run this test with SHOAL_WRITE_CONF=1");
-    }
-}
-
-#[test]
-fn the_pages_link_to_files_that_exist() {
-    for page in PAGES {
-        for link in read(page).split("](").skip(1) {
-            let file = link.split([')', '#']).next().unwrap_or_default();
-            assert!(path("docs").join(file).exists(), "{page} links to {file}");
-        }
     }
 }
 

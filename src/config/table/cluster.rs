@@ -344,14 +344,14 @@ pub(super) const REPLICATION: Group = Group {
         row("min-replicas-max-lag", COUNT31, "10", "Seconds a copy may lag and still count.")
             .alias("min-slaves-max-lag")
             .inert(),
-        row("repl-timeout", ONE31, "60", "Seconds of silence after which the link of replicaof, or of a follower, is closed."),
-        row("repl-ping-replica-period", ONE31, "10", "Seconds between the pings to a follower.")
+        row("repl-timeout", ONE31, "60", "Seconds of silence after which the link of replicaof, or of an external replica, is closed."),
+        row("repl-ping-replica-period", ONE31, "10", "Seconds between the pings to an external replica.")
             .alias("repl-ping-slave-period"),
         row(
             "repl-backlog-size",
             Kind::Memory { min: 1, max: i64::MAX },
             "10mb",
-            "Bytes of writes that a follower may miss without needing a full sync; at least 16kb.",
+            "Bytes of writes that an external replica may miss without needing a full sync; at least 16kb.",
         )
         .clamp(16 * 1024, i64::MAX),
         row("repl-backlog-ttl", COUNT63, "3600", "Seconds for which they are kept for it; 0 means for ever."),
@@ -359,14 +359,14 @@ pub(super) const REPLICATION: Group = Group {
             "repl-dialect",
             Kind::Enum(&["common", "redis", "valkey"]),
             "common",
-            "What a follower is sent that does not tell its version. With common, hash fields lose their lifetimes; \
+            "What an external replica is sent that does not tell its version. With common, hash fields lose their TTLs; \
              Redis 7.4 can take redis.",
         ),
         row(
             "repl-modules",
             Kind::Enum(&["auto", "yes", "no"]),
             "auto",
-            "Whether a follower is sent JSON documents and Bloom filters, for which it needs Redis's modules. With auto, \
+            "Whether an external replica is sent JSON documents and Bloom filters, for which it needs Redis's modules. With auto, \
              only Redis 8 is.",
         ),
         row(

@@ -282,7 +282,7 @@ pub(super) const PROCESS: Group = Group {
             COUNT31,
             "10",
             "Seconds without progress after which a node that stops gives up handing over its keys to other nodes. \
-             It waits as long for its followers.",
+             It waits as long for its external replicas.",
         ),
         row(
             "shutdown-on-sigint",
