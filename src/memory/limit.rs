@@ -2,6 +2,9 @@
 //!
 //! The limit follows from what the system allows the process and what the process uses, so it needs no setting
 //! and grows with the data. `docs/limits.md` states it for users.
+//!
+//! A local string above 4 KB that GET or MGET reads is sent from where it is stored, and does not count as part of the
+//! reply. Once the reserve is gone, a reply of many elements gets only 1 MB.
 
 use super::{SMALL_BYTES, aside, bytes_aside, counted, is_short, room_for_replay, room_for_work, used};
 use std::sync::atomic::AtomicUsize;

@@ -11,6 +11,9 @@
 //!
 //! Work that knows its size ahead takes a [`Grant`]. Work that grows in steps, or runs under its request's grant, asks
 //! [`has_room`](super::has_room) before each step.
+//!
+//! Requests above 256 KB are counted before they run, with the copies for log, replicas and monitors. A union counts as if
+//! its sources were disjoint. The slow log, ACL LOG and `stats detail` stop growing at the reserve.
 
 use super::limit::{allowed, spare};
 use super::used;

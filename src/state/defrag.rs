@@ -1,4 +1,6 @@
 //! What the threads that defragment memory share, and what INFO reports of them.
+//!
+//! `allocator_frag_*` is measured only above the thresholds, and each worker counts every key in `active_defrag_key_*`.
 
 use crate::store::defrag::Moves;
 use parking_lot::Mutex;

@@ -98,6 +98,11 @@ struct User {
     waiter: Client,
     memcached: memcache::Client,
     rng: fastrand::Rng,
+    subscriber: Client,
+    /// Its name in messages, which is new with each restart of its node.
+    name: String,
+    /// The number of the last message from each publisher.
+    heard: BTreeMap<String, u64>,
 }
 
 /// A kind of work. Each that succeeds increments the counter with the given key once.
@@ -112,6 +117,7 @@ const WORK: &[(&str, Work)] = &[
     ("audit", User::audit),
     ("pop", User::pop),
     ("lmove", User::lmove),
+    ("publish", User::publish),
     ("rename", User::rename),
     ("msetnx", User::msetnx),
     ("sunionstore", User::sunionstore),
@@ -134,8 +140,13 @@ fn number(reply: &Value) -> i64 {
 
 impl User {
     fn connect(number: usize, seat: &Seat) -> io::Result<User> {
+        let mut subscriber = Client::connect(seat.place.addr)?;
+        subscriber.line("SUBSCRIBE news")?;
         Ok(User {
             number,
+            subscriber,
+            name: format!("{number}/{}", seat.changes.load(SeqCst)),
+            heard: BTreeMap::new(),
             resp: Client::connect(seat.place.addr)?,
             waiter: Client::connect(seat.place.addr)?,
             memcached: memcache::Client::connect(seat.memcached)?,
@@ -247,6 +258,20 @@ impl User {
         self.count(counter)
     }
 
+    /// Reads the messages of all clients up to its own. None may be missing or come twice.
+    fn publish(&mut self, counter: &str) -> Outcome {
+        let next = self.heard.get(&self.name).map_or(0, |last| last + 1);
+        self.ask(&format!("PUBLISH news {}:{next}", self.name))?;
+        while self.heard.get(&self.name) != Some(&next) {
+            let message = text(&self.subscriber.recv()?.items()[2]);
+            let (publisher, number) = message.split_once(':').expect("a name and a number");
+            if let Some(last) = self.heard.insert(publisher.into(), number.parse().expect("a number")) {
+                require(&format!("the message of {publisher}"), number, last + 1)?;
+            }
+        }
+        self.count(counter)
+    }
+
     fn rename(&mut self, counter: &str) -> Outcome {
         let [a, b, _] = self.fresh();
         self.expect(&format!("HSET {a} field value"), ":1")?;
@@ -330,6 +355,9 @@ fn work(number: usize, seat: &Seat, rounds: &AtomicU64, stop: &AtomicBool) -> Re
             .errors
             .extend(error.map(|error| format!("client {number}, {name}, change {changes}: {error}")));
         connected = None;
+    }
+    if connected.is_some_and(|(user, _)| user.heard.len() < 3 * CLIENTS_PER_NODE) {
+        report.errors.push(format!("client {number} has not heard all others"));
     }
     report
 }

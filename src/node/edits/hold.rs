@@ -6,6 +6,8 @@
 //!
 //! A last line without a newline may be cut, or just saved that way. Half a password looks like a new one, so a change in such a
 //! line waits for the others too.
+//!
+//! If one edit of a cache waits, so do its others. Lines that are gone at a witness change nothing.
 
 use super::Pending;
 use crate::cluster::declared::{Item, Reason, Record, Values};

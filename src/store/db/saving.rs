@@ -7,6 +7,9 @@
 //! table of the remains is saved in the same way, but only its tombstones are written.
 //!
 //! Invariant: every entry that was there at the cut is encoded once, as it was then, and no other is.
+//!
+//! Of the preserved values, only strings above 32 KB count against `maxmemory`. A snapshot also fails if its reader holds
+//! up a client's write for 5 s.
 
 mod outbox;
 

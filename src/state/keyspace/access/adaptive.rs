@@ -4,6 +4,8 @@
 //! coarse for a cache that is replaced within seconds, so the clock ticks with every second and also whenever a share of
 //! the memory has been turned over. The ticks that it has gained on the wall clock are its *lead*. Each scope has a clock of
 //! its own, as a small cache may be replaced thousands of times while a key of a large one waits for its next use.
+//!
+//! A key that moves to another node keeps its count, but not its idle time.
 
 use super::passed;
 use super::timeline::Timeline;
