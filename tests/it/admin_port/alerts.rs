@@ -81,15 +81,16 @@ fn every_rule_fires_in_one_case_and_is_silent_in_another() {
 
 #[test]
 fn the_manual_has_every_alert_with_its_severity() {
+    let manual = read("docs/monitor.md");
     let mut documented = Vec::new();
-    for row in read("docs/operate.md").lines() {
-        if let Some((severity, rest)) = row.strip_prefix("| ").and_then(|row| row.split_once(" |")) {
-            documented.extend(named(rest).map(|alert| (alert, severity.to_string())));
-        }
+    // The heading above an alert is its severity.
+    for section in manual.split("\n#") {
+        let (heading, text) = section.split_once('\n').expect("a heading");
+        let severity = heading.trim_start_matches(['#', ' ']).to_lowercase();
+        documented.extend(named(text).map(|alert| (alert, severity.clone())));
     }
     documented.sort();
     assert_eq!(documented, Vec::from_iter(severities()));
-    assert_eq!(named(&read("docs/monitor.md")).collect::<BTreeSet<_>>(), severities().into_keys().collect());
 }
 
 #[test]
