@@ -31,7 +31,13 @@ pub(crate) async fn run(state: Arc<State>) {
     loop {
         tokio::time::sleep(until_due(INTERVAL)).await;
         close_after_freeze(&state);
-        let Some(unleased) = absence.look(&state) else {
+        let cut_off_for = absence.look(&state);
+        if absence.exceeds_a_lease(&state) {
+            for client in of_the_cluster(&state).filter(|client| client.has_hung_up()) {
+                client.set_flag(client_flag::GAVE_UP, true);
+            }
+        }
+        let Some(unleased) = cut_off_for else {
             swept = None;
             has_warned = false;
             continue;
@@ -57,7 +63,7 @@ pub(super) fn close_after_freeze(state: &State) -> bool {
     let now_ns = state.cluster.now_ns();
     if watch.running_at_ns.replace(now_ns).is_some_and(|at_ns| cut_off::was_frozen_since(state, at_ns)) {
         for client in of_the_cluster(state).filter(|client| may_send_late(client)) {
-            state.clients.kill(&client);
+            close(state, &client);
         }
         watch.backlog_until_ns = state.cluster.now_ns() + BACKLOG_TIME.as_nanos() as u64;
     }
@@ -82,9 +88,14 @@ fn sweep(state: &State, unleased: Duration) {
             || (has_waited && waits_for_other_clients(&client))
             || (may_be_unreachable && may_send_late(&client))
         {
-            state.clients.kill(&client);
+            close(state, &client);
         }
     }
+}
+
+fn close(state: &State, client: &ClientShared) {
+    client.set_flag(client_flag::GAVE_UP, true);
+    state.clients.kill(client);
 }
 
 /// The clients that could use another node instead.

@@ -42,6 +42,11 @@ impl Absence {
         is_cut_off.then_some(self.length)
     }
 
+    /// Whether the others have had the time to go on without this member.
+    pub(crate) fn exceeds_a_lease(&self, state: &State) -> bool {
+        self.length >= self.searching + state.cluster.lease_time()
+    }
+
     /// Whether the node would not be cut off but for the time that it has waited for a cluster to join.
     pub(crate) fn is_of_new_node(&self, state: &State) -> bool {
         self.length < self.searching + ELECTION_TIME + state.cluster.lease_time()

@@ -10,11 +10,18 @@ from contextlib import suppress
 import redis
 import stage
 from haproxy import NODES
-from servers import Reference, Shoal, host
+from servers import Reference, Shoal, ask, host
 from workloads import KEYS, eventually
 
 # Longer than it takes to be cut off.
 FROZEN_S = 7
+WRITES = {
+    "set": (6379, "SET {0} older"),
+    "mset": (6379, "MSET {0} older {0}:b older"),
+    "multi": (6379, "MULTI\r\nSET {0} older\r\nSET {0}:b older\r\nEXEC"),
+    "script": (6379, "EVAL \"return redis.call('SET', KEYS[1], 'older')\" 2 {0} {0}:b"),
+    "memcached": (11211, "set {0} 0 0 5\r\nolder"),
+}
 
 
 class LateRequests(unittest.TestCase):
@@ -59,6 +66,29 @@ class LateRequests(unittest.TestCase):
 
     def test_a_frozen_node(self):
         self.go_through(self.servers.frozen, lambda _, seconds: seconds > FROZEN_S, reconnects=True)
+
+    @unittest.skipIf(os.environ.get("AGAINST"), "only Shoal holds requests for other nodes")
+    def test_requests_that_a_cut_off_node_holds(self):
+        eventually(self.servers.is_whole, "the cluster is whole")
+        other = self.servers.bystander("balanced", 1)
+        keys = []
+
+        def write_and_give_up(moment):
+            for kind, (port, request) in WRITES.items():
+                for index in range(6):
+                    key = f"{moment}:{kind}:{index}"
+                    keys.append(key)
+                    with socket.create_connection((host(2), port), stage.PATIENCE_S) as client:
+                        client.sendall(f"{request.format(key)}\r\n".encode())
+
+        with self.servers.cut(2):
+            write_and_give_up("leased")
+            eventually(lambda: "NO LEASE" in ask(2, 6379, "CLUSTER", "STATUS"), "its lease ends")
+            write_and_give_up("unleased")
+            other.mset(dict.fromkeys(keys, "newer"))
+            eventually(lambda: self.servers.has_noticed_silence(2), "it is cut off")
+        eventually(self.servers.is_whole, "the cluster is whole again")
+        self.assertEqual([key for key in keys if other.get(key) != b"newer"], [])
 
 
 if __name__ == "__main__":

@@ -117,6 +117,20 @@ class Shoal(Machines):
     def is_whole(self):
         return haproxy.is_whole() and servers_up() == 2 * len(NODES)
 
+    @contextmanager
+    def cut(self, number):
+        """Drops what the other nodes get from this one. Clients still reach it."""
+        others = [f"netns exec cache{other} nft" for other in NODES if other != number]
+        for nft in others:
+            haproxy.ip(f"{nft} add table ip cut")
+            haproxy.ip(f"{nft} add chain ip cut input {{ type filter hook input priority 0 ; }}")
+            haproxy.ip(f"{nft} add rule ip cut input ip saddr {host(number)} drop")
+        try:
+            yield
+        finally:
+            for nft in others:
+                haproxy.ip(f"{nft} delete table ip cut")
+
     def has_noticed_silence(self, number):
         ping = ["ip", "netns", "exec", f"cache{number}", "redis-cli", "-h", host(number), "ping"]
         return b"CLUSTERDOWN" in subprocess.run(ping, capture_output=True, check=False).stdout
