@@ -1,5 +1,5 @@
 # Alerts for Shoal; docs/monitor.md explains them. Name this file under rule_files in prometheus.yml.
-# They assume one job for each cluster, whose name begins with "shoal". docs/operate.md says what to do for each severity.
+# They assume one job for each cluster, whose name begins with "shoal".
 groups:
   - name: shoal
     rules:

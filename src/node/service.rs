@@ -185,7 +185,7 @@ pub fn announce(node: &super::Node) {
         let Some(first) = addresses.first() else { continue };
         let all: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         places.push(format!("{name} on {}", all.join(", ")));
-        let is_local = first.ip().is_loopback() || first.ip().is_unspecified();
+        let is_local = first.ip() == std::net::Ipv4Addr::LOCALHOST || first.ip().is_unspecified();
         let host = if is_local { "localhost".to_string() } else { first.ip().to_string() };
         let hint = if is_local { hint.replace("-h HOST ", "") } else { hint.to_string() };
         hints.push(hint.replace("HOST", &host).replace("PORT", &first.port().to_string()));

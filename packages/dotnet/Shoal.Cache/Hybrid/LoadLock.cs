@@ -6,7 +6,7 @@ namespace Shoal.Cache.Hybrid;
 /// <summary>
 /// The right to compute a key's value, which one process in the cluster has. The lock is short and is renewed, so another process
 /// soon takes over from a dead one. Renewals end after MaximumLoadWait, or a loader that hangs would block its key for good.
-/// TAG.DEL does not find a missing key. So the key holds a placeholder with the entry's tags while the loader runs, and the result
+/// A removal by tag must count even then. So the key holds a placeholder with the entry's tags while the loader runs, and the result
 /// is stored only over that placeholder. A locked key is neither expired nor evicted.
 /// </summary>
 internal sealed class LoadLock : IAsyncDisposable

@@ -3,7 +3,8 @@
 The caller takes the key's lock. That is short, so that others soon take over from a process that dies, and
 a thread renews it. Before the loader runs, the key gets a unique placeholder with the tags of the coming
 value, and the result replaces only that placeholder. So any write or removal during the load, by any
-client and also by tag, keeps the outdated result out. The lock alone would not: TAG.DEL skips missing keys.
+client and also by tag, keeps the outdated result out. Unlike a lock with tags, it lets a slow loader store
+its result after its lock has passed on.
 
 A placeholder would discard a stale value that a named cache still serves to other readers. In that case it
 waits in a side key until the load is over. Whatever removes the stale value meanwhile also ends the lock.
