@@ -178,8 +178,8 @@ impl Session {
 
     fn register(&self) -> Arc<ClientShared> {
         let shared = self.state().clients.add(self.address.to_string(), self.local.to_string(), unix_ms());
-        // It follows no redirections.
-        shared.set_flag(client_flag::EMBEDDED, true);
+        // A session cannot follow redirections, and embedded clients are sent none.
+        shared.set_flag(client_flag::EMBEDDED | client_flag::ADMIN_PORT, true);
         shared.labels.lock().name = CLIENT_NAME.into();
         shared
     }
@@ -262,7 +262,7 @@ pub(super) fn pairs(reply: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
 
 /// The value of `name` in a map in RESP2.
 pub(super) fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
-    pairs(reply).find(|(own, _)| bytes(own) == name.as_bytes()).map_or(&Reply::Null, |(_, value)| value)
+    pairs(reply).find(|(key, _)| bytes(key) == name.as_bytes()).map_or(&Reply::Null, |(_, value)| value)
 }
 
 /// The bytes of a string or an error; none for any other reply.

@@ -320,7 +320,8 @@ fn note_command(state: &State, shared: &ClientShared, command: &Command, args: A
         data: None,
         extent: args.extent(),
         cause: if command.flags.has(flag::FAST) { "fast-command" } else { "command" },
-        is_logged: !command.flags.has(flag::SKIP_SLOWLOG),
+        // The dashboard polls every second, so its commands would push those of clients out of the logs.
+        is_logged: !command.flags.has(flag::SKIP_SLOWLOG) && !shared.has_flag(client_flag::ADMIN_PORT),
         hidden: &|index| (command.inspect.is_secret)(args, index),
     };
     note(state, shared, &noted, cost);

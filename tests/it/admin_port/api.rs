@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 
-use super::{cluster, list, run};
+use super::{cluster, list, node, run};
 use crate::harness::cluster::key_at;
 use crate::harness::eventually;
 
@@ -122,4 +122,18 @@ fn many_clients_are_counted_and_few_are_listed() {
     });
     assert_eq!(http.get("/api/clients?filter=worker-7&sort=idle").json()["matching"], 11);
     http.get("/api/clients?sort=colour").assert_is(400, "requests");
+}
+
+#[test]
+fn the_slow_log_leaves_out_the_admin_port_but_not_a_client_of_that_name() {
+    let (server, http) = node(&["--slowlog-log-slower-than", "0"]);
+    run(&server, &["CLIENT SETNAME admin-port", "SLOWLOG RESET", "SET key value"]);
+    for path in ["/metrics", "/api/nodes", "/api/keys", "/api/key?key=key", "/api/bigkeys", "/api/slowlog"] {
+        assert_eq!(http.get(path).status, 200, "{path}");
+    }
+    let log = http.get("/api/slowlog").json();
+    let mut names: Vec<_> =
+        list(&log, "commands").iter().filter_map(|entry| entry["command"][0].as_str()).collect();
+    names.sort_unstable();
+    assert_eq!(names, ["SET", "SLOWLOG"]);
 }
