@@ -23,7 +23,7 @@ fn figures(value: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// The part of such a value that has this `name`.
 pub(super) fn figure<'a>(value: &'a str, name: &str) -> Option<&'a str> {
-    figures(value).find(|(own, _)| *own == name).map(|(_, figure)| figure)
+    figures(value).find(|(key, _)| *key == name).map(|(_, figure)| figure)
 }
 
 /// Whether `field` describes a database.

@@ -223,19 +223,20 @@ impl Scrape {
         let workers: Vec<_> = state.stats.workers().collect();
         for row in table::all() {
             let all = || workers.iter().map(|worker| &worker.commands[row.id]);
-            let sum = |of: fn(&CommandStats) -> &Counter| all().map(|own| of(own).get()).sum::<u64>() as f64;
+            let sum =
+                |of: fn(&CommandStats) -> &Counter| all().map(|stats| of(stats).get()).sum::<u64>() as f64;
             let (calls, rejected, failed) =
-                (sum(|own| &own.calls), sum(|own| &own.rejected), sum(|own| &own.failed));
+                (sum(|stats| &stats.calls), sum(|stats| &stats.rejected), sum(|stats| &stats.failed));
             if calls + rejected + failed == 0.0 {
                 continue;
             }
-            let (labels, seconds) = ([("cmd", row.command.name)], sum(|own| &own.nanos) / 1e9);
+            let (labels, seconds) = ([("cmd", row.command.name)], sum(|stats| &stats.nanos) / 1e9);
             self.add(names::COMMANDS, &labels, calls);
             self.add(names::COMMANDS_DURATION, &labels, seconds);
             self.add(names::COMMANDS_REJECTED, &labels, rejected);
             self.add(names::COMMANDS_FAILED, &labels, failed);
             let mut latencies = Latencies::default();
-            all().filter_map(|own| own.latency.get()).for_each(|histogram| latencies.add(histogram));
+            all().filter_map(|stats| stats.latency.get()).for_each(|histogram| latencies.add(histogram));
             if latencies.total() > 0 {
                 let bounds = BOUNDS_NS.iter().map(|bound| *bound as f64 / 1e9);
                 let bounded = bounds.zip(latencies.between(&BOUNDS_NS)).collect();

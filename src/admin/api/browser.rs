@@ -1,6 +1,6 @@
 //! The key browser: finds keys, and describes one.
 //!
-//! GET and its like would renew lifetimes and return values of any size, so the node looks at a key by ITEM.PEEK, with its own
+//! GET and its like would renew TTLs and return values of any size, so the node looks at a key by ITEM.PEEK, with its own
 //! rights. Invariant: nothing of that reply is shown unless the user may run an ordinary command that shows the same.
 
 use super::keys::{SCAN_TIME, describe_holder};
@@ -9,6 +9,7 @@ use crate::admin::members;
 use crate::admin::session::{Failure, Session, bytes, field, items, number, text};
 use crate::command::item::peek::MAX_ELEMENT_BYTES;
 use crate::text::glob::Glob;
+use crate::text::number::hex_digits;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -216,16 +217,20 @@ impl Key<'_> {
         let (mut all, state) = (self.summary(peek), self.session.state());
         all["db"] = self.db.into();
         if self.is_readable(peek) {
+            let is_one_text = matches!(all["type"].as_str(), Some("string" | "ReJSON-RL"));
             // One byte less than the command gives, so that an element which it has cut is marked.
-            let limit = if matches!(all["type"].as_str(), Some("string" | "ReJSON-RL")) {
-                usize::MAX
-            } else {
-                MAX_ELEMENT_BYTES - 1
-            };
+            let limit = if is_one_text { usize::MAX } else { MAX_ELEMENT_BYTES - 1 };
             let cells =
                 |row| items(row).iter().map(|cell| shown_up_to(limit, bytes(cell))).collect::<Value>();
-            all["value"] = items(field(peek, "value")).iter().map(cells).collect();
-            all["has_more"] = (number(field(peek, "more")) == 1).into();
+            let rows = items(field(peek, "value"));
+            let has_more = number(field(peek, "more")) == 1;
+            let is_cut = is_one_text && has_more;
+            let hex_cells = |row| {
+                items(row).iter().map(|cell| hex_if_binary(limit, bytes(cell), is_cut)).collect::<Value>()
+            };
+            all["value"] = rows.iter().map(cells).collect();
+            all["value_hex"] = rows.iter().map(hex_cells).collect();
+            all["has_more"] = has_more.into();
         }
         if self.may_any(&[("TAG.GET", &[])]) {
             all["tags"] = items(field(peek, "tags")).iter().map(|tag| shown(bytes(tag))).collect();
@@ -241,5 +246,40 @@ impl Key<'_> {
             all["partition"] = partition.into();
         }
         all
+    }
+}
+
+/// Up to `limit` bytes of `value` in hex, or `None` if it is text. `is_cut` says that `value` already lacks its end.
+fn hex_if_binary(limit: usize, value: &[u8], is_cut: bool) -> Option<String> {
+    let is_too_long = value.len() > limit;
+    let start = &value[..value.len().min(limit)];
+    let is_utf8 = match str::from_utf8(start) {
+        Ok(_) => true,
+        // A cut may fall in the middle of a character.
+        Err(error) => error.error_len().is_none() && (is_cut || is_too_long),
+    };
+    let has_controls = start.iter().any(|byte| byte.is_ascii_control() && !b"\t\n\r".contains(byte));
+    if is_utf8 && !has_controls {
+        return None;
+    }
+    let mut hex: String = hex_digits(start).map(char::from).collect();
+    if is_too_long {
+        hex.push('…');
+    }
+    Some(hex)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_not_binary_even_if_a_cut_splits_a_character() {
+        assert_eq!(hex_if_binary(9, "é\t\r\n".as_bytes(), false), None);
+        assert_eq!(hex_if_binary(2, "aé".as_bytes(), false), None);
+        assert_eq!(hex_if_binary(9, b"a\xc3", true), None);
+        assert_eq!(hex_if_binary(9, b"a\xc3", false).as_deref(), Some("61c3"));
+        assert_eq!(hex_if_binary(9, b"a\x01", false).as_deref(), Some("6101"));
+        assert_eq!(hex_if_binary(2, b"\x82ab", false).as_deref(), Some("8261…"));
     }
 }

@@ -38,12 +38,12 @@ pub(super) async fn statistics(Extension(session): Extension<Session>) -> Answer
     let node = |(address, reply): &(String, Reply)| match reply {
         Reply::Error(why) => json!({ "address": address, "error": text(why) }),
         _ => {
-            let own =
+            let times =
                 histograms.iter().find(|(other, reply)| other == address && matches!(reply, Reply::Array(_)));
             json!({
                 "address": address,
                 "info": info::to_json(&text(bytes(reply))),
-                "latency_us": own.map(|(_, reply)| latencies(reply)),
+                "latency_us": times.map(|(_, reply)| latencies(reply)),
             })
         }
     };

@@ -1,12 +1,18 @@
 //! Turns the counters that the members have told into one point of the charts.
 
 use crate::admin::members;
+use crate::admin::session::text;
+use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::cluster::activity::{Activity, Cause};
 use crate::state::cluster::load::Load;
 use serde::Serialize;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// How many error codes a point keeps. Scripts can make up codes, and an hour has 1,800 points.
+const MAX_ERROR_CODES: usize = 5;
 
 /// The cluster during one interval. Counts are per second.
 #[derive(Default, Serialize)]
@@ -17,6 +23,9 @@ pub(in crate::admin) struct Point {
     pub(super) upstream_reads: f32,
     pub(super) upstream_hits: f32,
     pub(super) errors: f32,
+    /// The most frequent errors by their code, such as `WRONGTYPE`.
+    #[serde(serialize_with = "as_object")]
+    pub(super) error_codes: Box<[(String, f32)]>,
     /// Those of the errors that refuse a write.
     pub(super) refused: f32,
     /// How long clients have waited for replies; `None` without requests.
@@ -38,6 +47,10 @@ fn as_text<S: serde::Serializer>(text: &Arc<str>, serializer: S) -> Result<S::Ok
     serializer.serialize_str(text)
 }
 
+fn as_object<S: serde::Serializer>(rates: &[(String, f32)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(rates.iter().map(|(code, rate)| (code, rate)))
+}
+
 /// What a node has told. Earlier releases tell no activity.
 pub(super) struct Reading {
     load: Load,
@@ -55,6 +68,8 @@ pub(super) struct Step {
     pub restarted: Vec<Arc<str>>,
     /// Numbers of requests, by the time in us within which they were answered.
     waits: BTreeMap<u32, u64>,
+    /// Errors per second, by their code.
+    error_codes: BTreeMap<String, f32>,
 }
 
 pub(super) fn read(state: &State) -> Readings {
@@ -65,8 +80,11 @@ pub(super) fn read(state: &State) -> Readings {
         let known = all.entry(members::address(member).into()).or_default();
         *known = told.map(|(load, activity)| Reading { load, activity }).or(known.take());
     }
-    let own = map.members.get(&cluster.me()).map(members::address).unwrap_or_default();
-    all.insert(own.into(), Some(Reading { load: Load::of(state), activity: Some(Activity::of(state)) }));
+    let my_address = map.members.get(&cluster.me()).map(members::address).unwrap_or_default();
+    all.insert(
+        my_address.into(),
+        Some(Reading { load: Load::of(state), activity: Some(Activity::of(state)) }),
+    );
     all
 }
 
@@ -83,7 +101,8 @@ pub(super) fn advance(known: &mut Readings, fresh: Readings, time_ms: i64) -> St
         known.insert(address, Some(now));
     }
     let [median_us, p99_us, longest_us] = [50, 99, 100].map(|percent| percentile(&step.waits, percent));
-    step.point = Point { time_ms, median_us, p99_us, longest_us, ..step.point };
+    let error_codes = most_frequent(std::mem::take(&mut step.error_codes));
+    step.point = Point { time_ms, error_codes, median_us, p99_us, longest_us, ..step.point };
     step
 }
 
@@ -120,6 +139,9 @@ impl Step {
         self.point.upstream_hits += rate(|activity| activity.upstream_hits);
         self.point.errors += rate(|activity| activity.errors);
         self.point.refused += rate(|activity| activity.refused_writes);
+        for (code, count) in growth(&before.error_codes, &now.error_codes) {
+            *self.error_codes.entry(text(code)).or_default() += count as f32 / seconds;
+        }
         let causes: Vec<Cause> =
             growth(&before.refusals, &now.refusals).map(|(cause, _)| cause.clone()).collect();
         // The count of OOM would not do: it lacks refused transactions, and includes replies that were too large.
@@ -149,6 +171,14 @@ fn growth<'a, K: Ord>(
     grown.filter(|(_, count)| *count > 0)
 }
 
+fn most_frequent(error_codes: BTreeMap<String, f32>) -> Box<[(String, f32)]> {
+    let mut rates = Vec::from_iter(error_codes);
+    // The bits of positive floats have the same order as their values.
+    rates.cold_sort_by_key(|(_, rate)| Reverse(rate.to_bits()));
+    rates.truncate(MAX_ERROR_CODES);
+    rates.into()
+}
+
 fn percentile(waits: &BTreeMap<u32, u64>, percent: u64) -> Option<u32> {
     let (wanted, mut seen) = ((waits.values().sum::<u64>() * percent).div_ceil(100), 0);
     waits.iter().find_map(|(bound_us, count)| {
@@ -167,6 +197,22 @@ mod tests {
         let waits = [(10, count - count / 50), (900, count / 50)].into();
         let activity = Activity { run: run.into(), uptime_ms, errors: count, waits, ..Activity::default() };
         [("a:1".into(), Some(Reading { load, activity: Some(activity) }))].into()
+    }
+
+    #[test]
+    fn a_point_keeps_the_most_frequent_error_codes_of_all_nodes() {
+        let readings = |seconds: u64| {
+            let node = || {
+                let mut reading = told("run", 1000 * seconds, 0).remove("a:1")??;
+                let counts = (1..=7).map(|rate| (format!("E{rate}").into_bytes(), rate * seconds));
+                reading.activity.as_mut()?.error_codes.extend(counts);
+                Some(reading)
+            };
+            Readings::from([("a:1".into(), node()), ("b:1".into(), node())])
+        };
+        let point = serde_json::json!(advance(&mut readings(1), readings(3), 0).point);
+        let expected = serde_json::json!({ "E7": 14.0, "E6": 12.0, "E5": 10.0, "E4": 8.0, "E3": 6.0 });
+        assert_eq!(point["error_codes"], expected);
     }
 
     #[test]

@@ -80,7 +80,11 @@ fn values_of_all_types_are_cut_and_shown_as_text() {
     }
     assert_eq!(show("missing")["type"], "none");
     let large = show("large");
-    assert!(large["has_more"] == true && large["length"] == 5_000_001 && large.to_string().len() < 60_000);
+    assert!(
+        large["has_more"] == true
+            && large["length"] == 5_000_001
+            && large.to_string().len() < 60_000 + 2 * 8192
+    );
 
     let (mut client, name) = (node.connect(), [&b"odd\xff\n"[..], &[b'k'; 5000]].concat());
     client
@@ -90,6 +94,7 @@ fn values_of_all_types_are_cut_and_shown_as_text() {
     assert_eq!(found["key"], format!("odd\\xff\\n{}…", "k".repeat(251)));
     let key = http.get(&format!("/api/key?id={}", found["id"].as_str().expect("an id"))).json();
     assert_eq!(list(&key, "value")[..2], [json!(["\\xfe<b>"]), json!(["x".repeat(1023) + "…"])]);
+    assert_eq!(list(&key, "value_hex")[..2], [json!(["fe3c623e"]), json!([null])]);
     assert!(list(&key, "value").len() == 100 && key["has_more"] == true && key["length"] == 201);
     client.call(&["SET", &"y".repeat(100_000), "v"]).expect("a reply");
     assert!(find(&http, "pattern=y*")[0].to_string().len() < 500);
@@ -130,7 +135,7 @@ fn each_part_of_a_key_needs_the_right_to_its_command() {
         run(&node, &[&format!("ACL SETUSER ada +{right}")]);
         assert!(parts("my:a").get(part).is_some(), "{part}");
     }
-    assert!(parts("my:h").get("value").is_none());
+    assert!(parts("my:h").get("value").is_none() && parts("my:h").get("value_hex").is_none());
     assert_eq!(names(&ada, "pattern=*"), ["my:a", "my:h"]);
     assert_eq!(names(&ada, "tag=red"), ["my:a"]);
     assert!(node.connect().line("ACL LOG").expect("a reply").items().is_empty());

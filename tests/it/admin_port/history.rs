@@ -44,6 +44,7 @@ fn what_a_node_went_through_is_known_after_it_is_forgotten() {
     assert!(
         ["errors", "p99_us"].iter().all(|name| points.iter().any(|point| point[name].as_f64() > Some(0.0)))
     );
+    assert!(points.iter().any(|point| point["error_codes"]["OOM"].as_f64() > Some(0.0)), "{history}");
     let later = http.get(&format!("/api/history?since_ms={}", point["time_ms"])).json();
     assert!(later["points"][0]["time_ms"].as_i64() > point["time_ms"].as_i64());
 
