@@ -1,9 +1,11 @@
 // The key browser: searches page by page, and shows the key that is chosen.
 import { ask, DENIED, withQuery } from "./api.js";
-import { $, bytes, count, el, fill, note, plural, show, span, table } from "./dom.js";
+import { $, bytes, count, el, fill, note, plural, show, span, sum, table } from "./dom.js";
 import { holderOf } from "./keys.js";
 
 const PAGE_KEYS = 25;
+/** The bytes in a line of a hex dump. A phone has no room for more. */
+const DUMP_BYTES = 8;
 /** For each type but strings and JSON: what its length counts, and the headings of its rows. */
 const TYPES = {
   hash: [["field"], ["Field", "Value"]],
@@ -19,6 +21,8 @@ const form = $("#browser form");
 let search;
 /** The latest request for a key. The answers to earlier ones are dropped. */
 let chosen;
+/** Whether the user has begun to use the form. From then on, only the user changes the database. */
+let isFormTouched = false;
 
 /** Offers the databases that an answer of /api/session allows. */
 export function offerDatabases({ may, caches }) {
@@ -29,8 +33,18 @@ export function offerDatabases({ may, caches }) {
   if (form.elements.db.value !== selected && all.includes(Number(selected || NaN))) form.elements.db.value = selected;
   form.hidden = all.length === 0;
   form.elements.tag.hidden = may.tags.length === 0;
-  if (!search) show("browser", note(form.hidden ? DENIED : "Looking at a key does not count as using it."));
+  if (!search) show("browser", form.hidden && note(DENIED));
 }
+
+/** Selects the offered database with the most keys, according to the INFO of `nodes`. */
+export function suggestDatabase(nodes) {
+  if (isFormTouched) return;
+  const keysIn = ({ value: db }) => sum(nodes, ({ info }) => info[`db${db}`]?.keys);
+  const [largest] = [...form.elements.db.options].sort((a, b) => keysIn(b) - keysIn(a));
+  if (largest) largest.selected = true;
+}
+
+for (const event of ["focusin", "input", "submit"]) form.addEventListener(event, () => (isFormTouched = true));
 
 form.onsubmit = (event) => {
   event.preventDefault();
@@ -40,26 +54,33 @@ form.onsubmit = (event) => {
   turnTo(0);
 };
 
+function closeSearch() {
+  search = undefined;
+  chosen = undefined;
+  $("#key").hidden = true;
+  show("browser");
+}
+
 /** Shows a page, and searches on until that is full. */
 async function turnTo(page) {
-  const own = Object.assign(search, { page, failure: null, isStopped: false });
-  if (own.isRunning) return showKeys();
-  own.isRunning = true;
+  const current = Object.assign(search, { page, failure: null, isStopped: false });
+  if (current.isRunning) return showKeys();
+  current.isRunning = true;
   try {
     // One key more tells whether there is a next page.
-    while (own === search && !own.isStopped && own.cursor !== "0" && own.keys.length <= (own.page + 1) * PAGE_KEYS) {
+    while (current === search && !current.isStopped && current.cursor !== "0" && current.keys.length <= (current.page + 1) * PAGE_KEYS) {
       showKeys();
-      const { cursor, keys } = await ask(withQuery("keys", { ...own.query, cursor: own.cursor ?? 0 }));
+      const { cursor, keys } = await ask(withQuery("keys", { ...current.query, cursor: current.cursor ?? 0 }));
       // A scan begins again when a region is made.
-      const known = new Set(own.keys.map(({ id }) => id));
-      own.keys.push(...keys.filter(({ id }) => id === null || !known.has(id)));
-      own.cursor = cursor;
+      const known = new Set(current.keys.map(({ id }) => id));
+      current.keys.push(...keys.filter(({ id }) => id === null || !known.has(id)));
+      current.cursor = cursor;
     }
   } catch (error) {
-    own.failure = error.message;
+    current.failure = error.message;
   }
-  own.isRunning = false;
-  showKeys();
+  current.isRunning = false;
+  if (current === search) showKeys();
 }
 
 /** A button whose `data` the section's handler of clicks acts on. */
@@ -70,7 +91,7 @@ function control(name, text, data) {
 }
 
 const size = ({ type, length }) => (length === undefined ? "–" : TYPES[type] ? plural(length, ...TYPES[type][0]) : bytes(length));
-const lifetime = (ms) => (ms === undefined ? "–" : ms === null ? "unlimited" : span(ms));
+const ttl = (ms) => (ms === undefined ? "–" : ms === null ? "none" : span(ms));
 
 function showKeys() {
   const { keys, page, cursor, isRunning, failure } = search;
@@ -81,21 +102,22 @@ function showKeys() {
     lock ? el("span.pill.warn", "locked") : null,
     id === null && el("small", "Its name is too long to open it here."),
   );
-  const columns = [["Key", name], ["Type", ({ type }) => type ?? "–", "number"], ["Size", size, "number"], ["Lifetime", (key) => lifetime(key.left_ms), "number"]];
+  const columns = [["Key", name], ["Type", ({ type }) => type ?? "–", "number"], ["Size", size, "number"], ["TTL", (key) => ttl(key.left_ms), "number"]];
   const isDone = cursor === "0";
   const found = to > from ? `Keys ${from + 1}–${to}${isDone ? ` of ${keys.length}` : ""}.` : `No keys found${isDone ? "" : " so far"}.`;
   const controls = [
     page > 0 && control("button", "Previous", { page: page - 1 }),
     keys.length > to && control("button", "Next", { page: page + 1 }),
     isRunning ? control("button", "Stop", { stop: "" }) : !isDone && keys.length === to && control("button", "Go on", { page }),
+    !isRunning && control("button", "Close", { close: "" }),
   ];
   show("browser", el("div.controls", note(failure ?? (isRunning ? `Searching… ${found}` : found)), ...controls), to > from && table(columns, keys.slice(from, to)));
 }
 
 async function open(id) {
-  const own = (chosen = ask(withQuery("key", { db: search.query.db, id })));
-  const parts = await own.then(describe, (error) => [note(error.message)]);
-  if (own !== chosen) return;
+  const request = (chosen = ask(withQuery("key", { db: search.query.db, id })));
+  const parts = await request.then(describe, (error) => [note(error.message)]);
+  if (request !== chosen) return;
   fill("#key", ...parts);
   $("#key").hidden = false;
   $("#key").scrollIntoView({ block: "nearest" });
@@ -110,7 +132,7 @@ function describe(key) {
   if (key.type === "none") return [title, note("This key no longer exists.")];
   const facts = [
     ...fact("Type", key.type, (type) => [type, key.length >= 0 && size(key), key.bytes && `${bytes(key.bytes)} of memory`].filter(Boolean).join(" · ")),
-    ...fact("Lifetime", key.left_ms, lifetime),
+    ...fact("TTL", key.left_ms, ttl),
     ...fact("Tags", key.tags, (all) => (all.length > 0 ? tags(all) : "none")),
     ...fact("Lock", key.lock, (held) => (held ? lock(held) : "none")),
     ...fact("Node", key.node, (node) => `${node ?? "this node"} · partition ${key.partition}`),
@@ -118,9 +140,25 @@ function describe(key) {
   return [title, el("dl", ...facts), key.value ? valueOf(key) : note("Your user may not read its value."), key.has_more && note(`Cut off: it has ${size(key)}.`)];
 }
 
-function valueOf({ type, value }) {
-  if (!TYPES[type]) return el("pre.value", value[0][0]);
-  return el("div.value", table(TYPES[type][1].map((heading, at) => [heading, (row) => el("code", row[at])]), value));
+function valueOf({ type, value, value_hex: hex }) {
+  if (!TYPES[type]) return hex?.[0][0] ? hexDump(hex[0][0]) : el("pre.value", value[0][0]);
+  const cell = (row, column) => {
+    const digits = hex?.[row][column];
+    return digits ? el("span", el("small", "hex "), el("code", digits.match(/..?/g).join(" "))) : el("code", value[row][column]);
+  };
+  return el("div.value", table(TYPES[type][1].map((heading, column) => [heading, (row) => cell(row, column)]), [...value.keys()]));
+}
+
+/** Lines of bytes in hex, each beside its printable characters. */
+function hexDump(digits) {
+  const pairs = digits.match(/../g);
+  const printable = (pair) => String.fromCharCode(parseInt(pair, 16)).replace(/[^ -~]/, ".");
+  const dump = el("pre.value");
+  for (let at = 0; at < pairs.length; at += DUMP_BYTES) {
+    const line = pairs.slice(at, at + DUMP_BYTES);
+    dump.append(el("span.hex", el("span", line.join(" ").padEnd(3 * DUMP_BYTES - 1)), el("span", line.map(printable).join(""))));
+  }
+  return dump;
 }
 
 $("#browser .body").onclick = ({ target }) => {
@@ -128,4 +166,5 @@ $("#browser .body").onclick = ({ target }) => {
   if ("id" in data) open(data.id);
   if ("page" in data) turnTo(Number(data.page));
   if ("stop" in data) search.isStopped = true;
+  if ("close" in data) closeSearch();
 };

@@ -3,6 +3,8 @@
 import { $, clock } from "./dom.js";
 
 const HEIGHT = 140;
+/** A folded chart has no width, but its axes need one. */
+const FOLDED_WIDTH = 300;
 /** The shortest time that a chart covers. */
 const MIN_SPAN_S = 30;
 /** A longer time between two points, as while the node was stopped, is drawn as a gap. */
@@ -48,7 +50,7 @@ export class Chart {
   }
 
   #size() {
-    return { width: this.element.clientWidth, height: HEIGHT };
+    return { width: this.element.clientWidth || FOLDED_WIDTH, height: HEIGHT };
   }
 
   #options(series) {

@@ -1,5 +1,5 @@
 // The nodes, the map of partitions, and the regions.
-import { button, bytes, coloured, count, el, gauge, note, plural, show, span, table } from "./dom.js";
+import { button, bytes, coloured, count, el, fold, gauge, plural, show, span, table } from "./dom.js";
 import { toneOf } from "./stats.js";
 
 const SLOTS_PER_PARTITION = 64;
@@ -32,7 +32,7 @@ export function showNodes(cluster, stats, may) {
     ["Clients", ({ figures }) => count(figures?.info.connected_clients), "number"],
     ["Keys", ({ figures }) => count(figures?.keys), "number"],
     ["Traffic", ({ figures }) => (figures?.requests >= 0 ? traffic(figures) : "–"), "number"],
-    ["Partitions", (node) => (cluster ? el("span", node.serves, el("small", plural(node.copies, "copy", "copies"))) : "–"), "number"],
+    ["Partitions", (node) => (cluster ? el("span", node.serves, el("small", plural(node.copies, "replica"))) : "–"), "number"],
     ["", (node) => rows.length > 1 && actionFor(node, may), "number"],
   ];
   show("nodes", table(columns, rows));
@@ -75,7 +75,7 @@ export function showPartitions({ nodes, partitions, copies: wanted }) {
     const lines = [
       `Partition ${number}, slots ${number * SLOTS_PER_PARTITION}–${(number + 1) * SLOTS_PER_PARTITION - 1}`,
       primary === null ? "served by nobody" : `served by ${name(primary)}`,
-      ...replicas.map((place) => `a copy at ${name(place)}`),
+      ...replicas.map((place) => `a replica at ${name(place)}`),
       ...joining.map((place) => `being copied to ${name(place)}`),
       heir !== null && `being handed over to ${name(heir)}`,
       lacks > 0 && `lacks ${plural(lacks, "copy", "copies")}`,
@@ -87,6 +87,7 @@ export function showPartitions({ nodes, partitions, copies: wanted }) {
 }
 
 export function showRegions({ regions }) {
+  if (regions.length === 0) return fold("regions", "regions");
   const prefix = ({ prefix, db, made, state }) => {
     return el("span", prefix ? el("code", prefix) : "all keys", state !== "ready" && el("span.pill.warn", state), el("small", `database ${db} · made ${made}`));
   };
@@ -97,5 +98,5 @@ export function showRegions({ regions }) {
     ["Memory", ({ memory }) => bytes(memory), "number"],
     ["Requests", ({ requests }) => count(requests), "number"],
   ];
-  show("regions", regions.length > 0 ? table(columns, regions.toSorted((a, b) => b.memory - a.memory)) : note("None."));
+  show("regions", table(columns, regions.toSorted((a, b) => b.memory - a.memory)));
 }

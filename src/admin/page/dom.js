@@ -49,7 +49,33 @@ export function table(columns, rows) {
 
 /** Gives an element these `children`. What is unchanged stays in place, and so do the focus and a selection. */
 export const fill = (selector, ...children) => patchChildren($(selector), el("div", ...children));
-export const show = (section, ...children) => fill(`#${section} .body`, ...children);
+
+/** Fills a section's body, and unfolds the section. */
+export function show(section, ...children) {
+  fill(`#${section} .body`, ...children);
+  unfold(section);
+}
+
+/** What each folded section would show, by its id. */
+const folded = new Map();
+
+/** Hides an empty section. The page's last line then says that there are no `things`. */
+export function fold(section, things) {
+  $(`#${section}`).hidden = true;
+  folded.set(section, things);
+  listFolded();
+}
+
+export function unfold(section) {
+  if (!folded.delete(section)) return;
+  $(`#${section}`).hidden = false;
+  listFolded();
+}
+
+function listFolded() {
+  const things = new Intl.ListFormat("en-GB", { type: "disjunction" }).format([...folded.values()].sort());
+  fill("#folded", things && `There are no ${things} to show.`);
+}
 
 function patchChildren(old, wanted) {
   const fresh = [...wanted.childNodes];

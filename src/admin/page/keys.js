@@ -1,6 +1,6 @@
 // The lists of hot keys, big keys, slow commands and locks.
 import { ask } from "./api.js";
-import { $, bytes, clock, el, gauge, micros, note, percent, show, span, table } from "./dom.js";
+import { $, bytes, clock, el, fold, gauge, micros, note, percent, show, span, table } from "./dom.js";
 
 const ROWS = 10;
 /** A cursor names its partition above these bits. */
@@ -32,7 +32,8 @@ export async function searchBigKeys(databases) {
     const columns = [["Key", key], ["Type", ({ type }) => type], ["Memory", (row) => gauge(bytes(row.bytes), row.bytes / biggest[0].bytes)]];
     show("bigkeys", biggest.length > 0 && table(columns, biggest), note(text), ...failures.map(note));
   };
-  [isSearching, search.textContent] = [true, "Stop"];
+  isSearching = true;
+  search.textContent = "Stop";
   for (const db of databases) {
     try {
       for (let cursor = null; cursor !== 0 && isSearching; ) {
@@ -46,27 +47,32 @@ export async function searchBigKeys(databases) {
     }
   }
   draw(`${isSearching ? "Searched" : "Stopped"} at ${clock(Date.now())}${biggest.length > 0 ? "." : "; no keys found."}`);
-  [isSearching, search.textContent] = [false, "Search"];
+  isSearching = false;
+  search.textContent = "Search";
 }
 
 export function showSlowCommands({ commands }) {
+  if (commands.length === 0) return fold("slowlog", "slow commands");
   const command = ({ command, client, client_name: name, node }) => {
     const text = command.join(" ");
     const short = text.length > MAX_COMMAND_LENGTH ? `${text.slice(0, MAX_COMMAND_LENGTH)}…` : text;
-    return el("span", el("code", short), el("small", `${name ? `${name} (${client})` : client} at ${node}`));
+    // A joining node asks on the client port, so the log cannot tell it from a client.
+    const hint = text === "CLUSTER NODES" && !name && " · may be a node that was joining";
+    return el("span", el("code", short), el("small", `${name ? `${name} (${client})` : client} at ${node}`, hint));
   };
   const columns = [
     ["Command", command],
     ["Took", (row) => micros(row.duration_us), "number"],
     ["When", (row) => `${span(Math.max(0, Date.now() - 1000 * row.time))} ago`, "number"],
   ];
-  show("slowlog", commands.length > 0 ? table(columns, commands.slice(0, ROWS)) : note("None."));
+  show("slowlog", table(columns, commands.slice(0, ROWS)));
 }
 
 /** The address of the node whose client holds a lock. */
 export const holderOf = ({ node }) => node.match(/\((.*)\)/)?.[1] ?? node;
 
 export function showLocks({ count, locks }) {
+  if (count === 0) return fold("locks", "held locks");
   const columns = [
     ["Key", key],
     ["Client", (lock) => el("span", lock.client, el("small", holderOf(lock))), "broad"],
@@ -75,5 +81,5 @@ export function showLocks({ count, locks }) {
     ["Waiting", (lock) => lock.waiters, "number"],
   ];
   const more = count > ROWS && note(`The oldest ${ROWS} of ${count}.`);
-  show("locks", count > 0 ? table(columns, locks.slice(0, ROWS)) : note("None."), more);
+  show("locks", table(columns, locks.slice(0, ROWS)), more);
 }

@@ -1,6 +1,6 @@
 // The dashboard: polls the node, passes the answers to the parts of the page, and handles its buttons.
 import { act, ask, DENIED, repeat, sleep, toast, withQuery } from "./api.js";
-import { offerDatabases } from "./browser.js";
+import { offerDatabases, suggestDatabase } from "./browser.js";
 import { showClients, wantedClients } from "./clients.js";
 import { showNodes, showPartitions, showRegions } from "./cluster.js";
 import { $, clock, note, plural, show, sum } from "./dom.js";
@@ -8,7 +8,7 @@ import { addPoints, newerPoints, showEvents } from "./history.js";
 import { searchBigKeys, showHotKeys, showLocks, showSlowCommands } from "./keys.js";
 import { showReplication } from "./replication.js";
 import { digest, showCaches, worstFirst } from "./stats.js";
-import { isFast, isFull, isSafe, showVerdict } from "./verdicts.js";
+import { hasRoom, isFast, isSafe, showVerdict } from "./verdicts.js";
 
 const FAST_MS = 1000;
 const SLOW_MS = 5000;
@@ -24,13 +24,14 @@ let recent = { refusals: [] };
 /** Polls `route` while the user may use it. Its failure is shown in `sections`. Returns a function that asks at once. */
 function follow(route, sections, use, pauseMs, query = () => null) {
   // After a failure, the last answer still tells how costly it is to ask.
-  let [asked, answer] = [0];
+  let asked = 0;
+  let answer;
   const step = async () => {
-    const own = ++asked;
+    const request = ++asked;
     try {
       if (!may[route]) throw new Error(DENIED);
       answer = await ask(withQuery(route, query()));
-      if (own === asked) use(answer);
+      if (request === asked) use(answer);
     } catch (error) {
       // While the node does not answer at all, the last figures stay.
       if (error.name === "Error") sections.forEach((section) => showFailure(section, error.message));
@@ -80,11 +81,18 @@ function useNodes(answer) {
   const isFirst = !stats;
   stats = digest(answer);
   showVerdict("fast", isFast(cluster, stats, recent));
-  showVerdict("full", isFull(stats, recent));
+  showVerdict("full", hasRoom(stats, recent));
   showNodes(cluster, stats, may);
+  suggestDatabase(stats.nodes);
   showReplication(stats.nodes);
   showCaches(worstFirst(stats.caches, recent.refusals), may.flush);
   if (isFirst && may.bigkeys && stats.keys <= FEW_KEYS) searchBigKeys(databases());
+}
+
+function useHistory(answer) {
+  recent = addPoints(answer);
+  // The verdict quotes the latency chart, so both change together.
+  if (stats) showVerdict("fast", isFast(cluster, stats, recent));
 }
 
 /** The databases that have keys. */
@@ -155,7 +163,7 @@ show("bigkeys", note(may.bigkeys ? "No search has been made." : DENIED));
 if (!may.cluster && !may.nodes) show("nodes", note(DENIED));
 follow("cluster", ["safe", "partitions"], useCluster, () => FAST_MS);
 follow("nodes", ["fast", "full", "caches"], useNodes, () => FAST_MS);
-follow("history", [], (answer) => (recent = addPoints(answer)), () => FAST_MS, newerPoints);
+follow("history", [], useHistory, () => FAST_MS, newerPoints);
 follow("events", ["events"], showEvents, () => 2 * FAST_MS);
 follow("hotkeys", ["hotkeys"], showHotKeys, () => SLOW_MS);
 follow("slowlog", ["slowlog"], showSlowCommands, () => SLOW_MS);

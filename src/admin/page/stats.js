@@ -1,5 +1,5 @@
 // Turns the counters of all nodes into rates, and shows the named caches.
-import { button, bytes, count, el, gauge, note, percent, show, sum, table } from "./dom.js";
+import { button, bytes, count, el, fold, gauge, percent, show, sum, table } from "./dom.js";
 
 /** From this share of a limit on, memory is nearly full. */
 export const NEARLY_FULL = 0.9;
@@ -51,19 +51,19 @@ function digestNode({ address, info }, last) {
 function digestCaches(nodes) {
   const fields = nodes.flatMap(({ info }) => Object.keys(info).filter((field) => isCache(field, info[field])));
   return [...new Set(fields)].sort().map((field) => {
-    const own = nodes.map((node) => node.info[field]).filter(Boolean);
+    const perNode = nodes.map((node) => node.info[field]).filter(Boolean);
     const rate = (figure) => sum(nodes, (node) => node.rate((info) => info[field]?.[figure]));
-    const [name, quota, memory] = [field.slice("cache_".length), own[0].maxmemory, Math.max(...own.map((figures) => figures.memory))];
+    const [name, quota, memory] = [field.slice("cache_".length), perNode[0].maxmemory, Math.max(...perNode.map((figures) => figures.memory))];
     return {
       name,
-      db: own[0].db,
+      db: perNode[0].db,
       quota,
       memory,
       share: quota ? memory / quota : 0,
       // Nodes of earlier releases do not tell.
-      evicts: own.every((figures) => figures.evicts !== 0),
+      evicts: perNode.every((figures) => figures.evicts !== 0),
       refused: rate("refused_writes"),
-      keys: sum(own, (figures) => figures.keys),
+      keys: sum(perNode, (figures) => figures.keys),
       reads: rate("hits") + rate("misses"),
       hitRatio: rate("hits") / (rate("hits") + rate("misses")),
       evictions: rate("evictions"),
@@ -73,7 +73,7 @@ function digestCaches(nodes) {
 
 /** The caches in order of gravity. `refusals` are those of /api/history. */
 export function worstFirst(caches, refusals) {
-  const mark = (own) => ({ ...own, isRefusing: refusals.some(({ cache }) => cache === own.name) });
+  const mark = (row) => ({ ...row, isRefusing: refusals.some(({ cache }) => cache === row.name) });
   const gravity = ({ isRefusing, share, evicts }) => (isRefusing ? 3 : share <= NEARLY_FULL ? 0 : evicts ? 1 : 2);
   return caches.map(mark).sort((a, b) => gravity(b) - gravity(a));
 }
@@ -82,7 +82,7 @@ export function worstFirst(caches, refusals) {
 export const toneOf = ({ share, evicts }) => (share <= NEARLY_FULL ? "" : evicts ? "warn" : "bad");
 
 export function showCaches(caches, flushable) {
-  if (caches.length === 0) return show("caches", note("None. CACHE SET makes one."));
+  if (caches.length === 0) return fold("caches", "named caches");
   const usage = (cache) => {
     if (!cache.quota) return `${bytes(cache.memory)}, no quota`;
     return gauge(`${bytes(cache.memory)} of ${bytes(cache.quota)}`, cache.share, toneOf(cache));

@@ -5,8 +5,8 @@ import { $, bytes, count, el, fill, micros, percent, plural, span, sum } from ".
 import { linksOf } from "./replication.js";
 import { NEARLY_FULL, worstFirst } from "./stats.js";
 
-/** Requests are slow if one in a hundred takes longer. */
-const SLOW_US = 100_000;
+/** Requests are slow if one in a hundred takes longer. This leaves time for a few round trips between zones. */
+const SLOW_US = 10_000;
 /** Workers that are busy for a greater share of the time make requests queue. */
 const BUSY = 0.9;
 /** A certificate with less time left is flagged. */
@@ -94,12 +94,13 @@ export function* isFast(cluster, stats, { latest }) {
   const times = latest.p99_us ? `; 99 % are answered within ${micros(latest.p99_us)}` : "";
   const load = `${count(sum(latest.nodes, (node) => node.requests))} requests per second${times}.`;
   const busy = stats.nodes.find((node) => node.load > BUSY);
-  if (latest.p99_us > SLOW_US) yield ["warn", "Some requests are slow", load];
+  if (latest.median_us > SLOW_US) yield ["warn", "Most requests are slow", `${load} Most take over ${micros(SLOW_US)}.`];
+  else if (latest.p99_us > SLOW_US) yield ["warn", "Some requests are slow", `${load} More than 1 % take over ${micros(SLOW_US)}.`];
   if (busy) yield ["warn", "At its limit", `The workers of ${busy.address} are hardly ever idle.`];
-  yield ["good", "Yes", load];
+  yield latest.p99_us ? ["good", "Yes", load] : ["", "Idle", "No request of a client has been timed lately."];
 }
 
-export function* isFull(stats, { refusals }) {
+export function* hasRoom(stats, { refusals }) {
   const nodes = stats.nodes.toSorted((a, b) => b.share - a.share);
   if (nodes.length === 0) return yield ["", "Unknown", "No node has answered."];
   const ofNode = ({ address, info, limit, share }, name = address) => {
@@ -121,7 +122,7 @@ export function* isFull(stats, { refusals }) {
   for (const cache of tight.filter(({ evicts, share }) => !evicts && share < 1)) yield ["bad", "Nearly full", `${ofCache(cache)}, and will refuse writes when it is full.`];
   const squeezed = !rigid && nodes.find((node) => node.shareOutsideQuotas > NEARLY_FULL && !node.evicts);
   if (squeezed) yield ["bad", "Nearly full", `${squeezed.address} uses ${percent(squeezed.shareOutsideQuotas)} of what the quotas leave, and evicts nothing.`];
-  if (evicting) yield ["warn", stats.evictions > 0 ? "Yes, and evicting" : "Nearly full", `${ofNode(evicting)} ${count(stats.evictions)} keys are evicted per second.`];
+  if (evicting) yield ["warn", stats.evictions > 0 ? "Full, and evicting" : "Nearly full", `${ofNode(evicting)} ${count(stats.evictions)} keys are evicted per second.`];
   for (const cache of tight.filter(({ evicts }) => evicts)) yield ["warn", "A cache is evicting", `${ofCache(cache)}, and evicts keys to make room.`];
-  yield ["good", "No", `${ofNode(nodes[0], nodes.length > 1 ? "The fullest node" : "The node")} There are ${count(stats.keys)} keys.`];
+  yield ["good", "Yes", `${ofNode(nodes[0], nodes.length > 1 ? "The fullest node" : "The node")} There are ${count(stats.keys)} keys.`];
 }

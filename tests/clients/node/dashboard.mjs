@@ -137,7 +137,7 @@ after(async () => {
 it("shows a healthy cluster under load, and names as text", async () => {
   await shows("#safe", "Every partition has 2 copies");
   await shows("#fast", /\d{3} requests per second/);
-  await shows("#full", "of 64 MB");
+  await shows("#full.good", /Is there room\?Yes.*of 64 MB/);
   await shows("#hits", /hits\s*[\d.]+ %/);
   await shows("#latency", /99 %\s*[\d.]+ [µm]?s/);
   await shows("#memory", /\d MB/);
@@ -161,11 +161,15 @@ it("finds keys page by page, and shows one", async () => {
     names.push(...(await page.locator("#browser .link").allTextContents()));
   }
   assert.equal(new Set(names).size, 60);
+  await page.getByRole("button", { name: "Close" }).click();
+  assert.equal(await page.locator("#browser .link").count(), 0);
 
+  await redis.set("packed", Buffer.from("\x81\xa4name\xa3Ada", "latin1"));
   await redis.hset(Buffer.from("odd\xff", "latin1"), MARKUP, Buffer.from([0xfe]));
   for (const [search, name, texts] of [
-    [["pages", ""], "page", ["text", "unlimited"]],
-    [["database 0", "odd*"], "odd\\xff", ["1 field", `${MARKUP}\\xfe`]],
+    [["pages", ""], "page", ["text", "TTLnone"]],
+    [["database 0", "odd*"], "odd\\xff", ["1 field", `${MARKUP}hex fe`]],
+    [["database 0", "packed"], "packed", ["81 a4 6e 61 6d 65 a3 41..name.A", /64 61 +da$/]],
     [["database 0", "", MARKUP], MARKUP, ["10 h", `Tags${MARKUP}`, /held for.*Node127.0.0.1:/, "Cut off: it has 48.8 KB"]],
   ]) {
     await findKeys(page, ...search);
@@ -173,6 +177,54 @@ it("finds keys page by page, and shows one", async () => {
     for (const text of texts) await shows("#key", text);
   }
   assert.equal(await page.locator("main img").count(), 0);
+});
+
+it("opens the key browser on the database with the most keys, until the user chooses", async () => {
+  await redis.pipeline().select(5).mset(Array.from({ length: 500 }, (_, n) => [n, n]).flat()).select(0).exec();
+  const fresh = await open("default", PASSWORD);
+  const database = fresh.getByLabel("Cache or database");
+  await eventually(async () => (await database.inputValue()) === "5");
+  await database.selectOption("4");
+  // The second request follows the use of the first answer.
+  await fresh.waitForRequest("**/api/nodes");
+  await fresh.waitForRequest("**/api/nodes");
+  assert.equal(await database.inputValue(), "4");
+  await fresh.context().close();
+  await redis.pipeline().select(5).flushdb().select(0).exec();
+});
+
+it("names the errors that the clients of any node get", async (test) => {
+  const other = redis.duplicate({ port: nodes[1].port });
+  test.after(() => other.disconnect());
+  await other.pipeline().lpush(MARKUP, "x").eval("return {err = ARGV[1]}", 0, `${MARKUP} made up`).exec();
+  for (const code of ["WRONGTYPE", MARKUP]) await shows("#errors .u-legend", code);
+  assert.equal(await page.locator("main img").count(), 0);
+});
+
+it("calls only those times fast that are", async () => {
+  for (const [times, tone, verdict] of [
+    [{ median_us: 500, p99_us: 10_000 }, ".good", /Yes.*within 10 ms/],
+    [{ median_us: 500, p99_us: 25_000 }, ".warn", /Some requests are slow.*within 25 ms/],
+    [{ median_us: 50_000, p99_us: 100_000 }, ".warn", /Most requests are slow.*within 100 ms/],
+    [{ median_us: null, p99_us: null }, ":not(.good)", "Idle"],
+  ]) {
+    await page.route("**/api/history?*", async (route) => {
+      const json = await (await route.fetch()).json();
+      json.points.forEach((point) => Object.assign(point, times));
+      await route.fulfill({ json });
+    });
+    await shows(`#fast${tone}`, verdict);
+  }
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+});
+
+it("folds a panel away while it is empty", async () => {
+  await page.route("**/api/locks", (route) => route.fulfill({ json: { count: 0, locks: [] } }));
+  await shows("#folded", "held locks");
+  assert.ok(await page.locator("#locks").isHidden());
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await shows("#locks", MARKUP);
+  assert.doesNotMatch(await page.textContent("#folded"), /locks/);
 });
 
 it("fits a phone and a tablet without overlaps, and follows dark mode", async () => {
@@ -185,6 +237,7 @@ it("fits a phone and a tablet without overlaps, and follows dark mode", async ()
     await eventually(() => page.evaluate(() => [...document.querySelectorAll(".u-wrap")].every((plot) => plot.clientWidth === plot.closest(".chart").clientWidth)));
     await screenshot(`width-${width}`);
     assert.deepEqual(await page.evaluate(misplaced), [], `${width} pixels`);
+    assert.ok((await page.locator("#browser").boundingBox()).y < (await page.locator("#charts").boundingBox()).y);
   }
   await page.emulateMedia({ colorScheme: "light" });
 });
