@@ -33,7 +33,12 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             // A witness is sent no data.
             let room =
                 if state.config.flag(id::WITNESS) { usize::MAX } else { crate::memory::room_for_work() };
-            announcer.tell(&worker, kind::LOAD, &(Load::of(state), storage, Activity::of(state), room));
+            let activity = Activity::of(state);
+            announcer.tell(
+                &worker,
+                kind::LOAD,
+                &(Load::of(state), storage, &activity, room, &activity.error_codes),
+            );
         }
     }
 }
@@ -55,7 +60,9 @@ pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
     if let Ok((load, rest)) = postcard::take_from_bytes(payload) {
         let (storage, rest) = postcard::take_from_bytes(rest).ok().unzip();
         let (activity, rest) = rest.and_then(|rest| postcard::take_from_bytes(rest).ok()).unzip();
-        let room = rest.and_then(|rest| postcard::from_bytes(rest).ok());
+        let (room, rest) = rest.and_then(|rest| postcard::take_from_bytes(rest).ok()).unzip();
+        let error_codes = rest.and_then(|rest| postcard::from_bytes(rest).ok()).unwrap_or_default();
+        let activity = activity.map(|activity: Activity| Activity { error_codes, ..activity });
         state.cluster.loads.learn(node, load, storage, activity, room, state.cluster.now_ns());
     }
 }

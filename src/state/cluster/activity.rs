@@ -26,6 +26,9 @@ pub(crate) struct Activity {
     pub refusals: BTreeMap<Cause, u64>,
     /// Numbers of requests, by the time in us within which they were answered.
     pub waits: BTreeMap<u32, u64>,
+    /// Numbers of errors, by their code. These are sent at the end of the message, where earlier releases ignore them.
+    #[serde(skip)]
+    pub error_codes: BTreeMap<Vec<u8>, u64>,
 }
 
 /// Why or where writes are refused.
@@ -53,6 +56,7 @@ impl Activity {
             refused_writes: stats.sum(|worker| &worker.refused_writes),
             refusals: refusals(state),
             waits: waits(state),
+            error_codes: state.errors.all().into_iter().collect_tree(),
         }
     }
 }

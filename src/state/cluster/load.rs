@@ -18,7 +18,8 @@ const LIFE_NS: u64 = 3_000_000_000;
 /// The failure of a log that makes no progress.
 pub(crate) const HANGS: &str = "the disk does not respond";
 
-/// The figures of a node. Nodes exchange these, followed by their [`Storage`], their [`Activity`] and their free memory.
+/// The figures of a node. Nodes exchange these, followed by their [`Storage`], their [`Activity`], their free memory and
+/// their errors by code.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub used_bytes: usize,
