@@ -3,7 +3,7 @@
 //! A request whose keys are all served by one other node goes there unmodified. If several nodes serve the
 //! keys, commands that Redis defines key by key (MGET, DEL, ...) are split. Commands on the whole keyspace go
 //! to all serving nodes. Requests that cannot be split without breaking their guarantees are
-//! [`distributed`] transactions.
+//! [`distributed`] transactions. `single.rs` decides this for one command, and `transaction.rs` for EXEC.
 //!
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`routing/mod.rs`).
@@ -18,6 +18,7 @@ pub(crate) mod merge;
 pub(crate) mod messages;
 pub mod redirect;
 pub(crate) mod rounds;
+mod single;
 pub(crate) mod stages;
 mod transaction;
 pub(crate) mod upstream;
@@ -31,29 +32,22 @@ pub(super) use whole::{changes_at_once, end_whole, tells_of_this_node};
 use super::client::Client;
 use super::context::{Flow, RequestContext};
 use super::record;
-use super::run::blocking::promises;
-use super::run::script_run;
+use super::table::Row;
 use super::table::command::{Command, Merge, Spread, flag};
-use super::table::facts::Fact;
-use super::table::needs::{Needs, is_keyless, needs};
 use super::table::spec::{KeySpec, Usage};
-use super::table::{self, Row};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::cluster::{Cluster, Route};
+use crate::state::cluster::Cluster;
+use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
-use crate::state::keyspace::{Guard, Held};
 use crate::state::replication::Replication;
 use crate::state::replication::staging::is_worth_staging;
 use distributed::{Distributed, runs_script};
 use forwarded::Requester;
-use locked::Passage;
 use messages::Placement;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
-use watch::Watch;
 use waves::Turn;
-use whole::{is_refiling_stuck, shared, waits_for_transactions, whole};
 
 /// How many requests a pipeline gets room for once it has more than a few.
 const USUAL_PIPELINE: usize = 16;
@@ -110,7 +104,7 @@ fn forward_in_turn(
     {
         return Some(Flow::Full);
     }
-    let flow = decide(context, row, args, held);
+    let flow = single::decide(context, row, args, held);
     // A distributed request runs here and is shown to this node's monitors then.
     if context.client.pipeline.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
         context.client.pipeline.waves.has_wide |= held.len() > 1;
@@ -128,7 +122,8 @@ fn forward_in_turn(
 
 /// Forwards a request in this `wave`, even if this node serves it.
 fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>, wave: u16) {
-    let (command, was_owed) = (row.command, context.client.pipeline.is_owed);
+    let command = row.command;
+    let was_owed = context.client.pipeline.is_owed;
     note_written(context, command, held);
     aware::note_keys(context.state, context.client, command, args);
     if let [(partition, _)] = **held {
@@ -141,188 +136,6 @@ fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Hel
     }
     context.client.pipeline.defer_last(wave, was_owed);
     record::passed_on(context, row, args);
-}
-
-fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
-    let command = row.command;
-    let wanders = if context.client.is_peer() { Some(false) } else { wanders(context, row, args) };
-    if wanders == Some(true) || !context.client.is_peer() && concerns_all_nodes(command, args) {
-        push_distributed(context, Distributed::single(row, args));
-        return Some(Flow::Next);
-    }
-    if table::is_whole(command) || shared(command).is_some() {
-        if !context.client.is_peer()
-            && let Some((parts, merge)) = whole(context, row, args)
-        {
-            if changes_at_once(command) {
-                return Some(whole::push_flush(context, parts));
-            }
-            push(context, parts, merge);
-            // It may be sent again, and must not find what later requests have written.
-            context.client.pipeline.is_barred |= command.is(Fact::Sliced);
-            return Some(Flow::Next);
-        }
-        // A request that is refused must have done nothing, not even in warm mode: it is sent again.
-        let is_gone = |(number, partition): &(u8, Guard)| {
-            context.client.cover().contains(*number)
-                && (!partition.is_led() || is_late(context.client, partition))
-        };
-        if context.client.is_peer() && changes_at_once(command) && held.iter().any(is_gone)
-            || !is_keyless(command)
-                && !command.is(Fact::Sliced)
-                && is_misrouted(context.state, context.client)
-        {
-            context.client.refuse();
-            end_whole(context);
-            return Some(Flow::Next);
-        }
-        if !waits_for_transactions(context, command, args, held) {
-            return None;
-        }
-        // Its sender has a deadline.
-        if context.client.is_peer()
-            && (is_refiling_stuck(context, held) || !context.state.cluster.has_lease())
-        {
-            context.client.refuse();
-            return Some(Flow::Next);
-        }
-        return Some(Flow::Reserved);
-    }
-    if held.is_empty() {
-        return None;
-    }
-    if is_misrouted(context.state, context.client) || held.iter().any(|(_, own)| is_late(context.client, own))
-    {
-        context.client.refuse();
-        return Some(Flow::Next);
-    }
-    note_written(context, command, held);
-    aware::note_keys(context.state, context.client, command, args);
-    // MIGRATE reads its keys itself, wherever they are.
-    if command.is(Fact::Transfers) && !context.client.is_peer() {
-        let error = moved(context, command, args)?;
-        context.answer_error(&error);
-        return Some(Flow::Next);
-    }
-    let several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
-    let route = context.state.cluster.route(held);
-    if !std::mem::take(&mut context.client.request.needs_primary)
-        && matches!(route, Route::At(_) | Route::Scattered)
-        && leased::may_run(context, command, args, held)
-    {
-        context.client.request.is_untried = wanders.is_none();
-        note_local_read(context);
-        return None;
-    }
-    if command.is(Fact::Introspects)
-        && args.get(row.only_key).is_some_and(|key| leased::awaits_report(context, key, &held[0].1))
-    {
-        return Some(Flow::Reserved);
-    }
-    if !matches!(route, Route::Here | Route::Reserved) && copies::may_read(context, command, held) {
-        context.client.request.reads_copy = true;
-        return None;
-    }
-    match route {
-        Route::Here | Route::At(_) | Route::Reserved
-            if several && context.state.cluster.is_any_copied(held) =>
-        {
-            push_distributed(context, Distributed::single(row, args));
-        }
-        Route::Here if is_staged(context, command, args, held) => {
-            let mut part = Part::new(Target::Partition(held[0].0), command, args);
-            part.is_recorded = true;
-            push_command(context, row, args, part, held);
-        }
-        // Each partition sends its own events, and only those of a forwarded request are put in order.
-        Route::Here if held.len() > 1 && has_split_events(context, command, args, held) => {
-            scatter(context, command, args)
-        }
-        Route::Here => {
-            let passage = if locked::may_be_locked(held) {
-                locked::of_command(context.state, context.client, command, args, held)
-            } else {
-                Passage::Run
-            };
-            match passage {
-                Passage::Run if !promises::take_turn(context.state, context.client, command, args, held) => {
-                    return Some(Flow::Reserved);
-                }
-                Passage::Run
-                    if leased::is_atomic_read(context, command, args, held)
-                        && leased::sees_uncommitted(context.state, held) =>
-                {
-                    distribute(context, Distributed::single(row, args));
-                }
-                Passage::Run => {
-                    count_for_regions(context, command, args, held, false);
-                    context.client.request.is_untried = wanders.is_none();
-                    return None;
-                }
-                Passage::Wait => return Some(Flow::Reserved),
-                Passage::Refuse if command.is(Fact::Watches) && context.client.is_peer() => {
-                    return Some(Flow::Reserved);
-                }
-                Passage::Refuse => context.answer_error(&script_run::busy_elsewhere()),
-                Passage::Distribute => distribute(context, Distributed::single(row, args)),
-            }
-        }
-        Route::Reserved => return Some(Flow::Reserved),
-        _ if context.client.is_peer() => context.client.refuse(),
-        Route::At(_) if let Some(error) = moved(context, command, args) => {
-            context.answer_error(&error);
-        }
-        // The client's node handles shard channels, as it receives the messages of all nodes.
-        _ if super::pubsub::answers_by_messages(command) => return None,
-        _ if command.is(Fact::Watches) => {
-            // The command's function writes the error.
-            if context.client.multi.is_some() {
-                return None;
-            }
-            if args.len() == 2 && watch::may_forward(context.state, context.client, args.from(1).iter()) {
-                let part = Part::new(Target::Partition(held[0].0), command, args);
-                push(context, smallvec![part], Merge::Only).caller.watch = Some(Box::new(Watch::Begins));
-                context.client.pipeline.waves.note_watch(held[0].0);
-            } else {
-                push_distributed(context, Distributed::watch(args));
-            }
-        }
-        Route::Nowhere if held.len() > 1 && !matches!(command.spread, Spread::Keys(..)) => {
-            push_distributed(context, Distributed::single(row, args));
-        }
-        Route::At(_) if held.len() > 1 && command.may_change() && is_spread(command, args) => {
-            scatter(context, command, args);
-        }
-        // What is popped would be lost with a node that dies before it answers: a forwarded request is only recorded if
-        // it concerns one partition.
-        Route::At(_) if held.len() > 1 && pops(command) => {
-            push_distributed(context, Distributed::single(row, args));
-        }
-        // That node would refuse it whenever a write is on its way to a replica, and the rest of the pipeline with it.
-        Route::At(_)
-            if leased::is_atomic_read(context, command, args, held)
-                && context.state.cluster.is_any_copied(held) =>
-        {
-            push_distributed(context, Distributed::single(row, args));
-        }
-        Route::At(_) | Route::Nowhere => {
-            let first = match (held.len() > 1)
-                .then(|| needs(&context.state.keyspace.sharding(), context.client.db, command, args, None))
-            {
-                Some(Needs::Keys(routed)) => routed[0].partition,
-                _ => held[0].0,
-            };
-            let request = forwarded::copy(args, context.client.request.len);
-            let mut part = Part::of_command(Target::Partition(first), command, request);
-            part.is_recorded = held.len() == 1 && command.may_change();
-            let untried = wanders.is_none().then(|| Distributed::called(row, args)).flatten();
-            push_command(context, row, args, part, held).untried = untried;
-            context.client.pipeline.is_barred |= untried.is_some();
-        }
-        Route::Scattered if is_spread(command, args) => scatter(context, command, args),
-        Route::Scattered => push_distributed(context, Distributed::single(row, args)),
-    }
-    Some(Flow::Next)
 }
 
 /// Has the request run on this node's copies, under their leases.
@@ -342,12 +155,6 @@ fn wanders(context: &RequestContext, row: &Row, args: Args) -> Option<bool> {
     // All keys of an unsharded database are in one partition.
     let is_sharded = context.state.keyspace.sharding().home(context.client.db).is_none();
     context.state.scripts.wanders(called).map(|wanders| wanders && is_sharded)
-}
-
-/// Whether a request changes which partitions hold the keys of a database, or the rules for them. A swap may, and
-/// could not be repeated on all nodes if a region moved keys while only some had made it.
-fn concerns_all_nodes(command: &Command, args: Args) -> bool {
-    command.is(Fact::Swaps) || command.redefinition(args).is_some()
 }
 
 /// Has a script, or a transaction with one, run as a distributed transaction: it has strayed from its partitions.
@@ -398,11 +205,18 @@ pub fn runs_elsewhere(context: &RequestContext, command: &Command, args: Args) -
     any && !here
 }
 
+/// Whether a peer's request for the `held` partitions has to be refused, as it [is misrouted](is_misrouted) or [late](is_late).
+#[inline(always)]
+fn must_be_sent_again(context: &RequestContext, held: &Held<'_>) -> bool {
+    is_misrouted(context.state, context.client)
+        || held.iter().any(|(_, partition)| is_late(context.client, partition))
+}
+
 /// Whether a peer sent a request when another node was primary, or this node in an earlier epoch, or has sent it again
 /// since. The client may have been told that the outcome is unknown and does not expect the request to run now.
 pub(crate) fn is_late(client: &Client, partition: &Partition) -> bool {
     client.peer().is_some_and(|peer| {
-        let was_repeated = |own: &Replication| own.completions.is_late(peer.attempt);
+        let was_repeated = |replication: &Replication| replication.completions.is_late(peer.attempt);
         partition.is_newer_than(peer.known) || partition.replication.as_deref().is_some_and(was_repeated)
     })
 }
@@ -427,12 +241,18 @@ fn count_for_regions(
     is_queued: bool,
 ) {
     if let Some((_, partition)) = held.iter().find(|(_, partition)| partition.counts_requests()) {
-        let (mut first, mut keys) = (None, 0);
+        let mut first = None;
+        let mut keys = 0;
         for spec in command.keys {
-            spec.visit(args, &mut |at| (first, keys) = (first.or(args.get(at)), keys + 1));
+            spec.visit(args, &mut |at| {
+                first = first.or(args.get(at));
+                keys += 1;
+            });
         }
-        let is_atomic = is_queued || runs_script(command) || keys > 1 && !is_spread(command, args);
-        first.into_iter().for_each(|key| partition.count_request(context.client.db, key, is_atomic));
+        let is_atomic = is_queued || runs_script(command) || (keys > 1 && !is_spread(command, args));
+        if let Some(key) = first {
+            partition.count_request(context.client.db, key, is_atomic);
+        }
     }
 }
 
@@ -448,15 +268,6 @@ pub(crate) fn pops(command: &Command) -> bool {
     let takes =
         |spec: &KeySpec| [Usage::Access, Usage::Delete].iter().all(|usage| spec.usage.contains(usage));
     !command.keys.is_empty() && command.keys.iter().all(takes)
-}
-
-/// Whether a client's command changes the `held` partitions one by one, and its events are heard.
-fn has_split_events(context: &RequestContext, command: &Command, args: Args, held: &Held<'_>) -> bool {
-    context.state.are_events_heard()
-        && command.may_change()
-        && is_spread(command, args)
-        && !context.client.is_peer()
-        && context.state.cluster.is_any_copied(held)
 }
 
 /// Forwards a command or a script for the `held` partitions, as one `part`.

@@ -6,7 +6,7 @@ use super::locked::{self, Passage};
 use super::watch::{self, Watch};
 use super::waves::{self, Turn};
 use super::{
-    count_for_regions, distribute, is_late, is_misrouted, is_staged, leased, messages, note_local_read,
+    count_for_regions, distribute, is_staged, leased, messages, must_be_sent_again, note_local_read,
     note_written, push, push_distributed, wanders,
 };
 use crate::cluster::link::LARGE_BYTES;
@@ -45,16 +45,18 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         .map(|(row, args)| wanders(context, row, args))
         .collect();
     // A script that strays makes the transaction run again, and a command without keys cannot be undone.
-    let wanders = wandering.contains(&Some(true))
-        || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
-        || !is_peer
+    let cannot_be_repeated = || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command));
+    let concerns_all_nodes = || {
+        !is_peer
             && queued().any(|(row, args)| {
                 row.command.redefines_indexes() || moves_keys(&state.keyspace.sharding(), row.command, args)
-            });
-    if held.is_empty() && !wanders {
+            })
+    };
+    let must_distribute = wandering.contains(&Some(true)) || cannot_be_repeated() || concerns_all_nodes();
+    if held.is_empty() && !must_distribute {
         return context.client.would_overtake(state).then_some(Flow::Contended);
     }
-    if is_misrouted(state, context.client) || held.iter().any(|(_, own)| is_late(context.client, own)) {
+    if must_be_sent_again(context, held) {
         context.client.refuse();
         return Some(Flow::Next);
     }
@@ -64,14 +66,14 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     if let Some((row, args)) = queued().find(|(row, _)| !row.command.keys.is_empty()) {
         super::aware::note_keys(state, context.client, row.command, args);
     }
-    let may_read_copies = !std::mem::take(&mut context.client.request.needs_primary) && !wanders;
+    let may_read_copies = !std::mem::take(&mut context.client.request.needs_primary) && !must_distribute;
     let may_meet_readers = state.cluster.read_leases.may_have_readers(context.client.db)
         || queued().any(|(row, _)| row.is(Fact::Selects));
     let watching = &context.client.watching;
     let watches = watching.has_keys();
     let route = state.cluster.route(held);
     let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
-    let several = held.len() > 1
+    let spans_replicated = held.len() > 1
         && (queued().any(|(row, _)| writes(row)) || (may_meet_readers && matches!(route, Route::At(_))))
         && !is_peer
         && state.cluster.is_any_copied(held);
@@ -79,15 +81,17 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         && matches!(route, Route::At(_))
         && held.len() == 1
         && may_take_watches_along(context, multi);
-    let stays = !wanders && !several && (watching.elsewhere.is_empty() || is_peer || takes_watches_along);
-    let sent = stays
+    let fits_one_node = !must_distribute
+        && !spans_replicated
+        && (watching.elsewhere.is_empty() || is_peer || takes_watches_along);
+    let may_forward = fits_one_node
         && watching.keys.is_empty()
         && !wandering.contains(&None)
         && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
-    let has_large_args =
-        sent && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
+    let has_large_args = may_forward
+        && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
     match route {
-        _ if wave.is_some() && !sent => return Some(Flow::Contended),
+        _ if wave.is_some() && !may_forward => return Some(Flow::Contended),
         _ if wave.is_some() => send(context, multi, held, route, wave),
         Route::At(_) | Route::Scattered
             if may_read_copies && leased::may_exec(context, &multi.queue, held) =>
@@ -95,8 +99,8 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
             note_local_read(context);
             return None;
         }
-        Route::Reserved if stays => return Some(Flow::Reserved),
-        Route::Here if stays && !has_large_args => {
+        Route::Reserved if fits_one_node => return Some(Flow::Reserved),
+        Route::Here if fits_one_node && !has_large_args => {
             let passage = if may_meet_readers && leased::sees_uncommitted(state, held) {
                 Passage::Distribute
             } else if locked::may_be_locked(held) {
@@ -139,7 +143,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
             return context.client.would_overtake(state).then_some(Flow::Contended);
         }
         Route::Here | Route::At(_) | Route::Nowhere
-            if sent && (route != Route::Nowhere || held.len() == 1) =>
+            if may_forward && (route != Route::Nowhere || held.len() == 1) =>
         {
             send(context, multi, held, route, None);
         }
