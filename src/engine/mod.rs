@@ -38,6 +38,7 @@ pub(crate) mod tagged;
 
 use crate::config::features::Features;
 use crate::config::optional::HAS_LUA;
+use crate::state::keyspace::Held;
 use admit::Admission;
 use context::{Flow, Prefetched, RequestContext};
 use keys::{Keys, Located, Longs, Routed};
@@ -64,14 +65,14 @@ fn call_by_alias(
     prefetched: &Prefetched,
 ) -> Flow {
     let first_db = context.client.shared.first_db();
-    let own = match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
+    let resolved = match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
         Ok(None) => table::first_db::resolve(first_db, prefetched.row, args),
-        Ok(Some(own)) => table::first_db::resolve(first_db, None, own.as_args()).or(Some(own)),
+        Ok(Some(resolved)) => table::first_db::resolve(first_db, None, resolved.as_args()).or(Some(resolved)),
         Err(error) => return admit::reject(context, args, &error),
     };
-    let Some(own) = own else { return call_by_own_name(context, features, args, prefetched) };
+    let Some(resolved) = resolved else { return call_by_own_name(context, features, args, prefetched) };
     context.client.request.len = None;
-    call_by_own_name(context, features, own.as_args(), &Prefetched::default())
+    call_by_own_name(context, features, resolved.as_args(), &Prefetched::default())
 }
 
 #[inline(never)]
@@ -95,7 +96,8 @@ fn call_by_own_name(
     if !HAS_LUA && admit::lua::is_needed(context, row.command) {
         return admit::reject(context, args, &admit::lua::missing());
     }
-    let (flags, reply) = (row.command.flags, settle::Reply::begin(context));
+    let flags = row.command.flags;
+    let reply = settle::Reply::begin(context);
     let flow = if features.any(Features::MULTI) && !flags.has(flag::RUNS_IN_MULTI) {
         if let Some(error) = place::redirect::moved(context, row.command, args) {
             return admit::reject(context, args, &error);
@@ -115,7 +117,7 @@ fn call_by_own_name(
     } else if Longs::are_copied_ahead(context.state, row.command, args) {
         run::with_long_strings(context, row, args, prefetched.key)
     } else {
-        under_locks(context, row, args, prefetched.key, |context, keys| {
+        under_locks(context, row, args, &Single(prefetched.key), |context, keys| {
             run::command(context, row, args, keys);
             Flow::Next
         })
@@ -126,26 +128,93 @@ fn call_by_own_name(
     flow
 }
 
-/// The stages that need the partitions of a request. `execute` runs and records its command. `first` is what is known of
-/// its first key.
+/// What a single command and EXEC do differently in [`under_locks`]. Each method returns `None` if the request goes on.
+trait Stages {
+    /// Locks the request's partitions for `keys`, which has none yet.
+    fn lock<'s>(
+        &self,
+        context: &mut RequestContext<'s, '_>,
+        row: &'static Row,
+        args: Args,
+        keys: &mut Keys<'s>,
+    ) -> Option<Flow>;
+
+    /// Forwards the request if it must not run here.
+    fn place(
+        &self,
+        context: &mut RequestContext,
+        row: &'static Row,
+        args: Args,
+        held: &Held<'_>,
+    ) -> Option<Flow>;
+
+    /// Gets the keys ready, which in warm mode may have to be fetched.
+    fn prepare(
+        &self,
+        context: &mut RequestContext,
+        row: &'static Row,
+        args: Args,
+        keys: &mut Keys,
+    ) -> Option<Flow>;
+}
+
+/// A single command, with what is known of its first key.
+struct Single(Option<Located>);
+
+impl Stages for Single {
+    #[inline(always)]
+    fn lock<'s>(
+        &self,
+        context: &mut RequestContext<'s, '_>,
+        row: &'static Row,
+        args: Args,
+        keys: &mut Keys<'s>,
+    ) -> Option<Flow> {
+        run::lock(context, row, args, self.0, keys)
+    }
+
+    #[inline(always)]
+    fn place(
+        &self,
+        context: &mut RequestContext,
+        row: &'static Row,
+        args: Args,
+        held: &Held<'_>,
+    ) -> Option<Flow> {
+        place::forward(context, row, args, held)
+    }
+
+    #[inline(always)]
+    fn prepare(
+        &self,
+        context: &mut RequestContext,
+        row: &'static Row,
+        args: Args,
+        keys: &mut Keys,
+    ) -> Option<Flow> {
+        keys.prepare(context.client, row.command, args)
+    }
+}
+
+/// The stages that need the partitions of a request. `execute` runs and records its commands.
 #[inline(always)]
 fn under_locks<'s>(
     context: &mut RequestContext<'s, '_>,
     row: &'static Row,
     args: Args,
-    first: Option<Located>,
+    stages: &impl Stages,
     execute: impl FnOnce(&mut RequestContext<'s, '_>, &mut Keys<'s>) -> Flow,
 ) -> Flow {
     // Filled in place: moving what has just been stored in parts makes the processor wait.
     let mut keys = context.keys(Default::default(), Routed::new());
-    if let Some(flow) = run::lock(context, row, args, first, &mut keys) {
+    if let Some(flow) = stages.lock(context, row, args, &mut keys) {
         return flow;
     }
     // Only the lock keeps a partition from moving to another node.
-    if let Some(flow) = place::forward(context, row, args, keys.held()) {
+    if let Some(flow) = stages.place(context, row, args, keys.held()) {
         return flow;
     }
-    if let Some(flow) = keys.prepare(context.client, row.command, args) {
+    if let Some(flow) = stages.prepare(context, row, args, &mut keys) {
         return flow;
     }
     match execute(context, &mut keys) {

@@ -23,6 +23,7 @@ use super::table::command::{Command, Cx, flag};
 use super::table::facts::Fact;
 use super::table::needs::{Needs, located, needs};
 use super::table::{self, Row};
+use super::{Single, under_locks};
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::{Held, Keyspace};
@@ -68,7 +69,7 @@ pub(super) fn with_long_strings(
     let Some(longs) = Longs::copy(&context.state.keyspace, &args[1], args.extent(), args) else {
         return Flow::Contended;
     };
-    super::under_locks(context, row, args, first, |context, keys| {
+    under_locks(context, row, args, &Single(first), |context, keys| {
         keys.bring(longs);
         command(context, row, args, keys);
         Flow::Next
@@ -117,6 +118,12 @@ pub fn command<'s>(context: &mut RequestContext<'s, '_>, row: &'static Row, args
     if cost.reply > INLINE_MAX && context.client.is_peer() {
         keys.note_long_reply(context.client, row.command, args);
     }
+    account(context, row, args, keys, cost);
+}
+
+/// Records that a request has run at this `cost`: for the pacing of its client, the statistics and the slow log.
+#[inline(always)]
+fn account(context: &mut RequestContext, row: &'static Row, args: Args, keys: &Keys, cost: Cost) {
     strain::note(context.state, context.client, row, keys.held().len(), cost.nanos);
     record::count(context, row, cost);
     record::ran(context, row, args, cost);

@@ -13,6 +13,7 @@ use crate::engine::parse::is;
 use crate::engine::table::Row;
 use crate::engine::table::command::Command;
 use crate::engine::table::facts::Fact;
+use crate::engine::{Single, under_locks};
 use crate::memory::Grant;
 use crate::state::State;
 use moving::{Move, Moving};
@@ -63,7 +64,7 @@ pub(in crate::engine) fn call(
         Some(Pause::Wait) => return Flow::Reserved,
         None => {}
     }
-    let flow = crate::engine::under_locks(context, row, args, first, |context, keys| {
+    let flow = under_locks(context, row, args, &Single(first), |context, keys| {
         if !has_begun(context.client)
             && let Some(ahead) = plan(keys, row.command, args)
         {

@@ -7,6 +7,7 @@ use crate::engine::client::Client;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located};
 use crate::engine::table::Row;
+use crate::engine::{Single, under_locks};
 use crate::state::snapshots::DumpNotice;
 use crate::store::db::Dumping;
 use crate::store::rdb::Dump;
@@ -37,7 +38,7 @@ pub(in crate::engine) fn call(
     args: Args,
     first: Option<Located>,
 ) -> Flow {
-    let flow = crate::engine::under_locks(context, row, args, first, |context, keys| {
+    let flow = under_locks(context, row, args, &Single(first), |context, keys| {
         if !slice(context, keys, &args[1]) {
             return Flow::Contended;
         }

@@ -1,22 +1,23 @@
-//! EXEC: locks the partitions of all queued commands, and runs these.
+//! EXEC: takes all queued commands through the stages of the engine as one request.
 
 use super::scripted::{Way, undoably};
 use crate::engine::admit::permission;
-use crate::engine::client::Waiting;
+use crate::engine::client::{Multi, Waiting, Watching};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Routed, Stray};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::record::{self, Cost};
-use crate::engine::settle::{end_caching, release, unlock};
 use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{Needs, needs, selected};
 use crate::engine::table::{self, Row};
-use crate::engine::{error, place};
+use crate::engine::{Stages, error, place, under_locks};
 use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::Sharding;
 use crate::state::warm::Refusal;
 use shoal_protocol::resp::{Args, OwnedArgs};
 use smallvec::SmallVec;
+use std::cell::Cell;
 
 /// EXEC: runs all queued commands under the locks of all their keys.
 #[inline(never)]
@@ -31,26 +32,157 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
         }
         return Flow::Next;
     };
-    let scripted = multi.queue.iter().any(|(row, _)| row.command.flags.has(flag::SCRIPT));
-    if scripted && context.pause.is_none() {
+    let has_scripts = multi.queue.iter().any(|(row, _)| row.command.flags.has(flag::SCRIPT));
+    if has_scripts && context.pause.is_none() {
         return Flow::OnStack;
     }
     // Not all that a transaction does can be undone to wait for the claim.
-    let claim = if scripted { context.state.scripts.try_claim() } else { None };
-    if scripted && claim.is_none() {
+    let claim = if has_scripts { context.state.scripts.try_claim() } else { None };
+    if has_scripts && claim.is_none() {
         return Flow::Contended;
     }
-    let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
+    let exec = Exec { has_scripts, refusal: Cell::new(None) };
+    let forwarded_before = context.client.pipeline.forwarded.len();
+    let mut ended_watches = None;
+    let flow =
+        under_locks(context, row, args, &exec, |context, keys| match exec.run(context, row, args, keys) {
+            Ok(watching) => {
+                ended_watches = Some(watching);
+                Flow::Next
+            }
+            Err(flow) => flow,
+        });
+    // Ending a watch locks its partition, so it has to wait until here.
+    if let Some(watching) = ended_watches {
+        super::multi::end_watches(context.state, watching);
+    } else if flow == Flow::Next && context.client.multi.is_some() {
+        // The transaction was forwarded or refused. Monitors are shown a distributed one when it runs.
+        let forwarded = context.client.pipeline.forwarded.get(forwarded_before);
+        if forwarded.is_some_and(|request| request.distributed.is_none()) {
+            record::passed_on(context, row, args);
+        }
+        super::multi::leave(context.state, context.client);
+    }
+    flow
+}
+
+/// An EXEC on its way through the stages. The queued commands stay with the client until they run.
+struct Exec {
+    has_scripts: bool,
+    /// Set if warm mode cannot provide one of the keys.
+    refusal: Cell<Option<Refusal>>,
+}
+
+impl Stages for Exec {
+    fn lock<'s>(
+        &self,
+        context: &mut RequestContext<'s, '_>,
+        _: &'static Row,
+        _: Args,
+        keys: &mut Keys<'s>,
+    ) -> Option<Flow> {
+        let keyspace = &context.state.keyspace;
+        let sharding = keyspace.sharding();
+        let multi = context.client.multi.as_ref().expect("EXEC follows MULTI");
+        let held = match partitions_of(context, multi, &sharding) {
+            Some(partitions) => keyspace.try_enter_all(partitions.iter().copied()),
+            None => keyspace.try_enter_every(),
+        };
+        let Some(held) = held else { return Some(Flow::Contended) };
+        let meets_paused_script = self.has_scripts && held.iter().any(|(_, partition)| partition.is_paused);
+        if !keyspace.is_sharded_as(&sharding) || meets_paused_script {
+            return Some(Flow::Contended);
+        }
+        *keys = context.keys(held, Routed::new());
+        None
+    }
+
+    fn place(&self, context: &mut RequestContext, _: &'static Row, _: Args, held: &Held<'_>) -> Option<Flow> {
+        let multi = context.client.multi.take().expect("EXEC follows MULTI");
+        let flow = place::forward_transaction(context, &multi, held);
+        context.client.multi = Some(multi);
+        flow
+    }
+
+    fn prepare(
+        &self,
+        context: &mut RequestContext,
+        _: &'static Row,
+        _: Args,
+        keys: &mut Keys,
+    ) -> Option<Flow> {
+        keys.looks_only = std::mem::take(&mut context.client.request.reads_copy);
+        if context.state.warm.is_on() {
+            let Some(admitted) = fetch_keys(context, keys) else { return Some(Flow::Reserved) };
+            self.refusal.set(admitted.err());
+        }
+        None
+    }
+}
+
+impl Exec {
+    /// Runs and records the transaction, and returns the watches that have to be ended. If one of its scripts strays, all is
+    /// undone, and the error says how the request goes on.
+    fn run<'s>(
+        &self,
+        context: &mut RequestContext<'s, '_>,
+        row: &'static Row,
+        args: Args,
+        keys: &mut Keys<'s>,
+    ) -> Result<Watching, Flow> {
+        let began_ns = context.clock.now_ns();
+        let mark = context.out.mark();
+        let watches_hold = super::multi::watches_hold(&context.client.watching, keys);
+        // Take the watches first: an UNWATCH in the queue must find nothing to end while partitions are held.
+        let watching = std::mem::take(&mut context.client.watching);
+        let multi = context.client.multi.take().unwrap_or_default();
+        let queue = &multi.queue;
+        // The client has seen the state of a watched key, so a tombstone need not keep it from writing there.
+        watching.all().for_each(|(db, key)| keys.waive_tombstone(db, key));
+        if let Some(refusal) = self.refusal.get() {
+            context.answer_error(&error::exec_refused(&refusal.into()));
+        } else if !watches_hold {
+            context.out.null_array();
+        } else if !self.has_scripts || !context.state.cluster.is_on() {
+            run_queue(context, queue, keys);
+        } else if let Err(stray) =
+            undoably(context, keys, Way::Claimed, |context, keys| run_queue(context, queue, keys))
+        {
+            // If another request has the state of a function, it waits here: anywhere else it would get that of another node.
+            // After a run on copies, it is placed anew.
+            if matches!(stray, Stray::Claim | Stray::Primary) {
+                context.client.multi = Some(multi);
+                context.client.watching = watching;
+                return Err(Flow::Contended);
+            }
+            place::strayed(context, Distributed::transaction(queue, watching));
+            return Err(Flow::Next);
+        }
+        if keys.has_messages() {
+            for (row, args) in queue {
+                keys.order_messages_by(context.client.db, row.command, args.as_args());
+            }
+        }
+        context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
+        let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: context.out.len_since(mark) };
+        super::account(context, row, args, keys, cost);
+        Ok(watching)
+    }
+}
+
+/// The partitions of the queued commands and the watched keys, in ascending order; `None` if all are needed.
+fn partitions_of(context: &RequestContext, multi: &Multi, sharding: &Sharding) -> Option<SmallVec<[u8; 8]>> {
     let mut partitions: SmallVec<[u8; 8]> = SmallVec::new();
-    let (sharding, mut db, mut all) = (context.state.keyspace.sharding(), context.client.db, false);
+    let mut db = context.client.db;
+    let mut needs_all = false;
     for (row, args) in &multi.queue {
-        match needs(&sharding, db, row.command, args.as_args(), None) {
-            Needs::Nothing => all |= table::is_whole(row.command),
+        match needs(sharding, db, row.command, args.as_args(), None) {
+            Needs::Nothing => needs_all |= table::is_whole(row.command),
             Needs::Keys(routed) => partitions.extend(routed.iter().map(|key| key.partition)),
-            Needs::All => all = true,
+            Needs::All => needs_all = true,
         }
         // The user may have lost the right to select a database since.
-        all |= !sharding.is_default() && row.is(Fact::Selects) && !context.client.is_free();
+        needs_all |= !sharding.is_default() && row.is(Fact::Selects) && !context.client.is_free();
         db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
     }
     for (db, key) in context.client.watching.all() {
@@ -58,90 +190,16 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     }
     partitions.sort_unstable();
     partitions.dedup();
-    let held = if all {
-        context.state.keyspace.try_enter_every()
-    } else {
-        context.state.keyspace.try_enter_all(partitions.iter().copied())
-    };
-    let is_free = |held: &Held| !scripted || held.iter().all(|(_, partition)| !partition.is_paused);
-    let Some(held) = held.filter(|held| context.state.keyspace.is_sharded_as(&sharding) && is_free(held))
-    else {
-        return Flow::Contended;
-    };
-    if let Some(multi) = context.client.multi.take() {
-        let asked = context.client.pipeline.forwarded.len();
-        let forwarded = place::forward_transaction(context, &multi, &held);
-        context.client.multi = Some(multi);
-        if let Some(flow) = forwarded {
-            drop(held);
-            if context
-                .client
-                .pipeline
-                .forwarded
-                .get(asked)
-                .is_some_and(|request| request.distributed.is_none())
-            {
-                record::passed_on(context, row, args);
-            }
-            if flow == Flow::Next {
-                super::multi::leave(context.state, context.client);
-            }
-            return flow;
-        }
-    }
-    let mut keys = context.keys(held, Routed::new());
-    keys.looks_only = std::mem::take(&mut context.client.request.reads_copy);
-    let admitted = if context.state.warm.is_on() { fetch_keys(context, &mut keys) } else { Some(Ok(())) };
-    let Some(admitted) = admitted else { return Flow::Reserved };
-    let valid = super::multi::watches_hold(&context.client.watching, &keys);
-    // Take the watches first: an UNWATCH in the queue must find nothing to end while partitions are held.
-    let watching = std::mem::take(&mut context.client.watching);
-    let multi = context.client.multi.take().unwrap_or_default();
-    let queue = &multi.queue;
-    // A write of a watched key is not blind.
-    watching.all().for_each(|(db, key)| keys.waive_tombstone(db, key));
-    if let Err(refusal) = admitted {
-        context.answer_error(&error::exec_refused(&refusal.into()));
-    } else if !valid {
-        context.out.null_array();
-    } else if !scripted || !context.state.cluster.is_on() {
-        run_queue(context, queue, &mut keys);
-    } else if let Err(stray) =
-        undoably(context, &mut keys, Way::Claimed, |context, keys| run_queue(context, queue, keys))
-    {
-        // If another request has the state of a function, it waits here: anywhere else it would get that of another node.
-        // After a run on copies, it is placed anew.
-        if matches!(stray, Stray::Claim | Stray::Primary) {
-            (context.client.multi, context.client.watching) = (Some(multi), watching);
-            release(context, &mut keys);
-            return Flow::Contended;
-        }
-        place::strayed(context, Distributed::transaction(queue, watching));
-        unlock(context, &mut keys);
-        return Flow::Next;
-    }
-    if keys.has_messages() {
-        queue
-            .iter()
-            .for_each(|(row, args)| keys.order_messages_by(context.client.db, row.command, args.as_args()));
-    }
-    context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
-    let nanos = context.clock.now_ns() - began_ns;
-    let cost = Cost { nanos, reply: context.out.len_since(mark) };
-    super::strain::note(context.state, context.client, row, keys.held().len(), nanos);
-    record::count(context, row, cost);
-    record::ran(context, row, args, cost);
-    unlock(context, &mut keys);
-    end_caching(context, row);
-    super::multi::end_watches(context.state, watching);
-    Flow::Next
+    if needs_all { None } else { Some(partitions) }
 }
 
 /// Fails if the transaction cannot have all its keys from upstream; `None` while it has to wait for them.
 #[cold]
 fn fetch_keys(context: &mut RequestContext, keys: &mut Keys) -> Option<Result<(), Refusal>> {
     let mut admitted = Ok(());
-    let (client, mut db, mut waits) = (&mut *context.client, keys.db, false);
+    let client = &mut *context.client;
+    let mut db = keys.db;
+    let mut waits = false;
     for (row, args) in client.multi.iter().flat_map(|multi| &multi.queue) {
         waits |= keys.need_fetches(db, row.command, args.as_args(), &mut client.request.fetches);
         admitted = admitted.and(keys.admit_all(db, row.command, args.as_args(), &client.request.fetches));

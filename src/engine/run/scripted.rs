@@ -10,7 +10,7 @@ use crate::engine::keys::{Keys, Located, Stray};
 use crate::engine::place;
 use crate::engine::place::distributed::{Distributed, runs_script};
 use crate::engine::table::Row;
-use crate::engine::under_locks;
+use crate::engine::{Single, under_locks};
 use crate::state::State;
 use crate::state::scripts::Scripts;
 use shoal_protocol::resp::Args;
@@ -43,7 +43,7 @@ pub(in crate::engine) fn call(
         None if is_in_cluster || runs && may_do_without_claim(state, &args[1]) => Way::Undoably,
         None => return Flow::Contended,
     };
-    under_locks(context, row, args, known, |context, keys| run(context, row, args, keys, way))
+    under_locks(context, row, args, &Single(known), |context, keys| run(context, row, args, keys, way))
 }
 
 /// Whether a single node tries the script that is `called` so without the claim. Monitors would see the commands of
