@@ -43,12 +43,12 @@ pub(super) use wire::encoded_len;
 pub struct TransactionId {
     /// The coordinator.
     pub node: NodeId,
-    /// The number, one of those of forwarded requests: see `state/cluster/awaited.rs`.
+    /// A number from the same sequence as those of forwarded requests: see `state/cluster/awaited.rs`.
     pub number: u64,
 }
 
 impl TransactionId {
-    /// Its number in the tombstones that it may overwrite, which is the same on all its nodes.
+    /// The number that marks the tombstones which this transaction may overwrite. It is the same on all nodes.
     pub(crate) fn run(self) -> i64 {
         (self.node ^ self.number) as i64
     }

@@ -18,7 +18,7 @@ mod steps;
 mod submit;
 mod used;
 
-pub(super) use commit::{Committed, Doubt};
+pub(super) use commit::{CommitError, Committed};
 pub(super) use postponed::Postponed;
 pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
@@ -54,9 +54,9 @@ pub(super) enum Abort {
     Conflict,
     /// A node has failed, or a partition has moved.
     Unserved,
-    /// A command has not done what its script took for granted.
+    /// A script went on without waiting for a reply, and the reply was not what it assumed (`foresight.rs`).
     Unforeseen,
-    /// It is ordered or combines requests, and needs more than it has planned for.
+    /// The attempt is ordered, delegated or combined, and needs more keys, time or round trips than planned.
     Unplanned,
     /// A watched key has changed.
     Changed,
@@ -70,7 +70,7 @@ pub(super) enum Abort {
     ChangesTooLarge,
     /// A node refuses writes, as it cannot store them.
     Unsaved,
-    /// A key cannot be had in warm mode.
+    /// Warm mode cannot provide a key.
     Unfetched(crate::state::warm::Refusal),
     /// A script that has exceeded its time limit holds a key.
     Slow,
@@ -85,7 +85,7 @@ pub(super) struct Origin {
     pub user: Arc<User>,
     /// The tracker that records the keys read, if the client caches them.
     pub tracker: Option<Arc<Tracker>>,
-    /// Whether the client has a cache, and must hear of its own changes with the reply.
+    /// Whether the client uses client-side caching, and must get the invalidations for its own changes with the reply.
     pub caches: bool,
     /// What the attempts have changed in the definitions of indexes.
     pub changes: Cell<Changes>,
@@ -94,89 +94,97 @@ pub(super) struct Origin {
 /// When the commands of an attempt run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
-    /// Before the vote, under locks that it takes as it goes.
+    /// Before the vote, under locks that the attempt takes as it goes.
     Locking,
-    /// In its turn. It has all its locks from the start.
+    /// After the vote, in the transaction's turn. All locks are taken at the start.
     Ordered,
-    /// Now, as it has been delegated to this node and has its turn.
+    /// At once: this node is the decider of a delegated transaction that has its turn.
     Delegated,
-    /// As [`Way::Locking`], but see `protocol7.rs`.
+    /// As [`Way::Locking`], but with locks on whole partitions and a two-phase commit (`protocol7.rs`).
     Protocol7,
 }
 
-/// What an attempt leaves to be done if it ends now.
+/// What has to be cleaned up if an attempt is dropped now.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// No partition has voted, so its locks are released.
+    /// No partition has voted, so the locks only have to be released.
     Open,
-    /// Some may have, but it can no longer be committed. They are told so.
+    /// Partitions may have voted, but the attempt has not been committed. They have to be told to abort.
     Failed,
-    /// Nothing: it may be committed, which only its partitions can tell.
+    /// Nothing to clean up. The attempt may be committed, which only its partitions can tell.
     Closed,
 }
 
-/// An attempt.
+/// The coordinator's state of one attempt at a transaction.
 pub(super) struct Attempt {
     pub origin: Rc<Origin>,
     pub id: TransactionId,
     pub sharding: Sharding,
     pub way: Way,
     pub phase: Phase,
-    /// Whether it asks all nodes at once, and gives up at any conflict. Otherwise it takes its planned locks node after node, and waits.
-    pub is_hasty: bool,
-    /// Whether it shares no lock with other readers, who may make a key expire.
+    /// True if the attempt asks all nodes at once, and gives up at any conflict. Otherwise it takes its planned locks
+    /// node after node, and waits for them.
+    pub is_optimistic: bool,
+    /// Whether even reads take write locks. Another reader could remove an expired key, which would abort the attempt
+    /// again.
     pub is_exclusive: bool,
-    /// The time for commands that run on copies.
+    /// The Unix time against which commands on copies check TTLs.
     now_ms: i64,
     pub nodes: VecMap<NodeId, Member>,
     mirror: Option<Box<Mirror>>,
     /// All locks that were asked for.
     pub locks: Locks,
     /// Whether the locks that were known to be needed from the start have yet to be taken.
-    is_plan_due: bool,
-    /// The partitions of all its commands.
+    is_plan_pending: bool,
+    /// The partitions that the commands have used.
     pub reached: PartitionSet,
-    /// How long it has waited for other transactions, in ns.
+    /// How long the attempt has waited for other transactions, in ns.
     pub waited_ns: u64,
-    /// The hits and the misses of its commands, until they are counted.
-    pub found: [u64; 2],
+    /// Keyspace hits of the commands, to be counted at the commit.
+    pub hits: u64,
+    /// Keyspace misses of the commands, to be counted at the commit.
+    pub misses: u64,
     /// Set if a blocking command has found nothing.
     pub would_wait: Option<WouldWait>,
     /// The libraries whose state its functions may change.
     pub loans: Loans,
     fetched: FetchedCopies,
     postponed_replies: Vec<Reply>,
-    /// Whether it has held the copies for several commands at once.
+    /// Whether copies were fetched for several commands at once. If memory then ran out, it may suffice for one at a
+    /// time.
     pub has_shared_rounds: bool,
-    /// Set if it combines requests.
+    /// Set if the attempt combines several requests of a pipeline.
     pub budget: Option<Budget>,
     /// The keys that its commands have named.
     pub used: UsedKeys,
     pub messages: Messages,
-    /// The partition that is asked for the outcome of its changes of indexes, if it has any.
+    /// If the attempt has changed search indexes: the partition that is asked whether those changes are committed.
     pub index_decider: Option<u8>,
-    /// Whether it moves the keys of regions.
+    /// Whether the attempt moves the keys of regions (`refile.rs`).
     refiles: bool,
     /// `None` if another attempt coordinates the transaction.
     pub running: Option<Rc<Running>>,
 }
 
-/// What the commands of combined requests may still take. The keys of all stay locked meanwhile.
+/// The round trips and time that combined requests have left. These are limited, as the keys of all requests stay
+/// locked meanwhile.
 pub(super) struct Budget {
     pub round_trips: usize,
-    /// In the CPU time of the worker, so that a busy machine makes no more work for itself. Each round trip puts it off.
+    /// The deadline, in the worker's CPU time so that a busy machine does not cause retries. What the worker does
+    /// during a round trip is not counted.
     pub until_cpu_ns: u64,
 }
 
-/// A node that takes part.
+/// What the coordinator keeps for one participating node.
 #[derive(Default)]
 pub(super) struct Member {
-    /// Its partitions in which locks were asked for.
+    /// The node's partitions in which locks were asked for.
     pub partitions: PartitionSet,
-    /// Those in which they were granted.
+    /// The partitions in which locks were granted.
     pub held: PartitionSet,
     /// The locks that its next step takes.
     wanted: Locks,
+    /// The partitions that earlier steps have changed.
     pub changed: PartitionSet,
     /// The partitions that the queued work may change.
     pub changing: PartitionSet,
@@ -185,8 +193,9 @@ pub(super) struct Member {
     work_bytes: usize,
     needs_memory: bool,
     writes: bool,
-    /// The results so far, unless they were taken, and how many there will be once the queued work is done.
+    /// The results that have arrived and were not taken yet, by the index of their [`Slot`].
     outputs: BTreeMap<usize, Output>,
+    /// How many results there will have been once the queued work is done.
     expected: usize,
     /// The partition of each deferred command, and the index of its result.
     deferred: Vec<(u8, usize)>,
@@ -206,7 +215,7 @@ pub(super) struct Slot {
     index: usize,
 }
 
-/// Partitions by the node that serves them. In an ordered attempt, each is a share by itself.
+/// Partitions, grouped by the node that serves them. In an ordered attempt, each partition is a group by itself.
 type Shares = SmallVec<[(NodeId, PartitionSet); 1]>;
 
 impl Attempt {
@@ -234,16 +243,17 @@ impl Attempt {
             sharding: origin.net.worker().state.keyspace.sharding(),
             way,
             phase: Phase::Open,
-            is_hasty: false,
+            is_optimistic: false,
             is_exclusive: false,
             now_ms: unix_ms(),
             nodes: VecMap::new(),
             mirror: None,
             locks: Locks::default(),
-            is_plan_due: false,
+            is_plan_pending: false,
             reached: PartitionSet::default(),
             waited_ns: 0,
-            found: [0; 2],
+            hits: 0,
+            misses: 0,
             would_wait: None,
             loans: Loans::default(),
             fetched: FetchedCopies::default(),
@@ -264,12 +274,12 @@ impl Attempt {
         std::mem::replace(self, Attempt::empty(Rc::clone(&self.origin), self.id, self.way))
     }
 
-    /// Whether it runs several requests of a pipeline (`coordinator/combined.rs`).
+    /// Whether the attempt runs several requests of a pipeline (`coordinator/combined.rs`).
     pub(super) fn is_combined(&self) -> bool {
         self.budget.is_some()
     }
 
-    /// Fails if it combines requests, and their commands have run for too long.
+    /// Fails if the commands of combined requests have used up their time.
     pub(super) fn check_budget(&self) -> Result<(), Abort> {
         let is_late = self.budget.as_ref().is_some_and(|budget| thread_cpu_ns() > budget.until_cpu_ns);
         if is_late { Err(Abort::Unplanned) } else { Ok(()) }
@@ -285,7 +295,7 @@ impl Attempt {
 
     /// Says which locks are certain to be needed. All are taken along with the first work.
     pub(super) async fn plan(&mut self, locks: impl Iterator<Item = Use>) -> Result<(), Abort> {
-        self.is_plan_due = true;
+        self.is_plan_pending = true;
         for lock in locks {
             self.want(lock).await?;
         }
@@ -294,12 +304,13 @@ impl Attempt {
 
     /// [`Attempt::plan`] for whole `partitions`; returns them by node.
     pub(super) async fn plan_whole(&mut self, partitions: PartitionSet) -> Result<Shares, Abort> {
-        self.is_plan_due = true;
-        self.is_hasty = false;
+        self.is_plan_pending = true;
+        self.is_optimistic = false;
         self.enlist(&Vec::from_iter(partitions.iter().map(Use::whole))).await
     }
 
-    /// Has these `locks` taken before any further work in their partitions; returns where that work goes.
+    /// Queues these `locks`, to be taken before any further work in their partitions. Returns the nodes to which that
+    /// work goes.
     pub(super) async fn enlist(&mut self, locks: &[Use]) -> Result<Shares, Abort> {
         self.leave_mirror_for(locks)?;
         let mut shares = Shares::new();
@@ -320,7 +331,7 @@ impl Attempt {
         Ok(shares)
     }
 
-    /// Has a `lock` taken by the next step on its node, unless it has been asked for.
+    /// Adds `lock` to the next step for its node, unless it has already been asked for.
     async fn want(&mut self, lock: Use) -> Result<(), Abort> {
         let lock = match self.way {
             Way::Protocol7 => Use::whole(lock.partition),
@@ -355,6 +366,7 @@ impl Attempt {
         if self.is_mirrored(partition) { MIRROR } else { self.node_of(partition).expect("it was enlisted") }
     }
 
+    /// The state for `node`, which is enlisted or is the mirror.
     fn enlisted(&mut self, node: NodeId) -> &mut Member {
         match &mut self.mirror {
             Some(mirror) if node == MIRROR => &mut mirror.member,
@@ -362,12 +374,12 @@ impl Attempt {
         }
     }
 
-    /// The nodes of which `holds` is true, in ascending order.
-    pub(super) fn nodes_where(&self, holds: impl Fn(NodeId, &Member) -> bool) -> SmallVec<[NodeId; 4]> {
-        self.nodes.iter().filter(|(node, member)| holds(**node, member)).map(|(node, _)| *node).collect()
+    /// The nodes for which `predicate` is true, in ascending order.
+    pub(super) fn nodes_where(&self, predicate: impl Fn(NodeId, &Member) -> bool) -> SmallVec<[NodeId; 4]> {
+        self.nodes.iter().filter(|(node, member)| predicate(**node, member)).map(|(node, _)| *node).collect()
     }
 
-    /// Whether others may be waiting for it.
+    /// Whether the attempt holds a lock or a function library, so that others may be waiting for it.
     pub(super) fn holds_anything(&self) -> bool {
         !self.loans.is_empty() || self.nodes.values().any(|member| !member.held.is_empty())
     }

@@ -38,10 +38,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long attempts may fail for want of a node, in ns.
+/// How long a request is retried while no node serves one of its keys, in ns.
 const UNSERVED_TIMEOUT_NS: u64 = 10_000_000_000;
-/// How many attempts may fail for want of a node before the time they have run counts as time without one.
-const FREE_FAILURES: u32 = 3;
+/// For this many such failures, only the delay between attempts counts towards [`UNSERVED_TIMEOUT_NS`], so that a long
+/// script gets its retries. After that, the running time counts too.
+const UNTIMED_FAILURES: u32 = 3;
 
 /// Delay before another attempt while the clients of a participant are paused.
 const PAUSED_DELAY: Duration = Duration::from_millis(50);
@@ -69,7 +70,7 @@ pub enum Outcome {
 enum Done {
     /// It ran on this node, and has been counted.
     Counted(Vec<u8>),
-    /// It has yet to be counted; its error, if any, may have been.
+    /// It has yet to be counted in the statistics. A script may already have counted its error.
     Ran { pending: Pending, is_error_counted: bool },
     /// It was refused with this error.
     Refused(CmdError),
@@ -82,17 +83,18 @@ pub struct Coordinator<'a> {
     proto: Proto,
     /// The locks that earlier attempts have needed. The next one takes them from the start.
     learned: Locks,
-    /// Whether an attempt has met another request.
+    /// Whether an attempt was aborted by a conflict with another request.
     has_conflicted: bool,
     /// Whether an attempt has lost its locks, as when a key has expired.
     has_lost_locks: bool,
     /// False once an ordered attempt has needed more than it had planned.
     may_order: bool,
-    /// False once the copies for several commands may have been too much for the memory.
+    /// False once memory has run out while copies were fetched for several commands at once.
     may_postpone: bool,
     foresight: Foresight,
-    /// The replies of the commands that have no keys and cannot be undone, by their place: they run only once.
-    kept: BTreeMap<usize, Vec<u8>>,
+    /// The replies of keyless commands, by their index in the request. These cannot be undone, so a retry reuses their
+    /// replies.
+    keyless_replies: BTreeMap<usize, Vec<u8>>,
     /// How many commands the monitors have been shown.
     shown: usize,
     /// The commands of scripts to count if the present attempt is committed.
@@ -113,7 +115,9 @@ impl<'a> Coordinator<'a> {
     ) -> Coordinator<'a> {
         let Client { no_touch, imports, .. } = *client;
         let caller = Caller { client: client.shared.id, no_touch, imports, tracks: tracker.is_some() };
-        let (net, age, user) = (Rc::clone(net), net.unix_ns().max(1), Arc::clone(&client.user));
+        let net = Rc::clone(net);
+        let age = net.unix_ns().max(1);
+        let user = Arc::clone(&client.user);
         Coordinator {
             origin: Rc::new(Origin {
                 net,
@@ -132,7 +136,7 @@ impl<'a> Coordinator<'a> {
             may_order: true,
             may_postpone: true,
             foresight: Foresight::default(),
-            kept: BTreeMap::new(),
+            keyless_replies: BTreeMap::new(),
             shown: 0,
             report: Report::default(),
             is_unconfirmed: false,
@@ -143,9 +147,12 @@ impl<'a> Coordinator<'a> {
     /// Runs a command, script or transaction. `has_waited` says that it has been blocked on its keys.
     pub async fn run(&mut self, request: &Distributed, has_waited: bool) -> Outcome {
         let net = Rc::clone(&self.origin.net);
-        let (cluster, db) = (&net.worker().state.cluster, self.client.db);
+        let cluster = &net.worker().state.cluster;
+        let db = self.client.db;
         self.shown = request.shown;
-        let (mut failures, mut unserved_ns, mut delay) = (0, 0, Duration::from_millis(1));
+        let mut failures = 0;
+        let mut unserved_ns = 0;
+        let mut delay = Duration::from_millis(1);
         loop {
             let began_ns = cluster.now_ns();
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
@@ -169,7 +176,8 @@ impl<'a> Coordinator<'a> {
             if attempt.way != Way::Ordered {
                 self.learned.extend(attempt.locks.iter());
             }
-            // A client that is refused must not find what is left of its script, which may count as slow.
+            // Release the locks before an error is sent. The client's next request could otherwise meet those of its
+            // own slow script, and get BUSY.
             if matches!(
                 abort,
                 Abort::NoMemory
@@ -198,10 +206,10 @@ impl<'a> Coordinator<'a> {
                 Abort::Paused => net.sleep(PAUSED_DELAY).await,
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
-                Abort::Unforeseen => self.foresight.retreat(),
+                Abort::Unforeseen => self.foresight.expect_less(),
                 Abort::NoMemory if has_shared_rounds => self.may_postpone = false,
                 Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
-                    self.foresight.retreat()
+                    self.foresight.expect_less()
                 }
                 Abort::NoMemory => {
                     return self.refuse(request, &error::out_of_memory(&net.worker().state, db));
@@ -213,7 +221,8 @@ impl<'a> Coordinator<'a> {
                 Abort::Unserved => {
                     failures += 1;
                     self.has_lost_locks = true;
-                    let counted_from_ns = if failures > FREE_FAILURES { began_ns } else { cluster.now_ns() };
+                    let counted_from_ns =
+                        if failures > UNTIMED_FAILURES { began_ns } else { cluster.now_ns() };
                     net.sleep(delay).await;
                     delay = RETRY_DELAY.min(delay * 2);
                     unserved_ns += cluster.now_ns() - counted_from_ns;
@@ -226,18 +235,20 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// The command of a blocking `request`, if it is to take nothing any more.
+    /// The command of a blocking `request` whose client has left or was unblocked, so that it must not pop anything.
     fn withdrawn(&self, request: &Distributed) -> Option<OwnedArgs> {
         let (_, args) = request.requests.first()?;
-        (self.client.shared.has_withdrawn()
+        let is_withdrawn = self.client.shared.has_withdrawn()
             && request.may_wait()
-            && run::blocking::asks_to_wait(args.as_args()))
-        .then(|| args.clone())
+            && run::blocking::asks_to_wait(args.as_args());
+        if is_withdrawn { Some(args.clone()) } else { None }
     }
 
-    /// Keeps or undoes what an attempt that has `ended` so has changed in indexes; false if the request's outcome is unknown then.
+    /// Keeps or undoes an attempt's changes to search indexes, depending on how it has `ended`. Returns false if that
+    /// leaves the request's outcome unknown.
     async fn end_index_changes(&mut self, ended: &Result<Outcome, Abort>) -> bool {
-        let (net, mut changes) = (&self.origin.net, self.origin.changes.take());
+        let net = &self.origin.net;
+        let mut changes = self.origin.changes.take();
         if changes.owner().is_some() {
             // An unknown outcome is left to the participants.
             if matches!(ended, Ok(Outcome::Unknown)) {
@@ -245,8 +256,9 @@ impl<'a> Coordinator<'a> {
             }
             let has_ended =
                 Box::pin(changes.end(&net.worker().state, ended.is_ok(), || net.sleep(rounds::DELAY))).await;
-            // A change that may yet be made can neither be repeated nor be said not to have run.
-            if !has_ended || (ended.is_err() && changes.is_unconfirmed) {
+            // If a change may still take effect, the request can neither be retried nor be reported as failed.
+            let may_still_apply = ended.is_err() && changes.is_unconfirmed;
+            if !has_ended || may_still_apply {
                 return false;
             }
         }
@@ -255,6 +267,7 @@ impl<'a> Coordinator<'a> {
         true
     }
 
+    /// Makes one attempt at `request`: plans it, runs its commands, and commits.
     async fn attempt(
         &mut self,
         attempt: &mut Attempt,
@@ -266,13 +279,13 @@ impl<'a> Coordinator<'a> {
         if let Some(decider) = self.begin(attempt, request, &plan).await? {
             return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
         }
-        let all = self.run_commands(attempt, request, has_waited).await?;
+        let results = self.run_commands(attempt, request, has_waited).await?;
         if let Some(request) =
             attempt.would_wait.take().map(|would| would.request).or_else(|| self.withdrawn(request))
         {
             return Ok(Outcome::Waits { request });
         }
-        // Only a request that may block ends with its client's connection.
+        // A blocking request is dropped when its client disconnects, which must not interrupt the commit.
         let committed = if request.may_wait() {
             attempt.detached(Attempt::commit).await.unwrap_or(Committed::Unknown)
         } else {
@@ -288,17 +301,18 @@ impl<'a> Coordinator<'a> {
         if attempt.state().upstreams.warm() != 0 && !request.changes_nothing() {
             Box::pin(attempt.await_upstream()).await;
         }
-        Ok(self.answer(attempt, request, all))
+        Ok(self.answer(attempt, request, results))
     }
 
     /// Publishes and counts what `attempt` has done.
     fn note_committed(&mut self, attempt: &mut Attempt, request: &Distributed) {
         attempt.release_messages(self.client);
-        let (state, stats) = (attempt.state(), attempt.net().worker().stats());
+        let state = attempt.state();
+        let stats = attempt.net().worker().stats();
         attempt.used.report(state);
         report::count_scripted(state, stats, self.client, &self.report);
-        stats.hits.add(attempt.found[0]);
-        stats.misses.add(attempt.found[1]);
+        stats.hits.add(attempt.hits);
+        stats.misses.add(attempt.misses);
         let coordinated = &state.cluster.coordinated;
         let count = if attempt.way == Way::Ordered { &coordinated.ordered } else { &coordinated.locked };
         count.fetch_add(1, Ordering::Relaxed);
@@ -316,28 +330,31 @@ impl<'a> Coordinator<'a> {
     ) -> Result<Vec<Done>, Abort> {
         let waiting =
             if request.may_wait() { Waiting::Noted { waited: has_waited } } else { Waiting::Denied };
-        // Events are noted in the order in which commands run.
+        // Postponing reorders commands, which subscribers to keyspace events would notice.
         let may_postpone = self.may_postpone
             && request.requests.len() > 1
             && attempt.way == Way::Locking
             && attempt.messages.keys.is_none();
-        let (mut held, mut postponed) = (HeldReplies::default(), Postponed::default());
-        let mut all = Vec::with_capacity(request.requests.len());
-        for (place, (row, owned)) in request.requests.iter().enumerate() {
-            let (command, args) = (row.command, owned.as_args());
+        let mut held_replies = HeldReplies::default();
+        let mut postponed = Postponed::default();
+        let mut results = Vec::with_capacity(request.requests.len());
+        for (index, (row, owned)) in request.requests.iter().enumerate() {
+            let command = row.command;
+            let args = owned.as_args();
             attempt.check_budget()?;
-            let mut done = if let Err(why) = self.admit(place, row, args) {
+            let mut done = if let Err(why) = self.admit(index, row, args) {
                 Done::Refused(why)
             } else if is_keyless(command) {
-                attempt.catch_up(&mut postponed, &mut held).await?;
-                Done::Counted(self.run_here(attempt, place, row, args).await?)
+                attempt.run_postponed(&mut postponed, &mut held_replies).await?;
+                Done::Counted(self.run_here(attempt, index, row, args).await?)
             } else if runs_script(command) {
-                attempt.catch_up(&mut postponed, &mut held).await?;
+                attempt.run_postponed(&mut postponed, &mut held_replies).await?;
                 self.run_script(attempt, row, owned).await?
             } else {
-                let (db, proto, needs_memory) =
-                    (self.client.db, self.proto, command.flags.has(flag::DENYOOM));
-                let one = Request {
+                let db = self.client.db;
+                let proto = self.proto;
+                let needs_memory = command.flags.has(flag::DENYOOM);
+                let submitted = Request {
                     row,
                     args,
                     db,
@@ -348,29 +365,29 @@ impl<'a> Coordinator<'a> {
                     waiting,
                 };
                 let pending = if may_postpone {
-                    attempt.submit_or_postpone(one, &mut postponed, &mut held).await?
+                    attempt.submit_or_postpone(submitted, &mut postponed, &mut held_replies).await?
                 } else {
-                    attempt.submit(one).await?
+                    attempt.submit(submitted).await?
                 };
                 Done::Ran { pending, is_error_counted: false }
             };
             if request.kind == RequestKind::Transaction
                 && let Done::Counted(bytes) | Done::Ran { pending: Pending::Ready(Reply { bytes, .. }), .. } =
                     &mut done
-                && !held.add(command, bytes)
+                && !held_replies.add(command, bytes)
             {
                 return Err(Abort::RepliesTooLarge);
             }
-            all.push(done);
+            results.push(done);
         }
-        attempt.catch_up(&mut postponed, &mut held).await?;
-        if attempt.is_combined() && held.has_dropped { Err(Abort::NoMemory) } else { Ok(all) }
+        attempt.run_postponed(&mut postponed, &mut held_replies).await?;
+        if attempt.is_combined() && held_replies.has_dropped { Err(Abort::NoMemory) } else { Ok(results) }
     }
 
-    /// Checks the client's rights for the command at `place` of the request, and shows it to the monitors once.
-    fn admit(&mut self, place: usize, row: &'static Row, args: Args) -> Result<(), CmdError> {
-        let is_new = place >= self.shown;
-        self.shown = self.shown.max(place + 1);
+    /// Checks the client's rights for the command at `index` of the request, and shows it to the monitors once.
+    fn admit(&mut self, index: usize, row: &'static Row, args: Args) -> Result<(), CmdError> {
+        let is_new = index >= self.shown;
+        self.shown = self.shown.max(index + 1);
         self.with_site(|context| permission::admit_queued(context, row, args))?;
         if is_new && !is_keyless(row.command) {
             self.with_site(|context| record::passed_on(context, row, args));
@@ -387,29 +404,31 @@ impl<'a> Coordinator<'a> {
         let state = Arc::clone(&self.origin.net.worker().state);
         let mut client =
             Box::new(Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user)));
-        (client.db, client.request.script_oom, client.authenticated) =
-            (self.client.db, self.client.request.script_oom, true);
-        // The monitors have been shown the script.
+        client.db = self.client.db;
+        client.request.script_oom = self.client.request.script_oom;
+        client.authenticated = true;
+        // Acting as a peer keeps the script from being shown to monitors a second time.
         client.caller = client::Caller::Peer(Peer::default());
-        // They see its commands as these run. Otherwise only those of the last attempt count.
+        // Monitors see the script's commands as they run. Without monitors, they go into a report, so that only those
+        // of the committed attempt count.
         if !state.monitors.any() {
             client.report.begin(Detail::wanted(&state));
         }
-        let (declared, before) =
-            (attempt.reach(row, args.as_args(), client.db), std::mem::take(&mut attempt.reached));
+        let declared = attempt.reach(row, args.as_args(), client.db);
+        let reached_before = std::mem::take(&mut attempt.reached);
         let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
         let has_wandered = !declared.includes(&attempt.reached);
-        attempt.reached.extend(&before);
-        if let Some(called) = Distributed::called(row, args.as_args())
-            .filter(|_| ran.is_ok() && attempt.way == Way::Locking && !attempt.is_exclusive)
-        {
+        attempt.reached.extend(&reached_before);
+        // Learn which declared keys the script writes, so that its next run takes the right locks at once.
+        let locks_show_writes = ran.is_ok() && attempt.way == Way::Locking && !attempt.is_exclusive;
+        if locks_show_writes && let Some(called) = Distributed::called(row, args.as_args()) {
             let locks = named_uses(&state, &attempt.sharding, self.client.db, row.command, args.as_args());
             let is_written = |at: &usize| attempt.locks.mode_of(locks[*at]) == Some(Mode::Write);
             state.cluster.contention.note_written(called, (0..locks.len()).filter(is_written));
         }
         // A failed script may have stopped before it reached an undeclared key.
         let is_known = has_wandered || ran.as_ref().is_ok_and(|ran| !ran.reply.bytes.starts_with(b"-"));
-        if let Some(called) = Distributed::called(row, args.as_args()).filter(|_| is_known) {
+        if is_known && let Some(called) = Distributed::called(row, args.as_args()) {
             state.scripts.note_wandering(called, has_wandered);
             if !has_wandered && attempt.sharding.has_regions(self.client.db) {
                 state.scripts.note_settling(called);
@@ -425,15 +444,16 @@ impl<'a> Coordinator<'a> {
     async fn run_here(
         &mut self,
         attempt: &mut Attempt,
-        place: usize,
+        index: usize,
         row: &'static Row,
         args: Args<'_>,
     ) -> Result<Vec<u8>, Abort> {
-        if let Some(reply) = self.kept.get(&place) {
+        if let Some(reply) = self.keyless_replies.get(&index) {
             return Ok(reply.clone());
         }
         let worker = Rc::clone(self.origin.net.worker());
-        let (scripts, needs_claim) = (&worker.state.scripts, row.command.flags.has(flag::SCRIPT));
+        let scripts = &worker.state.scripts;
+        let needs_claim = row.command.flags.has(flag::SCRIPT);
         let _claim = loop {
             let claim = if needs_claim { scripts.try_claim() } else { None };
             if claim.is_some() == needs_claim && !run::would_wait_for_script(&worker.state, row.command) {
@@ -444,32 +464,37 @@ impl<'a> Coordinator<'a> {
             }
             self.origin.net.give_way().await;
         };
-        let (mut out, was) =
-            (Output::new(self.proto), std::mem::replace(&mut self.client.request.waiting, Waiting::Denied));
+        let mut out = Output::new(self.proto);
+        let waiting_before = std::mem::replace(&mut self.client.request.waiting, Waiting::Denied);
         let mut messages = worker.with_site(self.client, &mut out, |context| {
             let mut keys = context.keys(Held::new(), Routed::new());
             keys.coordinate(None);
             run::command(context, row, args, &mut keys);
             keys.take_messages()
         });
-        (self.client.request.waiting, self.proto) = (was, out.proto);
+        self.client.request.waiting = waiting_before;
+        self.proto = out.proto;
         let reply = out.take_bytes();
+        // PUBLISH and SELECT have to run again in a retry: messages belong to the attempt, and the database is reset.
         if messages.is_empty() && !row.is(Fact::Selects) {
-            self.kept.insert(place, reply.clone());
+            self.keyless_replies.insert(index, reply.clone());
         }
-        messages.iter_mut().for_each(|message| attempt.messages.place(message));
+        for message in &mut messages {
+            attempt.messages.place(message);
+        }
         attempt.messages.publish(&worker.state, messages)?;
         Ok(reply)
     }
 
     /// Counts the commands of a committed request, and puts its reply together.
-    fn answer(&mut self, attempt: &mut Attempt, request: &Distributed, all: Vec<Done>) -> Outcome {
-        let (mut out, mut nanos) = (Output::new(self.proto), 0);
+    fn answer(&mut self, attempt: &mut Attempt, request: &Distributed, results: Vec<Done>) -> Outcome {
+        let mut out = Output::new(self.proto);
+        let mut nanos = 0;
         if request.kind == RequestKind::Transaction {
-            out.array(all.len());
+            out.array(results.len());
         }
-        let mut held = HeldReplies::default();
-        for (done, (row, args)) in all.into_iter().zip(&request.requests) {
+        let mut held_replies = HeldReplies::default();
+        for (done, (row, args)) in results.into_iter().zip(&request.requests) {
             match done {
                 Done::Counted(reply) => out.raw(&reply),
                 Done::Refused(why) => {
@@ -477,25 +502,32 @@ impl<'a> Coordinator<'a> {
                     self.with_site(|context| record::refused(context, row, &why));
                 }
                 Done::Ran { pending, is_error_counted } => {
-                    let Reply { mut bytes, nanos: own } = attempt.reply(pending);
+                    let Reply { mut bytes, nanos: command_nanos } = attempt.reply(pending);
                     if request.kind == RequestKind::Transaction {
-                        held.add(row.command, &mut bytes);
+                        held_replies.add(row.command, &mut bytes);
                     }
                     self.with_site(|context| {
-                        record::answered(context, row, args.as_args(), &bytes, own, is_error_counted)
+                        record::answered(
+                            context,
+                            row,
+                            args.as_args(),
+                            &bytes,
+                            command_nanos,
+                            is_error_counted,
+                        )
                     });
                     if request.kind == RequestKind::Single {
                         return Outcome::Answered(bytes);
                     }
                     out.raw(&bytes);
-                    nanos += own;
+                    nanos += command_nanos;
                 }
             }
         }
         self.conclude(request, out.take_bytes(), nanos)
     }
 
-    /// Counts the EXEC of a transaction, which has this reply.
+    /// Returns `reply` as the outcome. For a transaction, it also counts the EXEC.
     fn conclude(&mut self, request: &Distributed, reply: Vec<u8>, nanos: u64) -> Outcome {
         if request.kind == RequestKind::Transaction {
             let (row, args) = exec();
@@ -518,6 +550,7 @@ impl<'a> Coordinator<'a> {
         Outcome::Answered(why.to_reply())
     }
 
+    /// Calls `work` with a context for the client. Whatever it writes as a reply is dropped.
     fn with_site<R>(&mut self, work: impl FnOnce(&mut RequestContext) -> R) -> R {
         self.origin.net.worker().with_site_in_batch(self.client, &mut Output::new(self.proto), work)
     }

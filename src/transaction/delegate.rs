@@ -1,7 +1,9 @@
-//! Runs a script or command at the node of its contended partition, the *decider*, as in Chiller (Zamanian and others, 2020).
+//! Runs a script or command at the node of its contended partition, the *decider*, as in Chiller (Zamanian and others,
+//! 2020).
 //!
-//! The other partitions have voted, which keeps their keys locked, and the coordinator has sent copies of these. So the request runs without
-//! a round trip, and one entry of the decider commits it. That entry also holds what the others have to change.
+//! The other partitions have voted, which keeps their keys locked, and the coordinator has sent copies of these. So the
+//! request runs without a round trip, and one entry of the decider commits it. That entry also holds what the others
+//! have to change.
 
 use super::attempt::{Abort, Attempt, Origin, Phase, Reply, Request, Way};
 use super::foresight::Foresight;
@@ -22,30 +24,33 @@ use shoal_protocol::resp::Proto;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The age of a transaction at its decider. As all that have voted, it counts as the youngest.
+/// The age of a transaction at its decider. Like any that has voted, it counts as the youngest.
 pub(super) const AGE: u64 = u64::MAX;
 
 /// The results of a delegated request.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Delegated {
     pub reply: Reply,
-    /// Whether the report has the error in the reply, if there is one.
+    /// If the reply is an error: whether `report` already counts it.
     pub is_error_counted: bool,
     /// See [`Messages::keys`].
     pub keys: Option<Vec<u64>>,
-    /// What the coordinator is to count.
+    /// The encoded statistics of the commands, which the coordinator counts.
     #[serde(with = "serde_bytes")]
     pub report: Vec<u8>,
 }
 
-/// Answers [`Ask::Delegate`](crate::state::transaction::Ask::Delegate). After [`Answer::Refused`], the request has to run at its coordinator.
+/// Answers [`Ask::Delegate`](crate::state::transaction::Ask::Delegate). After [`Answer::Refused`], the request has to
+/// run at its coordinator.
 pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
-    let (state, Delegation { id, decider, place, caller, .. }) = (&*net.worker().state, &delegation);
-    let (id, decider, own) = (*id, *decider, PartitionSet::from_iter([*decider]));
+    let state = &*net.worker().state;
+    let Delegation { id, decider, place, caller, .. } = delegation;
+    let only_decider = PartitionSet::from_iter([decider]);
     {
         let mut held = loop {
-            match await_turn(net, id, own, Some(*place)).await {
+            match await_turn(net, id, only_decider, Some(place)).await {
                 Some(held) => break held,
+                // The wait has no limit, unless an earlier transaction may be waiting for a node.
                 None if state.cluster.local_map().is_all_served() => {}
                 None => return Answer::Elsewhere,
             }
@@ -61,7 +66,7 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
     let origin = Origin {
         net: Rc::clone(net),
         age: AGE,
-        caller: *caller,
+        caller,
         user,
         tracker: None,
         caches: false,
@@ -70,15 +75,17 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
     let mut attempt = Attempt::empty(Rc::new(origin), id, Way::Delegated);
     attempt.messages = Messages::new(state);
     let member = attempt.nodes.entry(state.cluster.me()).or_default();
-    member.partitions = own;
-    member.held = own;
-    let (client, is_held) = (caller.client, delegation.is_held);
+    member.partitions = only_decider;
+    member.held = only_decider;
+    let client = caller.client;
+    let is_held = delegation.is_held;
     let record = match execute(&mut attempt, delegation).await {
         Ok(record) => record,
         Err(Abort::Unserved) => return Answer::Elsewhere,
         Err(_) => return Answer::Refused,
     };
-    let (mut held, mut response) = (enter(net, own).await, Response::new(net));
+    let mut held = enter(net, only_decider).await;
+    let mut response = Response::new(net);
     if !serves(state, &held) || !held[0].1.is_open_to(id) {
         return Answer::Elsewhere;
     }
@@ -89,7 +96,9 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
     let announcing = Announcing::new(attempt.messages.announce(state, client, is_held), locks);
     response.end_turn(id, (decider, &mut held[0].1), attempt.locks.partitions(), &record, Some(announcing));
     drop((held, attempt));
-    response.confirm_turn(id, own, Answer::Statuses(vec![(decider, Status::Committed(record))])).await
+    response
+        .confirm_turn(id, only_decider, Answer::Statuses(vec![(decider, Status::Committed(record))]))
+        .await
 }
 
 /// Runs the request, and returns the record of its commit.
@@ -117,17 +126,14 @@ async fn execute(attempt: &mut Attempt, delegation: Delegation) -> Result<Record
     let changes = attempt.take_mirrored(PartitionSet::ALL)?;
     attempt.flush(|_| true).await?;
     for (partition, change) in &changes {
-        if !change
-            .keys
-            .iter()
-            .all(|(db, key)| attempt.locks.allow(Use::of(*partition, *db, key, Mode::Write)))
-        {
+        let mut writes = change.keys.iter().map(|(db, key)| Use::of(*partition, *db, key, Mode::Write));
+        if !writes.all(|write| attempt.locks.allow(write)) {
             return Err(Abort::Unplanned);
         }
     }
     attempt.messages.publish(&attempt.origin.net.worker().state, ran.messages)?;
     let mut report = Vec::new();
-    ran.report.add_figures(0, attempt.found);
+    ran.report.add_figures(0, [attempt.hits, attempt.misses]);
     ran.report.write(|bytes| report.extend_from_slice(bytes));
     let results = Delegated {
         reply: ran.reply,
@@ -148,7 +154,8 @@ async fn run_call(
     let row = table::find(call.args.as_args()).map_err(|_| Abort::Unplanned)?;
     let proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
     if !runs_script(row.command) {
-        let (args, needs_memory) = (call.args.as_args(), row.command.flags.has(flag::DENYOOM));
+        let args = call.args.as_args();
+        let needs_memory = row.command.flags.has(flag::DENYOOM);
         let request = Request {
             row,
             args,
@@ -170,7 +177,7 @@ async fn run_call(
     client.user = Arc::clone(&attempt.origin.user);
     client.db = call.db;
     client.report = report;
-    // No reply takes a round trip.
+    // All keys are on this node or in the mirror, so guessing replies would save nothing.
     let mut foresight = Foresight::default();
     foresight.stop();
     script::run(attempt, client, (row, call.args), proto, &mut foresight).await

@@ -1,8 +1,8 @@
 //! Which commands of a script are only queued, so that the script goes on without a round trip.
 //!
-//! A command whose reply the script drops is expected not to fail. In a loop in which a command on one key has given the
-//! same number again and again, as `n = n + redis.call('DEL', key)` does, it is expected to give that once more. The
-//! participant checks every expectation before the commit. If one was wrong, the next attempt expects less.
+//! A command whose reply the script drops is expected not to fail. In a loop in which a command on one key has given
+//! the same number again and again, as `n = n + redis.call('DEL', key)` does, it is expected to give that once more.
+//! The participant checks every expectation before the commit. If one was wrong, the next attempt expects less.
 
 use crate::engine::table::{self, Row};
 use crate::state::transaction::Expect;
@@ -13,68 +13,72 @@ use shoal_protocol::resp::Args;
 /// How often in a row a command must have given a number before that is expected.
 const STREAK: u32 = 64;
 
-/// What the scripts of one request may take for granted.
+/// What the scripts of one request may assume about replies that they do not wait for.
 #[derive(Default)]
 pub(super) struct Foresight {
-    /// Whether an attempt that guessed numbers has failed.
+    /// Set if numbers must not be guessed, as after a wrong expectation.
     guesses_nothing: bool,
-    /// Whether another has: every reply is then waited for.
+    /// Set if every reply is waited for, as after a failure that no guessed number explains.
     waits_for_all: bool,
+    /// Whether a number has been guessed since the last wrong expectation.
     has_guessed: bool,
     /// The last number that each command has given, and how often in a row; by the command's row.
     streaks: HashMap<usize, (i64, u32)>,
 }
 
 impl Foresight {
-    /// Whether any command is only queued.
+    /// Whether a script may go on while its commands are still queued.
     pub(super) fn queues(&self) -> bool {
         !self.waits_for_all
     }
 
-    /// Has every reply waited for from now on.
+    /// Makes scripts wait for every reply from now on.
     pub(super) fn stop(&mut self) {
         self.waits_for_all = true;
     }
 
-    /// Has no numbers guessed from now on.
+    /// Stops the guessing of numbers.
     pub(super) fn guess_nothing(&mut self) {
         self.guesses_nothing = true;
     }
 
     /// Records that an attempt has failed in a command that was only queued.
-    pub(super) fn retreat(&mut self) {
+    pub(super) fn expect_less(&mut self) {
         self.waits_for_all = !std::mem::take(&mut self.has_guessed);
         self.guesses_nothing = true;
     }
 
-    /// What to expect of a command, of which the script needs to know what is `wanted`.
+    /// What to expect of a command. `wanted` is what the script needs to know of its reply.
     pub(super) fn expect(&mut self, row: &Row, args: Args, wanted: Expect) -> Expect {
         if self.waits_for_all {
             return Expect::Reply;
         }
         let has_one_key = !table::is_whole(row.command) && (row.only_key > 0 || args.len() == 2);
-        let streak = self
-            .streaks
-            .get(&row.id)
-            .filter(|_| wanted == Expect::Reply && has_one_key && !self.guesses_nothing);
-        let guess = streak.filter(|(_, count)| *count >= STREAK).map(|(number, _)| Expect::Number(*number));
-        self.has_guessed |= guess.is_some();
-        guess.unwrap_or(wanted)
+        let may_guess = wanted == Expect::Reply && has_one_key && !self.guesses_nothing;
+        if may_guess
+            && let Some(&(number, count)) = self.streaks.get(&row.id)
+            && count >= STREAK
+        {
+            self.has_guessed = true;
+            return Expect::Number(number);
+        }
+        wanted
     }
 
     /// Records the reply of a command.
     pub(super) fn note(&mut self, row: &Row, reply: &[u8]) {
         match number_in(reply) {
             Some(number) => {
-                let streak = self.streaks.entry(row.id).or_default();
-                *streak = (number, if streak.0 == number { streak.1.saturating_add(1) } else { 1 });
+                let (last, count) = self.streaks.entry(row.id).or_default();
+                *count = if *last == number { count.saturating_add(1) } else { 1 };
+                *last = number;
             }
             None => drop(self.streaks.remove(&row.id)),
         }
     }
 }
 
-/// The number that a reply in wire format is, if it is one.
+/// The value of an integer reply in wire format; `None` for any other reply.
 pub(super) fn number_in(reply: &[u8]) -> Option<i64> {
     parse_i64(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?)
 }
@@ -87,7 +91,8 @@ mod tests {
     #[test]
     fn each_wrong_expectation_makes_the_next_attempt_expect_less() {
         let [one, two]: [OwnedArgs; 2] = ["del a", "del a b"].map(|line| line.split(' ').collect());
-        let (row, mut foresight) = (table::find(one.as_args()).expect("a command"), Foresight::default());
+        let row = table::find(one.as_args()).expect("a command");
+        let mut foresight = Foresight::default();
         for reply in std::iter::repeat_n(":0\r\n", 50).chain(std::iter::repeat_n(":1\r\n", STREAK as usize)) {
             assert_eq!(foresight.expect(row, one.as_args(), Expect::Reply), Expect::Reply);
             foresight.note(row, reply.as_bytes());
@@ -100,7 +105,7 @@ mod tests {
                 [Expect::Reply, Expect::Success].map(|wanted| foresight.expect(row, one.as_args(), wanted)),
                 expected
             );
-            foresight.retreat();
+            foresight.expect_less();
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The messages and keyspace events of a distributed transaction.
 //!
-//! Its messages are a part of a vote, so they are sent once if it is committed, whoever dies. Each partition sends its notice as it
-//! commits, and the subscribers' nodes hold them all until the coordinator's connection releases them (`engine/settle/messages.rs`).
+//! Its messages are a part of a vote, so they are sent once if it is committed, whoever dies. Each partition sends its
+//! notice as it commits, and the subscribers' nodes hold them all until the coordinator's connection releases them
+//! (`engine/settle/messages.rs`).
 
 use super::attempt::{Abort, Attempt, Way};
 use crate::engine::client::Client;
@@ -14,9 +15,10 @@ use crate::state::pubsub::outbox::Targets;
 use crate::state::transaction::{Announcement, Ballot, Event, Mode, TransactionId, fingerprint};
 use shoal_protocol::resp::Args;
 
-/// The events of further keys come in any order.
+/// Maximum number of keys whose events are delivered in the order of the commands. Those of further keys come in any
+/// order.
 const MAX_ORDERED_KEYS: usize = 1 << 16;
-/// How often a message of a vote is copied on one node at most.
+/// Maximum number of copies that one node makes of a message in a vote.
 const COPIES: usize = 10;
 
 /// What an attempt has for subscribers, at its coordinator.
@@ -24,13 +26,13 @@ const COPIES: usize = 10;
 pub(super) struct Messages {
     /// See [`Step::keys`]; `None` if no events are heard.
     pub keys: Option<Vec<u64>>,
-    /// How many of them came before the last command.
-    earlier: usize,
+    /// The length of `keys` before the last command.
+    keys_before_command: usize,
     published: Vec<Message>,
     targets: Targets,
     /// Whether this node has known all subscriptions when the attempt began.
-    is_informed: bool,
-    /// What goes with its votes.
+    knows_subscriptions: bool,
+    /// The announcement that is sent with the votes.
     pub announcement: Option<Box<Announcement>>,
 }
 
@@ -38,14 +40,14 @@ impl Messages {
     pub(super) fn new(state: &State) -> Messages {
         Messages {
             keys: state.are_events_heard().then(Vec::new),
-            is_informed: state.is_in_touch(),
+            knows_subscriptions: state.is_in_touch(),
             ..Messages::default()
         }
     }
 
     /// Notes that a `command` runs in database `db`.
     pub(super) fn note_command(&mut self, db: usize, command: &Command, args: Args) {
-        self.earlier = self.keys.as_ref().map_or(0, Vec::len);
+        self.keys_before_command = self.keys.as_ref().map_or(0, Vec::len);
         if let Some(keys) = &mut self.keys
             && keys.len() < MAX_ORDERED_KEYS
             && command.may_change()
@@ -54,10 +56,11 @@ impl Messages {
         }
     }
 
-    /// Notes the `events` of the last command, which has run on copies. LMOVE, for one, tells of its second key first.
+    /// Orders the keys of the last command, which has run on copies, by its actual `events`. LMOVE, for example, raises
+    /// the event for its second key first.
     pub(super) fn note_events(&mut self, events: &[Event]) {
         if let Some(keys) = self.keys.as_mut().filter(|keys| keys.len() < MAX_ORDERED_KEYS) {
-            keys.truncate(self.earlier);
+            keys.truncate(self.keys_before_command);
             keys.extend(events.iter().map(|event| fingerprint(event.db, &event.key)));
         }
     }
@@ -67,9 +70,10 @@ impl Messages {
         message.cause = Cause::Publish(self.keys.as_ref().map_or(usize::MAX, Vec::len));
     }
 
-    /// Adds those of the `messages` that anybody may hear. A node that has just started has to learn that first.
+    /// Adds those of the `messages` that may have subscribers. Fails on a node that has just started and does not know
+    /// the subscriptions yet.
     pub(super) fn publish(&mut self, state: &State, mut messages: Vec<Message>) -> Result<(), Abort> {
-        if !messages.is_empty() && !self.is_informed {
+        if !messages.is_empty() && !self.knows_subscriptions {
             return Err(Abort::Unserved);
         }
         messages.retain(|message| state.find_targets(message, &mut self.targets));
@@ -85,26 +89,31 @@ impl Messages {
 }
 
 impl Attempt {
-    /// Says what its partitions are to tell, as they are about to vote. A decider `may_publish` what is not known yet.
+    /// Prepares the announcement for the partitions, which are about to vote. `may_publish` holds their notices even
+    /// without known messages, as a decider may still publish some.
     pub(super) fn announce(&mut self, may_publish: bool) {
-        let (state, messages) = (&*self.origin.net.worker().state, &mut self.messages);
+        let state = &*self.origin.net.worker().state;
+        let messages = &mut self.messages;
         let is_held = messages.keys.is_some() || !messages.published.is_empty() || may_publish;
-        if self.way == Way::Protocol7 || !(is_held || self.origin.caches) {
+        let is_needed = is_held || self.origin.caches;
+        if self.way == Way::Protocol7 || !is_needed {
             return;
         }
         let mut announcement = messages.announce(state, self.origin.caller.client, is_held);
         let bytes = bytes_of(&announcement.messages);
         if !crate::memory::has_room(COPIES * bytes) || !state.fits_at_other_nodes(3 * bytes) {
-            // They leave with the release.
+            // The messages are too large for a vote, so they are sent with the release instead.
             messages.published = std::mem::take(&mut announcement.messages);
         }
         messages.announcement = Some(announcement);
     }
 
-    /// Has `client` release what the attempt has for subscribers, once it is committed.
+    /// After the commit: hands the messages and the held notices to the connection of `client`, which releases them to
+    /// the subscribers.
     pub(super) fn release_messages(&mut self, client: &mut Client) {
         let Messages { keys, published, targets, announcement, .. } = std::mem::take(&mut self.messages);
-        let holds = Vec::from_iter(announcement.is_some_and(|told| told.is_held).then_some(self.id.number));
+        let is_held = announcement.is_some_and(|announcement| announcement.is_held);
+        let holds = if is_held { vec![self.id.number] } else { Vec::new() };
         if holds.is_empty() && published.is_empty() {
             return;
         }
@@ -120,9 +129,9 @@ impl Attempt {
 /// An announcement at a partition that commits its transaction.
 pub(super) struct Announcing {
     announcement: Box<Announcement>,
-    /// The fingerprints of the keys on which it has its turn.
+    /// The fingerprints of the written keys. The notice keeps its order among other notices about these.
     keys: Vec<u64>,
-    /// How many partitions send a notice to its nodes.
+    /// How many partitions send a notice for this transaction.
     parts: usize,
 }
 
@@ -136,7 +145,7 @@ impl Announcing {
         Announcing { announcement, keys: written.filter_map(|(key, _)| key).collect(), parts: 1 }
     }
 
-    /// The same for one of the voters of `ballot`.
+    /// Makes this one of several notices, of which each voter of `ballot` sends one.
     pub(super) fn among(self, ballot: &Ballot) -> Announcing {
         Announcing { parts: ballot.voters().iter().count(), ..self }
     }
@@ -153,8 +162,9 @@ impl Announcing {
             notice.hold = is_held.then_some(id.number);
             notice.keys.extend(self.keys);
             notice.messages.extend(messages);
+            let is_one_of_several = self.parts > 1 && !nodes.is_empty();
             notice.parts =
-                (self.parts > 1 && !nodes.is_empty()).then(|| Box::new(Parts { count: self.parts, nodes }));
+                if is_one_of_several { Some(Box::new(Parts { count: self.parts, nodes })) } else { None };
         }
     }
 }

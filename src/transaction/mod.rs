@@ -1,8 +1,9 @@
 //! Distributed transactions: commands, `MULTI` and scripts on keys of several partitions.
 //!
-//! The client's node is the [`coordinator`], and the primaries of the keys are the [`participant`]s. Every transaction locks keys, and
-//! has each of its partitions *vote*: replicate what a successor needs in order to finish it. It is committed once all have voted, so
-//! anybody can find out the outcome (`outcome.rs`). What differs is when its commands run (`plan.rs`):
+//! The client's node is the [`coordinator`], and the primaries of the keys are the [`participant`]s. Every transaction
+//! locks keys, and has each of its partitions *vote*: replicate what a successor needs in order to finish it. It is
+//! committed once all have voted, so anybody can find out the outcome (`outcome.rs`). What differs is when its commands
+//! run (`plan.rs`):
 //!
 //! - **Before the vote**, in place and undoably. That takes the fewest round trips, but the keys stay locked during them. Of two
 //!   transactions that want each other's keys, the younger one gives up and starts again with its old age ("wait-die").
@@ -38,26 +39,26 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// How long a message may take that a participant answers at once, and that can be sent again.
+/// Timeout for a message that a participant answers at once, and that can be sent again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the reply to a committed transaction waits for the upstream servers of warm mode at most.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(10);
-/// For how long the outcome of a transaction is asked for, or told, while no node serves a partition.
+/// How long to retry asking for an outcome, or telling it, while no node serves a partition.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before another attempt to reach a partition's primary.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Something to wait for.
+/// A boxed future.
 pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// The other nodes and the time, as one worker has them.
+/// One worker's access to other nodes and to timers.
 pub trait Network {
     /// The worker.
     fn worker(&self) -> &Rc<Worker>;
     /// Opens a link to another node unless there is one; false if it cannot be reached.
     fn connect(&self, node: NodeId) -> Task<'_, bool>;
-    /// Asks another node, and waits for as long as that may still answer. The answer is [`Answer::Elsewhere`] if the
-    /// message was not sent, and [`Answer::Unknown`] if none came.
+    /// Asks another node, and waits as long as an answer can still come. Returns [`Answer::Elsewhere`] if the message
+    /// was not sent, and [`Answer::Unknown`] if it was sent but not answered.
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer>;
     /// Sends a message that needs no answer, behind the earlier ones, if there is a link.
     fn tell(&self, node: NodeId, ask: Ask);
@@ -67,7 +68,7 @@ pub trait Network {
     fn give_way(&self) -> Task<'_, ()>;
     /// Runs a task in the background.
     fn spawn(&self, task: Task<'static, ()>);
-    /// The Unix time in ns, which orders transactions by age. It need not be right.
+    /// The Unix time in ns, which orders transactions by age. Correctness does not depend on its accuracy.
     fn unix_ns(&self) -> u64;
 }
 
@@ -75,19 +76,19 @@ pub trait Network {
 pub type Net = Rc<dyn Network>;
 
 /// Asks a node, which may be this one.
-pub(crate) async fn ask(net: &Net, node: NodeId, what: Ask) -> Answer {
-    // A participant's state is large, and every future around this one would hold and copy it.
+pub(crate) async fn ask(net: &Net, node: NodeId, message: Ask) -> Answer {
+    // The participant's future is boxed: it is large, and every future around this one would hold and copy it.
     let is_here = node == net.worker().state.cluster.me();
     let answer: Task<Answer> =
-        if is_here { Box::pin(participant::answer(net, what)) } else { net.send(node, what) };
+        if is_here { Box::pin(participant::answer(net, message)) } else { net.send(node, message) };
     answer.await
 }
 
 /// Asks the primary of `partition` something that may be asked again; the answer is [`Answer::Unknown`] if there is
 /// none in time.
-pub(crate) async fn ask_primary(net: &Net, partition: u8, what: Ask) -> Answer {
+pub(crate) async fn ask_primary(net: &Net, partition: u8, message: Ask) -> Answer {
     let Some(node) = net.worker().state.cluster.map().primary(partition) else { return Answer::Elsewhere };
-    within(net, ANSWER_TIMEOUT, ask(net, node, what)).await.unwrap_or(Answer::Unknown)
+    within(net, ANSWER_TIMEOUT, ask(net, node, message)).await.unwrap_or(Answer::Unknown)
 }
 
 /// Runs `task` in the background, but begins it now: its messages then precede those of the client's next request.
@@ -97,14 +98,15 @@ fn begin_now(net: &Net, mut task: Task<'static, ()>) {
     }
 }
 
-/// The user that another node has named. One that is unknown here may do nothing.
+/// The ACL user that another node has named. A user that is unknown here has no rights.
 fn user_named(state: &State, name: &[u8]) -> Arc<User> {
     state.acl.user(name).unwrap_or_else(|| Arc::clone(state.acl.unauthenticated()))
 }
 
 /// The result of `work`, unless that takes longer than `limit`.
 pub(crate) async fn within<T>(net: &Net, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let (mut work, mut timer) = (pin!(work), None);
+    let mut work = pin!(work);
+    let mut timer = None;
     poll_fn(|task| match work.as_mut().poll(task) {
         Poll::Ready(result) => Poll::Ready(Some(result)),
         Poll::Pending => timer.get_or_insert_with(|| net.sleep(limit)).as_mut().poll(task).map(|()| None),
@@ -112,17 +114,17 @@ pub(crate) async fn within<T>(net: &Net, limit: Duration, work: impl Future<Outp
     .await
 }
 
-/// Waits for several things at once.
-pub(crate) async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let mut all: Vec<_> = all.map(|work| (Box::pin(work), None)).collect();
+/// Runs `futures` concurrently, and returns their results in order.
+pub(crate) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let mut futures: Vec<_> = futures.map(|work| (Box::pin(work), None)).collect();
     poll_fn(|task| {
-        for (work, result) in all.iter_mut().filter(|(_, result)| result.is_none()) {
+        for (work, result) in futures.iter_mut().filter(|(_, result)| result.is_none()) {
             if let Poll::Ready(ready) = work.as_mut().poll(task) {
                 *result = Some(ready);
             }
         }
-        if all.iter().all(|(_, result)| result.is_some()) { Poll::Ready(()) } else { Poll::Pending }
+        if futures.iter().all(|(_, result)| result.is_some()) { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
-    all.into_iter().filter_map(|(_, result)| result).collect()
+    futures.into_iter().filter_map(|(_, result)| result).collect()
 }

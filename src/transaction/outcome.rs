@@ -1,10 +1,12 @@
-//! Finds out the outcome of a transaction from its partitions, and tells them. The coordinator does this, and so does any participant that
-//! misses it.
+//! Finds out the outcome of a transaction from its partitions, and tells them. The coordinator does this, and so does
+//! any participant that no longer hears from the coordinator.
 //!
-//! A transaction is committed once all its partitions have voted, as in CockroachDB's parallel commits; a delegated one, once its decider
-//! has run it. A partition that says [`Status::Aborted`] never votes later, so all who ask come to the same verdict.
+//! A transaction is committed once all its partitions have voted, as in CockroachDB's parallel commits; a delegated
+//! one, once its decider has run it. A partition that says [`Status::Aborted`] never votes later, so all who ask come
+//! to the same verdict.
 //!
-//! Invariant: a partition remembers a commit until all others have made it, and the coordinator no longer needs the results.
+//! Invariant: a partition remembers a commit until all others have made it, and the coordinator no longer needs the
+//! results.
 
 use super::{Net, OUTCOME_TIMEOUT, RETRY_DELAY, ask, join_all};
 use crate::cluster::metadata::NodeId;
@@ -16,7 +18,8 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
-/// How much longer than its participants another node may take to answer, before a transaction tries to do without it.
+/// How long to wait for a *bystander*, a primary that takes no part in a transaction, after the participants have
+/// answered. The transaction then tries to do without it.
 const BYSTANDER_DELAY: Duration = Duration::from_millis(10);
 
 /// What partitions have said of a transaction.
@@ -24,17 +27,18 @@ pub(super) type Statuses = VecMap<u8, Status>;
 
 /// The outcome of a transaction.
 pub(super) enum Verdict {
-    /// With what its partitions need in order to commit it.
+    /// Committed, with the record that the partitions need in order to apply it.
     Committed(Record),
     Aborted,
 }
 
 impl Verdict {
-    /// What follows from the `statuses` of a transaction with this `ballot`; `None` if that depends on partitions that have not told.
+    /// The outcome that follows from the `statuses` of a transaction with this `ballot`; `None` if it depends on
+    /// partitions that have not answered or voted.
     pub(super) fn of(ballot: &Ballot, statuses: &Statuses) -> Option<Verdict> {
-        let all = || ballot.voters().iter().map(|voter| statuses.get(&voter));
+        let of_voters = || ballot.voters().iter().map(|voter| statuses.get(&voter));
         if let Some(Status::Committed(record)) =
-            all().flatten().find(|status| matches!(status, Status::Committed(_)))
+            of_voters().flatten().find(|status| matches!(status, Status::Committed(_)))
         {
             return Some(Verdict::Committed(Record {
                 place: record.place,
@@ -42,11 +46,11 @@ impl Verdict {
                 ..Record::default()
             }));
         }
-        if all().all(|status| matches!(status, Some(Status::Voted(_)))) {
-            let place = all().filter_map(|status| status?.record()?.place).max();
+        if of_voters().all(|status| matches!(status, Some(Status::Voted(_)))) {
+            let place = of_voters().filter_map(|status| status?.record()?.place).max();
             return Some(Verdict::Committed(Record { place, ..Record::default() }));
         }
-        all().any(|status| status == Some(&Status::Aborted)).then_some(Verdict::Aborted)
+        of_voters().any(|status| status == Some(&Status::Aborted)).then_some(Verdict::Aborted)
     }
 }
 
@@ -57,7 +61,7 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    /// Waits for the next attempt; false if there is to be none.
+    /// Waits before the next retry; false once the time for retries is over.
     pub(super) async fn again(&mut self, net: &Net) -> bool {
         let now_ns = net.worker().state.cluster.now_ns();
         let waited = Duration::from_nanos(now_ns - *self.first_ns.get_or_insert(now_ns));
@@ -66,9 +70,10 @@ impl Retries {
     }
 }
 
-/// The serving primaries of `partitions`, each with its share.
+/// Groups `partitions` by their primaries. Partitions that no node serves are left out.
 fn primaries(net: &Net, partitions: PartitionSet) -> VecMap<NodeId, PartitionSet> {
-    let (map, mut shares) = (net.worker().state.cluster.local_map(), VecMap::<NodeId, PartitionSet>::new());
+    let map = net.worker().state.cluster.local_map();
+    let mut shares = VecMap::<NodeId, PartitionSet>::new();
     for partition in partitions.iter() {
         if let Some(node) = map.primary(partition).filter(|node| map.serves(*node)) {
             shares.entry(node).or_default().insert(partition);
@@ -86,7 +91,7 @@ async fn ask_all(net: &Net, partitions: PartitionSet, question: impl Fn(Partitio
 fn statuses_in(answers: Vec<Answer>) -> Statuses {
     answers
         .into_iter()
-        .flat_map(|answer| if let Answer::Statuses(told) = answer { told } else { Vec::new() })
+        .flat_map(|answer| if let Answer::Statuses(statuses) = answer { statuses } else { Vec::new() })
         .collect()
 }
 
@@ -98,7 +103,8 @@ pub(super) async fn poll(net: &Net, id: TransactionId, partitions: PartitionSet)
     )
 }
 
-/// Raises the horizons to the `place` of `id`, and asks all its `partitions` for its status; `None` if a node has not answered that must.
+/// Raises the horizons to the `place` of `id`, and asks all its `partitions` for its status; `None` if a node whose
+/// horizon is needed has not answered.
 pub(super) async fn raise(
     net: &Net,
     id: TransactionId,
@@ -110,7 +116,8 @@ pub(super) async fn raise(
     if cluster.version() < place.version {
         return None;
     }
-    let (shares, map) = (primaries(net, partitions), cluster.local_map());
+    let shares = primaries(net, partitions);
+    let map = cluster.local_map();
     let is_bystander = |node: &NodeId| {
         !shares.contains_key(node)
             && !cluster.peers.is_old(*node)
@@ -118,51 +125,61 @@ pub(super) async fn raise(
     };
     let bystanders = Vec::from_iter(map.serving_nodes().filter(is_bystander));
     drop(map);
-    let tell =
+    let raise_at =
         |node, partitions| ask(net, node, Ask::Poll { id, partitions, place: Some(place), gives_up: false });
-    let have_all = |answers: &[Answer]| answers.iter().all(|answer| matches!(answer, Answer::Statuses(_)));
-    let mut told = pin!(join_all(bystanders.into_iter().map(|node| tell(node, PartitionSet::default()))));
-    let mut asked = pin!(join_all(shares.iter().map(|(node, share)| tell(*node, *share))));
-    let (answers, others) = match first(asked.as_mut(), told.as_mut()).await {
-        Ok(answers) => (answers, None),
-        Err(others) => (asked.await, Some(others)),
+    let all_raised = |answers: &[Answer]| answers.iter().all(|answer| matches!(answer, Answer::Statuses(_)));
+    let mut ask_bystanders =
+        pin!(join_all(bystanders.into_iter().map(|node| raise_at(node, PartitionSet::default()))));
+    let mut ask_participants = pin!(join_all(shares.iter().map(|(node, share)| raise_at(*node, *share))));
+    let (answers, from_bystanders) = match race(ask_participants.as_mut(), ask_bystanders.as_mut()).await {
+        Winner::First(answers) => (answers, None),
+        Winner::Second(from_bystanders) => (ask_participants.await, Some(from_bystanders)),
     };
-    if !have_all(&answers) {
+    if !all_raised(&answers) {
         return None;
     }
-    let mut without_them = pin!(async {
+    let mut without_bystanders = pin!(async {
         net.sleep(BYSTANDER_DELAY).await;
         Box::pin(raise_earlier(net, partitions, place)).await
     });
-    let is_raised = match others {
-        Some(others) => have_all(&others) || without_them.await,
-        None => match first(told.as_mut(), without_them.as_mut()).await {
-            Ok(others) => have_all(&others) || without_them.await,
-            Err(is_raised) => is_raised || have_all(&told.await),
+    let is_raised = match from_bystanders {
+        Some(from_bystanders) => all_raised(&from_bystanders) || without_bystanders.await,
+        None => match race(ask_bystanders.as_mut(), without_bystanders.as_mut()).await {
+            Winner::First(from_bystanders) => all_raised(&from_bystanders) || without_bystanders.await,
+            Winner::Second(is_raised) => is_raised || all_raised(&ask_bystanders.await),
         },
     };
     is_raised.then(|| statuses_in(answers))
 }
 
-/// The result of `one`, unless that of the `other` is ready first.
-async fn first<A: Future, B: Future>(
+/// The result of the future that has won a [`race`].
+enum Winner<A, B> {
+    First(A),
+    Second(B),
+}
+
+/// Waits until either future is ready, preferring the first. The other one can still be awaited afterwards.
+async fn race<A: Future, B: Future>(
     mut one: Pin<&mut A>,
     mut other: Pin<&mut B>,
-) -> Result<A::Output, B::Output> {
+) -> Winner<A::Output, B::Output> {
     poll_fn(|task| match one.as_mut().poll(task) {
-        Poll::Ready(result) => Poll::Ready(Ok(result)),
-        Poll::Pending => other.as_mut().poll(task).map(Err),
+        Poll::Ready(result) => Poll::Ready(Winner::First(result)),
+        Poll::Pending => other.as_mut().poll(task).map(Winner::Second),
     })
     .await
 }
 
-/// Raises only the horizons that must reach `place` before a transaction runs in these `partitions`: theirs, those of the transactions
-/// before it there, and so on. That takes a round for each link of the chain. False if one is not raised.
+/// Raises only the horizons that must reach `place` before a transaction runs in these `partitions`: theirs, those of
+/// the transactions before it there, and so on. That takes a round for each link of the chain. False if one is not
+/// raised.
 async fn raise_earlier(net: &Net, partitions: PartitionSet, place: Place) -> bool {
-    let (mut raised, mut next) = (PartitionSet::default(), partitions);
+    let mut raised = PartitionSet::default();
+    let mut next = partitions;
     while !next.is_empty() {
         let shares = primaries(net, next);
-        if !shares.values().fold(next, PartitionSet::without).is_empty() {
+        let unserved = shares.values().fold(next, PartitionSet::without);
+        if !unserved.is_empty() {
             return false;
         }
         raised.extend(&next);
@@ -177,8 +194,8 @@ async fn raise_earlier(net: &Net, partitions: PartitionSet, place: Place) -> boo
     true
 }
 
-/// Has `partitions` commit `id` by this `record`, and returns their statuses; `None` if some have no node for too long. If the record has a
-/// place, the horizons must be there.
+/// Tells `partitions` to commit `id` with this `record`, and returns their statuses; `None` if some have no node for
+/// too long. If the record has a place, the horizons must have been raised to it.
 pub(super) async fn commit(
     net: &Net,
     id: TransactionId,
@@ -190,7 +207,8 @@ pub(super) async fn commit(
             record.changes.iter().filter(|(number, _)| partitions.contains(*number)).cloned().collect();
         Ask::Commit { id, partitions, place: record.place, changes }
     };
-    let (mut statuses, mut retries) = (Statuses::new(), Retries::default());
+    let mut statuses = Statuses::new();
+    let mut retries = Retries::default();
     loop {
         let answers = ask_all(net, partitions, question).await;
         // Time spent waiting for other transactions has no limit, unless these may be waiting for a node.
@@ -208,18 +226,17 @@ pub(super) async fn commit(
     }
 }
 
-/// Sends [`Ask::Finish`] to the primaries of `partitions` until all have answered; false if some have no node for too long.
+/// Sends [`Ask::Finish`] to the primaries of `partitions` until all have answered; false if some have no node for too
+/// long.
 pub(super) async fn finish(net: &Net, id: TransactionId, mut partitions: PartitionSet, commit: bool) -> bool {
     let mut retries = Retries::default();
     loop {
         let tell = |(node, share): (NodeId, PartitionSet)| async move {
-            ask(net, node, Ask::Finish { id, partitions: share.iter().collect(), commit })
-                .await
-                .is_done()
-                .then_some(share)
+            let answer = ask(net, node, Ask::Finish { id, partitions: share.iter().collect(), commit }).await;
+            answer.is_done().then_some(share)
         };
-        let told = join_all(primaries(net, partitions).into_iter().map(tell)).await;
-        partitions = told.iter().flatten().fold(partitions, PartitionSet::without);
+        let finished = join_all(primaries(net, partitions).into_iter().map(tell)).await;
+        partitions = finished.iter().flatten().fold(partitions, PartitionSet::without);
         if partitions.is_empty() || !retries.again(net).await {
             return partitions.is_empty();
         }

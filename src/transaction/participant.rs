@@ -7,8 +7,8 @@
 //! | `finish.rs` | tells how far a transaction has come, and commits or aborts it |
 //! | `overdue.rs` | ends the transactions whose coordinator is gone |
 //!
-//! The partitions' ledgers (`state/transaction/ledger.rs`) decide, under the partitions' locks, what is allowed when. An answer
-//! that a commit relies on is sent once all in-sync replicas have what it rests on.
+//! The partitions' ledgers (`state/transaction/ledger.rs`) decide, under the partitions' locks, what is allowed when.
+//! An answer that a commit relies on is sent only once all in-sync replicas have the state that it reports.
 
 mod ahead;
 mod copy;
@@ -36,12 +36,14 @@ use crate::state::{State, unix_ms};
 use std::future::poll_fn;
 use std::time::Duration;
 
-/// Delay before another look if no release is reported.
+/// Delay before a locked key or a paused partition is tried again, unless a release is reported earlier.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(1);
-/// How often the ends of transactions that have found no company are sent, and are answered.
+/// How long a commit that no client waits for may wait for other replication traffic to travel with.
 const FINISH_INTERVAL: Duration = Duration::from_millis(5);
-/// How often the lease is checked while an answer waits for replicas, and how many times at most.
-const REPLICAS_WAIT: (Duration, u32) = (Duration::from_secs(1), 60);
+/// How often the lease is checked while an answer waits for replicas.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many checks of the lease, an answer stops waiting for replicas.
+const MAX_LEASE_CHECKS: u32 = 60;
 
 /// Handles a coordinator's message.
 pub async fn answer(net: &Net, ask: Ask) -> Answer {
@@ -62,7 +64,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Finish { id, partitions, commit: false } => {
             finish::abort(net, id, partitions.into_iter().collect()).await
         }
-        Ask::ForgetAll(all) => finish::forget(net, all).await,
+        Ask::ForgetAll(decisions) => finish::forget(net, decisions).await,
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => Answer::Aborted,
         Ask::IsRunning(_) if state.scripts.is_busy() => Answer::Slow,
         Ask::IsRunning(_) => Answer::Done,
@@ -131,8 +133,9 @@ pub(super) struct Response<'n> {
     pub(super) waits: Waits,
     /// Keys whose blocked clients must be served.
     pub(super) ready: Vec<DbKey>,
+    /// Whether locks were released, so that waiting requests must be woken.
     has_released: bool,
-    /// Whether a client waits for a commit that could otherwise take its time.
+    /// Whether a client's reply waits for this commit, so that it must not be delayed for batching.
     is_awaited: bool,
     lease_epoch: u64,
 }
@@ -162,7 +165,8 @@ impl<'n> Response<'n> {
         self.has_released = true;
     }
 
-    /// Sends an entry, to which `write` adds its effects, and makes the answer wait until the replicas and the disk have it.
+    /// Sends an entry, to which `write` adds its effects, and makes the answer wait until the replicas and the disk
+    /// have it.
     pub(super) fn replicate(
         &mut self,
         (number, partition): (u8, &mut Partition),
@@ -171,7 +175,8 @@ impl<'n> Response<'n> {
     ) {
         partition.effect(write);
         if let Some(replication) = &mut partition.replication {
-            // A replica must not keep the keys of a cache without replicas once they can change again.
+            // Do not delay the entry if the partition has an unreplicated cache: a replica must not keep keys of that
+            // cache once they can change again.
             let is_urgent = haste == Haste::Along && replication.unreplicated != 0;
             replication.commit_with(number, if is_urgent { Haste::Now } else { haste });
         }
@@ -209,15 +214,16 @@ impl<'n> Response<'n> {
         }
     }
 
-    /// Returns `answer` once the replicas have what it waits for, if the lease has lasted.
+    /// Returns `answer` once the replicas have acknowledged all `waits`; [`Answer::Unknown`] if they do not, or the
+    /// lease was interrupted.
     pub(super) async fn confirm(mut self, answer: Answer) -> Answer {
         self.wake();
         let cluster = &self.state().cluster;
         // The lease must hold now: a later check would say nothing about what other nodes served in the meantime.
-        let in_time = cluster.has_lease_since(self.lease_epoch);
-        for _ in 0..REPLICAS_WAIT.1 {
-            match within(self.net, REPLICAS_WAIT.0, poll_fn(|task| self.waits.poll(task))).await {
-                Some(true) if in_time => return answer,
+        let has_kept_lease = cluster.has_lease_since(self.lease_epoch);
+        for _ in 0..MAX_LEASE_CHECKS {
+            match within(self.net, LEASE_CHECK_INTERVAL, poll_fn(|task| self.waits.poll(task))).await {
+                Some(true) if has_kept_lease => return answer,
                 None if cluster.has_lease() => {}
                 _ => break,
             }
@@ -225,8 +231,9 @@ impl<'n> Response<'n> {
         Answer::Unknown
     }
 
-    /// [`Response::confirm`] if no client waits for the answer, so that the entries go with other traffic if there is any.
-    pub(super) async fn confirm_at_leisure(mut self, answer: Answer) -> Answer {
+    /// Like [`Response::confirm`], but first gives the entries time to travel with other traffic, unless a client
+    /// waits.
+    pub(super) async fn confirm_batched(mut self, answer: Answer) -> Answer {
         self.wake();
         if self.waits.is_pending() && !self.is_awaited {
             self.net.sleep(until_due_at(FINISH_INTERVAL, self.state().cluster.now_ns())).await;

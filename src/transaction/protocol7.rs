@@ -1,10 +1,11 @@
 //! All that transactions need only for a rolling upgrade from link protocol 7, and for the logs of that time.
 //!
-//! Such a node locks whole partitions, keeps one prepared change for each, and knows no votes. While one may serve, all coordinators
-//! lock whole partitions, and commit in two phases: the changed partitions but one *prepare*, and then that one, the decider, commits. It
-//! remembers that for a limited time. An old node may also have prepared *partners*, whose transaction is committed if all are prepared.
+//! A node of protocol 7 locks whole partitions, keeps one prepared change for each, and knows no votes. While such a
+//! node may serve, all coordinators lock whole partitions, and commit in two phases: all changed partitions but one
+//! *prepare*, and then that one, the decider, commits. It remembers the decision for a limited time. An old node may
+//! also have prepared *partners*, whose transaction is committed if all are prepared.
 
-use super::attempt::{Abort, Attempt, Doubt, Phase};
+use super::attempt::{Abort, Attempt, CommitError, Phase};
 use super::participant::{self, Response, enter, leads, serves};
 use super::{Net, OUTCOME_TIMEOUT, RETRY_DELAY, ask, ask_primary, begin_now, join_all, outcome, within};
 use crate::state::keyspace::Held;
@@ -18,7 +19,8 @@ use crate::state::transaction::{
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long a decision is kept at least if the coordinator, which may still ask for it, does not confirm it, in ns.
+/// Minimum time for which a decision is kept unless the coordinator says to forget it, in ns. The coordinator may still
+/// ask for it.
 const FORGET_DELAY_NS: u64 = 20_000_000_000;
 /// For how long a decider is certain to remember a decision, in ns. Its clock may be faster by a tenth.
 const REMEMBERED_NS: u64 = FORGET_DELAY_NS / 8 * 7;
@@ -32,7 +34,7 @@ const BLOCKED_INTERVAL: Duration = Duration::from_millis(250);
 // The coordinator.
 
 /// Commits `attempt`.
-pub(super) async fn commit(attempt: &mut Attempt) -> Result<(), Doubt> {
+pub(super) async fn commit(attempt: &mut Attempt) -> Result<(), CommitError> {
     attempt.lock_all().await?;
     let changing =
         attempt.nodes.values().find_map(|member| member.changed.iter().chain(member.changing.iter()).next());
@@ -43,7 +45,9 @@ pub(super) async fn commit(attempt: &mut Attempt) -> Result<(), Doubt> {
     let Some(decider) = decider else { return Ok(()) };
     let changed = attempt.nodes.values().flat_map(|member| member.changed.iter());
     let prepared: PartitionSet = changed.filter(|number| *number != decider).collect();
-    let (id, net, began_ns) = (attempt.id, Rc::clone(attempt.net()), attempt.state().cluster.now_ns());
+    let id = attempt.id;
+    let net = Rc::clone(attempt.net());
+    let began_ns = attempt.state().cluster.now_ns();
     let decide = Ask::Decide {
         id,
         decider,
@@ -57,16 +61,16 @@ pub(super) async fn commit(attempt: &mut Attempt) -> Result<(), Doubt> {
     };
     match answer {
         Answer::Done | Answer::Committed => {}
-        Answer::Unknown => return Err(None),
+        Answer::Unknown => return Err(CommitError::Unknown),
         _ => {
             attempt.phase = Phase::Failed;
-            return Err(Some(Abort::Unserved));
+            return Err(CommitError::Aborted(Abort::Unserved));
         }
     }
     let running = attempt.running.clone();
     let finishing = async move {
         if outcome::finish(&net, id, prepared, true).await {
-            net.worker().state.cluster.coordinated.note_known(id, PartitionSet::from_iter([decider]));
+            net.worker().state.cluster.coordinated.note_forgettable(id, PartitionSet::from_iter([decider]));
         }
         drop(running);
     };
@@ -74,7 +78,8 @@ pub(super) async fn commit(attempt: &mut Attempt) -> Result<(), Doubt> {
     Ok(())
 }
 
-/// Asks the decider until it says what it has answered, or at least the outcome.
+/// After a lost answer to [`Ask::Decide`]: asks the decider until it repeats that answer, or at least tells the
+/// outcome.
 async fn recall(net: &Net, id: TransactionId, decider: u8, is_alone: bool, began_ns: u64) -> Answer {
     let age_ns = || net.worker().state.cluster.now_ns() - began_ns;
     let asking = async {
@@ -83,9 +88,10 @@ async fn recall(net: &Net, id: TransactionId, decider: u8, is_alone: bool, began
             let asked_ns = age_ns();
             let recall = Ask::Recall { id, decider, is_alone, age_ns: asked_ns + transit_ns };
             match ask_primary(net, decider, recall).await {
-                // A decider says the same of a decision that it has forgotten.
+                // A decider also answers `Aborted` for a commit that it has forgotten.
                 Answer::Aborted if age_ns() > REMEMBERED_NS => return Answer::Unknown,
-                // The decision was older than the decider was told, so its record may have been dropped.
+                // The question took longer than assumed, so the decider may have dropped the record without knowing.
+                // Ask again with a greater age.
                 Answer::Aborted if is_alone && age_ns() > asked_ns + transit_ns => {
                     transit_ns = 2 * (age_ns() - asked_ns);
                 }
@@ -125,7 +131,8 @@ pub(super) async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Decide { decider, .. } | Ask::Outcome { decider, .. } | Ask::Recall { decider, .. } => decider,
         _ => return Answer::Refused,
     };
-    let (mut held, mut response) = (enter(net, PartitionSet::from_iter([decider])).await, Response::new(net));
+    let mut held = enter(net, PartitionSet::from_iter([decider])).await;
+    let mut response = Response::new(net);
     if !serves(response.state(), &held) {
         return Answer::Elsewhere;
     }
@@ -186,7 +193,8 @@ pub(super) fn prepare(response: &mut Response, step: &Step, held: &mut Held, ste
 
 /// Applies the changes that the committed transaction `id` has prepared in `partitions`.
 async fn finish(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
-    let (mut response, mut answer) = (Response::new(net), Answer::Done);
+    let mut response = Response::new(net);
+    let mut answer = Answer::Done;
     for (number, mut partition) in enter(net, partitions).await {
         if !leads(&partition) || !response.state().cluster.has_lease() {
             answer = Answer::Elsewhere;
@@ -198,10 +206,8 @@ async fn finish(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answe
             continue;
         };
         let Prepared { change, terms: Terms::Protocol7 { partners, .. } } = &mut **prepared else { continue };
-        let (change, others) = (
-            std::mem::take(change),
-            Vec::from_iter(partners.iter().copied().filter(|other| *other != number)),
-        );
+        let change = std::mem::take(change);
+        let others = Vec::from_iter(partners.iter().copied().filter(|other| *other != number));
         let Some((mut partition, applies)) = response.keep_prepared(id, (number, partition), &change) else {
             answer = Answer::Unknown;
             continue;
@@ -279,13 +285,13 @@ fn recall_at(
     }
 }
 
-/// What a node has of a transaction that its coordinator has left.
+/// This node's part in a transaction of protocol 7 whose coordinator has stopped driving it.
 #[derive(Default)]
 pub(super) struct Overdue {
     prepared: PartitionSet,
     /// The partitions that know the outcome: the partners, or the decider.
     voters: Vec<u8>,
-    /// Each partition with a decision, those that it has to tell, and the age of the decision in ns.
+    /// For each decision: its partition, the partitions that have to be told, and its age in ns.
     decisions: Vec<(u8, PartitionSet, u64)>,
 }
 
@@ -306,7 +312,7 @@ impl Overdue {
         )
         .await;
         let commit = answers.contains(&Answer::Committed)
-            || answers.iter().all(|it| matches!(it, Answer::Prepared(_)));
+            || answers.iter().all(|answer| matches!(answer, Answer::Prepared(_)));
         if commit || answers.contains(&Answer::Aborted) {
             outcome::finish(net, id, self.prepared, commit).await;
         }

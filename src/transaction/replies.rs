@@ -1,4 +1,5 @@
-//! Keeps the replies of a transaction within the memory that one request may take. Each has its own limit, but they add up.
+//! Keeps the replies of a transaction within the memory that one request may take. Each has its own limit, but they add
+//! up.
 
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::table::command::Command;
@@ -6,14 +7,15 @@ use crate::memory;
 
 /// Replies up to this length are always kept: they tell the outcome of a change, and an error would save little.
 const MAX_SHORT_BYTES: usize = 256;
-/// A node's replies take one part in this many of the coordinator's free memory: it copies them, and gets those of others too.
+/// The replies of one node may take the coordinator's free memory divided by this. The coordinator copies them, and
+/// gets those of other nodes too.
 const ROOM_DIVISOR: usize = 6;
 
-/// The replies that are held together.
+/// Counts the replies that are in memory at the same time.
 #[derive(Default)]
 pub(super) struct HeldReplies {
     bytes: usize,
-    /// Whether one has been replaced by an error.
+    /// Whether a reply has been replaced by an error.
     pub has_dropped: bool,
 }
 
@@ -28,25 +30,28 @@ impl HeldReplies {
         self.bytes > memory::ALWAYS_ALLOWED && !memory::has_room(4 * self.bytes)
     }
 
-    /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others. False if that
-    /// loses the reply of a write, which should then be undone.
+    /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others.
+    /// False if that loses the reply of a write, which should then be undone.
     pub(super) fn add(&mut self, command: &Command, reply: &mut Vec<u8>) -> bool {
         self.add_for(command, reply, || None)
     }
 
-    /// [`HeldReplies::add`] for replies to another node, which has so much `room` if it has told.
+    /// [`HeldReplies::add`] for replies that go to another node. `room` returns that node's free memory, if it is
+    /// known.
     pub(super) fn add_for(
         &mut self,
         command: &Command,
         reply: &mut Vec<u8>,
         room: impl FnOnce() -> Option<usize>,
     ) -> bool {
-        let all = self.bytes + reply.len();
-        let is_small = reply.len() <= MAX_SHORT_BYTES || all <= memory::ALWAYS_ALLOWED;
-        // A read can be asked for again, but what a pop has taken is only here.
-        let is_kept = is_small || (command.may_change() && memory::has_room(2 * all));
-        if is_kept || (memory::may_copy(all) && room().is_none_or(|room| all <= room / ROOM_DIVISOR)) {
-            self.bytes = all;
+        let total = self.bytes + reply.len();
+        let is_small = reply.len() <= MAX_SHORT_BYTES || total <= memory::ALWAYS_ALLOWED;
+        // A read can be repeated, but the reply of a pop is the only copy of its elements, so writes get more room.
+        let fits_as_write = || command.may_change() && memory::has_room(2 * total);
+        let fits_at_both_nodes =
+            || memory::may_copy(total) && room().is_none_or(|room| total <= room / ROOM_DIVISOR);
+        if is_small || fits_as_write() || fits_at_both_nodes() {
+            self.bytes = total;
             return true;
         }
         self.has_dropped = true;

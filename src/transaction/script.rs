@@ -1,5 +1,6 @@
-//! A script in a distributed transaction. It runs once, on its own stack and in a spare machine; each of its commands
-//! on keys suspends it until their node has answered, unless it runs on the mirror (`attempt/mirror.rs`) or is only queued (`foresight.rs`).
+//! A script in a distributed transaction. It runs once, on its own stack and in a spare Lua machine. Each command on
+//! keys suspends the script until their node has answered, unless the command runs on the mirror (`attempt/mirror.rs`)
+//! or is only queued (`foresight.rs`).
 
 use super::Net;
 use super::attempt::{Abort, Attempt, Pending, Reply, Request, Way};
@@ -29,8 +30,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// A delegated script that pauses more often runs at its coordinator instead. There it can be found to be slow, while transactions wait
-/// for their turn without a limit.
+/// A delegated script that pauses more often than this is undone, and runs at its coordinator instead. There it can be
+/// found slow and be killed; at the decider, later transactions would wait for their turn without a limit.
 const MAX_DELEGATED_PAUSES: u32 = 20;
 
 /// The result of a script.
@@ -40,11 +41,11 @@ pub(super) struct Ran {
     pub is_error_counted: bool,
     /// The messages to publish after the commit.
     pub messages: Vec<Message>,
-    /// What its client has written down to be counted.
+    /// The statistics of the script's commands, to be counted at the commit.
     pub report: Report,
 }
 
-/// The attempt, as a running script has it.
+/// Owns the attempt while a script runs, and carries out the script's commands.
 struct Scripted {
     attempt: RefCell<Attempt>,
     machines: Machines,
@@ -56,7 +57,7 @@ struct Scripted {
     pauses: Cell<u32>,
 }
 
-/// Runs the script of a request for `client`, which stands in for the real one. Unboxed, it would make up
+/// Runs the script of a request. `client` stands in for the real client; it is boxed, as it would otherwise make up
 /// most of every future around this one.
 pub(super) async fn run(
     attempt: &mut Attempt,
@@ -72,16 +73,22 @@ pub(super) async fn run(
         worker.state.scripts.return_spare(machines);
         return Err(abort);
     }
-    let waker = RefCell::new(Waker::noop().clone());
-    let (taken, abort) = (RefCell::new(attempt.take()), Cell::new(None));
-    let own = RefCell::new(std::mem::take(foresight));
-    let scripted =
-        Rc::new(Scripted { attempt: taken, machines, waker, foresight: own, abort, pauses: Cell::new(0) });
-    let (remote, own) = (Rc::clone(&scripted), Rc::clone(&worker));
+    let scripted = Rc::new(Scripted {
+        attempt: RefCell::new(attempt.take()),
+        machines,
+        waker: RefCell::new(Waker::noop().clone()),
+        foresight: RefCell::new(std::mem::take(foresight)),
+        abort: Cell::new(None),
+        pauses: Cell::new(0),
+    });
+    let remote = Rc::clone(&scripted);
+    let script_worker = Rc::clone(&worker);
     let work = move |buffers: &mut Buffers, suspend: &dyn Fn()| {
         buffers.clock.sync();
-        let (state, stats, clock, mut out) =
-            (&*own.state, own.stats(), &mut buffers.clock, Output::new(proto));
+        let state = &*script_worker.state;
+        let stats = script_worker.stats();
+        let clock = &mut buffers.clock;
+        let mut out = Output::new(proto);
         let began_ns = clock.now_ns();
         let mut context =
             RequestContext { state, stats, client: &mut client, out: &mut out, clock, pause: Some(suspend) };
@@ -98,7 +105,7 @@ pub(super) async fn run(
         }
     };
     let ran = {
-        // A coroutine takes at most 1 KB with it.
+        // The closure is boxed, as at most 1 KB can be moved onto a coroutine's stack.
         let mut running = pin!(on_stack::run_waiting(Rc::clone(&worker), Box::new(work)));
         poll_fn(|task| {
             scripted.waker.borrow_mut().clone_from(task.waker());
@@ -108,17 +115,22 @@ pub(super) async fn run(
     };
     let scripted = Rc::into_inner(scripted).expect("the script has ended");
     worker.state.scripts.return_spare(scripted.machines);
-    (*attempt, *foresight) = (scripted.attempt.into_inner(), scripted.foresight.into_inner());
-    scripted.abort.get().map_or(Ok(ran), Err)
+    *attempt = scripted.attempt.into_inner();
+    *foresight = scripted.foresight.into_inner();
+    match scripted.abort.get() {
+        Some(abort) => Err(abort),
+        None => Ok(ran),
+    }
 }
 
 /// The source of the script that a request calls by its digest, for another node; `None` for other requests.
 pub(super) async fn source(net: &Net, args: Args<'_>) -> Result<Option<Vec<u8>>, Abort> {
-    let (state, Some(digest)) = (&net.worker().state, script::digest(args)) else { return Ok(None) };
+    let Some(digest) = script::digest(args) else { return Ok(None) };
+    let state = &net.worker().state;
     loop {
         match script::source(state, digest) {
             Ok(Some(source)) => return Ok(Some(source)),
-            // The script itself words its error.
+            // Run the request here instead, which gives the NOSCRIPT error.
             Ok(None) => return Err(Abort::Unplanned),
             Err(Busy) if state.scripts.is_busy() => return Err(Abort::Slow),
             Err(Busy) => net.give_way().await,
@@ -159,11 +171,13 @@ async fn prepare(
         }
     };
     // Each node has its own state of a library, and a call on several partitions gets that of its client's node.
-    if (attempt.way == Way::Delegated || attempt.is_combined()) && !attempt.loans.is_empty() {
+    let may_borrow = attempt.way != Way::Delegated && !attempt.is_combined();
+    if !may_borrow && !attempt.loans.is_empty() {
         return Err(Abort::Unplanned);
     }
     if undo == Undo::Partial {
-        // It then meets no other transaction, and expects nothing that could be wrong.
+        // The library's state cannot be fully restored for a retry. So avoid retries: lock everything first, and guess
+        // no replies.
         attempt.plan_whole(PartitionSet::ALL).await?;
         Box::pin(attempt.flush(|_| true)).await?;
         foresight.stop();
@@ -178,8 +192,10 @@ impl Scripted {
         loop {
             let polled = work.as_mut().poll(&mut Context::from_waker(&self.waker.borrow()));
             match polled {
-                Poll::Ready(result) => {
-                    return result.map_err(|abort| self.abort.set(Some(abort))).map_err(|()| Ended);
+                Poll::Ready(Ok(result)) => return Ok(result),
+                Poll::Ready(Err(abort)) => {
+                    self.abort.set(Some(abort));
+                    return Err(Ended);
                 }
                 Poll::Pending => suspend(),
             }
@@ -199,7 +215,8 @@ impl Remote for Scripted {
     fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended> {
         let RemoteCall { row, args, db, proto, expect, needs_memory } = call;
         let foresight = &mut *self.foresight.borrow_mut();
-        let (expect, queues) = (foresight.expect(row, args, expect), foresight.queues());
+        let expect = foresight.expect(row, args, expect);
+        let queues = foresight.queues();
         let request =
             Request { row, args, db, proto, expect, in_script: true, needs_memory, waiting: Waiting::Denied };
         let attempt = &mut *self.attempt.borrow_mut();
@@ -212,15 +229,15 @@ impl Remote for Scripted {
                         }
                         _ => None,
                     }),
-                    pending => attempt
-                        .wait_for(pending)
-                        .await
-                        .inspect(|reply| foresight.note(row, &reply.bytes))
-                        .map(Some),
+                    pending => {
+                        let reply = attempt.wait_for(pending).await?;
+                        foresight.note(row, &reply.bytes);
+                        Ok(Some(reply))
+                    }
                 }
             };
             match run.await {
-                // It is this command that was refused only if no other was queued.
+                // The refusal may be for an earlier, queued command. A retry that waits for each reply finds out.
                 Err(Abort::NoMemory) if queues => Err(Abort::Unforeseen),
                 Err(Abort::NoMemory) => {
                     let error = error::out_of_memory(&attempt.origin.net.worker().state, db);
@@ -240,7 +257,7 @@ impl Remote for Scripted {
             if attempt.way == Way::Delegated && self.pauses.get() > MAX_DELEGATED_PAUSES {
                 return Err(Abort::Unplanned);
             }
-            // A script that should have failed long ago must not run on for ever.
+            // Send the queued commands: if one fails, that ends a script which might otherwise loop for ever.
             if is_slow {
                 attempt.flush(|_| true).await?;
             }

@@ -1,13 +1,13 @@
-//! What a coordinator has learned from earlier transactions. It chooses their locks and their way by this, so a wrong or missing
-//! entry only costs time.
+//! What a coordinator has learned from earlier transactions. It uses this to choose the locks of a transaction and how
+//! it runs, so a wrong or missing entry only costs time.
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How long a key stays hot after two transactions have met at it, in ns.
+/// How long a key stays hot after two transactions have contended for it, in ns.
 const HOT_NS: u64 = 1_000_000_000;
-/// How many keys are remembered at most, and how many scripts.
+/// Maximum number of remembered keys, and of remembered scripts.
 const MAX_KNOWN: usize = 4096;
 
 /// The contended keys, and the keys that scripts change.
@@ -15,21 +15,22 @@ const MAX_KNOWN: usize = 4096;
 pub(crate) struct Contention {
     /// Until when each key is hot, by its fingerprint.
     hot: Mutex<HashMap<u64, u64>>,
-    /// Until when any key is hot.
+    /// When the last hot key cools down. After that, a lookup takes no lock.
     until_ns: AtomicU64,
-    /// By the fingerprint of a script: a bit for each declared key that it has ever changed. The last stands for all further keys.
+    /// By the fingerprint of a script: a bit for each declared key that it has ever changed. Bit 63 stands for all
+    /// further keys.
     written: Mutex<HashMap<u64, u64>>,
 }
 
 impl Contention {
-    /// Notes that transactions have met at these `keys`.
+    /// Marks these `keys` as hot, because transactions have contended for them.
     pub(crate) fn note(&self, keys: &[u64], now_ns: u64) {
         if keys.is_empty() {
             return;
         }
         let mut hot = self.hot.lock();
         if hot.len() >= MAX_KNOWN {
-            // The hottest have been noted last.
+            // Drop the older entries. The hottest keys are noted most often, so they stay.
             let mean_ns: u64 = hot.values().map(|until_ns| until_ns / hot.len() as u64 + 1).sum();
             hot.retain(|_, until_ns| *until_ns > mean_ns);
         }

@@ -9,15 +9,15 @@ use std::sync::atomic::AtomicU64;
 /// The transactions that this node coordinates.
 #[derive(Default)]
 pub(crate) struct Coordinated {
-    /// The numbers of those that run. Their locks on other nodes must be released before this node exits.
+    /// The numbers of the running transactions. Their locks on other nodes must be released before this node exits.
     running: Mutex<HashSet<u64>>,
-    /// Those whose outcome all participants know, with the partitions that may forget it.
-    known: Mutex<Vec<(TransactionId, PartitionSet)>>,
-    /// How many were committed under locks.
+    /// Transactions that all their participants have committed, each with the partitions that may now forget it.
+    forgettable: Mutex<Vec<(TransactionId, PartitionSet)>>,
+    /// How many transactions ran under locks and were committed.
     pub(crate) locked: AtomicU64,
-    /// How many were put in order and committed.
+    /// How many ordered transactions were committed.
     pub(crate) ordered: AtomicU64,
-    /// How many attempts were given up for another request.
+    /// How many attempts were aborted by a conflict with another request.
     pub(crate) conflicts: AtomicU64,
     /// How many requests have shared a transaction with others of their pipeline.
     pub(crate) combined: AtomicU64,
@@ -39,23 +39,23 @@ impl Coordinated {
         self.running.lock().contains(&number)
     }
 
-    /// The numbers of those that run.
+    /// The numbers of the running transactions.
     pub(crate) fn running(&self) -> Vec<u64> {
         self.running.lock().iter().copied().collect()
     }
 
-    /// Whether none runs.
+    /// Whether no transaction is running.
     pub(crate) fn is_idle(&self) -> bool {
         self.running.lock().is_empty()
     }
 
     /// Records that all participants know the outcome of `id`.
-    pub(crate) fn note_known(&self, id: TransactionId, partitions: PartitionSet) {
-        self.known.lock().push((id, partitions));
+    pub(crate) fn note_forgettable(&self, id: TransactionId, partitions: PartitionSet) {
+        self.forgettable.lock().push((id, partitions));
     }
 
-    /// Takes what [`Coordinated::note_known`] has recorded.
-    pub(crate) fn take_known(&self) -> Vec<(TransactionId, PartitionSet)> {
-        std::mem::take(&mut self.known.lock())
+    /// Takes what [`Coordinated::note_forgettable`] has recorded.
+    pub(crate) fn take_forgettable(&self) -> Vec<(TransactionId, PartitionSet)> {
+        std::mem::take(&mut self.forgettable.lock())
     }
 }

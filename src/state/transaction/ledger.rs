@@ -1,8 +1,8 @@
-//! One partition's part in distributed transactions: a *claim* for each that is under way, and a *decision* for each that it has
-//! committed and that somebody may still ask about.
+//! One partition's part in distributed transactions: a *claim* for each that is under way, and a *decision* for each
+//! that it has committed and that somebody may still ask about.
 //!
-//! Invariants: the locks of two unfinished claims never exclude each other. Only the primary knows of an open claim, which ends with its
-//! coordinator or its epoch. Prepared claims and decisions are as durable as the partition's keys.
+//! Invariants: the locks of two unfinished claims never exclude each other. Only the primary knows of an open claim,
+//! which ends with its coordinator or its epoch. Prepared claims and decisions are as durable as the partition's keys.
 
 use super::{KeyLocks, Mode, PartitionChange, Place, Record, Status, TransactionId, Vote};
 use crate::state::keyspace::partition::{DbKey, PartitionSet, Uncommitted};
@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// How long new transactions leave a key to a request that waits for it, unless that asks again, in ns.
+/// How long a waiting request keeps new transactions off its key, in ns. Each retry of the request renews this.
 const WANTED_NS: u64 = 10_000_000;
-/// How long a prepared claim delays the hand-over of its partition, in ns. It can move with it, but is then finished later.
+/// How long a prepared claim delays the hand-over of its partition, in ns. The claim can move with the partition, but
+/// then takes longer to finish.
 const HAND_OVER_DELAY_NS: u64 = 400_000_000;
 
 /// A partition's part in distributed transactions.
@@ -25,12 +26,12 @@ pub struct Ledger {
     pub(crate) decisions: BTreeMap<TransactionId, Decision>,
     /// Keys whose blocked clients are served when a claim ends.
     pub(crate) deferred: BTreeSet<DbKey>,
-    /// What other requests than transactions wait for, how, and until when that counts. `None` is the whole partition. Without this,
-    /// overlapping transactions would keep them waiting for ever.
+    /// The keys that plain requests wait for, each with the mode they need and the time in ns when the entry expires.
+    /// The key `None` is the whole partition. Without this, overlapping transactions would starve these requests.
     wanted: RefCell<BTreeMap<Option<u64>, (Mode, u64)>>,
 }
 
-/// A transaction that is under way.
+/// The locks, changes and vote that one unfinished transaction has in a partition.
 pub(crate) struct Claim {
     pub(crate) id: TransactionId,
     pub(crate) locks: KeyLocks,
@@ -38,25 +39,27 @@ pub(crate) struct Claim {
     pub(crate) since_ns: u64,
     /// See [`Step::age`](super::Step::age). It is `u64::MAX` once the transaction waits for no lock without a limit.
     pub(crate) age: u64,
-    /// If it is ordered: this node's proposal, and later its place, which is no lower.
+    /// For an ordered transaction: this node's proposal, and later the agreed place, which is no lower.
     pub(crate) place: Option<Place>,
-    /// If it is ordered and has not voted, as this is its decider: all its partitions.
+    /// At the decider of a delegated transaction: all partitions of the transaction. A decider has no vote that would
+    /// list them.
     pub(crate) delegated: Option<Box<PartitionSet>>,
-    /// Whether it is a script that has exceeded its time limit.
+    /// Whether the transaction is a script that has exceeded its time limit.
     pub(crate) is_slow: bool,
-    /// Its changes, if they have been made in place. While one of its commands runs, the partition has them.
+    /// The changes made in place, with their undo log. They are lent to the partition while a command of the
+    /// transaction runs.
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
-    /// What makes its vote durable, if no answer has waited for that yet.
+    /// The acknowledgements that make the vote durable, until an answer takes them to wait for them.
     pub(crate) waits: Option<Box<Waits>>,
-    /// Set while others wait for its turn to end.
-    pub(crate) awaited: Option<Awaited>,
+    /// Set while later transactions wait for this one to move in the order or end its turn.
+    pub(crate) awaited: Option<WakeOnDrop>,
 }
 
-/// Wakes the transactions that wait for a claim when it is dropped.
+/// Dropping this wakes the transactions that wait for a claim.
 #[derive(Default)]
-pub(crate) struct Awaited(Arc<EventCount>);
+pub(crate) struct WakeOnDrop(Arc<EventCount>);
 
-impl Drop for Awaited {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         self.0.increase();
     }
@@ -65,15 +68,16 @@ impl Drop for Awaited {
 /// How far a claim has come.
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// It may run commands, and take further locks.
+    /// The transaction may run commands, and take further locks.
     Open,
-    /// A key that it has read has expired, so it has to start again.
+    /// A key that the transaction has read has expired, so it has to start again.
     Broken,
-    /// It is ordered, and has its turn.
+    /// The transaction is ordered, and has its turn.
     Running,
-    /// It keeps its locks until the outcome is known.
+    /// The transaction keeps its locks until its outcome is known.
     Prepared(Box<Prepared>),
-    /// It has run in its turn, and holds nothing. Replies about its keys wait for the replicas, which may lack that.
+    /// The transaction has run in its turn and released its locks. Replicas may still lack its changes, so replies
+    /// about its keys wait for them.
     Unconfirmed,
 }
 
@@ -87,26 +91,25 @@ pub(crate) struct Prepared {
 /// What commits a prepared change.
 #[derive(Debug)]
 pub(crate) enum Terms {
+    /// The votes of all partitions in the ballot, or its decider.
     Vote(Vote),
-    /// All `partners` preparing it, or else its `decider`: see `transaction/protocol7.rs`.
-    Protocol7 {
-        decider: u8,
-        partners: Vec<u8>,
-    },
+    /// It is committed once all `partners` have prepared it. Without partners, the `decider` commits it
+    /// (`transaction/protocol7.rs`).
+    Protocol7 { decider: u8, partners: Vec<u8> },
 }
 
 /// A committed transaction.
 #[derive(Debug)]
 pub(crate) struct Decision {
-    /// The partitions that must know of it before it is forgotten.
+    /// The partitions that must learn of the commit before this one forgets it.
     pub(crate) partitions: PartitionSet,
     /// `None` for a transaction of protocol 7.
     pub(crate) record: Option<Record>,
-    /// When this node learned of it.
+    /// When this node learned of the commit, or last asked the coordinator about it.
     pub(crate) since_ns: u64,
 }
 
-/// What a request that is no distributed transaction meets at a key, from the least to the greatest obstacle.
+/// What is in the way of a plain request for a key, from the least to the greatest obstacle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Clash {
     None,
@@ -114,6 +117,7 @@ pub(crate) enum Clash {
     Unconfirmed,
     /// An ordered transaction that may have run elsewhere.
     Ordered,
+    /// A lock that excludes the request.
     Locked,
     /// The lock of a script that has exceeded its time limit.
     Slow,
@@ -126,12 +130,12 @@ impl fmt::Debug for Claim {
 }
 
 impl Claim {
-    /// Whether its locks count.
+    /// Whether the transaction still holds its locks.
     pub(crate) fn holds(&self) -> bool {
         !matches!(self.stage, Stage::Unconfirmed)
     }
 
-    /// Whether it may run commands.
+    /// Whether the transaction may run commands.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.stage, Stage::Open | Stage::Running)
     }
@@ -144,12 +148,13 @@ impl Claim {
         if let Terms::Vote(vote) = &self.prepared()?.terms { Some(vote) } else { None }
     }
 
-    /// Whether it has changed keys in place.
+    /// Whether the transaction has changed keys in place.
     pub(crate) fn is_dirty(&self) -> bool {
         self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_dirty())
     }
 
-    /// Whether its client may have its reply although the keys lack its changes. A share runs before that reply.
+    /// Whether the client may already have its reply, although this partition has not committed. That cannot be so for
+    /// a share of an ordered transaction, as the reply needs its results.
     pub(crate) fn may_be_answered(&self) -> bool {
         let is_share = |vote: &Vote| vote.ballot.is_ordered && vote.ballot.decider.is_none();
         self.prepared().is_some() && !self.vote().is_some_and(is_share)
@@ -176,6 +181,7 @@ impl Claim {
         }
     }
 
+    /// [`Ledger::clash`] for this claim alone.
     fn clash(&self, key: Option<u64>, mode: Mode, horizon: Place) -> Clash {
         let Some(held) = key.map_or(Some(Mode::Write), |key| self.locks.mode_of(key)) else {
             return Clash::None;
@@ -234,7 +240,7 @@ impl Ledger {
         self.claims.iter().filter(move |claim| claim.id != id && claim.holds() && claim.locks.excludes(locks))
     }
 
-    /// Gives a transaction of this `age` further `locks`, for which it has no rivals.
+    /// Gives a transaction of this `age` further `locks`. No other claim may exclude them.
     pub(crate) fn lock(&mut self, id: TransactionId, age: u64, locks: KeyLocks, now_ns: u64) {
         debug_assert!(self.rivals(id, &locks).next().is_none());
         match self.claim_mut(id) {
@@ -280,7 +286,8 @@ impl Ledger {
         Some(())
     }
 
-    /// At a replica: completes the claim of `id` by the `terms` that [`Claim::write`] has encoded; `None` if they make no sense.
+    /// At a replica: completes the claim of `id` with the `terms` that [`Claim::write`] has encoded; `None` if they are
+    /// malformed or the claim has not just been prepared.
     pub(crate) fn follow_vote(&mut self, id: TransactionId, terms: &[u8]) -> Option<()> {
         let claim = self.claims.last_mut().filter(|claim| claim.id == id)?;
         let Stage::Prepared(prepared) = &mut claim.stage else { return None };
@@ -314,45 +321,51 @@ impl Ledger {
         true
     }
 
-    /// `None` if `id` has its turn. Otherwise a count that leaves 0 when the last transaction that may come before it on one of its keys
-    /// has moved or ended.
+    /// Finds the nearest transaction that may come before `id` on one of its keys. Returns a count that rises above 0
+    /// when that one moves in the order or ends; `None` if `id` has its turn.
     pub(crate) fn predecessor(&mut self, id: TransactionId) -> Option<Arc<EventCount>> {
         let claim = self.claim(id).filter(|claim| claim.holds())?;
-        let (own, mut last) = ((claim.place?, id), None);
+        let claim_rank = (claim.place?, id);
+        let mut nearest = None;
         for (at, other) in self.claims.iter().enumerate().filter(|(_, other)| other.holds()) {
             if let Some(rank) = other.place.map(|place| (place, other.id))
-                && rank < own
-                && Some((rank, at)) > last
+                && rank < claim_rank
+                && Some((rank, at)) > nearest
                 && other.locks.common(&claim.locks, Mode::Ordered).next().is_some()
             {
-                last = Some((rank, at));
+                nearest = Some((rank, at));
             }
         }
-        Some(Arc::clone(&self.claims[last?.1].awaited.get_or_insert_default().0))
+        Some(Arc::clone(&self.claims[nearest?.1].awaited.get_or_insert_default().0))
     }
 
     /// All partitions of the ordered transactions that have yet to run here, and may come no later than `place`.
     pub(crate) fn partitions_before(&self, place: Place) -> PartitionSet {
-        let earlier = self
-            .claims
-            .iter()
-            .filter(|claim| claim.holds() && claim.place.is_some_and(|other| other <= place));
-        let all = earlier.filter_map(|claim| {
-            claim.vote().map(|vote| &vote.ballot.partitions).or(claim.delegated.as_deref())
-        });
-        all.flat_map(PartitionSet::iter).collect()
+        let mut partitions = PartitionSet::default();
+        for claim in &self.claims {
+            let may_come_first = claim.holds() && claim.place.is_some_and(|other| other <= place);
+            if !may_come_first {
+                continue;
+            }
+            if let Some(vote) = claim.vote() {
+                partitions.extend(&vote.ballot.partitions);
+            } else if let Some(delegated) = claim.delegated.as_deref() {
+                partitions.extend(delegated);
+            }
+        }
+        partitions
     }
 
-    /// Whether it holds anything that a node of protocol 7 cannot be sent.
+    /// Whether the ledger has a vote, or the commit of one. A node of protocol 7 cannot decode these.
     pub(crate) fn has_votes(&self) -> bool {
         self.claims.iter().any(|claim| claim.vote().is_some())
             || self.decisions.values().any(|decision| decision.record.is_some())
     }
 
-    /// The keys on which `id` takes turns with other transactions, unless all only read.
+    /// The keys on which `id` takes turns with other transactions, except those that all of them only read.
     pub(crate) fn shared_keys(&self, id: TransactionId) -> impl Iterator<Item = u64> {
-        let all = self.claim(id).into_iter().flat_map(|claim| claim.locks.iter());
-        all.filter_map(move |(key, mode)| {
+        let locks = self.claim(id).into_iter().flat_map(|claim| claim.locks.iter());
+        locks.filter_map(move |(key, mode)| {
             let mut others = self
                 .claims
                 .iter()
@@ -366,7 +379,8 @@ impl Ledger {
         })
     }
 
-    /// What a request meets that uses `key`, or the whole partition, in this `mode`. It passes ordered transactions above the `horizon`.
+    /// The greatest obstacle to a plain request that uses `key`, or the whole partition, in this `mode`. Ordered
+    /// transactions above the `horizon` have not taken effect, so they are no obstacle.
     pub(crate) fn clash(&self, key: Option<u64>, mode: Mode, horizon: Place) -> Clash {
         self.claims.iter().map(|claim| claim.clash(key, mode, horizon)).max().unwrap_or(Clash::None)
     }
@@ -377,7 +391,8 @@ impl Ledger {
             && self.clash(Some(super::fingerprint(db, key)), Mode::Write, Place::default()) >= Clash::Locked
     }
 
-    /// Keeps new transactions off `key`, or the whole partition, for a moment: a request waits to use it in this `mode`.
+    /// Keeps new transactions off `key`, or the whole partition, for a moment: a request waits to use it in this
+    /// `mode`.
     pub(crate) fn want(&self, key: Option<u64>, mode: Mode, now_ns: u64) {
         let mut wanted = self.wanted.borrow_mut();
         let earlier = wanted.get(&key).filter(|(_, until_ns)| now_ns < *until_ns);
@@ -385,10 +400,10 @@ impl Ledger {
         wanted.insert(key, (mode, now_ns + WANTED_NS));
     }
 
-    /// Notes that a request has got `key` in this `mode`; returns whether transactions were kept off it for that.
+    /// Ends a [`Ledger::want`], as a request has got `key` in this `mode`; false if there was none to end.
     pub(crate) fn note_passed(&self, key: Option<u64>, mode: Mode) -> bool {
         let mut wanted = self.wanted.borrow_mut();
-        // A pop waits as a reader while its list is missing.
+        // A write also ends the wait of a reader, because a pop waits as a reader while its list is missing.
         wanted.get(&key).is_some_and(|(wanted, _)| *wanted == mode || mode == Mode::Write)
             && wanted.remove(&key).is_some()
     }
@@ -402,11 +417,12 @@ impl Ledger {
         let mode_of =
             |key| wanted.get(&key).filter(|(_, until_ns)| now_ns < *until_ns).map(|(mode, _)| *mode);
         // A reader of the whole partition only waits for changes in place, which ordered keys never have for long.
-        let bars = |mode| mode_of(None).is_some_and(|whole| whole == Mode::Write || mode == Mode::Write);
+        let excludes_whole =
+            |mode| mode_of(None).is_some_and(|whole| whole == Mode::Write || mode == Mode::Write);
         !wanted.is_empty()
-            && locks
-                .iter()
-                .any(|(key, mode)| bars(mode) || mode_of(key).is_some_and(|other| other.excludes(mode)))
+            && locks.iter().any(|(key, mode)| {
+                excludes_whole(mode) || mode_of(key).is_some_and(|other| other.excludes(mode))
+            })
     }
 
     /// Forgets the requests that no longer wait.

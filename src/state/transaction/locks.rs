@@ -21,8 +21,8 @@ pub(crate) enum Mode {
     Write,
     /// Together with other ordered transactions, each of which uses it only in its turn.
     Ordered,
-    /// As [`Mode::Ordered`], but it only reads, so meeting other readers does not keep the key hot. It still takes turns with them: if a
-    /// later reader could go first, a plain write that has waited would get between the two.
+    /// As [`Mode::Ordered`], but the transaction only reads, so other readers do not keep the key hot. Readers still
+    /// take turns: if a later one could go first, a waiting plain write could get between the two.
     OrderedRead,
 }
 
@@ -32,7 +32,8 @@ impl Mode {
         self.meets(other) == Mode::Write
     }
 
-    /// How two transactions in these modes hold a key: as readers do, in turns ([`Mode::Ordered`]), or not at once ([`Mode::Write`]).
+    /// How two transactions in these modes hold a key: as readers do, in turns ([`Mode::Ordered`]), or not at once
+    /// ([`Mode::Write`]).
     pub(crate) fn meets(self, other: Mode) -> Mode {
         if (self, other) == (Mode::Read, Mode::Read) {
             Mode::Read
@@ -43,7 +44,7 @@ impl Mode {
         }
     }
 
-    /// Whether a key is hot if two transactions meet at it in these modes.
+    /// Whether a key becomes hot if two transactions want it in these modes.
     pub(crate) fn contends(self, other: Mode) -> bool {
         !(self.only_reads() && other.only_reads())
     }
@@ -56,7 +57,7 @@ impl Mode {
         matches!(self, Mode::Ordered | Mode::OrderedRead)
     }
 
-    /// The mode that excludes all that either of these does.
+    /// The mode of a transaction that needs a key in both of these modes.
     pub(crate) fn and(self, other: Mode) -> Mode {
         if self == other { self } else { Mode::Write }
     }
@@ -90,7 +91,7 @@ pub(crate) struct KeyLocks {
     keys: Modes,
 }
 
-/// A map from keys to modes. Most have one key, which takes no allocation.
+/// A map from keys to modes. Most maps have only one key, so the least key is stored inline and takes no allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Modes {
     least: Option<(u64, Mode)>,
@@ -104,11 +105,16 @@ impl Modes {
     }
 
     fn insert(&mut self, key: u64, mode: Mode) {
-        let other = match self.least {
-            Some((least, _)) if least < key => Some((key, mode)),
-            _ => self.least.replace((key, mode)).filter(|(old, _)| *old != key),
-        };
-        self.others.extend(other);
+        match self.least {
+            Some((least, _)) if least < key => {
+                self.others.insert(key, mode);
+            }
+            Some((least, least_mode)) if least > key => {
+                self.others.insert(least, least_mode);
+                self.least = Some((key, mode));
+            }
+            _ => self.least = Some((key, mode)),
+        }
     }
 
     fn iter(&self) -> impl Iterator<Item = (u64, Mode)> {
@@ -142,7 +148,7 @@ impl KeyLocks {
         if self.is_whole { Some(Mode::Write) } else { self.keys.get(key) }
     }
 
-    /// Adds a lock; false if there was no need to.
+    /// Adds a lock on `key`, or on the whole partition; false if the present locks already cover it.
     fn add(&mut self, key: Option<u64>, mode: Mode) -> bool {
         let Some(key) = key else { return !std::mem::replace(self, KeyLocks::WHOLE).is_whole };
         let old = self.mode_of(key);
@@ -166,11 +172,13 @@ impl KeyLocks {
         whole.into_iter().chain(self.keys.iter().map(|(key, mode)| (Some(key), mode)))
     }
 
-    /// The keys that both name, and at which they [meet](Mode::meets) in this `mode`.
+    /// The keys that both sets lock, and at which their modes [meet](Mode::meets) as `mode`.
     pub(crate) fn common<'a>(&'a self, other: &'a KeyLocks, mode: Mode) -> impl Iterator<Item = u64> + 'a {
         let (few, many) =
             if self.keys.others.len() <= other.keys.others.len() { (self, other) } else { (other, self) };
-        few.keys.iter().filter_map(move |(key, one)| (one.meets(many.keys.get(key)?) == mode).then_some(key))
+        few.keys
+            .iter()
+            .filter_map(move |(key, held)| (held.meets(many.keys.get(key)?) == mode).then_some(key))
     }
 
     /// Whether two transactions cannot hold these locks at once.
@@ -198,7 +206,7 @@ impl Locks {
         self.0.is_empty()
     }
 
-    /// Adds a lock; false if there was no need to.
+    /// Adds a lock; false if the present locks already cover it.
     pub(crate) fn add(&mut self, lock: Use) -> bool {
         self.0.entry(lock.partition).or_default().add(lock.key, lock.mode)
     }
@@ -206,10 +214,14 @@ impl Locks {
     /// How the key of `lock` is held, if it is.
     pub(crate) fn mode_of(&self, lock: Use) -> Option<Mode> {
         let held = self.0.get(&lock.partition)?;
-        lock.key.map_or(held.is_whole.then_some(Mode::Write), |key| held.mode_of(key))
+        match lock.key {
+            Some(key) => held.mode_of(key),
+            None => held.is_whole.then_some(Mode::Write),
+        }
     }
 
-    /// Whether their holder may do what `lock` is for. An ordered key is its own during its turn.
+    /// Whether these locks permit the access that `lock` stands for. [`Mode::Ordered`] permits writes, which happen in
+    /// the holder's turn.
     pub(crate) fn allow(&self, lock: Use) -> bool {
         self.mode_of(lock).is_some_and(|mode| !mode.only_reads() || lock.mode.only_reads())
     }
@@ -229,17 +241,17 @@ impl Locks {
 }
 
 impl Extend<Use> for Locks {
-    fn extend<I: IntoIterator<Item = Use>>(&mut self, all: I) {
-        for lock in all {
+    fn extend<I: IntoIterator<Item = Use>>(&mut self, uses: I) {
+        for lock in uses {
             self.add(lock);
         }
     }
 }
 
 impl FromIterator<Use> for Locks {
-    fn from_iter<I: IntoIterator<Item = Use>>(all: I) -> Locks {
+    fn from_iter<I: IntoIterator<Item = Use>>(uses: I) -> Locks {
         let mut locks = Locks::default();
-        locks.extend(all);
+        locks.extend(uses);
         locks
     }
 }

@@ -1,7 +1,6 @@
 //! What the coordinator of a distributed transaction asks the primaries of partitions, and what they answer.
 //!
-//! Variants and fields keep their places, by which a link and the log tell them apart. So some are there that no
-//! node uses.
+//! Links and the log identify variants and fields by their position. So unused ones stay, and new ones go at the end.
 
 use super::{
     Delegation, Place, Queued, Queueing, Status, Step, Stepped, TransactionId, WaitId, protocol7, wire,
@@ -24,7 +23,7 @@ pub struct PartitionChange {
     pub client: u64,
     /// Keyspace events to publish.
     pub events: Vec<Event>,
-    /// Unused, but logs have it.
+    /// Unused, but part of the format of logs.
     pub requests: Requests,
 }
 
@@ -61,7 +60,7 @@ pub struct Event {
 pub struct Wanted {
     /// The partition.
     pub partition: u8,
-    /// Always true, and not read here. Without it, a participant of 0.2.0 would renew the lifetimes of the keys itself.
+    /// Always true, and only read by a participant of 0.2.0, which would otherwise renew the TTLs of the keys itself.
     pub(crate) applies_rules: bool,
     /// The keys, in every database.
     pub keys: Vec<Vec<u8>>,
@@ -186,7 +185,8 @@ pub enum Ask {
         /// The keys.
         keys: Vec<Vec<u8>>,
     },
-    /// In protocol 7: return the answer to the [`Ask::Decide`] or the committing step of a transaction, or at least its outcome.
+    /// In protocol 7: return the answer to the [`Ask::Decide`] or the committing step of a transaction, or at least its
+    /// outcome.
     Recall {
         /// The transaction.
         id: TransactionId,
@@ -220,7 +220,7 @@ pub enum Ask {
     /// To any member: begin no flush until the table of regions with this revision is replaced. The answer is
     /// [`Answer::Busy`] while one is under way.
     HoldFlushes(u64),
-    /// Answer [`Answer::Busy`] while a scan of this database goes on that a move has made begin again.
+    /// Answer [`Answer::Busy`] while a scan of this database is under way that had to restart because a region moved.
     IsRescanned(usize),
     /// To any member: hold back the writes to this set of databases, and answer [`Answer::Lag`].
     Drain(u64),
@@ -236,8 +236,8 @@ pub enum Ask {
     },
     /// Answer once upstream has been sent the writes of this committed transaction.
     AwaitUpstream(TransactionId),
-    /// To any member: some node cannot remember all that the earlier upstream servers of this database have missed. Answer
-    /// [`Answer::Lag`].
+    /// To any member: some node has lost track of the writes that the former upstream servers of this database have
+    /// missed. Answer [`Answer::Lag`].
     ForgetPast(usize),
     /// Lock keys and run commands on them.
     Step(Step),
@@ -252,7 +252,8 @@ pub enum Ask {
         /// Whether the transaction is to be aborted where it has not voted.
         gives_up: bool,
     },
-    /// Make the changes of a committed transaction, in its turn, and answer [`Answer::Statuses`]; [`Answer::Busy`] if that is long in coming.
+    /// Make the changes of a committed transaction, in its turn, and answer [`Answer::Statuses`]; [`Answer::Busy`] if
+    /// the wait for its turn times out.
     Commit {
         /// The transaction.
         id: TransactionId,
@@ -280,13 +281,13 @@ pub enum Ask {
 pub enum Values {
     /// Unused.
     Unused0,
-    /// Those of all keys.
+    /// The whole value of each key.
     Whole,
     /// The [parts](Wanted::parts) that are wanted.
     Excerpts,
     /// What this XREAD or XREADGROUP request reads.
     Read(Vec<Vec<u8>>),
-    /// Those of all keys, unless one takes more than so many bytes.
+    /// The whole value of each key, or nothing at all if one has more than this many bytes.
     Small(usize),
 }
 
@@ -348,11 +349,12 @@ pub enum Answer {
     Measured(super::regions::Usage),
     /// The memory that the database may take.
     Space(super::regions::Space),
-    /// A key cannot be had in warm mode; nothing was done.
+    /// Warm mode cannot provide a key; nothing was done.
     Unfetched(crate::state::warm::Refusal),
     /// How far the upstream servers are behind.
     Lag(crate::state::warm::switch::Lag),
-    /// A step has not got its locks in time; nothing was done. Other transactions hold the keys with these fingerprints.
+    /// A step has not got its locks in time; nothing was done. Other transactions hold the keys with these
+    /// fingerprints.
     Contended(Vec<u64>),
     /// There is no memory for the reply of a command that has changed keys, so the transaction must be undone.
     RepliesTooLarge,

@@ -1,16 +1,16 @@
 //! The logical clock by which transactions on contended keys are put in order.
 //!
-//! Each participant proposes a place above its *horizon*, and the highest proposal is the transaction's place (Skeen's atomic
-//! multicast). Before the transaction runs anywhere, the horizons of **all** primaries are raised to that place. It takes effect
-//! at the moment when the last horizon gets there:
+//! Each participant proposes a place above its *horizon*, and the highest proposal is the transaction's place (Skeen's
+//! atomic multicast). Before the transaction runs anywhere, the horizons of **all** primaries are raised to that place.
+//! It takes effect at the moment when the last horizon gets there:
 //!
 //! - By then it has reached all its participants, as a later proposal would be higher.
 //! - These moments have the order of the places, and precede whatever a client can have seen. So the order is strictly serializable.
 //! - A transaction above a node's horizon has not taken effect, so other requests there need not wait for it.
 //!
-//! Raising only the participants would not do. An earlier transaction could still be on its way to a third node, where a
-//! client that has seen the later one would miss it. But a node that does not answer is left out if no earlier transaction concerns it, directly
-//! or through others.
+//! Raising only the participants would not do. An earlier transaction could still be on its way to a third node, where
+//! a client that has seen the later one would miss it. But a node that does not answer is left out if no earlier
+//! transaction concerns it, directly or through others.
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,23 +18,26 @@ use serde::{Deserialize, Serialize};
 /// A place in the order of transactions. Those with the same place are ordered by their identifiers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Place {
-    /// The version of a map. A node that becomes a primary has a newer map than those which have left it out, so it needs no raising.
+    /// The version of the cluster map. A new primary has a newer map than any transaction that did not know of it, so
+    /// its horizon is already above their places.
     pub(crate) version: u64,
     tick: u64,
 }
 
 impl Place {
-    /// No place is higher.
+    /// The highest possible place.
     pub(crate) const LAST: Place = Place { version: u64::MAX, tick: u64::MAX };
 }
 
-/// A node's clock.
+/// A node's logical clock.
 #[derive(Default)]
 pub(crate) struct Sequencer(Mutex<Marks>);
 
 #[derive(Default)]
 struct Marks {
+    /// The highest place to which a coordinator has raised the horizon.
     raised: Place,
+    /// This node's latest proposal.
     proposed: Place,
 }
 
@@ -50,7 +53,8 @@ impl Sequencer {
         marks.raised = marks.raised.max(place);
     }
 
-    /// A place above the horizon and all earlier proposals. It follows `unix_ns` only so that few transactions wait for later ones.
+    /// Proposes a place above the horizon and all earlier proposals. Following `unix_ns` keeps the proposals of
+    /// different nodes close, which saves waiting; correctness does not depend on it.
     pub(crate) fn propose(&self, version: u64, unix_ns: u64) -> Place {
         let mut marks = self.0.lock();
         let floor = marks.proposed.max(marks.raised).max(Place { version, tick: 0 });

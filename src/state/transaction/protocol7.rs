@@ -29,7 +29,8 @@ pub struct Step {
 impl From<super::Step> for Step {
     fn from(step: super::Step) -> Step {
         let super::Step { id, age, held, now_ms, caller, user, needs_memory, writes, work, end, .. } = step;
-        let (wanted, patience_ns) = (step.wanted.partitions(), step.patience.older_ns);
+        let wanted = step.wanted.partitions();
+        let patience_ns = step.patience.older_ns;
         Step { id, age, held, wanted, patience_ns, now_ms, caller, user, needs_memory, writes, work, end }
     }
 }
@@ -38,7 +39,9 @@ impl From<Step> for super::Step {
     fn from(step: Step) -> super::Step {
         let Step { id, age, held, now_ms, caller, user, needs_memory, writes, work, end, .. } = step;
         let patience = Patience { older_ns: step.patience_ns, younger_ns: u64::MAX };
-        let (wanted, is_first, known) = (Locks::whole(step.wanted), held.is_empty(), u64::MAX);
+        let wanted = Locks::whole(step.wanted);
+        let is_first = held.is_empty();
+        let known = u64::MAX;
         super::Step {
             id,
             age,
@@ -63,7 +66,8 @@ impl From<Step> for super::Step {
 #[derive(Default)]
 pub struct Peers {
     known: RwLock<VecMap<NodeId, Peer>>,
-    /// Set once all of several members have been seen to be new. None of them can go back.
+    /// Set once all other members, of which there must be one, have been seen to speak a later protocol. None of them
+    /// can be downgraded.
     is_upgraded: AtomicBool,
 }
 
@@ -86,10 +90,11 @@ impl Peers {
                 .get(&member.id)
                 .is_some_and(|peer| peer.version > 7 && peer.incarnation == member.incarnation)
         };
-        // One that is down may return at any time, and be sent copies.
+        // A member that is down may return at any time and become a replica, so its last known protocol counts.
         let was_old = |node| peers.get(&node).is_some_and(|peer| peer.version == 7);
         let mut others = map.members.values().filter(|member| member.id != me && !member.witness);
-        // A restart must not bring the old ways back until its first link, as they keep no order of messages.
+        // A restarted member's protocol is unknown until its first link. That must not bring protocol 7 back, which
+        // does not keep messages in order.
         if self.is_upgraded.load(Ordering::Relaxed) {
             return others.any(|member| was_old(member.id));
         }

@@ -18,12 +18,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// How long an ended transaction is remembered at least, in ns.
 const REMEMBERED_NS: u64 = 30_000_000_000;
 
-/// Transactions that wait, and those that have ended.
+/// The transactions that wait for locks, and those that were cancelled recently.
 #[derive(Default)]
 pub struct Queue {
     /// The waiting transactions, the oldest first.
-    places: Mutex<Vec<Arc<Entry>>>,
-    over: Mutex<Over>,
+    entries: Mutex<Vec<Arc<Entry>>>,
+    cancelled: Mutex<Cancelled>,
     /// Until when transactions do not begin here, in ns.
     held_back_until_ns: AtomicU64,
 }
@@ -36,43 +36,43 @@ struct Entry {
     changes: EventCount,
 }
 
-/// Transactions that have ended.
+/// Cancelled transactions, in two generations so that old ones can be dropped at once.
 #[derive(Default)]
-struct Over {
-    /// Those that ended since `since_ns`.
+struct Cancelled {
+    /// The transactions that were cancelled since `since_ns`.
     new: HashSet<TransactionId>,
-    /// Those that ended before.
+    /// The generation before `new`.
     old: HashSet<TransactionId>,
     since_ns: u64,
 }
 
-/// A place in the queue, until it is dropped.
+/// A transaction's entry in the queue. Dropping it leaves the queue.
 pub struct Waiting<'q> {
     queue: &'q Queue,
-    place: Arc<Entry>,
+    entry: Arc<Entry>,
 }
 
 impl Queue {
     /// Whether a transaction of this `age` would have to queue behind another for these `locks`.
     pub(crate) fn has_older(&self, age: u64, locks: &Locks) -> bool {
-        self.places
+        self.entries
             .lock()
             .iter()
-            .take_while(|place| place.age <= age)
-            .any(|place| place.locks.excludes(locks))
+            .take_while(|entry| entry.age <= age)
+            .any(|entry| entry.locks.excludes(locks))
     }
 
     /// Queues `id` for `locks` behind all that are not younger.
     pub(crate) fn join_by_age(&self, id: TransactionId, age: u64, locks: Locks) -> Waiting<'_> {
-        let place = Arc::new(Entry { id, age, locks, changes: EventCount::default() });
-        let mut places = self.places.lock();
-        let at = places.partition_point(|other| other.age <= age);
-        places.insert(at, Arc::clone(&place));
-        Waiting { queue: self, place }
+        let entry = Arc::new(Entry { id, age, locks, changes: EventCount::default() });
+        let mut entries = self.entries.lock();
+        let at = entries.partition_point(|other| other.age <= age);
+        entries.insert(at, Arc::clone(&entry));
+        Waiting { queue: self, entry }
     }
 
-    /// Keeps transactions from beginning here until then. A request on the whole keyspace needs a time at which none is
-    /// under way, which would never come under load.
+    /// Keeps transactions from beginning here until the time `ns`. A request on the whole keyspace needs a moment at
+    /// which no transaction is under way, which would never come under load.
     pub(crate) fn hold_back_until(&self, ns: u64) {
         self.held_back_until_ns.store(ns, Ordering::Relaxed);
     }
@@ -82,60 +82,66 @@ impl Queue {
         now_ns < self.held_back_until_ns.load(Ordering::Relaxed)
     }
 
-    /// Ends `id`, whose client is gone: from now on it neither waits nor locks anything.
+    /// Cancels `id`: from now on it neither waits nor locks anything.
     pub fn cancel(&self, id: TransactionId, now_ns: u64) {
-        let mut over = self.over.lock();
-        if now_ns.saturating_sub(over.since_ns) > REMEMBERED_NS {
-            (over.old, over.since_ns) = (std::mem::take(&mut over.new), now_ns);
+        let mut cancelled = self.cancelled.lock();
+        if now_ns.saturating_sub(cancelled.since_ns) > REMEMBERED_NS {
+            cancelled.old = std::mem::take(&mut cancelled.new);
+            cancelled.since_ns = now_ns;
         }
-        over.new.insert(id);
-        drop(over);
-        self.places.lock().iter().filter(|place| place.id == id).for_each(|place| place.changes.increase());
+        cancelled.new.insert(id);
+        drop(cancelled);
+        for entry in self.entries.lock().iter().filter(|entry| entry.id == id) {
+            entry.changes.increase();
+        }
     }
 
-    /// Forgets that `id` has ended, once everything it locked is released: it will ask for nothing more.
+    /// Forgets that `id` was cancelled. All its requests for locks must have arrived, and the locks been released.
     pub fn forget(&self, id: TransactionId) {
-        let mut over = self.over.lock();
-        let _ = over.new.remove(&id) || over.old.remove(&id);
+        let mut cancelled = self.cancelled.lock();
+        if !cancelled.new.remove(&id) {
+            cancelled.old.remove(&id);
+        }
     }
 
-    /// Whether `id` has ended.
+    /// Whether `id` was cancelled recently.
     pub fn is_cancelled(&self, id: TransactionId) -> bool {
-        let over = self.over.lock();
-        over.new.contains(&id) || over.old.contains(&id)
+        let cancelled = self.cancelled.lock();
+        cancelled.new.contains(&id) || cancelled.old.contains(&id)
     }
 
     /// Takes `leaving` out of the queue, and wakes the transactions whose turn it is then.
     fn leave(&self, leaving: &Arc<Entry>) {
-        let mut places = self.places.lock();
-        places.retain(|place| !Arc::ptr_eq(place, leaving));
-        for (at, place) in places.iter().enumerate().filter(|(_, place)| place.locks.excludes(&leaving.locks))
+        let mut entries = self.entries.lock();
+        entries.retain(|entry| !Arc::ptr_eq(entry, leaving));
+        for (at, entry) in
+            entries.iter().enumerate().filter(|(_, entry)| entry.locks.excludes(&leaving.locks))
         {
-            if !places[..at].iter().any(|earlier| earlier.locks.excludes(&place.locks)) {
-                place.changes.increase();
+            if !entries[..at].iter().any(|earlier| earlier.locks.excludes(&entry.locks)) {
+                entry.changes.increase();
             }
         }
     }
 }
 
 impl Waiting<'_> {
-    /// Whether no earlier transaction wants any of its keys.
+    /// Whether no earlier transaction in the queue wants a lock that excludes one of this transaction's.
     pub(crate) fn is_first(&self) -> bool {
-        let all = self.queue.places.lock();
-        let mut before = all.iter().take_while(|place| !Arc::ptr_eq(place, &self.place));
-        !before.any(|place| place.locks.excludes(&self.place.locks))
+        let entries = self.queue.entries.lock();
+        let mut before = entries.iter().take_while(|entry| !Arc::ptr_eq(entry, &self.entry));
+        !before.any(|entry| entry.locks.excludes(&self.entry.locks))
     }
 
     /// Ready once it is this transaction's turn, or the transaction has ended.
     pub async fn turn(&self) {
-        let is_over = || self.queue.is_cancelled(self.place.id);
-        self.place.changes.wait_for(|_| self.is_first() || is_over()).await;
+        let is_cancelled = || self.queue.is_cancelled(self.entry.id);
+        self.entry.changes.wait_for(|_| self.is_first() || is_cancelled()).await;
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.queue.leave(&self.place);
+        self.queue.leave(&self.entry);
     }
 }
 
@@ -158,7 +164,7 @@ mod tests {
             [(1, &[1, 2][..]), (2, &[2, 3]), (3, &[3]), (4, &[4])].map(|(n, all)| join(&queue, n, all));
         let first = |all: &[&Waiting]| all.iter().map(|waiting| waiting.is_first()).collect::<Vec<_>>();
         assert_eq!(first(&[&one, &two, &three, &other]), [true, false, false, true]);
-        let changes = |waiting: &Waiting| waiting.place.changes.get();
+        let changes = |waiting: &Waiting| waiting.entry.changes.get();
         let before = [&two, &three].map(changes);
         drop(one);
         assert_eq!(first(&[&two, &three, &other]), [true, false, true]);
@@ -166,9 +172,9 @@ mod tests {
             changes(&two) > before[0] && changes(&three) == before[1],
             "only those are called whose turn it is"
         );
-        queue.cancel(three.place.id, 0);
-        assert!(queue.is_cancelled(three.place.id) && changes(&three) > before[1]);
-        assert!(!queue.is_cancelled(two.place.id));
+        queue.cancel(three.entry.id, 0);
+        assert!(queue.is_cancelled(three.entry.id) && changes(&three) > before[1]);
+        assert!(!queue.is_cancelled(two.entry.id));
     }
 
     /// A transaction's request for locks arrived after its end, and they were held for nothing.

@@ -18,21 +18,22 @@ pub struct Step {
     /// When its request began, as Unix time in ns. Of two transactions that want each other's keys, the one with
     /// the greater number gives up.
     pub age: u64,
-    /// The version of the map under which it is sent. A later primary cannot know whether the step has been given up.
+    /// The version of the sender's cluster map. A node that became primary after that refuses the step, as its
+    /// predecessor may have reported the transaction as aborted.
     pub known: u64,
-    /// The partitions of this node in which it has locks already.
+    /// The partitions of this node in which the transaction already has locks.
     pub held: PartitionSet,
     /// The further locks to take first.
     pub wanted: Locks,
-    /// How long to wait for them.
+    /// How long to wait for the `wanted` locks.
     pub patience: Patience,
     /// Whether these are among the first locks of the transaction, so that it loses little if it has to start again.
     pub is_first: bool,
-    /// The time at which keys expire or not, if an earlier step has fixed it.
+    /// The Unix time against which TTLs are checked, if an earlier step has fixed it.
     pub now_ms: Option<i64>,
     /// The client.
     pub caller: Caller,
-    /// Its user, unless that may do everything. Commands that find their keys themselves need its rights.
+    /// The client's ACL user, unless that may do everything. Commands that find their keys themselves need its rights.
     pub(crate) user: Option<Vec<u8>>,
     /// Whether nothing is to be done if the node is out of memory.
     pub needs_memory: bool,
@@ -40,18 +41,18 @@ pub struct Step {
     pub(crate) writes: bool,
     /// What to do, in order.
     pub work: Vec<Work>,
-    /// What follows.
+    /// What to do after the work.
     pub end: End,
-    /// With a vote: what its partitions tell when they commit.
+    /// If the step votes: what its partitions tell subscribers when they commit.
     pub(crate) announcement: Option<Box<Announcement>>,
 }
 
 /// How long a step waits for the locks of other transactions, in ns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patience {
-    /// For older ones.
+    /// The limit for waiting behind an older transaction.
     pub older_ns: u64,
-    /// For younger ones, and those that have voted.
+    /// The limit for waiting behind a younger transaction, or one that has voted.
     pub younger_ns: u64,
 }
 
@@ -64,13 +65,13 @@ pub struct Delegation {
     pub decider: u8,
     /// The transaction's place.
     pub place: Place,
-    /// Its locks on all nodes.
+    /// The transaction's locks on all nodes.
     pub(crate) locks: Locks,
-    /// Its keys in the other partitions.
+    /// Copies of the transaction's keys in the other partitions.
     pub(crate) copies: Vec<CopiedKeys>,
     /// The script or command.
     pub call: Call,
-    /// If the request may block: whether it has before. It is refused if it finds nothing.
+    /// For a blocking command: whether it has already been blocked. The decider refuses it if it would block now.
     pub(crate) has_waited: Option<bool>,
     /// The source of a script that is called by its digest.
     #[serde(with = "serde_bytes")]
@@ -104,8 +105,8 @@ pub struct Caller {
 pub enum Work {
     /// Run a command.
     Call(Call),
-    /// Say whether these keys of this partition are as they were when they were watched. Without any keys, answer once its
-    /// replicas have all its entries.
+    /// Say whether these keys of this partition are as they were when they were watched. Without any keys, answer once
+    /// its replicas have all its entries.
     Check(u8, Vec<WatchedKey>),
     /// Return copies of keys, for a command that needs values of several nodes.
     Copy {
@@ -118,11 +119,12 @@ pub enum Work {
     },
     /// Make this change, which is the result of such a command, to this partition.
     Apply(u8, PartitionChange),
-    /// Nothing, but the step was made under this table of regions. It comes first, and only if there has been any region.
+    /// No work: names the table of regions by which the step was routed. It comes first, and only if there has ever
+    /// been a region.
     Under {
         /// The version of the table.
         regions: u64,
-        /// Whether the transaction refiles partitions, which no other one gets until then.
+        /// Whether the transaction refiles partitions. No other transaction may lock a misfiled one.
         refiles: bool,
     },
     /// Say under which stamp this partition is filed, and which one it has in the table.
@@ -137,12 +139,13 @@ pub enum Work {
         /// Where to go on.
         from: Position,
     },
-    /// Answer [`Answer::Changed`](super::Answer::Changed) unless these keys of this partition are as they were when they were watched.
+    /// Answer [`Answer::Changed`](super::Answer::Changed) unless these keys of this partition are as they were when
+    /// they were watched.
     Require(u8, Vec<WatchedKey>),
     /// Run a command in this partition when the transaction has its turn. The step must vote.
     Defer(u8, Call),
-    /// Nothing, but the commands are those of several requests. If memory is too short for one, the step fails, as it may suffice
-    /// for that request alone.
+    /// No work: says that the commands belong to several requests. The step then fails if one command lacks memory, as
+    /// the memory may suffice for that request alone.
     Combined,
     /// Answer [`Answer::Refused`](super::Answer::Refused) if a client is blocked on one of these keys.
     RequireUnawaited {
@@ -171,7 +174,7 @@ impl Work {
 }
 
 impl Step {
-    /// What its [`Work::Under`] says.
+    /// The fields `regions` and `refiles` of the step's [`Work::Under`], or their defaults if it has none.
     pub(crate) fn under(&self) -> (u64, bool) {
         match self.work.first() {
             Some(Work::Under { regions, refiles }) => (*regions, *refiles),
@@ -227,7 +230,8 @@ pub enum End {
         /// Its epoch.
         epoch: u64,
     },
-    /// The transaction has only read, and has all its locks. Confirm that those of this node have held, and release them.
+    /// The transaction has only read, and has all its locks. Confirm that those of this node have held, and release
+    /// them.
     Release,
     /// Have all its partitions on this node vote for it.
     Vote(Ballot),
@@ -246,7 +250,7 @@ pub struct Stepped {
     pub waited_ns: u64,
     /// How many keys its commands have found.
     pub hits: u64,
-    /// How many they have not.
+    /// How many keys its commands have looked up and not found.
     pub misses: u64,
     /// Whether a command has not done what was expected. Nothing was done after it.
     pub has_failed: bool,

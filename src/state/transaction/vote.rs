@@ -1,5 +1,5 @@
-//! What a partition stores when it votes for a transaction, and when it commits one. Replicas and the log have both, so their
-//! layout never changes.
+//! What a partition stores when it votes for a transaction, and when it commits one. Replicas and the log have both, so
+//! their layout never changes.
 
 use super::{Call, Caller, PartitionChange, Place, wire};
 use crate::cluster::metadata::NodeId;
@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 /// Who takes part in a transaction, and what commits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
-    /// All its partitions.
+    /// All partitions of the transaction.
     pub partitions: PartitionSet,
-    /// The one that runs and commits it, if it is delegated. Otherwise it is committed once all have voted.
+    /// The partition that runs and commits the transaction, if it is delegated. Otherwise it is committed once all have
+    /// voted.
     pub decider: Option<u8>,
-    /// Whether it has yet to run, at a place that its nodes propose.
+    /// Whether the commands run after the vote, at a place that the participants propose.
     pub is_ordered: bool,
 }
 
@@ -30,10 +31,11 @@ impl Ballot {
 pub(crate) struct Vote {
     pub(crate) ballot: Ballot,
     pub(crate) share: Option<Share>,
-    /// The encoded results of the step that has voted, for a coordinator that misses its answer. Only the step's first partition has them.
+    /// The encoded results of the step that has voted, for a coordinator that misses its answer. Only the step's first
+    /// partition has them.
     #[serde(with = "wire::bytes")]
     pub(crate) results: Vec<u8>,
-    /// Stored behind the vote, if there is one.
+    /// Encoded after the vote, and only if there is one: see `Claim::write`.
     #[serde(skip)]
     pub(crate) announcement: Option<Box<Announcement>>,
 }
@@ -45,9 +47,10 @@ pub(crate) struct Announcement {
     pub(crate) client: u64,
     /// Whether the notices wait for a release, under the transaction's number.
     pub(crate) is_held: bool,
-    /// The nodes that get its messages. Each partition sends them a notice, which gives the messages their turn on its keys.
+    /// The nodes that get the messages. Each partition sends them a notice, which orders the messages among the events
+    /// on its keys.
     pub(crate) nodes: Vec<NodeId>,
-    /// Only the first partition has them.
+    /// The published messages. Only the transaction's first partition stores them.
     pub(crate) messages: Vec<Message>,
 }
 
@@ -70,27 +73,28 @@ pub(crate) struct Share {
 /// What a partition can tell of a transaction that it has voted for, or committed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// Its place, if it is ordered. Before the commit this may be a mere proposal.
+    /// The place of an ordered transaction. Before the commit this may be only a proposal.
     pub place: Option<Place>,
     /// The encoded results for its coordinator, if there are any.
     #[serde(with = "wire::bytes")]
     pub results: Vec<u8>,
     /// At a decider: the changes that the other partitions have to make.
     pub changes: Vec<(u8, PartitionChange)>,
-    /// Whether another partition has decided it. Only that one can tell the rest.
+    /// Whether another partition is the decider. Only the decider's record has the changes with which to commit the
+    /// others.
     pub is_decided_elsewhere: bool,
 }
 
 /// How far a transaction has come in one partition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Status {
-    /// The partition does not know it, and will never vote for it.
+    /// The partition does not know the transaction, and will never vote for it.
     Aborted,
-    /// It holds locks there, but the partition has not voted.
+    /// The transaction holds locks in the partition, which has not voted.
     Open,
-    /// The partition has voted for it.
+    /// The partition has voted for the transaction.
     Voted(Record),
-    /// The partition has committed it.
+    /// The partition has committed the transaction.
     Committed(Record),
 }
 

@@ -13,7 +13,7 @@ pub struct WaitId {
     pub(crate) number: u64,
 }
 
-/// Puts a request into the queues of keys, unless it is there, and asks which of them are worth an attempt.
+/// Puts a blocking request into the queues of its keys, unless it is there, and asks which keys may have data for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Queueing {
     pub(crate) id: WaitId,
@@ -27,31 +27,32 @@ pub struct Queueing {
 /// One of the keys that a request waits for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Awaited {
-    /// Its place among them.
+    /// The key's index among the keys of the request.
     pub(crate) nth: usize,
     #[serde(with = "wire::bytes")]
     pub(crate) key: Vec<u8>,
-    /// The request without the others.
+    /// The request, cut down to this key.
     #[serde(with = "wire::args")]
     pub(crate) request: OwnedArgs,
 }
 
-/// Which keys are asked for.
+/// Which keys a [`Queueing`] asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// As for `Now`, and those that concern only a new request: keys of another type, or that upstream may have.
+    /// The keys of `Now`, and those that matter only to a new request: keys of the wrong type, or that upstream may
+    /// have.
     First,
-    /// All that may have something for the request at this moment.
+    /// The keys that may have data for the request at this moment.
     Now,
-    /// The answer comes once a key has something.
+    /// The next keys that get data. The answer waits until there is one.
     Next,
 }
 
 /// The answer to a [`Queueing`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Queued {
-    /// The places of the keys that are worth an attempt.
+    /// The indexes ([`Awaited::nth`]) of the keys that may have data for the request.
     pub(crate) ready: Vec<usize>,
-    /// Whether the request may fail for one of its keys, as its group is missing.
+    /// Whether the request may fail because one of its streams lacks the consumer group.
     pub(crate) may_fail: bool,
 }

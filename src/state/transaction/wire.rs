@@ -1,4 +1,5 @@
-//! How the bytes in messages are encoded. Serde would take them one by one, with the same result.
+//! Encodings for the fields of messages. Byte strings are copied at once; serde's default gives the same format, but
+//! goes byte by byte.
 
 use serde::de::{Deserializer, Error, SeqAccess, Visitor};
 use serde::ser::Serializer;
@@ -24,7 +25,7 @@ impl serde::Serialize for Bytes<'_> {
     }
 }
 
-/// For a `Vec<u8>`.
+/// The encoding of a `Vec<u8>`.
 pub(super) mod bytes {
     use super::{Deserializer, Error, Serializer, Visitor, fmt};
 
@@ -33,12 +34,12 @@ pub(super) mod bytes {
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        deserializer.deserialize_bytes(Copy)
+        deserializer.deserialize_bytes(BytesVisitor)
     }
 
-    struct Copy;
+    struct BytesVisitor;
 
-    impl Visitor<'_> for Copy {
+    impl Visitor<'_> for BytesVisitor {
         type Value = Vec<u8>;
 
         fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
@@ -51,7 +52,7 @@ pub(super) mod bytes {
     }
 }
 
-/// For the arguments of a request.
+/// The encoding of the arguments of a request.
 pub(super) mod args {
     use super::{Bytes, Deserializer, OwnedArgs, SeqAccess, Serializer, Visitor, fmt};
 
@@ -60,21 +61,21 @@ pub(super) mod args {
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedArgs, D::Error> {
-        deserializer.deserialize_seq(Collect)
+        deserializer.deserialize_seq(ArgsVisitor)
     }
 
-    struct Collect;
+    struct ArgsVisitor;
 
-    impl<'de> Visitor<'de> for Collect {
+    impl<'de> Visitor<'de> for ArgsVisitor {
         type Value = OwnedArgs;
 
         fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
             f.write_str("the arguments of a request")
         }
 
-        fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<OwnedArgs, A::Error> {
+        fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<OwnedArgs, A::Error> {
             let mut args = OwnedArgs::new();
-            while let Some(arg) = all.next_element::<&[u8]>()? {
+            while let Some(arg) = sequence.next_element::<&[u8]>()? {
                 args.push(arg);
             }
             Ok(args)
@@ -96,7 +97,7 @@ pub(super) mod partition {
     }
 }
 
-/// The same for a list of partitions.
+/// A list of partition numbers, each in 16 bits.
 pub(super) mod partitions {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

@@ -1,8 +1,8 @@
 //! Commits an attempt, on all nodes or none, or ends it without any change.
 //!
-//! There must be a moment at which the transaction has held all its locks, and it takes effect as of that moment. A vote makes a partition's locks
-//! outlast a failover, so all nodes can lock, run and vote at once. A transaction that only reads has no votes: it confirms its locks after the
-//! last one was taken. No clock is needed for either.
+//! There must be a moment at which the transaction has held all its locks, and it takes effect as of that moment. A
+//! vote makes a partition's locks outlast a failover, so all nodes can lock, run and vote at once. A transaction that
+//! only reads has no votes: it confirms its locks after the last one was taken. No clock is needed for either.
 //!
 //! Invariant: the outcome counts as unknown only if no node can be asked for it any more.
 
@@ -24,17 +24,30 @@ pub(in crate::transaction) enum Committed {
     Unknown,
 }
 
-/// Why an attempt does not count as committed: `None` if it may be.
-pub(in crate::transaction) type Doubt = Option<Abort>;
+/// Why a commit has not succeeded.
+pub(in crate::transaction) enum CommitError {
+    /// The attempt is certainly not committed.
+    Aborted(Abort),
+    /// The attempt may be committed, or is committed and its results are lost.
+    Unknown,
+}
+
+impl From<Abort> for CommitError {
+    fn from(abort: Abort) -> CommitError {
+        CommitError::Aborted(abort)
+    }
+}
 
 impl Attempt {
-    /// Does `work` that commits. This goes on if the caller stops waiting, as its client has gone: what has
-    /// voted would stay locked until the participants miss the coordinator. `None` if the worker ends first.
+    /// Runs `work`, which commits, in a task of its own, so that it goes on if the client disconnects. Otherwise the
+    /// partitions that have voted would stay locked until they notice that the coordinator has given up. `None` if the
+    /// worker ends first.
     pub(in crate::transaction) async fn detached<T: 'static>(
         &mut self,
         work: impl AsyncFnOnce(&mut Attempt) -> T + 'static,
     ) -> Option<T> {
-        let (mut attempt, (done, result)) = (self.take(), oneshot::channel());
+        let mut attempt = self.take();
+        let (done, result) = oneshot::channel();
         self.net().spawn(Box::pin(async move {
             let committed = work(&mut attempt).await;
             let _ = done.send((attempt, committed));
@@ -52,19 +65,23 @@ impl Attempt {
             Way::Protocol7 => Box::pin(protocol7::commit(self)).await,
             Way::Delegated => unreachable!("its decider commits it"),
         };
-        match result {
-            Err(Some(abort)) => return Committed::No(abort),
-            Ok(()) | Err(None) => self.loans.keep(),
-        }
-        if result.is_ok() { Committed::Yes } else { Committed::Unknown }
+        let committed = match result {
+            Ok(()) => Committed::Yes,
+            Err(CommitError::Unknown) => Committed::Unknown,
+            Err(CommitError::Aborted(abort)) => return Committed::No(abort),
+        };
+        self.loans.keep();
+        committed
     }
 
-    async fn commit_locked(&mut self) -> Result<(), Doubt> {
+    /// Commits an attempt whose commands run before the vote.
+    async fn commit_locked(&mut self) -> Result<(), CommitError> {
         self.leave_mirror(PartitionSet::ALL)?;
-        // A command whose arguments name no key only makes its error.
+        // A node without partitions only has commands with invalid arguments. It casts no vote, so fetch their errors
+        // first.
         let keyless = self.nodes_where(|_, member| member.partitions.is_empty());
         self.step_all(&keyless, End::Continue).await?;
-        if self.is_plan_due && !self.is_hasty && self.nodes.len() > 1 {
+        if self.is_plan_pending && !self.is_optimistic && self.nodes.len() > 1 {
             self.lock_all().await?;
         }
         let may_change =
@@ -78,14 +95,11 @@ impl Attempt {
         if !silent.is_empty() {
             Box::pin(self.recover_results(ballot, &silent)).await?;
         }
-        // A partition that is alone has committed with its vote. Whatever the reply lets a client do waits for the locks of the others.
+        // A single partition has committed with its vote. Several keep their locks until they are told, so the client
+        // can be answered before that: its next request waits for these locks.
         let is_alone = ballot.partitions.iter().count() == 1;
-        self.finish(
-            ballot,
-            if is_alone { PartitionSet::default() } else { ballot.partitions },
-            Record::default(),
-        )
-        .await;
+        let uncommitted = if is_alone { PartitionSet::default() } else { ballot.partitions };
+        self.finish(ballot, uncommitted, Record::default()).await;
         Ok(())
     }
 
@@ -95,7 +109,7 @@ impl Attempt {
         let mut last = self.nodes_where(|node, member| node != me && !member.wanted.is_empty());
         if last.len() == 1 {
             // The last node to lock anything can release it in the same step.
-            if self.is_hasty {
+            if self.is_optimistic {
                 self.lock_here().await?;
             }
             self.step_all(&last, End::Release).await?;
@@ -109,20 +123,21 @@ impl Attempt {
         Ok(())
     }
 
-    /// Has all nodes vote; returns those whose answer is missing.
+    /// Asks all nodes to vote; returns those that have not answered.
     async fn vote(&mut self, ballot: Ballot) -> Result<Vec<NodeId>, Abort> {
-        let (mut nodes, mut silent) =
-            (self.nodes_where(|_, member| !member.partitions.is_empty()), Vec::new());
+        let mut nodes = self.nodes_where(|_, member| !member.partitions.is_empty());
+        let mut silent = Vec::new();
         self.phase = Phase::Closed;
         while !nodes.is_empty() {
-            let (answers, mut result) = (self.send_steps(&nodes, End::Vote(ballot)).await, Ok(()));
+            let answers = self.send_steps(&nodes, End::Vote(ballot)).await;
+            let mut result = Ok(());
             for (node, answer) in std::mem::take(&mut nodes).into_iter().zip(answers) {
                 match answer {
                     Answer::Unknown => {
                         silent.push(node);
                         continue;
                     }
-                    // Its results were too large to be recorded with a vote.
+                    // The node's results were too large to be stored with a vote. Now that they are here, ask it again.
                     Answer::Stepped(_) => nodes.push(node),
                     _ => {}
                 }
@@ -134,41 +149,47 @@ impl Attempt {
     }
 
     /// Finds out whether the `silent` nodes have voted, and with what results.
-    async fn recover_results(&mut self, ballot: Ballot, silent: &[NodeId]) -> Result<(), Doubt> {
+    async fn recover_results(&mut self, ballot: Ballot, silent: &[NodeId]) -> Result<(), CommitError> {
         let (_, statuses) = self.recover(ballot).await?;
         for node in silent {
             let first = self.enlisted(*node).partitions.iter().next().expect("it was asked to vote");
-            self.note_stepped(*node, results_of::<Stepped>(&statuses, first)?).map_err(|_| None)?;
+            self.note_stepped(*node, results_of::<Stepped>(&statuses, first)?)
+                .map_err(|_| CommitError::Unknown)?;
         }
         Ok(())
     }
 
-    /// Asks the voters until it is certain that the transaction is committed, and all have answered.
-    pub(super) async fn recover(&mut self, ballot: Ballot) -> Result<(Record, Statuses), Doubt> {
-        let (mut statuses, mut retries, mut left) = (Statuses::new(), Retries::default(), ballot.voters());
+    /// Polls the voters for the outcome. After a commit it goes on until all have answered, as their statuses hold the
+    /// results.
+    pub(super) async fn recover(&mut self, ballot: Ballot) -> Result<(Record, Statuses), CommitError> {
+        let mut statuses = Statuses::new();
+        let mut retries = Retries::default();
+        let mut unanswered = ballot.voters();
         loop {
-            statuses.extend(outcome::poll(self.net(), self.id, left).await);
-            left = left.without(&statuses.keys().copied().collect());
+            statuses.extend(outcome::poll(self.net(), self.id, unanswered).await);
+            unanswered = unanswered.without(&statuses.keys().copied().collect());
             match Verdict::of(&ballot, &statuses) {
-                Some(Verdict::Committed(record)) if left.is_empty() => return Ok((record, statuses)),
+                Some(Verdict::Committed(record)) if unanswered.is_empty() => return Ok((record, statuses)),
                 Some(Verdict::Aborted) => {
                     self.phase = Phase::Failed;
-                    return Err(Some(Abort::Unserved));
+                    return Err(CommitError::Aborted(Abort::Unserved));
                 }
                 _ if retries.again(self.net()).await => {}
-                _ => return Err(None),
+                _ => return Err(CommitError::Unknown),
             }
         }
     }
 
-    /// Has the partitions that are `left` commit by this `record`, and then all forget the transaction. That goes on in the background,
-    /// unless they have something to announce.
-    pub(super) async fn finish(&self, ballot: Ballot, left: PartitionSet, record: Record) {
-        let (net, id, running) = (Rc::clone(self.net()), self.id, self.running.clone());
+    /// Tells the `uncommitted` partitions to commit with this `record`, after which all may forget the transaction.
+    /// That goes on in the background, unless the reply has to wait for an announcement.
+    pub(super) async fn finish(&self, ballot: Ballot, uncommitted: PartitionSet, record: Record) {
+        let net = Rc::clone(self.net());
+        let id = self.id;
+        let running = self.running.clone();
         let (done, finished) = self.messages.announcement.is_some().then(oneshot::channel::<()>).unzip();
         let finishing = async move {
-            if outcome::commit(&net, id, left, &record).await.is_some() {
-                net.worker().state.cluster.coordinated.note_known(id, ballot.partitions);
+            if outcome::commit(&net, id, uncommitted, &record).await.is_some() {
+                net.worker().state.cluster.coordinated.note_forgettable(id, ballot.partitions);
             }
             drop((running, done));
         };
@@ -184,17 +205,19 @@ impl Attempt {
         within(self.net(), UPSTREAM_TIMEOUT, join_all(asked)).await;
     }
 
-    /// What undoes all changes and releases all locks, if that is needed.
+    /// Returns a task that undoes all changes and releases all locks; `None` if there is nothing to clean up.
     pub(in crate::transaction) fn abort(&mut self) -> Option<Task<'static, ()>> {
         let phase = std::mem::replace(&mut self.phase, Phase::Closed);
         if phase == Phase::Closed || self.nodes.is_empty() {
             return None;
         }
-        let all = Vec::from_iter(self.nodes.iter().map(|(node, member)| (*node, member.partitions)));
-        let (net, id, running) = (Rc::clone(self.net()), self.id, self.running.clone());
+        let shares = Vec::from_iter(self.nodes.iter().map(|(node, member)| (*node, member.partitions)));
+        let net = Rc::clone(self.net());
+        let id = self.id;
+        let running = self.running.clone();
         Some(Box::pin(async move {
             if phase == Phase::Failed {
-                outcome::finish(&net, id, all.iter().flat_map(|(_, share)| share.iter()).collect(), false)
+                outcome::finish(&net, id, shares.iter().flat_map(|(_, share)| share.iter()).collect(), false)
                     .await;
             } else {
                 // A participant that misses this asks whether the transaction still runs.
@@ -205,18 +228,19 @@ impl Attempt {
                         ask(&net, node, Ask::Release { id, partitions: share.iter().collect() }),
                     )
                 };
-                join_all(all.into_iter().map(release)).await;
+                join_all(shares.into_iter().map(release)).await;
             }
             drop(running);
         }))
     }
 }
 
-/// The results that `partition` has recorded. They are missing if it had no memory for them, or has lost all its copies.
+/// The results that `partition` has recorded. They are missing if it had no memory for them, or has lost all its
+/// copies.
 pub(super) fn results_of<T: serde::de::DeserializeOwned>(
     statuses: &Statuses,
     partition: u8,
-) -> Result<T, Doubt> {
+) -> Result<T, CommitError> {
     let record = statuses.get(&partition).and_then(|status| status.record());
-    record.and_then(|record| postcard::from_bytes(&record.results).ok()).ok_or(None)
+    record.and_then(|record| postcard::from_bytes(&record.results).ok()).ok_or(CommitError::Unknown)
 }

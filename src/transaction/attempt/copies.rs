@@ -31,18 +31,19 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// After a command that ran for this long, in ns, other nodes may have taken this worker for dead.
-const LONG_NS: u64 = 1_000_000_000;
-/// About the memory of a collection of short members, for each byte of its encoding.
+/// After a command that ran for this long, in ns, other nodes may have closed their links to this worker.
+const LINKS_AT_RISK_NS: u64 = 1_000_000_000;
+/// Estimated memory of a decoded collection of short members, per byte of its encoding.
 const DECODED_PER_BYTE: usize = 4;
 
 /// The result of a run on copies.
 struct Ran {
-    /// That of the command, and those of its repeats.
+    /// The reply of the command, followed by those of its repeats.
     replies: Vec<Reply>,
     changes: BTreeMap<u8, PartitionChange>,
+    /// The keys and parts of values that the command needed and did not have.
     lacking: Lacking,
-    /// Whether the changes may have an excerpt in place of its value.
+    /// Whether the changes may overwrite a whole value with an excerpt of it. They must then be discarded.
     stores_excerpt: bool,
 }
 
@@ -54,7 +55,7 @@ struct Copied {
 }
 
 impl Request<'_> {
-    /// Whether `key` is one that it removes data from.
+    /// Whether the command removes data from `key`.
     fn takes_from(&self, key: &[u8]) -> bool {
         let mut is_source = false;
         for spec in self.row.command.keys.iter().filter(|spec| spec.usage.contains(&Usage::Delete)) {
@@ -64,13 +65,13 @@ impl Request<'_> {
     }
 }
 
-/// A command that runs on copies, again and again until these suffice.
+/// A command that runs on copies. If they lack something, it fetches more and runs again.
 pub(super) struct OnCopies<'a> {
     pub request: Request<'a>,
     /// The arguments of the commands that follow it, and run on the same copies.
     repeats: Vec<Args<'a>>,
     pub operands: Operands<'a>,
-    /// By partition, in ascending order.
+    /// The copies that have arrived, in ascending order of their partitions.
     copies: Vec<Copied>,
     /// The copies that are on their way.
     asked: Vec<(Slot, Wanted)>,
@@ -87,9 +88,10 @@ impl<'a> OnCopies<'a> {
         }
     }
 
-    /// Takes the `next` command along if it repeats this one, as in a loop of LMOVE; false otherwise.
+    /// Adds the `next` command to this one's run if it repeats it, as in a loop of LMOVE; false otherwise.
     pub(super) fn repeat(&mut self, next: Request<'a>) -> bool {
-        // The parts for SMOVE do not tell its direction, and a node that is full may only give away.
+        // The source must be the same, as only a source may be on a full node. For SMOVE, equal operands do not prove
+        // that.
         let repeats =
             next.args.get(1) == self.request.args.get(1) && self.operands.extend(&Operands::of(next, false));
         if repeats {
@@ -123,30 +125,36 @@ impl Attempt {
         }
     }
 
-    /// Runs a `command` whose copies have arrived, and queues its changes. Returns its reply and those of its repeats, or none if it has to ask for more.
+    /// Runs a `command` whose copies have arrived, and queues its changes. Returns its reply and those of its repeats;
+    /// no replies mean that it has to fetch more and run again.
     pub(super) async fn try_on_copies(&mut self, command: &mut OnCopies<'_>) -> Result<Vec<Reply>, Abort> {
         self.take_operands(command)?;
         let ran = self.decode_and_run(command).await?;
         if !ran.lacking.is_empty() {
-            return command.operands.add(ran.lacking).map(|()| Vec::new());
+            command.operands.add(ran.lacking)?;
+            return Ok(Vec::new());
         }
         command.copies.clear();
         if ran.stores_excerpt {
             command.operands.need_whole();
             return Ok(Vec::new());
         }
-        let (request, Ran { replies, changes, .. }) = (command.request, ran);
-        if replies.iter().map(|reply| reply.nanos).sum::<u64>() > LONG_NS {
+        let request = command.request;
+        let Ran { replies, changes, .. } = ran;
+        if replies.iter().map(|reply| reply.nanos).sum::<u64>() > LINKS_AT_RISK_NS {
             self.renew_links().await;
         }
-        for (partition, change) in
-            changes.into_iter().filter(|_| self.would_wait.is_none()).collect::<Vec<_>>()
-        {
+        // A command that blocks must change nothing.
+        if self.would_wait.is_some() {
+            return Ok(replies);
+        }
+        for (partition, change) in changes {
             let changed = change.keys.iter().map(|(db, key)| Use::of(partition, *db, key, Mode::Write));
             self.enlist(&Vec::from_iter(changed)).await?;
-            let (node, share) = (self.runner_of(partition), PartitionSet::from_iter([partition]));
+            let node = self.runner_of(partition);
+            let share = PartitionSet::from_iter([partition]);
             self.fetched.forget(share);
-            // A node that is full may still give away what it has.
+            // A node that is out of memory still accepts a change that only removes data.
             let grows = request.needs_memory && change.keys.iter().any(|(_, key)| !request.takes_from(key));
             self.note_demands(node, share, grows, request.writes());
             self.queue(node, Work::Apply(partition, change));
@@ -154,16 +162,20 @@ impl Attempt {
         Ok(replies)
     }
 
+    /// Decodes the large copies in slices, so that other requests go on, and then runs the command.
     async fn decode_and_run(
         &mut self,
         OnCopies { request, repeats, operands, copies, .. }: &mut OnCopies<'_>,
     ) -> Result<Ran, Abort> {
-        let (command, args) = (request.row.command, request.args);
+        let command = request.row.command;
+        let args = request.args;
         let state = Arc::clone(&self.net().worker().state);
-        // The participants have counted for this node too, but by an older figure and each for itself.
+        // Each participant has checked that its copies fit here, but by an older figure and without knowing of the
+        // others.
         let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
         let memory = Grant::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
-        let (mut offers, mut shelf) = (Vec::new(), None);
+        let mut offers = Vec::new();
+        let mut shelf = None;
         for Copied { keys: copy, .. } in
             copies.iter_mut().filter(|copy| copy.keys.effects.len() >= ahead::MIN_BYTES)
         {
@@ -171,19 +183,20 @@ impl Attempt {
             if let Some(moved) = Move::of(&state, request.db, command, args)
                 && shelf.is_none()
             {
-                let (effects, source) = (&mut Rc::make_mut(copy).effects, (request.db, &args[1]));
+                let effects = &mut Rc::make_mut(copy).effects;
+                let source = (request.db, &args[1]);
                 let ready = Box::pin(ahead::ready_lent(&state, effects, source, moved.wants.copy)).await;
                 shelf = ready.map(|ready| (copy.partition, Shelf::new(ready.into())));
             }
         }
-        // The command looks for its keys by the node's sharding.
-        let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
-        // The command asks for its own.
+        // The command finds its keys by this node's sharding, which must stay that of the attempt.
+        let sharding_guard = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
+        // The command reserves the memory that it needs itself.
         drop(memory);
         let ran = self.run_on_scratch(request, repeats, operands, copies, shelf.as_ref());
         let unused = shelf.and_then(|(_, shelf)| shelf.lock().copy.take());
         drop(unused.and_then(|unused| state.lazyfree.dispose(unused, true)));
-        drop((kept, offers));
+        drop((sharding_guard, offers));
         Ok(ran)
     }
 
@@ -195,13 +208,14 @@ impl Attempt {
 
     /// What to ask of each partition, and the locks for that.
     fn wanted(&self, request: &Request, operands: &Operands) -> (BTreeMap<u8, Wanted>, Vec<Use>) {
-        let (Request { row, args, db, .. }, needed) = (*request, &operands.needed);
-        let mut all: BTreeMap<u8, Wanted> = BTreeMap::new();
+        let Request { row, args, db, .. } = *request;
+        let needed = &operands.needed;
+        let mut by_partition: BTreeMap<u8, Wanted> = BTreeMap::new();
         let keys = needed.keys.iter().map(|key| (db, &**key)).chain(other_database(row.command, args));
         let mut locks = Vec::new();
         for (db, key) in keys {
             let partition = self.sharding.partition_of(db, key);
-            let wanted = all.entry(partition).or_default();
+            let wanted = by_partition.entry(partition).or_default();
             wanted.keys.push(key.to_vec());
             wanted.parts.extend(operands.part_of(key).map(|part| (key.to_vec(), part.clone())));
             locks.push(Use::of(partition, db, key, read_mode(self.state(), db)));
@@ -209,25 +223,30 @@ impl Attempt {
         for pattern in &needed.patterns {
             let partitions = self.reach(row, args, db);
             locks.extend(partitions.iter().map(Use::whole));
-            partitions
-                .iter()
-                .for_each(|partition| all.entry(partition).or_default().patterns.push(pattern.to_vec()));
+            for partition in partitions.iter() {
+                by_partition.entry(partition).or_default().patterns.push(pattern.to_vec());
+            }
         }
-        for (partition, wanted) in &mut all {
+        for (partition, wanted) in &mut by_partition {
             wanted.partition = *partition;
             wanted.applies_rules = true;
             wanted.reads.db = db;
             wanted.reads.no_touch = self.origin.caller.no_touch;
         }
-        (all, locks)
+        (by_partition, locks)
     }
 
     /// Queues requests for the copies that `command` needs. Those of an earlier run are used again if they suffice.
     pub(super) async fn ask_for_operands(&mut self, command: &mut OnCopies<'_>) -> Result<(), Abort> {
-        let (request, operands) = (&command.request, &command.operands);
-        let (Request { args, db, .. }, needed) = (*request, &operands.needed);
-        let split = || read::by_partition(args, |key| self.sharding.partition_of(db, key));
-        let reads = operands.reads_streams.then(split).flatten();
+        let request = &command.request;
+        let operands = &command.operands;
+        let Request { args, db, .. } = *request;
+        let needed = &operands.needed;
+        let reads = if operands.reads_streams {
+            read::by_partition(args, |key| self.sharding.partition_of(db, key))
+        } else {
+            None
+        };
         // Each partition is sent the options and the patterns, which are encoded and decoded on their way.
         let options: usize = reads.iter().flat_map(BTreeMap::values).flatten().map(|word| word.len()).sum();
         let patterns: usize =
@@ -235,21 +254,21 @@ impl Attempt {
         if !memory::has_room(4 * (options + PARTITIONS * patterns)) {
             return Err(Abort::NoMemory);
         }
-        let (all, locks) = self.wanted(request, operands);
+        let (by_partition, locks) = self.wanted(request, operands);
         let dbs = self.databases_of(request);
         self.enlist(&locks).await?;
         let mut earlier = std::mem::take(&mut command.copies).into_iter().peekable();
-        for (partition, wanted) in all {
+        for (partition, wanted) in by_partition {
             let mut before = earlier.next_if(|copy| copy.keys.partition == partition);
             if let Some(copy) = before.take_if(|copy| copy.wanted == wanted) {
                 command.copies.push(copy);
                 continue;
             }
             // Asking for an excerpt costs less than decoding a large value again.
+            let needs_whole_value = wanted.parts.len() < wanted.keys.len();
             if command.may_share(&wanted)
                 && let Some(keys) = self.fetched.find(&wanted, &dbs)
-                && (wanted.parts.len() < wanted.keys.len()
-                    || keys.effects.len() <= partial::SMALL_BYTES * wanted.keys.len())
+                && (needs_whole_value || keys.effects.len() <= partial::SMALL_BYTES * wanted.keys.len())
             {
                 command.copies.push(Copied { wanted, keys, outlines: Vec::new() });
                 continue;
@@ -260,7 +279,7 @@ impl Attempt {
                 None => Values::Excerpts,
             };
             let mut sent = wanted.clone();
-            // One command is one access.
+            // Fetching the same keys again for one command must not count as another access.
             sent.reads.no_touch |= before.is_some_and(|copy| copy.wanted.keys == wanted.keys);
             let work = Work::Copy { wanted: sent, values, dbs: dbs.clone() };
             command.asked.push((self.queue(self.runner_of(partition), work), wanted));
@@ -286,7 +305,8 @@ impl Attempt {
         Ok(())
     }
 
-    /// `shelf` has what has been made of the value of the first key, with its partition.
+    /// Loads the `copies` into scratch partitions, and runs the command and its `repeats` there. `shelf` holds the
+    /// value of the first key, if that was prepared ahead for a move, with the number of its partition.
     fn run_on_scratch(
         &mut self,
         request: &Request,
@@ -296,7 +316,9 @@ impl Attempt {
         shelf: Option<&(u8, Shelf)>,
     ) -> Ran {
         let worker = self.origin.net.worker();
-        let (state, stats, mut began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
+        let state = &*worker.state;
+        let stats = worker.stats();
+        let mut began_ns = worker.state.cluster.now_ns();
         // There must be at least one partition to look into.
         let numbers = copies.iter().map(|copy| copy.keys.partition).chain(copies.is_empty().then_some(0));
         let scratch = ScratchPartitions::new(numbers, state.keyspace.max_databases());
@@ -306,7 +328,7 @@ impl Attempt {
             fetched.outlines.extend(outlines.iter().cloned());
             if let Some(guard) = scratch.enter_one(copy.partition) {
                 let loaded = replayer.apply(state, stats, copy.partition, guard, &copy.effects);
-                debug_assert!(loaded.is_ok(), "copies are written by our own kind");
+                debug_assert!(loaded.is_ok(), "a participant sends valid effects");
             }
         }
         if let Some((number, shelf)) = shelf
@@ -320,9 +342,11 @@ impl Attempt {
         }
         let mut client = Client::for_participant(state, self.id.node, &self.origin.caller);
         client.user = Arc::clone(&self.origin.user);
-        (client.db, client.request.in_script, client.request.waiting) =
-            (request.db, request.in_script, request.waiting);
-        let (mut out, mut replies) = (resp::Output::new(request.proto), Vec::new());
+        client.db = request.db;
+        client.request.in_script = request.in_script;
+        client.request.waiting = request.waiting;
+        let mut out = resp::Output::new(request.proto);
+        let mut replies = Vec::new();
         let cache = stats.cache(request.db);
         let counts =
             [&stats.hits, &stats.misses, &stats.expired, &cache.hits, &cache.misses, &cache.expiries]
@@ -342,13 +366,14 @@ impl Attempt {
                 keys.into_copies()
             })
         });
-        let (mut changes, mut stores_excerpt) = (BTreeMap::new(), false);
+        let mut changes = BTreeMap::new();
+        let mut stores_excerpt = false;
         let empty = PartitionChange { client: self.origin.caller.client, ..PartitionChange::default() };
         let has_large = copies.iter().any(|copy| copy.keys.effects.len() >= ahead::MIN_BYTES);
         for (number, mut copy) in held {
-            let Some(own) = copy.replication.take() else { continue };
-            let has_put = own.has_put;
-            let (effects, keys) = own.into_effects();
+            let Some(replication) = copy.replication.take() else { continue };
+            let has_put = replication.has_put;
+            let (effects, keys) = replication.into_effects();
             stores_excerpt |= has_put
                 && keys
                     .iter()
@@ -363,7 +388,7 @@ impl Attempt {
         }
         let lacking = fetched.into_lacking();
         if stores_excerpt || !lacking.is_empty() {
-            // Only the last run counts.
+            // The command will run again, and only its last run counts in the statistics.
             for (count, before) in counts {
                 count.lower_to(before);
             }
@@ -379,8 +404,8 @@ impl Attempt {
         Ran { replies, changes, lacking, stores_excerpt }
     }
 
-    /// Lets the links to all members fail that have ended while this worker was busy, so that the next step gets new
-    /// ones.
+    /// Sends an empty message to each participant. That uncovers the links that were closed while this worker was busy,
+    /// so that the next step opens new ones.
     async fn renew_links(&self) {
         for node in self.nodes.keys() {
             ask(self.net(), *node, Ask::Release { id: self.id, partitions: Vec::new() }).await;

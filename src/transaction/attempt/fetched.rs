@@ -25,7 +25,7 @@ struct Kept {
 }
 
 impl FetchedCopies {
-    /// The copies of the `wanted` keys in the databases `dbs`, if just these have been fetched.
+    /// The copies of the `wanted` keys in the databases `dbs`, if exactly these have been fetched.
     pub(super) fn find(&self, wanted: &Wanted, dbs: &[usize]) -> Option<Rc<CopiedKeys>> {
         let kept = self.by_partition.get(&wanted.partition)?;
         (kept.keys == wanted.keys && kept.dbs == dbs).then(|| Rc::clone(&kept.copies))

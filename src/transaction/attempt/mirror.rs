@@ -1,7 +1,7 @@
 //! The *mirror* of an attempt: copies of small keys of other nodes, on which its commands run without a round trip.
 //!
-//! It takes the place of a partition's node for as long as all commands keep to the copied keys. Then the partition *leaves* it: the changes
-//! are queued for the real node, and so are all later commands.
+//! It takes the place of a partition's node for as long as all commands keep to the copied keys. Then the partition
+//! *leaves* it: the changes are queued for the real node, and so are all later commands.
 //!
 //! Invariant: the real keys are locked, so they stay as they were copied.
 
@@ -28,7 +28,7 @@ const MAX_VALUE_BYTES: usize = 32 << 10;
 const MAX_BYTES: usize = 2 << 20;
 
 pub(super) struct Mirror {
-    /// Its work and results, and the partitions that have not left it.
+    /// The mirror's queued work and results, and the partitions that are still mirrored.
     pub member: Member,
     scratch: ScratchPartitions,
     /// The copied keys.
@@ -38,7 +38,8 @@ pub(super) struct Mirror {
     pub growing: PartitionSet,
 }
 
-/// Whether `command` does the same on a copy as on the real key. Others tell how a value is stored, or give out versions and cursors.
+/// Whether `command` does the same on a copy as on the real key. That excludes commands that reveal how a value is
+/// stored, or return versions or cursors.
 pub(super) fn runs_on_copy(command: &Command) -> bool {
     const TIED_TO_NODE: [Fact; 4] = [Fact::Introspects, Fact::NeedsPrimary, Fact::UsesExtras, Fact::ScansKey];
     !matches!(command.group, Group::Server | Group::Cluster | Group::Search)
@@ -50,21 +51,21 @@ impl Attempt {
     pub(in crate::transaction) async fn mirror(&mut self, db: usize, keys: &[&[u8]]) -> Result<(), Abort> {
         let elsewhere =
             self.locks.partitions().iter().filter(|partition| !self.is_here(*partition)).collect();
-        // By themselves, many of the combined requests would copy nothing.
+        // Combined requests get a lower limit, as many of them would need no copies if they ran alone.
         let limit = if self.is_combined() { SMALL_BYTES } else { MAX_VALUE_BYTES };
         let slots = self.ask_for_copies(db, keys, elsewhere, limit);
         self.flush(|_| true).await?;
         let copy = |slot| if let Some(Output::Copies(copy)) = self.output(slot) { Some(copy) } else { None };
         let copies = Vec::from_iter(slots.into_iter().filter_map(copy));
-        let all = keys
+        let mirrored_keys = keys
             .iter()
             .map(|key| Use::of(self.sharding.partition_of(db, key), db, key, Mode::Read))
             .collect();
-        self.load_mirror(&copies, all)
+        self.load_mirror(&copies, mirrored_keys)
     }
 
-    /// Queues requests for those of the `keys` that lie in these `partitions`, if no value there has more than `limit` bytes. The slots are
-    /// in the order of the partitions.
+    /// Queues requests for those of the `keys` that lie in these `partitions`, if no value there has more than `limit`
+    /// bytes. The slots are in the order of the partitions.
     pub(super) fn ask_for_copies(
         &mut self,
         db: usize,
@@ -72,11 +73,11 @@ impl Attempt {
         partitions: PartitionSet,
         limit: usize,
     ) -> Vec<Slot> {
-        let mut all = VecMap::<u8, Vec<Vec<u8>>>::new();
+        let mut by_partition = VecMap::<u8, Vec<Vec<u8>>>::new();
         for key in keys {
             let partition = self.sharding.partition_of(db, key);
             if partitions.contains(partition) {
-                all.entry(partition).or_default().push(key.to_vec());
+                by_partition.entry(partition).or_default().push(key.to_vec());
             }
         }
         let limit = limit.min(MAX_BYTES / keys.len().max(1));
@@ -89,7 +90,7 @@ impl Attempt {
                 Work::Copy { wanted, values: Values::Small(limit), dbs: vec![db] },
             )
         };
-        all.into_iter().map(ask).collect()
+        by_partition.into_iter().map(ask).collect()
     }
 
     /// Makes a mirror of these `copies`, which have all `keys` of their partitions.
@@ -102,10 +103,10 @@ impl Attempt {
             return Ok(());
         }
         let worker = self.origin.net.worker();
-        let (state, partitions) =
-            (&*worker.state, PartitionSet::from_iter(copies.iter().map(|copy| copy.partition)));
-        let (scratch, mut replayer) =
-            (ScratchPartitions::new(partitions.iter(), state.keyspace.max_databases()), None);
+        let state = &*worker.state;
+        let partitions = PartitionSet::from_iter(copies.iter().map(|copy| copy.partition));
+        let scratch = ScratchPartitions::new(partitions.iter(), state.keyspace.max_databases());
+        let mut replayer = None;
         for copy in copies {
             let mut partition = scratch.enter_one(copy.partition).expect("it has just been made");
             if !copy.effects.is_empty() {
@@ -135,8 +136,8 @@ impl Attempt {
             return Ok(());
         };
         let worker = Rc::clone(self.origin.net.worker());
-        // Commands look for their keys by the node's sharding.
-        let _kept = worker.state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
+        // Commands find their keys by this node's sharding, which must stay that of the attempt.
+        let _sharding_guard = worker.state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
         let Mirror { member, scratch, runner, .. } = &mut **mirror;
         runner.stepped.now_ms = self.now_ms;
         let changes = worker.stats().changes.get();
@@ -144,31 +145,26 @@ impl Attempt {
             let partitions = Runner::partitions_of(&worker.state, &work, member.partitions);
             let mut held: Held =
                 partitions.iter().filter_map(|number| Some((number, scratch.enter_one(number)?))).collect();
-            // The replies of a script do not add up.
+            // A script consumes each reply before the next, so replies do not add up against the memory limit.
             runner.forget_replies();
             if runner.work(&worker, &mut held, work).is_err() || runner.stepped.has_failed {
                 return Err(Abort::Unforeseen);
             }
         }
-        // They count where they are applied.
+        // The changes are counted by the nodes that apply them to the real keys.
         worker.stats().changes.lower_to(changes);
         let stepped = std::mem::take(&mut runner.stepped);
         self.note_stepped(MIRROR, stepped)
     }
 
-    /// Has those partitions leave the mirror in which it lacks keys of these `locks`.
+    /// Stops mirroring each partition in which one of these `locks` is for a key that was not copied.
     pub(super) fn leave_mirror_for(&mut self, locks: &[Use]) -> Result<(), Abort> {
         let Some(mirror) = &self.mirror else { return Ok(()) };
-        self.leave_mirror(
-            locks
-                .iter()
-                .filter(|lock| mirror.keys.mode_of(**lock).is_none())
-                .map(|lock| lock.partition)
-                .collect(),
-        )
+        let uncopied = locks.iter().filter(|lock| mirror.keys.mode_of(**lock).is_none());
+        self.leave_mirror(uncopied.map(|lock| lock.partition).collect())
     }
 
-    /// Has these `partitions` leave the mirror, if they are in it.
+    /// Stops mirroring these `partitions`, and queues their changes for their nodes.
     pub(super) fn leave_mirror(&mut self, partitions: PartitionSet) -> Result<(), Abort> {
         let Some(mirror) =
             self.mirror.as_ref().filter(|mirror| mirror.member.partitions.intersects(&partitions))
@@ -178,10 +174,12 @@ impl Attempt {
         if self.way == Way::Delegated {
             return Err(Abort::Unplanned);
         }
-        let (growing, writes) = (mirror.growing, mirror.member.writes);
+        let growing = mirror.growing;
+        let writes = mirror.member.writes;
         for (partition, change) in self.take_mirrored(partitions)? {
             let node = self.runner_of(partition);
-            // Commands have asked for their locks, but a key may also have expired.
+            // Writes have asked for their locks, but a read may have removed an expired key, which needs a write lock
+            // too.
             let changed = change.keys.iter().map(|(db, key)| Use::of(partition, *db, key, Mode::Write));
             let lacking = Vec::from_iter(changed.filter(|lock| self.locks.add(*lock)));
             let member = self.enlisted(node);

@@ -1,4 +1,5 @@
-//! Which keys a command on copies needs, and how much of each. That begins with what its row says, and grows with what its runs lack.
+//! Which keys a command on copies needs, and how much of each. The command table gives the first guess, and each run
+//! adds what it lacked.
 //!
 //! Invariant: a key's part changes at most twice, and the second time to the whole value. So the runs come to an end.
 
@@ -11,17 +12,17 @@ use crate::memory;
 use crate::store::partial::{Extent, Part};
 use hashbrown::{HashMap, HashSet};
 
-/// A part is kept, put into a message, encoded and decoded.
+/// How many copies of a part exist at once: it is kept, put into a message, encoded and decoded.
 const COPIES_OF_A_PART: usize = 4;
 
 pub(super) struct Operands<'a> {
     request: Request<'a>,
     pub needed: Needed,
-    /// Whether it reads streams, whose nodes find the entries from the request.
+    /// Whether the command is XREAD or XREADGROUP. The node of each stream then selects the entries from the request.
     pub reads_streams: bool,
     /// A key without a part is needed whole.
     parts: HashMap<Box<[u8]>, Part>,
-    /// The keys whose values it may replace.
+    /// The keys whose values the command may replace.
     destinations: HashSet<&'a [u8]>,
     /// Whether a node may speak only link protocol 7.
     has_old_nodes: bool,
@@ -29,7 +30,8 @@ pub(super) struct Operands<'a> {
 
 impl<'a> Operands<'a> {
     pub(super) fn of(request: Request<'a>, has_old_nodes: bool) -> Operands<'a> {
-        let (command, args) = (request.row.command, request.args);
+        let command = request.row.command;
+        let args = request.args;
         let mut operands = Operands {
             request,
             needed: Needed::default(),
@@ -49,23 +51,25 @@ impl<'a> Operands<'a> {
                 named.keys.push(key.into());
                 let is_replaced = spec.usage.contains(&Usage::OW);
                 let part = if is_replaced { Part::of(Extent::Presence) } else { operands.part_at(at) };
-                operands.name(key, part);
+                operands.add_named(key, part);
             });
         }
         operands.needed.extend(named);
         operands
     }
 
+    /// The part that the command uses of the key in argument `at`.
     fn part_at(&self, at: usize) -> Part {
         let part_used = self.request.row.command.inspect.part_used;
         part_used.map_or_else(|| Part::of(Extent::Whole), |part_used| part_used(self.request.args, at))
     }
 
-    fn name(&mut self, key: &'a [u8], part: Part) {
+    /// Records that the request names `key`, and needs this `part` of it.
+    fn add_named(&mut self, key: &'a [u8], part: Part) {
         if part.extent == Extent::Presence {
             self.destinations.insert(key);
         }
-        // A key that is both source and destination is needed as a source. A move names that first.
+        // A key that is both source and destination needs the part of the source. A move names its source first.
         if self.parts.get(key).is_none_or(|known| known.extent == Extent::Presence) {
             self.parts.insert(key.into(), part);
         }
@@ -78,12 +82,13 @@ impl<'a> Operands<'a> {
         (is_understood && part.extent != Extent::Whole).then_some(part)
     }
 
-    /// Whether no large value is to be fetched whole.
+    /// Whether only parts of values are fetched, so that the copies are small.
     pub(super) fn are_excerpts(&self) -> bool {
         self.needed.patterns.is_empty() && self.needed.keys.iter().all(|key| self.part_of(key).is_some())
     }
 
-    /// Also covers the `next` command, if that is the same move or pop on the same keys; false otherwise.
+    /// Widens the parts to serve the `next` command too, if that is the same move or pop on the same keys; false
+    /// otherwise.
     pub(super) fn extend(&mut self, next: &Operands) -> bool {
         let is_alike = |key: &[u8], part: &Part| {
             part.is_for_moving() && next.parts.get(key).is_some_and(|other| other.extent == part.extent)
@@ -121,14 +126,15 @@ impl<'a> Operands<'a> {
         Ok(())
     }
 
-    /// Whether a run may have stored an excerpt if its effects have the value of `key`, which `has_outline` or not.
+    /// Whether effects that store a whole value under `key` may in fact store an excerpt. `has_outline` is true if the
+    /// key was fetched as an excerpt with an outline.
     pub(super) fn may_store_excerpt(&self, key: &[u8], has_outline: bool) -> bool {
         let is_moved = self.part_of(key).is_some_and(Part::is_for_moving);
         let is_source = has_outline && !self.destinations.contains(key);
         self.reads_streams || is_moved || is_source
     }
 
-    /// Has all values fetched whole from now on.
+    /// Makes all further fetches ask for whole values.
     pub(super) fn need_whole(&mut self) {
         self.parts.clear();
         self.reads_streams = false;

@@ -4,7 +4,7 @@
 //! 2. All horizons are raised to the highest proposal. Meanwhile the votes have arrived, which the answers confirm.
 //! 3. The transaction runs in its turn: each partition's share there, or all of it at its decider.
 
-use super::commit::{Doubt, results_of};
+use super::commit::{CommitError, results_of};
 use super::{Abort, Attempt, Phase, Slot};
 use crate::engine::record::report::Detail;
 use crate::state::transaction::{
@@ -19,7 +19,7 @@ const MAX_CARRIED_BYTES: usize = 256 << 10;
 
 impl Attempt {
     /// Commits an attempt whose commands have all been deferred.
-    pub(super) async fn commit_shares(&mut self) -> Result<(), Doubt> {
+    pub(super) async fn commit_shares(&mut self) -> Result<(), CommitError> {
         let ballot = Ballot { partitions: self.locks.partitions(), decider: None, is_ordered: true };
         self.announce(false);
         self.phase = Phase::Closed;
@@ -33,24 +33,30 @@ impl Attempt {
             Some(Verdict::Committed(record)) => record,
             Some(Verdict::Aborted) | None => {
                 let (record, _) = self.recover(ballot).await?;
-                let (place, mut retries) = (record.place.ok_or(None)?, Retries::default());
+                let place = record.place.ok_or(CommitError::Unknown)?;
+                let mut retries = Retries::default();
                 while outcome::raise(self.net(), self.id, ballot.partitions, place).await.is_none() {
                     if !retries.again(self.net()).await {
-                        return Err(None);
+                        return Err(CommitError::Unknown);
                     }
                 }
                 record
             }
         };
-        let statuses = outcome::commit(self.net(), self.id, ballot.partitions, &record).await.ok_or(None)?;
-        self.state().cluster.coordinated.note_known(self.id, ballot.partitions);
+        let statuses = outcome::commit(self.net(), self.id, ballot.partitions, &record)
+            .await
+            .ok_or(CommitError::Unknown)?;
+        self.state().cluster.coordinated.note_forgettable(self.id, ballot.partitions);
         self.note_shares(&statuses)
     }
 
-    /// The first round. Returns the highest proposal, unless an answer is missing, and the keys on which it takes turns with others.
+    /// The first round. Returns the highest proposal, unless an answer is missing, and the keys that other ordered
+    /// transactions use too.
     async fn propose(&mut self, ballot: Ballot) -> Result<(Option<Place>, Vec<u64>), Abort> {
         let nodes = self.nodes_where(|_, _| true);
-        let (mut highest, mut all_shared, mut result) = (Some(Place::default()), Vec::new(), Ok(()));
+        let mut highest = Some(Place::default());
+        let mut all_shared = Vec::new();
+        let mut result = Ok(());
         for (node, answer) in nodes.iter().zip(self.send_steps(&nodes, End::Vote(ballot)).await) {
             match answer {
                 Answer::Unknown => {
@@ -65,17 +71,18 @@ impl Attempt {
             }
             result = result.and(self.note_answer(*node, answer));
         }
-        result.map(|()| (highest, all_shared)).inspect_err(|_| self.phase = Phase::Failed)
+        result.inspect_err(|_| self.phase = Phase::Failed)?;
+        Ok((highest, all_shared))
     }
 
     /// Puts the results of the deferred commands into their slots.
-    fn note_shares(&mut self, statuses: &Statuses) -> Result<(), Doubt> {
+    fn note_shares(&mut self, statuses: &Statuses) -> Result<(), CommitError> {
         for node in self.nodes_where(|_, _| true) {
             let mut deferred = std::mem::take(&mut self.enlisted(node).deferred);
             deferred.sort_unstable();
             for share in deferred.chunk_by(|(one, _), (other, _)| one == other) {
                 let stepped: Stepped = results_of(statuses, share[0].0)?;
-                self.note_figures(&stepped);
+                self.add_statistics(&stepped);
                 self.enlisted(node)
                     .outputs
                     .extend(share.iter().map(|(_, index)| *index).zip(stepped.outputs));
@@ -84,7 +91,8 @@ impl Attempt {
         Ok(())
     }
 
-    /// Has the `decider` run and commit `call`, which has these `keys`. A script that is called by its digest has this `source`.
+    /// Has the `decider` run and commit `call`, which has these `keys`. A script that is called by its digest has this
+    /// `source`.
     pub(in crate::transaction) async fn delegate(
         &mut self,
         decider: u8,
@@ -92,14 +100,18 @@ impl Attempt {
         call: Call,
         source: Option<Vec<u8>>,
         has_waited: Option<bool>,
-    ) -> Result<Delegated, Doubt> {
+    ) -> Result<Delegated, CommitError> {
         let others = self.locks.partitions().iter().filter(|number| *number != decider).collect();
         let slots = self.ask_for_copies(call.db, keys, others, MAX_CARRIED_BYTES);
         let commit = async move |attempt: &mut Attempt| {
             attempt.commit_at(decider, slots, call, source, has_waited).await
         };
-        // Only a request that may block ends with its client's connection.
-        if has_waited.is_some() { self.detached(commit).await.ok_or(None)? } else { commit(self).await }
+        // A blocking request is dropped when its client disconnects, which must not interrupt the commit.
+        if has_waited.is_some() {
+            self.detached(commit).await.ok_or(CommitError::Unknown)?
+        } else {
+            commit(self).await
+        }
     }
 
     /// The rounds of [`Attempt::delegate`]. The first one puts copies of the other partitions' keys into the `slots`.
@@ -110,10 +122,10 @@ impl Attempt {
         call: Call,
         source: Option<Vec<u8>>,
         has_waited: Option<bool>,
-    ) -> Result<Delegated, Doubt> {
+    ) -> Result<Delegated, CommitError> {
         let ballot = Ballot { partitions: self.locks.partitions(), decider: Some(decider), is_ordered: true };
         let others = ballot.partitions.without(&ballot.voters());
-        // This is their only chance to refuse.
+        // The other partitions get their changes after the commit, so a node that cannot write has to refuse now.
         for lock in Vec::from_iter(self.locks.iter().filter(|lock| lock.mode == Mode::Write)) {
             let member = self.enlisted(self.runner_of(lock.partition));
             member.needs_memory = true;
@@ -122,7 +134,9 @@ impl Attempt {
         self.phase = Phase::Failed;
         let (place, shared) = match self.propose(ballot).await {
             // A locking attempt finds out which command is refused, if any.
-            Err(Abort::NoMemory | Abort::Unsaved | Abort::Paused) => return Err(Some(Abort::Unplanned)),
+            Err(Abort::NoMemory | Abort::Unsaved | Abort::Paused) => {
+                return Err(CommitError::Aborted(Abort::Unplanned));
+            }
             proposed => proposed?,
         };
         let place = place.ok_or(Abort::Unserved)?;
@@ -131,7 +145,7 @@ impl Attempt {
         let statuses =
             outcome::raise(self.net(), self.id, ballot.partitions, place).await.ok_or(Abort::Unserved)?;
         if !others.iter().all(|number| matches!(statuses.get(&number), Some(Status::Voted(_)))) {
-            return Err(Some(Abort::Unserved));
+            return Err(CommitError::Aborted(Abort::Unserved));
         }
         let delegation = Delegation {
             id: self.id,
@@ -151,19 +165,17 @@ impl Attempt {
         self.phase = Phase::Closed;
         let statuses =
             match ask(self.net(), self.runner_of(decider), Ask::Delegate(Box::new(delegation))).await {
-                Answer::Statuses(told) => told.into_iter().collect(),
+                Answer::Statuses(statuses) => statuses.into_iter().collect(),
                 Answer::Unknown => self.recover(ballot).await?.1,
                 refusal => {
                     self.phase = Phase::Failed;
-                    return Err(Some(if refusal == Answer::Refused {
-                        Abort::Unplanned
-                    } else {
-                        Abort::Unserved
-                    }));
+                    let abort = if refusal == Answer::Refused { Abort::Unplanned } else { Abort::Unserved };
+                    return Err(CommitError::Aborted(abort));
                 }
             };
-        let changes = statuses.get(&decider).and_then(Status::record).ok_or(None)?.changes.clone();
-        // Only now, or pops that find nothing would keep an empty list hot.
+        let changes =
+            statuses.get(&decider).and_then(Status::record).ok_or(CommitError::Unknown)?.changes.clone();
+        // Contention is noted only after a commit. Otherwise pops that find nothing would keep an empty list hot.
         self.note_contended(&shared);
         self.finish(ballot, others, Record { place: Some(place), changes, ..Record::default() }).await;
         results_of(&statuses, decider)

@@ -1,8 +1,8 @@
 //! The transaction that brings the keys of misfiled partitions to where the table of regions has them, and files these
 //! partitions under their stamps (`cluster/regions.rs`).
 //!
-//! It may run any number of times, and on any node: partitions that are not misfiled stay as they are. Clients hear nothing
-//! of it, as no key changes.
+//! It may run any number of times, and on any node: partitions that are not misfiled stay as they are. Clients hear
+//! nothing of it, as no key changes.
 
 use super::{Abort, Attempt, Committed, Origin};
 use crate::cluster::regions::Step;
@@ -21,18 +21,20 @@ const SOURCES_AT_ONCE: usize = 16;
 /// What a refiling has done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Refiled {
-    /// The keys that it has moved, their size in bytes, and how many it has looked at.
+    /// How many keys were moved.
     pub(crate) keys: u64,
+    /// The size of the moved keys.
     pub(crate) bytes: u64,
+    /// How many entries were looked at to find them.
     pub(crate) visited: u64,
-    /// Whether it has dropped keys, as the partition where they belong has a later state.
+    /// Whether keys were dropped because the partition where they belong has a later state.
     has_dropped: bool,
 }
 
 /// Why partitions may still be misfiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// A node could not take part; it may soon.
+    /// A node could not take part. A retry may succeed.
     Aborted,
     /// More has changed than the step says, so all partitions have to take part.
     Outdated,
@@ -47,8 +49,9 @@ impl From<Abort> for Failure {
 /// Makes one attempt to refile the partitions that a `step` concerns, or all. Everything before that step must be done.
 pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Failure> {
     let state = &net.worker().state;
-    // It is older than all others, as they wait for it.
-    let (user, caller) = (Arc::clone(state.acl.peer()), Caller::default());
+    // Age 1 makes this the oldest transaction. It must win every conflict, as the others wait for the refiling.
+    let user = Arc::clone(state.acl.peer());
+    let caller = Caller::default();
     let mut attempt = Attempt::new(Rc::new(Origin {
         net: Rc::clone(net),
         age: 1,
@@ -62,13 +65,13 @@ pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Fa
     if step.is_some_and(|step| step.after.version != attempt.sharding.version) {
         return Err(Failure::Outdated);
     }
-    let all = step.map_or(PartitionSet::ALL, |step| step.concerned.iter().copied().collect());
-    let misfiled = attempt.misfiled(all).await?;
+    let concerned = step.map_or(PartitionSet::ALL, |step| step.concerned.iter().copied().collect());
+    let misfiled = attempt.misfiled(concerned).await?;
     let numbers: PartitionSet = misfiled.iter().map(|(number, ..)| *number).collect();
     let refiled = match step {
         _ if misfiled.is_empty() => return Ok(Refiled::default()),
         Some(step)
-            if numbers != all
+            if numbers != concerned
                 || misfiled.iter().any(|(number, has, _)| *has != step.before.stamp(*number)) =>
         {
             return Err(Failure::Outdated);
@@ -96,7 +99,7 @@ pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Fa
 }
 
 impl Attempt {
-    /// Locks `partitions`, and returns those that are misfiled: each with the stamp that it has, and the one that it needs.
+    /// Locks `partitions`, and returns those that are misfiled: each with its present stamp, and the one that it needs.
     async fn misfiled(&mut self, partitions: PartitionSet) -> Result<Vec<(u8, u64, u64)>, Abort> {
         let mut slots = Vec::new();
         for (node, share) in self.plan_whole(partitions).await? {
@@ -106,13 +109,15 @@ impl Attempt {
         let mut misfiled = Vec::new();
         for (number, slot) in slots {
             let Some(Output::Filing(has, wanted)) = self.output(slot) else { return Err(Abort::Unserved) };
-            misfiled.extend((has != wanted).then_some((number, has, wanted)));
+            if has != wanted {
+                misfiled.push((number, has, wanted));
+            }
         }
         Ok(misfiled)
     }
 
-    /// Takes the keys of `dbs` that belong elsewhere out of the `sources`, a slice at a time, and puts those where they belong
-    /// that belong into one of the `destinations`.
+    /// Removes the keys of `dbs` that belong elsewhere from the `sources`, a slice at a time. A key is moved if its
+    /// partition is among the `destinations`, and dropped otherwise.
     async fn move_keys(
         &mut self,
         sources: PartitionSet,
@@ -120,11 +125,11 @@ impl Attempt {
         destinations: PartitionSet,
     ) -> Result<Refiled, Abort> {
         let mut refiled = Refiled::default();
-        let mut left: Vec<(u8, Position)> =
+        let mut unfinished: Vec<(u8, Position)> =
             sources.iter().map(|source| (source, Position::default())).collect();
-        while !left.is_empty() {
+        while !unfinished.is_empty() {
             let mut slots = Vec::new();
-            for (partition, from) in left.split_off(left.len().saturating_sub(SOURCES_AT_ONCE)) {
+            for (partition, from) in unfinished.split_off(unfinished.len().saturating_sub(SOURCES_AT_ONCE)) {
                 let (node, _) = self.enlist(&[Use::whole(partition)]).await?[0];
                 slots
                     .push((partition, self.queue(node, Work::Leaving { partition, dbs: dbs.clone(), from })));
@@ -135,15 +140,19 @@ impl Attempt {
                 let Leaving { removals, arrivals, keys, bytes, visited, next } = leaving;
                 self.change(partition, removals).await?;
                 for (to, effects) in arrivals {
-                    match u8::try_from(to).map_err(|_| Abort::Unserved)? {
-                        to if destinations.contains(to) => self.change(to, effects.0).await?,
-                        _ => refiled.has_dropped = true,
+                    let to = u8::try_from(to).map_err(|_| Abort::Unserved)?;
+                    if destinations.contains(to) {
+                        self.change(to, effects.0).await?;
+                    } else {
+                        refiled.has_dropped = true;
                     }
                 }
                 refiled.keys += keys;
                 refiled.bytes += bytes;
                 refiled.visited += visited;
-                left.extend(next.map(|next| (partition, next)));
+                if let Some(next) = next {
+                    unfinished.push((partition, next));
+                }
             }
         }
         Ok(refiled)

@@ -1,7 +1,8 @@
 //! Sends the queued work of an attempt, and decides how long its steps wait for locks.
 //!
-//! No deadlock lasts: a step waits without a limit only for younger transactions, or while its own holds nothing. Those that have voted count as
-//! the youngest, so a step that votes beside others has a limit for all.
+//! No deadlock lasts: a step waits without a limit only for younger transactions, or while its own transaction holds
+//! nothing. A transaction that has voted counts as the youngest. So a step always has a limit if other nodes may be
+//! voting for its transaction meanwhile.
 
 use super::mirror::MIRROR;
 use super::{Abort, Attempt, Member, Way};
@@ -13,52 +14,60 @@ use crate::transaction::{ask, join_all};
 use smallvec::SmallVec;
 
 /// How long a step waits if a deadlock is unlikely, in ns.
-const LONG_NS: u64 = 20_000_000;
-/// How long any other step waits, in ns.
-const SHORT_NS: u64 = 1_000_000;
-/// The work queued for a node is sent once it has this many pieces, or bytes.
-const MAX_QUEUED: (usize, usize) = (1024, 1 << 20);
+const LONG_WAIT_NS: u64 = 20_000_000;
+/// How long a step waits for locks if it may be part of a deadlock, in ns.
+const SHORT_WAIT_NS: u64 = 1_000_000;
+/// The work queued for a node is sent once it has this many pieces.
+const MAX_QUEUED_WORK: usize = 1024;
+/// The work queued for a node is sent once it has this many bytes.
+const MAX_QUEUED_BYTES: usize = 1 << 20;
 
 impl Attempt {
-    /// Sends the work queued for the nodes that are `due`.
+    /// Sends the queued work of the nodes for which `is_due` is true. The first call also takes the planned locks on
+    /// all nodes.
     pub(in crate::transaction) async fn flush(
         &mut self,
         is_due: impl Fn(NodeId) -> bool,
     ) -> Result<(), Abort> {
         self.run_mirror()?;
-        if self.is_plan_due && !self.is_hasty {
+        if self.is_plan_pending && !self.is_optimistic {
             self.lock_all().await?;
         }
         let nodes = self.nodes_where(|node, member| {
             let has_locks = !member.wanted.is_empty();
-            if is_due(node) { has_locks || !member.work.is_empty() } else { has_locks && self.is_plan_due }
+            if is_due(node) {
+                has_locks || !member.work.is_empty()
+            } else {
+                has_locks && self.is_plan_pending
+            }
         });
         let cluster = &self.state().cluster;
-        let left_at_ns =
-            (self.is_combined() && nodes.iter().any(|node| *node != cluster.me())).then(thread_cpu_ns);
+        let uses_budget = self.is_combined() && nodes.iter().any(|node| *node != cluster.me());
+        let sent_at_cpu_ns = if uses_budget { Some(thread_cpu_ns()) } else { None };
         self.step_all(&nodes, End::Continue).await?;
-        if let (Some(budget), Some(left_at_ns)) = (&mut self.budget, left_at_ns) {
+        if let (Some(budget), Some(sent_at_cpu_ns)) = (&mut self.budget, sent_at_cpu_ns) {
             budget.round_trips = budget.round_trips.checked_sub(1).ok_or(Abort::Unplanned)?;
-            budget.until_cpu_ns += thread_cpu_ns() - left_at_ns;
+            budget.until_cpu_ns += thread_cpu_ns() - sent_at_cpu_ns;
         }
-        self.is_plan_due = false;
+        self.is_plan_pending = false;
         Ok(())
     }
 
     /// Takes all locks that were asked for.
     pub(in crate::transaction) async fn lock_all(&mut self) -> Result<(), Abort> {
         let nodes = self.nodes_where(|_, member| !member.wanted.is_empty());
-        let at_once = if self.is_plan_due && !self.is_hasty { 1 } else { nodes.len().max(1) };
-        for some in nodes.chunks(at_once) {
-            self.step_all(some, End::Continue).await?;
+        let at_once = if self.is_plan_pending && !self.is_optimistic { 1 } else { nodes.len().max(1) };
+        for batch in nodes.chunks(at_once) {
+            self.step_all(batch, End::Continue).await?;
         }
-        self.is_plan_due = false;
+        self.is_plan_pending = false;
         Ok(())
     }
 
-    /// Takes the locks on this node, which costs no round trip.
+    /// Takes the locks on this node, which costs no round trip. An attempt that locks node after node takes all its
+    /// locks instead, to keep their order.
     pub(in crate::transaction) async fn lock_here(&mut self) -> Result<(), Abort> {
-        if !self.is_hasty {
+        if !self.is_optimistic {
             return self.lock_all().await;
         }
         let me = self.state().cluster.me();
@@ -66,10 +75,10 @@ impl Attempt {
         self.step_all(&nodes, End::Continue).await
     }
 
-    /// Sends queued work of which there is much.
-    pub(super) async fn flush_long(&mut self) -> Result<(), Abort> {
+    /// Sends all queued work if the queue for any node has reached its limit.
+    pub(super) async fn flush_if_full(&mut self) -> Result<(), Abort> {
         let is_long =
-            |member: &Member| member.work.len() >= MAX_QUEUED.0 || member.work_bytes >= MAX_QUEUED.1;
+            |member: &Member| member.work.len() >= MAX_QUEUED_WORK || member.work_bytes >= MAX_QUEUED_BYTES;
         // Deferred commands go with the vote.
         if self.way == Way::Ordered || !self.nodes.values().any(is_long) {
             return Ok(());
@@ -79,7 +88,8 @@ impl Attempt {
 
     /// Carries out the next step on all these `nodes` at once.
     pub(in crate::transaction) async fn step_all(&mut self, nodes: &[NodeId], end: End) -> Result<(), Abort> {
-        let (answers, mut result) = (self.send_steps(nodes, end).await, Ok(()));
+        let answers = self.send_steps(nodes, end).await;
+        let mut result = Ok(());
         for (node, answer) in nodes.iter().zip(answers) {
             result = result.and(self.note_answer(*node, answer));
         }
@@ -88,40 +98,47 @@ impl Attempt {
 
     /// Sends the next step to all these `nodes` at once, and returns their answers.
     pub(super) async fn send_steps(&mut self, nodes: &[NodeId], end: End) -> Vec<Answer> {
-        let (patience, is_first) = (self.patience(nodes, end), !self.holds_anything() || self.is_plan_due);
+        let patience = self.patience(nodes, end);
+        let is_first = !self.holds_anything() || self.is_plan_pending;
         let steps: SmallVec<[Step; 1]> =
             nodes.iter().map(|node| self.next_step(*node, patience, is_first, end)).collect();
         let send = |(node, step): (&NodeId, Step)| {
-            ask(
-                self.net(),
-                *node,
-                if self.way == Way::Protocol7 { Ask::WideStep(step.into()) } else { Ask::Step(step) },
-            )
+            let message =
+                if self.way == Way::Protocol7 { Ask::WideStep(step.into()) } else { Ask::Step(step) };
+            ask(self.net(), *node, message)
         };
         join_all(nodes.iter().zip(steps).map(send)).await
     }
 
+    /// How long the next steps on these `nodes` may wait for locks.
     fn patience(&self, nodes: &[NodeId], end: End) -> Patience {
         let votes = matches!(end, End::Vote(_)) && self.nodes.len() > 1;
-        if votes || (self.is_hasty && self.is_plan_due) {
-            // An ordered transaction mostly waits for a hasty one that is about to give up.
-            let limit_ns = if self.way == Way::Ordered { LONG_NS } else { SHORT_NS };
+        let locks_all_at_once = self.is_optimistic && self.is_plan_pending;
+        if votes || locks_all_at_once {
+            // An ordered transaction mostly waits for an optimistic one that is about to give up.
+            let limit_ns = if self.way == Way::Ordered { LONG_WAIT_NS } else { SHORT_WAIT_NS };
             return Patience { older_ns: limit_ns, younger_ns: limit_ns };
         }
         let older_ns = match (nodes, self.nodes_where(|_, member| !member.held.is_empty()).last()) {
+            // The attempt holds no lock, so nobody waits for it.
             ([_], None) => u64::MAX,
-            ([node], Some(last)) if last < node && self.is_plan_due => LONG_NS,
-            _ => SHORT_NS,
+            // Attempts that lock their nodes in ascending order do not deadlock with each other.
+            ([node], Some(last)) if last < node && self.is_plan_pending => LONG_WAIT_NS,
+            _ => SHORT_WAIT_NS,
         };
         Patience { older_ns, younger_ns: u64::MAX }
     }
 
-    /// Takes the work that is queued for `node`.
+    /// Makes a step of the locks and the work that are queued for `node`.
     fn next_step(&mut self, node: NodeId, patience: Patience, is_first: bool, end: End) -> Step {
         debug_assert_ne!(node, MIRROR);
-        let (id, age, caller) = (self.id, self.origin.age, self.origin.caller);
-        let (known, user) = (self.state().cluster.version(), self.user_name());
-        let (regions, refiles) = (self.sharding.version, self.refiles);
+        let id = self.id;
+        let age = self.origin.age;
+        let caller = self.origin.caller;
+        let known = self.state().cluster.version();
+        let user = self.user_name();
+        let regions = self.sharding.version;
+        let refiles = self.refiles;
         let announcement = match (&self.messages.announcement, end) {
             (Some(announcement), End::Vote(ballot)) => {
                 Some(announcement.share(&ballot, self.nodes[&node].partitions))
@@ -157,12 +174,12 @@ impl Attempt {
         }
     }
 
-    /// The name of its user, unless that may do everything.
+    /// The name of the client's ACL user, unless that may do everything.
     pub(super) fn user_name(&self) -> Option<Vec<u8>> {
         (!self.origin.user.is_free()).then(|| self.origin.user.name.to_vec())
     }
 
-    /// Takes in the `answer` to a step.
+    /// Stores the results in the `answer` to a step, or returns why the step has failed.
     pub(super) fn note_answer(&mut self, node: NodeId, answer: Answer) -> Result<(), Abort> {
         if let Answer::Contended(keys) = &answer {
             self.note_contended(keys);
@@ -194,14 +211,19 @@ impl Attempt {
         cluster.contention.note(keys, cluster.now_ns());
     }
 
-    /// Has the next step on `node` ask for all locks there, as the last one has taken none. A script goes on after such an error.
+    /// Makes the next step on `node` ask for all locks there again. A step that was refused for lack of memory has
+    /// taken none, and a script may go on after that error.
     fn want_again(&mut self, node: NodeId) {
-        let Some(member) = self.nodes.get_mut(&node).filter(|_| self.way != Way::Delegated) else { return };
+        if self.way == Way::Delegated {
+            return;
+        }
+        let Some(member) = self.nodes.get_mut(&node) else { return };
         member.wanted = self.locks.iter().filter(|lock| member.partitions.contains(lock.partition)).collect();
     }
 
+    /// Stores the results of a step that `node` has carried out.
     pub(super) fn note_stepped(&mut self, node: NodeId, stepped: Stepped) -> Result<(), Abort> {
-        self.note_figures(&stepped);
+        self.add_statistics(&stepped);
         let member = self.enlisted(node);
         member.held = member.partitions;
         member.changed.extend(&stepped.changed);
@@ -211,9 +233,10 @@ impl Attempt {
         if stepped.has_failed { Err(Abort::Unforeseen) } else { Ok(()) }
     }
 
-    pub(super) fn note_figures(&mut self, stepped: &Stepped) {
-        self.found[0] += stepped.hits;
-        self.found[1] += stepped.misses;
+    /// Adds the statistics of a step to those of the attempt.
+    pub(super) fn add_statistics(&mut self, stepped: &Stepped) {
+        self.hits += stepped.hits;
+        self.misses += stepped.misses;
         self.waited_ns += stepped.waited_ns;
     }
 }

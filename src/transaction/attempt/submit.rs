@@ -56,11 +56,11 @@ pub(in crate::transaction) enum Pending {
     Ready(Reply),
     /// The reply of one node.
     Sent(Slot),
-    /// The replies of several nodes, each with the places of its keys among all.
+    /// The replies of several nodes, each with the positions that its keys have in the command.
     Split(Merge, Proto, Vec<(Slot, Vec<usize>)>),
     /// The reply of a postponed command, by its index.
     Postponed(usize),
-    /// Nobody wants it.
+    /// No reply will come, as a script has gone on without it.
     Unwanted,
 }
 
@@ -77,7 +77,7 @@ impl Attempt {
         reach(&self.sharding, db, self.state().keyspace.databases(), row.command, args)
     }
 
-    /// Has a command on keys run after all that were submitted before.
+    /// Submits a command with keys. It runs after all that were submitted before.
     pub(in crate::transaction) async fn submit(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
         match self.dispatch(request).await? {
             Some(pending) => Ok(pending),
@@ -85,10 +85,12 @@ impl Attempt {
         }
     }
 
-    /// Asks for the locks of a command, and queues it for the nodes of its keys; `None` if it has to run on copies instead.
+    /// Asks for the locks of a command, and queues it for the nodes of its keys; `None` if it has to run on copies
+    /// instead.
     pub(super) async fn dispatch(&mut self, mut request: Request<'_>) -> Result<Option<Pending>, Abort> {
-        let (command, args) = (request.row.command, request.args);
-        self.flush_long().await?;
+        let command = request.row.command;
+        let args = request.args;
+        self.flush_if_full().await?;
         let locks = certain_uses(
             self.state(),
             &self.sharding,
@@ -101,21 +103,21 @@ impl Attempt {
         }
         let mut shares = self.enlist(&locks).await?;
         if let [(MIRROR, _)] = *shares {
-            // This reply costs no round trip.
+            // A reply from the mirror costs no round trip, so there is no need to guess it.
             request.expect = Expect::Reply;
         }
         self.track(&request);
         self.used.note(request.db, command, args);
         self.messages.note_command(request.db, command, args);
         if shares.is_empty() {
-            // The arguments are invalid, and the command says how.
+            // The arguments name no key. Run the command here to get its error.
             let me = self.state().cluster.me();
             shares.push((me, PartitionSet::default()));
             self.nodes.entry(me).or_default();
         }
-        let is_open =
+        let has_key_patterns =
             self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
-        if is_open || needs::moves_keys(&self.sharding, command, args) {
+        if has_key_patterns || needs::moves_keys(&self.sharding, command, args) {
             return Ok(None);
         }
         let pending = match (command.spread, &*shares) {
@@ -138,14 +140,15 @@ impl Attempt {
 
     /// Queues a command for `node`, where it may use these `partitions`.
     fn call(&mut self, node: NodeId, partitions: PartitionSet, request: &Request, args: OwnedArgs) -> Slot {
-        // Events are published once the transaction is decided, as changes are.
-        let tells_misses = self.state().config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::KEY_MISS != 0;
+        // A read that may raise a `keymiss` event counts as a change, as events are published only at the commit.
+        let notifies_misses = self.state().config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::KEY_MISS != 0;
         self.fetched.forget(partitions);
         self.note_demands(node, partitions, request.needs_memory, request.writes());
-        if tells_misses || request.row.command.may_change() {
+        if notifies_misses || request.row.command.may_change() {
             self.enlisted(node).changing.extend(&partitions);
         }
-        let (resp3, Request { db, in_script, expect, .. }) = (request.proto == Proto::Resp3, *request);
+        let resp3 = request.proto == Proto::Resp3;
+        let Request { db, in_script, expect, .. } = *request;
         let call = Call { db, args, resp3, in_script, expect };
         match partitions.iter().next() {
             Some(partition) if self.way == Way::Ordered => self.queue(node, Work::Defer(partition, call)),
@@ -153,7 +156,8 @@ impl Attempt {
         }
     }
 
-    /// Notes for which reasons `node` may refuse its next work, which concerns these `partitions`.
+    /// Notes whether the next step on `node` needs memory or writes, for either of which the node may refuse it. The
+    /// work concerns these `partitions`.
     pub(super) fn note_demands(
         &mut self,
         node: NodeId,
@@ -164,7 +168,10 @@ impl Attempt {
         let member = self.enlisted(node);
         member.needs_memory |= needs_memory;
         member.writes |= writes;
-        if let Some(mirror) = self.mirror.as_mut().filter(|_| node == MIRROR && needs_memory) {
+        if node == MIRROR
+            && needs_memory
+            && let Some(mirror) = &mut self.mirror
+        {
             mirror.growing.extend(&partitions);
         }
     }
@@ -175,16 +182,20 @@ impl Attempt {
             (*node, *share, request.args.first(1).into(), Vec::new())
         };
         let mut parts: Vec<(NodeId, PartitionSet, OwnedArgs, Vec<usize>)> = shares.iter().map(part).collect();
-        let (own, common) = spec::own_and_common(request.row.command.keys, request.args);
-        for (place, at) in (1..own.len()).step_by(stride).enumerate() {
+        let (per_key, common) = spec::own_and_common(request.row.command.keys, request.args);
+        for (place, at) in (1..per_key.len()).step_by(stride).enumerate() {
             let partition = self.sharding.partition_of(request.db, &request.args[at]);
             let found = parts.iter_mut().find(|(_, share, ..)| share.contains(partition));
             let (_, _, args, places) = found.expect("all keys were enlisted");
-            request.args.from(at).first(stride).iter().for_each(|arg| args.push(arg));
+            for arg in request.args.from(at).first(stride).iter() {
+                args.push(arg);
+            }
             places.push(place);
         }
         for arg in common {
-            parts.iter_mut().for_each(|(_, _, args, _)| args.push(arg));
+            for (_, _, args, _) in &mut parts {
+                args.push(arg);
+            }
         }
         self.call_each(request, merge, parts)
     }
@@ -202,7 +213,8 @@ impl Attempt {
         Ok(self.call_each(request, merge, parts.collect()))
     }
 
-    /// [`Attempt::call_all`] for a command that this node concludes.
+    /// [`Attempt::call_all`] for a command whose reply this node puts together, in as many rounds as that takes
+    /// (`engine/place/rounds.rs`).
     async fn run_in_rounds(
         &mut self,
         request: Request<'_>,
@@ -212,7 +224,8 @@ impl Attempt {
         let origin = std::rc::Rc::clone(&self.origin);
         let mut nodes = Participants { attempt: self, request, merge, shares, nanos: 0 };
         let answer = nodes.ask(request.args).await?;
-        let (state, mut changes) = (&origin.net.worker().state, origin.changes.take());
+        let state = &origin.net.worker().state;
+        let mut changes = origin.changes.take();
         if let Some(decider) = shares.iter().find_map(|(_, share)| share.iter().next()) {
             changes.belong_to(Owner { id: nodes.attempt.id, decider });
         }
@@ -223,6 +236,8 @@ impl Attempt {
         Ok(Pending::Ready(Reply { bytes: reply?, nanos: nodes.nanos }))
     }
 
+    /// Queues the `parts` of a split command. Each has its node, partitions and arguments, and the positions of its
+    /// keys.
     fn call_each(
         &mut self,
         request: Request,
@@ -230,10 +245,10 @@ impl Attempt {
         parts: Vec<(NodeId, PartitionSet, OwnedArgs, Vec<usize>)>,
     ) -> Pending {
         // Replies are merged in RESP2.
-        let each = Request { proto: Proto::Resp2, ..request };
+        let per_node = Request { proto: Proto::Resp2, ..request };
         let slots = parts
             .into_iter()
-            .map(|(node, share, args, places)| (self.call(node, share, &each, args), places));
+            .map(|(node, share, args, places)| (self.call(node, share, &per_node, args), places));
         let slots = slots.collect();
         if request.expect == Expect::Reply {
             Pending::Split(merge, request.proto, slots)
@@ -244,14 +259,15 @@ impl Attempt {
 
     /// SCAN: goes on from node to node until it has looked at as many keys as one node would.
     async fn scan(&mut self, request: Request<'_>, shares: &Shares) -> Result<Pending, Abort> {
-        let each = Request { proto: Proto::Resp2, expect: Expect::Reply, ..request };
-        let (mut scanned, mut args) = (Scanned::default(), OwnedArgs::from(request.args));
+        let per_node = Request { proto: Proto::Resp2, expect: Expect::Reply, ..request };
+        let mut scanned = Scanned::default();
+        let mut args = OwnedArgs::from(request.args);
         let mut partition =
             scan::cursor(&request.args[1]).map_or(0, |cursor| scan::partition_at(cursor).unwrap_or(u8::MAX));
         loop {
             let (node, share) =
                 *shares.iter().find(|(_, share)| share.contains(partition)).unwrap_or(&shares[0]);
-            let pending = Pending::Sent(self.call(node, share, &each, args));
+            let pending = Pending::Sent(self.call(node, share, &per_node, args));
             let reply = self.wait_for(pending).await?;
             if !scanned.add(&reply.bytes) {
                 return Ok(Pending::Ready(reply));
@@ -263,17 +279,21 @@ impl Attempt {
         }
     }
 
-    /// Records that the client caches the keys which a command is about to read. Their nodes record it for this one.
+    /// Records for client-side caching which keys a command is about to read. The nodes of the keys record this node as
+    /// their reader.
     fn track(&self, request: &Request) {
-        let (command, state) = (request.row.command, self.state());
-        let Some(tracker) = self.origin.tracker.as_ref().filter(|_| command.flags.has(flag::READONLY)) else {
+        let command = request.row.command;
+        let state = self.state();
+        let Some(tracker) = &self.origin.tracker else { return };
+        if !command.flags.has(flag::READONLY) {
             return;
-        };
+        }
         for spec in command.keys {
             spec.visit(request.args, &mut |at| {
                 let key = &request.args[at];
-                let own = Some(self.sharding.partition_of(request.db, key)).filter(|own| self.is_here(*own));
-                let mut partition = state.keyspace.enter(own.unwrap_or_else(|| partition_of(key)));
+                let home = self.sharding.partition_of(request.db, key);
+                let number = if self.is_here(home) { home } else { partition_of(key) };
+                let mut partition = state.keyspace.enter(number);
                 state.tracking.remember(&mut partition, key, tracker.reader());
             });
         }
@@ -291,7 +311,7 @@ impl Attempt {
         Ok(self.reply(pending))
     }
 
-    /// A reply whose work has been done.
+    /// Takes the reply of a command whose work has been done.
     pub(in crate::transaction) fn reply(&mut self, pending: Pending) -> Reply {
         let mut take = |slot: Slot| match self.output(slot) {
             Some(Output::Reply { bytes, nanos }) => Reply { bytes, nanos },

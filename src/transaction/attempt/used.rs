@@ -16,9 +16,9 @@ const SEPARATORS: &[u8] = b":/|.#_-";
 /// The keys that the commands of a transaction have named.
 #[derive(Default)]
 pub(in crate::transaction) struct UsedKeys {
-    /// Their database and their longest common prefix, which is empty if no region could hold them all.
+    /// The keys' database and their longest common prefix, which is empty if no region could hold them all.
     common: Option<(usize, SmallVec<[u8; 48]>)>,
-    /// The hashes of the first few.
+    /// The hashes of the first few distinct keys.
     hashes: ArrayVec<u32, 16>,
 }
 
@@ -29,7 +29,11 @@ impl UsedKeys {
             self.common = Some((db, SmallVec::new()));
         }
         for spec in command.keys {
-            spec.visit(args, &mut |at| args.get(at).into_iter().for_each(|key| self.note_key(db, key)));
+            spec.visit(args, &mut |at| {
+                if let Some(key) = args.get(at) {
+                    self.note_key(db, key);
+                }
+            });
         }
     }
 
@@ -41,15 +45,16 @@ impl UsedKeys {
         }
         let common = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
         prefix.truncate(if db == *first_db && !has_hash_tag(key) { common } else { 0 });
-        let h = hash(key);
-        if !self.hashes.contains(&h) && !self.hashes.is_full() {
-            self.hashes.push(h);
+        let key_hash = hash(key);
+        if !self.hashes.contains(&key_hash) && !self.hashes.is_full() {
+            self.hashes.push(key_hash);
         }
     }
 
     /// Counts a committed transaction for its prefix, if it has one.
     pub(in crate::transaction) fn report(&self, state: &State) {
-        if let Some((db, common)) = self.common.as_ref().filter(|_| self.hashes.len() > 1)
+        if self.hashes.len() > 1
+            && let Some((db, common)) = &self.common
             && let Some(last) = common.iter().rposition(|byte| SEPARATORS.contains(byte))
             && state.makes_regions()
         {

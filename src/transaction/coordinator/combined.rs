@@ -1,6 +1,7 @@
 //! Runs several requests of a pipeline as one transaction (`routing/combined.rs`).
 //!
-//! That only saves round trips, so it gives up at anything that would make one request wait or fail for the sake of another.
+//! That only saves round trips, so it gives up at anything that would make one request wait or fail for the sake of
+//! another.
 
 use super::{Coordinator, Done, Outcome};
 use crate::engine::client::Watching;
@@ -16,11 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-/// After a conflict, a further attempt can be ordered.
+/// Maximum number of attempts. A retry after a conflict is worthwhile, as the key is then hot and the attempt can be
+/// ordered.
 const ATTEMPTS: usize = 3;
-/// The round trips in which commands may fetch values.
+/// How many round trips the commands may take to fetch values.
 const ROUND_TRIPS: usize = 4;
-/// So many requests get one more.
+/// One more round trip is allowed for every this many requests.
 const REQUESTS_PER_ROUND_TRIP: usize = 16;
 /// How long the commands may run at the coordinator.
 const BUDGET_NS: u64 = 200_000_000;
@@ -28,8 +30,8 @@ const BUDGET_NS: u64 = 200_000_000;
 impl Coordinator<'_> {
     /// Runs the `requests`, and returns their outcomes; `None` if nothing was done.
     pub(crate) async fn run_combined(&mut self, requests: &[&Distributed]) -> Option<Vec<Outcome>> {
-        let mut whole = Distributed::transaction(&[], Watching::default());
-        whole.requests.extend(requests.iter().flat_map(|request| request.requests.iter().cloned()));
+        let mut combined = Distributed::transaction(&[], Watching::default());
+        combined.requests.extend(requests.iter().flat_map(|request| request.requests.iter().cloned()));
         // Equal replies in separate requests say little about the next.
         self.foresight.guess_nothing();
         for _ in 0..ATTEMPTS {
@@ -38,16 +40,18 @@ impl Coordinator<'_> {
                 round_trips: ROUND_TRIPS + requests.len() / REQUESTS_PER_ROUND_TRIP,
                 until_cpu_ns: thread_cpu_ns() + BUDGET_NS,
             });
-            let abort = match self.run_whole(&mut attempt, &whole).await {
+            let abort = match self.plan_and_run(&mut attempt, &combined).await {
                 Err(abort) => abort,
-                Ok(all) => match attempt.commit().await {
-                    Committed::Yes => return Some(self.answer_each(&mut attempt, &whole, requests, all)),
+                Ok(results) => match attempt.commit().await {
+                    Committed::Yes => {
+                        return Some(self.answer_each(&mut attempt, &combined, requests, results));
+                    }
                     Committed::No(abort) => abort,
-                    Committed::Unknown if whole.changes_nothing() => Abort::Unserved,
+                    Committed::Unknown if combined.changes_nothing() => Abort::Unserved,
                     Committed::Unknown => return Some(requests.iter().map(|_| Outcome::Unknown).collect()),
                 },
             };
-            // The requests would meet their own locks.
+            // Wait for the release, or the retried requests would conflict with this attempt's locks.
             if let Some(release) = attempt.abort() {
                 release.await;
             }
@@ -60,37 +64,41 @@ impl Coordinator<'_> {
         None
     }
 
-    async fn run_whole(&mut self, attempt: &mut Attempt, whole: &Distributed) -> Result<Vec<Done>, Abort> {
+    async fn plan_and_run(
+        &mut self,
+        attempt: &mut Attempt,
+        combined: &Distributed,
+    ) -> Result<Vec<Done>, Abort> {
         if attempt.state().cluster.is_closing() {
             return Err(Abort::Unserved);
         }
-        let mut plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, whole);
-        plan.join_neighbours(&attempt.sharding, self.client.db, whole);
+        let mut plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, combined);
+        plan.join_neighbours(&attempt.sharding, self.client.db, combined);
         self.report = Default::default();
-        let decider = self.begin(attempt, whole, &plan).await?;
+        let decider = self.begin(attempt, combined, &plan).await?;
         debug_assert!(decider.is_none(), "only a single command is delegated");
-        require_unawaited(attempt, self.client.db, whole);
-        self.run_commands(attempt, whole, false).await
+        require_unawaited(attempt, self.client.db, combined);
+        self.run_commands(attempt, combined, false).await
     }
 
-    /// Splits the results of the committed `whole` into the replies to its `requests`.
+    /// Splits the `results` of the committed transaction into the replies to its `requests`.
     fn answer_each(
         &mut self,
         attempt: &mut Attempt,
-        whole: &Distributed,
+        combined: &Distributed,
         requests: &[&Distributed],
-        all: Vec<Done>,
+        results: Vec<Done>,
     ) -> Vec<Outcome> {
         // Only keys that one request needs together are a reason for a region.
         attempt.used = UsedKeys::default();
         for request in requests {
             report_used(attempt, self.client.db, request);
         }
-        self.note_committed(attempt, whole);
+        self.note_committed(attempt, combined);
         attempt.state().cluster.coordinated.combined.fetch_add(requests.len() as u64, Ordering::Relaxed);
-        let mut all = all.into_iter();
+        let mut results = results.into_iter();
         let answer = |request: &&Distributed| {
-            self.answer(attempt, request, all.by_ref().take(request.requests.len()).collect())
+            self.answer(attempt, request, results.by_ref().take(request.requests.len()).collect())
         };
         requests.iter().map(answer).collect()
     }
@@ -98,7 +106,8 @@ impl Coordinator<'_> {
 
 /// Counts a `request` for the prefix of its keys, if it would be a distributed transaction by itself.
 fn report_used(attempt: &Attempt, db: usize, request: &Distributed) {
-    let (mut used, mut partitions) = (UsedKeys::default(), PartitionSet::default());
+    let mut used = UsedKeys::default();
+    let mut partitions = PartitionSet::default();
     for (row, args) in &request.requests {
         if request.kind == RequestKind::Transaction || !matches!(row.command.spread, Spread::Keys(..)) {
             used.note(db, row.command, args.as_args());
@@ -110,12 +119,13 @@ fn report_used(attempt: &Attempt, db: usize, request: &Distributed) {
     }
 }
 
-/// Makes `attempt` fail if a client is blocked on a key that it does more to than push. Blocked clients are served only at the commit, but must
-/// get a pushed element before the next request can see it.
-fn require_unawaited(attempt: &mut Attempt, db: usize, whole: &Distributed) {
-    let mut all: BTreeMap<u8, BTreeSet<Vec<u8>>> = BTreeMap::new();
-    for (row, args) in &whole.requests {
-        let (command, args) = (row.command, args.as_args());
+/// Makes `attempt` fail if a client is blocked on a key that it uses for anything but a push. A blocked client must get
+/// a pushed element before the next request can see it, but is served only at the commit.
+fn require_unawaited(attempt: &mut Attempt, db: usize, combined: &Distributed) {
+    let mut by_partition: BTreeMap<u8, BTreeSet<Vec<u8>>> = BTreeMap::new();
+    for (row, args) in &combined.requests {
+        let command = row.command;
+        let args = args.as_args();
         let may_use_queue =
             matches!(command.group, Group::List | Group::SortedSet | Group::Stream | Group::Generic);
         spec::visit(command, args, &mut |at, usage| {
@@ -124,11 +134,11 @@ fn require_unawaited(attempt: &mut Attempt, db: usize, whole: &Distributed) {
             let only_pushes = command.flags.has(flag::SIGNAL) && command.group != Group::Stream;
             let is_disturbed = is_replaced || (may_use_queue && !only_pushes);
             if is_disturbed && let Some(key) = args.get(at) {
-                all.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
+                by_partition.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
             }
         });
     }
-    for (partition, keys) in all {
+    for (partition, keys) in by_partition {
         let node = attempt.node_of(partition).expect("the plan has all named keys");
         attempt.queue(node, Work::RequireUnawaited { partition, db, keys: keys.into_iter().collect() });
     }

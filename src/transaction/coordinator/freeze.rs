@@ -13,35 +13,36 @@ use std::rc::Rc;
 use std::time::Duration;
 
 impl Coordinator<'_> {
-    /// Locks all partitions of all nodes, with their replicas up to date, if the databases `dbs` are empty then. They stay
-    /// locked until the result is dropped. The inner error is a database that has keys.
+    /// Locks all partitions of all nodes, with their replicas up to date, if the databases `dbs` are empty then. They
+    /// stay locked until the result is dropped. The inner error is a database that has keys.
     pub(crate) async fn freeze_empty(
         &mut self,
         dbs: &[usize],
     ) -> Result<Result<impl Sized + use<>, usize>, String> {
         let args = OwnedArgs::from_iter([b"DBSIZE".as_slice()]);
-        let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
+        let args = args.as_args();
+        let row = table::find(args).expect("a command");
         let began_ns = self.origin.net.worker().state.cluster.now_ns();
         loop {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
             let frozen = async {
                 for (node, share) in attempt.plan_whole(PartitionSet::ALL).await? {
-                    share
-                        .iter()
-                        .for_each(|partition| _ = attempt.queue(node, Work::Check(partition, Vec::new())));
+                    // A check without keys waits until the replicas are up to date.
+                    for partition in share.iter() {
+                        attempt.queue(node, Work::Check(partition, Vec::new()));
+                    }
                 }
                 attempt.flush(|_| true).await?;
                 for db in dbs.iter().copied() {
-                    let (proto, expect, waiting) = (Proto::Resp2, Expect::Reply, Waiting::Denied);
                     let request = Request {
                         row,
                         args,
                         db,
-                        proto,
-                        expect,
+                        proto: Proto::Resp2,
+                        expect: Expect::Reply,
                         in_script: false,
                         needs_memory: false,
-                        waiting,
+                        waiting: Waiting::Denied,
                     };
                     let pending = attempt.submit(request).await?;
                     if attempt.wait_for(pending).await?.bytes != b":0\r\n" {
@@ -53,7 +54,7 @@ impl Coordinator<'_> {
             match frozen.await {
                 Ok(result) => return Ok(result.map(|()| attempt)),
                 Err(Abort::Conflict) => self.origin.net.sleep(Duration::ZERO).await,
-                // As any request does, it waits for a failover, a move or a lease.
+                // Like any request, this waits for a failover, a move or a lease.
                 Err(Abort::Unserved | Abort::Paused)
                     if self.origin.net.worker().state.cluster.now_ns() - began_ns < UNSERVED_TIMEOUT_NS =>
                 {

@@ -1,6 +1,7 @@
 //! Checks, under their locks, that the keys which a client has watched are unchanged.
 //!
-//! A key of another node is compared with the version that WATCH has seen. A key of this node has raised the client's flag.
+//! A key of another node is compared with the version that WATCH has seen. A change to a key of this node sets a flag
+//! at the client.
 
 use crate::engine::client::Watching;
 use crate::ordered::VecMap;
@@ -10,10 +11,11 @@ use crate::store::hasher::hash;
 use crate::transaction::attempt::{Abort, Attempt, Slot};
 use std::sync::atomic::Ordering;
 
-/// Queues the comparisons for other nodes, and returns those to wait for. If the request `is_undoable` there are none: they go with its
-/// commands, and make their step fail.
+/// Queues the checks of the keys that are watched on other nodes, and returns the slots of their results. If the
+/// request `is_undoable`, there is nothing to wait for: the checks travel with its commands, and make their step fail.
 pub(super) fn queue(attempt: &mut Attempt, watching: &Watching, is_undoable: bool) -> Vec<Slot> {
-    let (mut by_partition, mut slots) = (VecMap::<u8, Vec<WatchedKey>>::new(), Vec::new());
+    let mut by_partition = VecMap::<u8, Vec<WatchedKey>>::new();
+    let mut slots = Vec::new();
     for watched in &watching.elsewhere {
         by_partition
             .entry(attempt.sharding.partition_of(watched.db, &watched.key))
@@ -31,7 +33,7 @@ pub(super) fn queue(attempt: &mut Attempt, watching: &Watching, is_undoable: boo
     slots
 }
 
-/// Fails if a key of this node has changed, or a comparison in these `slots` says so.
+/// Fails if a watched key has changed on this node, or according to the results in these `slots`.
 pub(super) async fn check(attempt: &mut Attempt, watching: &Watching, slots: Vec<Slot>) -> Result<(), Abort> {
     if !slots.is_empty() {
         Box::pin(attempt.flush(|_| true)).await?;
@@ -39,19 +41,21 @@ pub(super) async fn check(attempt: &mut Attempt, watching: &Watching, slots: Vec
         Box::pin(attempt.lock_here()).await?;
     }
     let keyspace = &attempt.origin.net.worker().state.keyspace;
-    let holds_here = |(db, key): &(usize, Box<[u8]>)| {
+    let is_unchanged_here = |(db, key): &(usize, Box<[u8]>)| {
         // If the partition of a key watched here has moved, the key may have changed there.
         let partition = attempt.sharding.partition_of(*db, key);
-        attempt.is_here(partition) && {
-            let table = &mut keyspace.enter(partition).dbs[*db];
-            table.waive_tombstone(key, attempt.id.run());
-            !table
-                .find(hash(key), key)
-                .is_some_and(|entry| entry.is_expired(unix_ms()) && !entry.is_placeholder())
+        if !attempt.is_here(partition) {
+            return false;
         }
+        let table = &mut keyspace.enter(partition).dbs[*db];
+        table.waive_tombstone(key, attempt.id.run());
+        let has_expired = table
+            .find(hash(key), key)
+            .is_some_and(|entry| entry.is_expired(unix_ms()) && !entry.is_placeholder());
+        !has_expired
     };
-    let holds = watching.keys.iter().all(holds_here)
+    let are_unchanged = watching.keys.iter().all(is_unchanged_here)
         && !watching.changed.load(Ordering::Relaxed)
         && slots.into_iter().all(|slot| attempt.output(slot) == Some(Output::Unchanged(true)));
-    if holds { Ok(()) } else { Err(Abort::Changed) }
+    if are_unchanged { Ok(()) } else { Err(Abort::Changed) }
 }

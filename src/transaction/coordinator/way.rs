@@ -7,16 +7,18 @@ use crate::engine::record;
 use crate::engine::table::facts::Fact;
 use crate::state::caches::bit;
 use crate::state::transaction::{Call, Expect};
-use crate::transaction::attempt::{Abort, Attempt, Pending, Way};
+use crate::transaction::attempt::{Abort, Attempt, CommitError, Pending, Way};
 use crate::transaction::plan::{Order, Plan};
 use crate::transaction::script;
 use shoal_protocol::resp::Proto;
 
-/// Fewer combined commands do not lock a contended key. One by one they share it with other clients, and more get done.
-const WORTH_A_HOT_KEY: usize = 32;
+/// Minimum number of combined commands for which a hot key is locked. Fewer run one by one, as they can then share the
+/// key with other clients, which gives more throughput.
+const MIN_COMMANDS_TO_LOCK_HOT_KEY: usize = 32;
 
 impl Coordinator<'_> {
-    /// Chooses the way of `attempt`, and does what precedes its commands. Returns the partition to delegate it to, if any.
+    /// Chooses the way of `attempt`, and does what precedes its commands. Returns the partition to delegate it to, if
+    /// any.
     pub(super) async fn begin(
         &mut self,
         attempt: &mut Attempt,
@@ -24,11 +26,11 @@ impl Coordinator<'_> {
         plan: &Plan<'_>,
     ) -> Result<Option<u8>, Abort> {
         let state = &*self.origin.net.worker().state;
-        // Copies and deferred commands know nothing of upstream servers, and of who imports.
+        // Copies and deferred commands support neither warm mode nor importing clients.
         let is_plain = attempt.way == Way::Locking && !state.warm.is_on() && !self.client.imports;
-        attempt.is_hasty = attempt.way == Way::Locking && !self.has_conflicted && !plan.has_unnamed;
+        attempt.is_optimistic = attempt.way == Way::Locking && !self.has_conflicted && !plan.has_unnamed;
         attempt.is_exclusive = self.has_lost_locks;
-        // A call can wait for the state of its library only while it holds no keys.
+        // A function call may wait for its library only while it holds no locks, so libraries are borrowed first.
         for (row, args) in request.requests.iter().filter(|(row, _)| row.is(Fact::CallsFunction)) {
             Box::pin(script::borrow_library(attempt, row, args.as_args(), &mut self.foresight)).await?;
         }
@@ -37,7 +39,7 @@ impl Coordinator<'_> {
             Some(Order { locks, decider }) => {
                 attempt.way = Way::Ordered;
                 attempt.plan(locks.iter()).await?;
-                if !attempt.is_hasty {
+                if !attempt.is_optimistic {
                     attempt.lock_all().await?;
                 }
                 if decider.is_some() {
@@ -45,7 +47,7 @@ impl Coordinator<'_> {
                 }
             }
             None if attempt.is_combined()
-                && request.requests.len() < WORTH_A_HOT_KEY
+                && request.requests.len() < MIN_COMMANDS_TO_LOCK_HOT_KEY
                 && !plan.hot_keys(state).is_empty() =>
             {
                 return Err(Abort::Unplanned);
@@ -65,7 +67,8 @@ impl Coordinator<'_> {
         watches::check(attempt, &request.watching, checks).await.map(|()| None)
     }
 
-    /// Whether the client's request may run in this `order`, which leaves this node out of some things.
+    /// Whether the request may run in this `order`. Deferred commands do not track reads, and a decider knows only a
+    /// part of the client's state.
     fn allows(&self, plan: &Plan, order: &Order) -> bool {
         let is_tracked = self.origin.tracker.is_some() && plan.has_reads;
         let needs_client = self.client.shared.first_db() != 0 || self.client.request.script_oom;
@@ -73,10 +76,11 @@ impl Coordinator<'_> {
         self.may_order && !is_tracked && (order.decider.is_none() || may_delegate)
     }
 
-    /// Whether commands may run on copies of the client's keys. Only the real key knows who has been told to refill a stale value, and
-    /// a node tracks all keys that it copies.
+    /// Whether commands may run on copies of the client's keys. Not with stale values, as only the real key knows who
+    /// has been told to refill it. And not for a tracking client, for which every copied key would count as read.
     fn may_copy(&self) -> bool {
-        let (caches, db) = (&self.origin.net.worker().state.caches, self.client.db);
+        let caches = &self.origin.net.worker().state.caches;
+        let db = self.client.db;
         let has_stale = caches.named() & bit(db) != 0 && caches.rules(db).stale_ms > 0;
         !has_stale && self.origin.tracker.is_none()
     }
@@ -91,7 +95,8 @@ impl Coordinator<'_> {
         has_waited: bool,
     ) -> Result<Outcome, Abort> {
         let (row, owned) = &request.requests[0];
-        let (args, db) = (owned.as_args(), self.client.db);
+        let args = owned.as_args();
+        let db = self.client.db;
         if let Err(why) = self.with_site(|context| permission::admit_queued(context, row, args)) {
             return Ok(self.refuse(request, &why));
         }
@@ -106,16 +111,15 @@ impl Coordinator<'_> {
             in_script: false,
             expect: Expect::Reply,
         };
-        // Earlier requests of the connection have been answered.
+        // The connection's earlier requests have been answered, but what a script publishes must not overtake their
+        // messages.
         attempt.announce(self.client.has_messages_on_their_way());
-        let delegated = match attempt
-            .delegate(decider, keys, call, source, request.may_wait().then_some(has_waited))
-            .await
-        {
+        let has_waited = if request.may_wait() { Some(has_waited) } else { None };
+        let delegated = match attempt.delegate(decider, keys, call, source, has_waited).await {
             Ok(delegated) => delegated,
-            Err(Some(abort)) => return Err(abort),
-            Err(None) if request.changes_nothing() => return Err(Abort::Unserved),
-            Err(None) => return Ok(Outcome::Unknown),
+            Err(CommitError::Aborted(abort)) => return Err(abort),
+            Err(CommitError::Unknown) if request.changes_nothing() => return Err(Abort::Unserved),
+            Err(CommitError::Unknown) => return Ok(Outcome::Unknown),
         };
         self.report.read(&delegated.report);
         attempt.used.note(db, row.command, args);

@@ -13,7 +13,7 @@ use crate::transaction::Net;
 use std::time::Duration;
 
 /// Saves the large values that `step` will change for a snapshot that is being taken, while others go on.
-pub(super) async fn help_snapshot(net: &Net, step: &Step) {
+pub(super) async fn save_for_snapshot(net: &Net, step: &Step) {
     for work in &step.work {
         if let Work::Apply(number, change) = work {
             for (db, key) in &change.keys {
@@ -46,28 +46,31 @@ pub(super) async fn decode(net: &Net, step: &mut Step) -> Vec<ahead::Offer> {
     offers
 }
 
-/// Encodes and copies the large values that `step` will send or move. The results are there for it until they are dropped.
-pub(super) async fn work_for(net: &Net, step: &Step) -> Vec<Moving> {
+/// Encodes and copies the large values that `step` will send or move. The step can use that work as long as the result
+/// is kept.
+pub(super) async fn prepare_moves(net: &Net, step: &Step) -> Vec<Moving> {
     let state = &net.worker().state;
-    let mut all = plan(state, step);
-    for moving in &mut all {
+    let mut moves = plan(state, step);
+    for moving in &mut moves {
         while let Some(pause) = moving.step(state) {
             net.sleep(if matches!(pause, Pause::Wait) { RETRY_DELAY } else { Duration::ZERO }).await;
         }
     }
-    all
+    moves
 }
 
+/// Finds the large values that `step` will send or move.
 fn plan(state: &State, step: &Step) -> Vec<Moving> {
-    let mut all: Vec<Moving> = Vec::new();
+    let mut moves: Vec<Moving> = Vec::new();
     let mut add = |db: usize, key: &[u8], wants: Wants| {
         if db < state.keyspace.max_databases()
-            && !all.iter().any(|moving| moving.is_for(db, key))
+            && !moves.iter().any(|moving| moving.is_for(db, key))
             && let Some(partition) =
                 state.keyspace.enter_unless_scripted(state.keyspace.partition_of(db, key))
-            && let Some(entry) = partition.dbs[db].find(hash(key), key).filter(|_| partition.is_led())
+            && partition.is_led()
+            && let Some(entry) = partition.dbs[db].find(hash(key), key)
         {
-            all.extend(Moving::plan(state, db, entry, wants));
+            moves.extend(Moving::plan(state, db, entry, wants));
         }
     };
     for work in &step.work {
@@ -91,7 +94,7 @@ fn plan(state: &State, step: &Step) -> Vec<Moving> {
             _ => {}
         }
     }
-    all
+    moves
 }
 
 /// Whether a move will do nothing, as its destination exists.

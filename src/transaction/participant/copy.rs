@@ -19,7 +19,7 @@ use crate::text::glob::Glob;
 use crate::transaction::Net;
 use shoal_protocol::resp::OwnedArgs;
 
-/// About the memory of the values that `step` would copy now.
+/// Estimates the bytes of the values that `step` would copy now.
 pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
     let mut bytes = 0;
     for work in &step.work {
@@ -38,60 +38,58 @@ pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
     bytes
 }
 
-/// Whether the values that `step` copies are too large by now for a grant that was made to `read` so many bytes.
-pub(super) async fn has_outgrown(net: &Net, step: &Step, read: usize) -> bool {
-    weigh(net, step).await > read + read / 4 + crate::memory::SMALL_BYTES
+/// Whether the values that `step` copies have grown well beyond the `read_bytes` for which memory was reserved.
+pub(super) async fn has_outgrown(net: &Net, step: &Step, read_bytes: usize) -> bool {
+    weigh(net, step).await > read_bytes + read_bytes / 4 + crate::memory::SMALL_BYTES
 }
 
-/// Memory for `step` to `read` so many bytes, and for what it stores; `None` if this node or the coordinator may lack it.
+/// Reserves memory for the `read_bytes` that `step` copies, and for what it stores; `None` if this node or the
+/// coordinator may lack it.
 ///
-/// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if memory is too short for many, the step is made to lock
-/// those keys for itself.
-pub(super) fn grant_for(state: &State, step: &mut Step, read: usize) -> Option<Grant> {
+/// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if there is no memory for many
+/// readers at once, the step's locks on those keys become write locks.
+pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Option<Grant> {
     /// A value is encoded, made an effect, put into a message and decoded. A change is also prepared.
     const COPIES: usize = 4;
     const MANY_READERS: usize = 256;
-    let mut written = 0;
+    let mut written_bytes = 0;
     for work in &step.work {
         match work {
-            Work::Apply(_, change) => written += change.effects.len(),
+            Work::Apply(_, change) => written_bytes += change.effects.len(),
             // At the coordinator, the request has a grant of its own.
             Work::Call(call) | Work::Defer(_, call) if step.id.node != state.cluster.me() => {
-                written += call.args.as_args().extent()
+                written_bytes += call.args.as_args().extent()
             }
             _ => {}
         }
     }
-    if read + written <= crate::memory::SMALL_BYTES {
+    if read_bytes + written_bytes <= crate::memory::SMALL_BYTES {
         return Some(Grant::default());
     }
-    let for_many = read.saturating_mul(MANY_READERS);
+    let for_many = read_bytes.saturating_mul(MANY_READERS);
+    let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room_for_work();
     // A delegated transaction has its keys to itself during its turn.
-    if read > crate::memory::SMALL_BYTES
-        && step.age != crate::transaction::delegate::AGE
-        && !(state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room_for_work())
-    {
+    let is_delegated = step.age == crate::transaction::delegate::AGE;
+    if read_bytes > crate::memory::SMALL_BYTES && !is_delegated && !fits_many() {
         for work in &step.work {
             if let Work::Copy { wanted, .. } = work {
-                step.wanted.extend(
-                    wanted
-                        .keys
-                        .iter()
-                        .map(|key| Use::of(wanted.partition, wanted.reads.db, key, Mode::Write)),
-                );
+                for key in &wanted.keys {
+                    step.wanted.add(Use::of(wanted.partition, wanted.reads.db, key, Mode::Write));
+                }
             }
         }
     }
-    // The coordinator gets the values of other nodes too.
-    Grant::of((read + written) * COPIES + written * state.copies_of_a_change())
-        .filter(|_| state.fits_at_other_nodes(2 * read))
+    let grant =
+        Grant::of((read_bytes + written_bytes) * COPIES + written_bytes * state.copies_of_a_change())?;
+    // The coordinator needs a margin, as it gets the values of other nodes too.
+    if state.fits_at_other_nodes(2 * read_bytes) { Some(grant) } else { None }
 }
 
-/// About the memory of what `values` asks for, of the keys that are `wanted` by name.
+/// Estimates the bytes that `values` asks for, of the keys that are `wanted` by name.
 fn weight(partition: &Partition, wanted: &Wanted, values: &Values, dbs: &[usize]) -> usize {
     let request = request_of(values);
-    let of_part = |entry: &Entry| {
-        if let Some(part) = outlining(wanted, entry) {
+    let weight_of_part = |entry: &Entry| {
+        if let Some(part) = outlined_part(wanted, entry) {
             // Finding the paths in a document takes time, and none of it is copied.
             let is_document = matches!(entry.value(), ValueRef::Object(Object::Json(_)));
             return Some(if is_document {
@@ -114,12 +112,12 @@ fn weight(partition: &Partition, wanted: &Wanted, values: &Values, dbs: &[usize]
     let tables = dbs.iter().filter_map(|db| partition.dbs.get(*db));
     tables
         .flat_map(|table| wanted.keys.iter().filter_map(|key| table.find(hash(key), key)))
-        .map(|entry| of_part(entry).unwrap_or_else(|| entry.weight()))
+        .map(|entry| weight_of_part(entry).unwrap_or_else(|| entry.weight()))
         .sum()
 }
 
 /// The `wanted` part of `entry`, if that travels with an outline.
-fn outlining<'w>(wanted: &'w Wanted, entry: &Entry) -> Option<&'w Part> {
+fn outlined_part<'w>(wanted: &'w Wanted, entry: &Entry) -> Option<&'w Part> {
     wanted.parts.get(entry.key()).filter(|part| part.outlines(entry))
 }
 
@@ -129,7 +127,7 @@ fn select(request: &[Vec<u8>], object: &Object) -> Option<Selection> {
     (table::find(request.as_args()).ok()?.command.inspect.select)(request.as_args(), object)
 }
 
-/// Whether no `wanted` key takes more than `limit` bytes, and no stale value of one.
+/// Whether each `wanted` key, and its stale value if it has one, takes at most `limit` bytes.
 pub(super) fn are_small(partition: &Partition, wanted: &Wanted, limit: usize) -> bool {
     let Some(db) = partition.dbs.get(wanted.reads.db) else { return true };
     let mut tables = [db].into_iter().chain(db.remains());
@@ -150,12 +148,12 @@ pub(super) fn wanted_of(
 ) -> Vec<Vec<u8>> {
     let mut keys = wanted.keys.clone();
     if !wanted.patterns.is_empty() {
-        let all = partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db));
-        let all = all.flat_map(|(_, table)| table.iter()).map(Keyed::key);
+        let tables = partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db));
+        let stored_keys = tables.flat_map(|(_, table)| table.iter()).map(Keyed::key);
         let globs = Vec::from_iter(wanted.patterns.iter().map(|pattern| Glob::new(&pattern[..], false)));
         // As in KEYS, a single star also matches the empty key.
         let is_wanted = |key: &&[u8]| globs.iter().any(|glob| *glob.pattern() == b"*" || glob.matches(key));
-        keys.extend(all.filter(is_wanted).map(<[u8]>::to_vec));
+        keys.extend(stored_keys.filter(is_wanted).map(<[u8]>::to_vec));
         keys.sort_unstable();
         keys.dedup();
     }
@@ -172,7 +170,8 @@ pub(super) fn copy_keys(
     now_ms: i64,
     limits: &Limits,
 ) -> Output {
-    let (mut outlines, mut has_outlined) = (Vec::new(), false);
+    let mut outlines = Vec::new();
+    let mut has_outlined = false;
     let mut copies = CopiedKeys { partition: wanted.partition, ..CopiedKeys::default() };
     let request = request_of(values);
     let part_of = |entry: &Entry| {
@@ -186,13 +185,13 @@ pub(super) fn copy_keys(
         }
     };
     for key in keys {
-        let h = hash(key);
+        let key_hash = hash(key);
         for (db, table) in partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db)) {
-            if let Some(remains) = table.remains().and_then(|all| all.find(h, key)) {
+            if let Some(remains) = table.remains().and_then(|remains| remains.find(key_hash, key)) {
                 effect::write_remains(&mut copies.effects, db, remains);
             }
-            let Some(entry) = table.find(h, key) else { continue };
-            if let Some(part) = outlining(wanted, entry) {
+            let Some(entry) = table.find(key_hash, key) else { continue };
+            if let Some(part) = outlined_part(wanted, entry) {
                 let outline = Outline::of(entry, part, select);
                 let excerpt = entry.with_value(outline.excerpt(entry, part, now_ms, limits));
                 effect::write_put(&mut copies.effects, db, &excerpt);
@@ -220,9 +219,10 @@ pub(super) fn copy_keys(
 /// Records an access to the `wanted` keys. Which of its copies a transaction reads is not known here, but keys
 /// that only such transactions read must not be evicted first.
 pub(super) fn touch_keys(state: &State, partition: &mut Partition, wanted: &Wanted, now_ms: i64) {
-    let (db, recorder) = (wanted.reads.db, Recorder::of(state, wanted.reads.db));
+    let db = wanted.reads.db;
+    let recorder = Recorder::of(state, wanted.reads.db);
     for key in &wanted.keys {
-        // Not `find_mut`, for which a snapshot would encode a whole queue at once.
+        // `find_mut` would count as a change, and make a running snapshot encode the whole value at once.
         if let Some(table) = partition.dbs.get_mut(db)
             && let Some(place) = table.locate_near(hash(key), key, Place::NOWHERE)
             && let Some(entry) = table.entry_to_stamp(place)

@@ -1,6 +1,7 @@
-//! What a participant does after the votes: it tells how far a transaction has come, commits or aborts it, and in the end forgets it.
+//! What a participant does after the votes: it tells how far a transaction has come, commits or aborts it, and in the
+//! end forgets it.
 //!
-//! Each of these may be asked any number of times, by the coordinator and by nodes that have taken it for dead.
+//! Each of these may be asked any number of times, by the coordinator and by nodes that believe the coordinator dead.
 
 use super::work::Runner;
 use super::{Response, enter, leads, serves};
@@ -19,8 +20,9 @@ use crate::transaction::messages::Announcing;
 use crate::transaction::{Net, within};
 use std::time::Duration;
 
-/// How long a message waits for its turn, in ns. After a failover, the transaction before it may be waiting to hear of its place from the same
-/// coordinator, which asks again only when it has all answers.
+/// How long a message waits for its transaction's turn, in ns. Without a limit, a failover could cause a deadlock: the
+/// predecessor may be waiting for a partition that has yet to learn this transaction's place, and the coordinator asks
+/// again only when it has all answers.
 const TURN_TIMEOUT_NS: u64 = 100_000_000;
 
 /// Locks those of the `partitions` that this node serves.
@@ -40,7 +42,8 @@ pub(super) async fn poll(
     gives_up: bool,
 ) -> Answer {
     let cluster = &net.worker().state.cluster;
-    let (mut response, mut statuses) = (Response::new(net), Vec::new());
+    let mut response = Response::new(net);
+    let mut statuses = Vec::new();
     if let Some(place) = place {
         response.raise(place);
     }
@@ -51,14 +54,15 @@ pub(super) async fn poll(
             response.note_release(&mut partition);
         }
         let ledger = partition.ledger_mut();
-        let (status, waits) = (ledger.status(id), ledger.claim_mut(id).and_then(|claim| claim.waits.take()));
+        let status = ledger.status(id);
+        let waits = ledger.claim_mut(id).and_then(|claim| claim.waits.take());
         match waits {
-            // Later entries of a busy partition would take another round trip.
+            // Wait only for the vote. Waiting for the later entries of a busy partition would take another round trip.
             Some(waits) => response.waits.append(*waits),
             None => response.await_durable(&mut partition),
         }
         if let (Status::Aborted, Some(replication)) = (&status, &mut partition.replication) {
-            // Its step may still be on its way.
+            // The transaction's step may still be on its way, and must not vote after this answer.
             let attempt = Attempt { request: id.number, before: 1, is_followed: false };
             replication.completions.bar_earlier(attempt, cluster.now_ns());
         }
@@ -73,23 +77,24 @@ pub(super) async fn poll(
 
 /// Answers [`Ask::Earlier`](crate::state::transaction::Ask::Earlier).
 pub(super) async fn earlier(net: &Net, place: Place, partitions: PartitionSet) -> Answer {
-    let (state, mut response) = (&net.worker().state, Response::new(net));
+    let state = &net.worker().state;
+    let mut response = Response::new(net);
     response.raise(place);
     let held = enter(net, partitions).await;
-    let all = held
+    let earlier = held
         .iter()
         .filter_map(|(_, partition)| partition.ledger())
         .flat_map(|ledger| ledger.partitions_before(place).iter());
     if !serves(state, &held) {
         return Answer::Elsewhere;
     }
-    let answer = Answer::Earlier(all.collect());
+    let answer = Answer::Earlier(earlier.collect());
     drop(held);
     response.confirm(answer).await
 }
 
-/// Locks those of the `partitions` that this node serves, once no transaction that may come before `place` is left for the keys of `id`. `None` if
-/// that takes long.
+/// Waits until `id` has its turn at `place`, and locks those of the `partitions` that this node serves. Without a place
+/// it does not wait. `None` after [`TURN_TIMEOUT_NS`].
 pub(in crate::transaction) async fn await_turn(
     net: &Net,
     id: TransactionId,
@@ -123,8 +128,11 @@ pub(super) async fn commit(
     place: Option<Place>,
     changes: Vec<(u8, PartitionChange)>,
 ) -> Answer {
-    let (mut response, mut statuses, mut runner) = (Response::new(net), Vec::new(), None);
-    let (mut changes, mut committed) = (VecMap::from_iter(changes), PartitionSet::default());
+    let mut response = Response::new(net);
+    let mut statuses = Vec::new();
+    let mut runner = None;
+    let mut changes = VecMap::from_iter(changes);
+    let mut committed = PartitionSet::default();
     let Some(held) = await_turn(net, id, partitions, place).await else { return Answer::Busy };
     for (number, mut partition) in held {
         if partition.claim(id).and_then(Claim::vote).is_none() {
@@ -140,12 +148,13 @@ pub(super) async fn commit(
     drop(runner);
     match place {
         Some(_) => response.confirm_turn(id, committed, Answer::Statuses(statuses)).await,
-        None => response.confirm_at_leisure(Answer::Statuses(statuses)).await,
+        None => response.confirm_batched(Answer::Statuses(statuses)).await,
     }
 }
 
 impl<'n> Response<'n> {
-    /// Raises the horizon to `place`. The answer waits until the replicas that read know of all transactions below it.
+    /// Raises the horizon to `place`. The answer waits until the replicas with read leases know of all transactions
+    /// below it.
     fn raise(&mut self, place: Place) {
         let cluster = &self.state().cluster;
         cluster.sequencer.raise(place);
@@ -154,8 +163,8 @@ impl<'n> Response<'n> {
         }
     }
 
-    /// Commits `id` in a partition that has voted for it. `decided` is what its decider has worked out. `None` if that or the prepared
-    /// change cannot be decoded.
+    /// Commits `id` in a partition that has voted for it. `decided` is the change that its decider has computed for
+    /// this partition. `None` if a change cannot be decoded.
     fn commit(
         &mut self,
         id: TransactionId,
@@ -188,7 +197,8 @@ impl<'n> Response<'n> {
                 announcing.tell(self.state(), id, &mut partition);
                 self.is_awaited = true;
             }
-            // A replica that takes over has the vote, and finds out that the transaction is committed.
+            // The entry is not urgent: a replica that takes over has the vote, and finds out that the transaction is
+            // committed.
             self.replicate((number, &mut partition), Haste::Along, |out| {
                 effect::write_finish(out, id, applies);
                 decision.write(out, id);
@@ -197,7 +207,7 @@ impl<'n> Response<'n> {
             return Some(Record::default());
         }
         let worker = self.net.worker();
-        let (caller, all): (Caller, Vec<Work>) = match (vote.share, decided) {
+        let (caller, deferred_work): (Caller, Vec<Work>) = match (vote.share, decided) {
             (Some(share), _) => {
                 (share.caller, share.calls.into_iter().map(|call| Work::Defer(number, call)).collect())
             }
@@ -208,10 +218,10 @@ impl<'n> Response<'n> {
         };
         partition.resume(number, id);
         let mut held = Held::from_buf([(number, partition)]);
-        if !all.is_empty() {
+        if !deferred_work.is_empty() {
             let runner = runner.get_or_insert_with(|| Runner::new(&worker.state, id, &caller));
             runner.set_time(worker, None);
-            for work in all {
+            for work in deferred_work {
                 if let Err(answer) = runner.work(worker, &mut held, work) {
                     tracing::error!("a part of a committed transaction cannot run: {answer:?}");
                 }
@@ -224,8 +234,9 @@ impl<'n> Response<'n> {
         Some(record)
     }
 
-    /// Keeps the prepared `change` of `id`, and removes its claim. Also returns whether the replicas are to apply that change; if not, they
-    /// have been written its results. `None` if it cannot be decoded.
+    /// Makes the prepared `change` of `id` final, and removes its claim. Also returns true if the replicas are to apply
+    /// their copy of the change, and false if they get the keys' new state instead. `None` if the change cannot be
+    /// decoded.
     pub(in crate::transaction) fn keep_prepared(
         &mut self,
         id: TransactionId,
@@ -234,11 +245,13 @@ impl<'n> Response<'n> {
     ) -> Option<(Guard<'n>, bool)> {
         let is_in_place = partition.claim(id).is_some_and(|claim| claim.uncommitted.is_some());
         self.keep(id, (number, &mut partition));
-        if is_in_place || (change.effects.is_empty() && change.events.is_empty()) {
+        let is_empty = change.effects.is_empty() && change.events.is_empty();
+        if is_in_place || is_empty {
             return Some((partition, true));
         }
         // This node has taken the partition over, or has undone the change for a snapshot.
-        let (state, mut replayer) = (self.state(), Replayer::new(self.state()));
+        let state = self.state();
+        let mut replayer = Replayer::new(self.state());
         replayer.author =
             Author { node: if id.node == state.cluster.me() { 0 } else { id.node }, client: change.client };
         let Some(mut partition) =
@@ -259,26 +272,29 @@ impl<'n> Response<'n> {
         Some((partition, !sends_state))
     }
 
-    /// Commits what the ordered transaction `id`, which has resumed, has done in its turn. It has `all` these partitions.
+    /// Commits what the ordered transaction `id` has done in its turn. It must have been resumed in this partition,
+    /// which is one of its `partitions`.
     pub(in crate::transaction) fn end_turn(
         &mut self,
         id: TransactionId,
         (number, partition): (u8, &mut Partition),
-        all: PartitionSet,
+        partitions: PartitionSet,
         record: &Record,
         announcing: Option<Announcing>,
     ) {
-        let (state, bytes) = (self.state(), record.results.len());
-        let (effects, since_ns) = (partition.keep_changes(state), state.cluster.now_ns());
+        let state = self.state();
+        let bytes = record.results.len();
+        let effects = partition.keep_changes(state);
+        let since_ns = state.cluster.now_ns();
         if let Some(announcing) = announcing {
             announcing.tell(state, id, partition);
         }
-        // Without the results, a coordinator that misses the answer says that the outcome is unknown.
+        // Results that do not fit are not stored. A coordinator that misses the answer then reports an unknown outcome.
         let fits = bytes <= crate::memory::SMALL_BYTES
             || crate::memory::has_room(bytes * (3 + state.copies_of_a_change()));
         let results = if fits { record.results.clone() } else { Vec::new() };
         let kept = Record { results, changes: record.changes.clone(), ..*record };
-        let decision = Decision { partitions: all, record: Some(kept), since_ns };
+        let decision = Decision { partitions, record: Some(kept), since_ns };
         self.replicate((number, partition), Haste::Beside, |out| {
             out.extend(effects);
             decision.write(out, id);
@@ -293,7 +309,8 @@ impl<'n> Response<'n> {
         self.note_release(partition);
     }
 
-    /// [`Response::confirm`] after `id` has had its turn in these `partitions`.
+    /// [`Response::confirm`] after `id` has had its turn in these `partitions`. Once the replicas have its changes, its
+    /// claims are removed.
     pub(in crate::transaction) async fn confirm_turn(
         self,
         id: TransactionId,
@@ -313,17 +330,18 @@ impl<'n> Response<'n> {
 
 /// Answers [`Ask::Release`](crate::state::transaction::Ask::Release).
 pub(crate) async fn release(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
-    let (cluster, mut response) = (&net.worker().state.cluster, Response::new(net));
-    // The end may arrive before the step that it is for, which must then lock nothing.
+    let cluster = &net.worker().state.cluster;
+    let mut response = Response::new(net);
+    // The release may overtake the step that it is for, which must then lock nothing.
     if !partitions.is_empty() {
         cluster.reserving.cancel(id, cluster.now_ns());
     }
-    let mut had_all = true;
+    let mut had_all_claims = true;
     for (_, mut partition) in enter(net, partitions).await {
-        had_all &= partition.release(id);
+        had_all_claims &= partition.release(id);
         response.note_release(&mut partition);
     }
-    if had_all {
+    if had_all_claims {
         cluster.reserving.forget(id);
     }
     response.wake();
@@ -332,11 +350,13 @@ pub(crate) async fn release(net: &Net, id: TransactionId, partitions: PartitionS
 
 /// Ends the aborted transaction `id` in these `partitions`, which may have voted for it.
 pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
-    let (cluster, mut response, mut answer) = (&net.worker().state.cluster, Response::new(net), Answer::Done);
+    let cluster = &net.worker().state.cluster;
+    let mut response = Response::new(net);
+    let mut answer = Answer::Done;
     cluster.reserving.cancel(id, cluster.now_ns());
-    let mut had_all = true;
+    let mut had_all_claims = true;
     for (number, mut partition) in enter(net, partitions).await {
-        had_all &= partition.claim(id).is_some();
+        had_all_claims &= partition.claim(id).is_some();
         partition.release(id);
         if !cluster.has_lease() || !leads(&partition) {
             answer = Answer::Elsewhere;
@@ -348,25 +368,26 @@ pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet
         }
         response.note_release(&mut partition);
     }
-    if had_all {
+    if had_all_claims {
         cluster.reserving.forget(id);
     }
     response.confirm(answer).await
 }
 
-/// Answers [`Ask::ForgetAll`](crate::state::transaction::Ask::ForgetAll). Nothing relies on that, so the answer waits for nobody.
-pub(in crate::transaction) async fn forget(net: &Net, mut all: Vec<(TransactionId, u8)>) -> Answer {
-    // Whoever ends their changes of indexes has yet to ask.
+/// Answers [`Ask::ForgetAll`](crate::state::transaction::Ask::ForgetAll). Nothing relies on that, so the answer waits
+/// for nobody.
+pub(in crate::transaction) async fn forget(net: &Net, mut decisions: Vec<(TransactionId, u8)>) -> Answer {
+    // Keep a decision while changes to search indexes depend on it: whoever ends those has yet to ask for it.
     let definitions = net.worker().state.search.now();
-    all.retain(|(id, _)| definitions.undecided().all(|(_, owner)| owner.id != *id));
-    all.sort_unstable_by_key(|(_, number)| *number);
-    for same in all.chunk_by(|(_, one), (_, other)| one == other) {
+    decisions.retain(|(id, _)| definitions.undecided().all(|(_, owner)| owner.id != *id));
+    decisions.sort_unstable_by_key(|(_, number)| *number);
+    for of_partition in decisions.chunk_by(|(_, one), (_, other)| one == other) {
         let Some((number, mut partition)) =
-            enter_served(net, PartitionSet::from_iter([same[0].1])).await.pop()
+            enter_served(net, PartitionSet::from_iter([of_partition[0].1])).await.pop()
         else {
             continue;
         };
-        for (id, _) in same {
+        for (id, _) in of_partition {
             if partition.ledger_mut().decisions.remove(id).is_some() {
                 partition.effect(|out| effect::write_forget(out, *id));
             }

@@ -1,6 +1,8 @@
-//! Keeps the guests of this node in the queues of its keys (`state/clients/guests.rs`), and answers their nodes.
+//! Keeps *guests*, the blocked requests that their clients' nodes run, in the queues of this node's keys
+//! (`state/clients/guests.rs`), and answers those nodes.
 //!
-//! A guest stays until its node says that it has left, or their link ends. Nothing here takes an element, so any message may be lost or repeated.
+//! A guest stays until its node says that it has left, or their link ends. Nothing here takes an element, so any
+//! message may be lost or repeated.
 
 use super::{enter, serves};
 use crate::command::stream::read::lacks_group;
@@ -22,27 +24,30 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a promise lasts, in ns. If its guest is only slow, one more is woken than there are elements.
+/// How long an element stays promised to a woken guest, in ns. Then the next guest is woken, in vain if the first was
+/// only slow.
 const PROMISE_NS: u64 = 500_000_000;
 
 /// Answers [`Ask::Queue`](crate::state::transaction::Ask::Queue).
 pub(crate) async fn queue(net: &Net, asked: Queueing) -> Answer {
     let row = asked.keys.first().and_then(|first| table::find(first.request.as_args()).ok());
-    let Some(row) = row.filter(|_| asked.db < net.worker().state.keyspace.max_databases()) else {
+    let Some(row) = row else { return Answer::Elsewhere };
+    if asked.db >= net.worker().state.keyspace.max_databases() {
         return Answer::Elsewhere;
-    };
+    }
     let stay = stay(net, &asked);
     let answer = look(net, &stay, row, &asked, asked.question).await;
     if asked.question != Question::Next || !matches!(answer, Answer::Queued(_)) {
         return answer;
     }
-    let places = |holds: fn(&Waiter) -> bool| {
-        let (waiters, all) = (stay.waiters.borrow(), asked.keys.iter().map(|awaited| awaited.nth));
-        Vec::from_iter(all.filter(|nth| waiters.get(nth).is_some_and(|waiter| holds(waiter))))
+    let keys_where = |predicate: fn(&Waiter) -> bool| {
+        let waiters = stay.waiters.borrow();
+        let indexes = asked.keys.iter().map(|awaited| awaited.nth);
+        Vec::from_iter(indexes.filter(|nth| waiters.get(nth).is_some_and(|waiter| predicate(waiter))))
     };
     let is_awake = |waiter: &Waiter| waiter.is_over() || waiter.standing() != Some(Standing::Asleep);
-    stay.bell.rings.wait_for(|_| stay.has_left.get() || !places(is_awake).is_empty()).await;
-    match places(|waiter| waiter.standing() == Some(Standing::Promised)) {
+    stay.bell.rings.wait_for(|_| stay.has_left.get() || !keys_where(is_awake).is_empty()).await;
+    match keys_where(|waiter| waiter.standing() == Some(Standing::Promised)) {
         _ if stay.has_left.get() => Answer::Aborted,
         // The transaction that has filled one key may be about to fill an earlier one.
         ready if row.command.inspect.takes_from_first && ready.first() > Some(&asked.keys[0].nth) => {
@@ -60,7 +65,7 @@ pub(crate) fn leave(worker: &Worker, id: WaitId) {
     let mut ready = Vec::new();
     for waiter in stay.waiters.take().into_values().filter(|waiter| waiter.cancel()) {
         blocking::leave_queues(&worker.state, &waiter);
-        // If it is still in its queue, another worker holds the partition, and may be waking it at this moment.
+        // If the waiter is still in its queue, another worker holds the partition, and may be waking it at this moment.
         if waiter.standing() != Some(Standing::Asleep) || Arc::strong_count(&waiter) > 1 {
             ready.push(key_of(&waiter));
         }
@@ -68,9 +73,11 @@ pub(crate) fn leave(worker: &Worker, id: WaitId) {
     worker.serve(ready);
 }
 
-/// The stay of the guest that has `asked`, which may begin now.
+/// Finds or creates this worker's state for the guest that has `asked`.
 fn stay(net: &Net, asked: &Queueing) -> Rc<Stay> {
-    let (state, guests, node) = (&net.worker().state, &mut *net.worker().guests.borrow_mut(), asked.id.node);
+    let state = &net.worker().state;
+    let guests = &mut *net.worker().guests.borrow_mut();
+    let node = asked.id.node;
     let origin =
         guests.origins.entry(node).or_insert_with(|| Arc::new(Origin::new(node, state.clients.detached())));
     origin.note_heard(&state.cluster);
@@ -83,20 +90,26 @@ fn stay(net: &Net, asked: &Queueing) -> Rc<Stay> {
     }))
 }
 
-/// Passes on the promises that a guest does not follow up, until it has left.
+/// Runs until the guest has left. Whenever it does not take a promised element in time, the next client in the queue is
+/// served.
 async fn end_promises(net: Net, stay: Rc<Stay>) {
-    let (cluster, rings) = (&net.worker().state.cluster, &stay.bell.rings);
+    let cluster = &net.worker().state.cluster;
+    let rings = &stay.bell.rings;
     let promised_ns = |waiter: &Arc<Waiter>| waiter.guest.as_ref()?.promised_ns();
     let oldest_ns = || stay.waiters.borrow().values().filter_map(promised_ns).min();
     while !stay.has_left.get() {
         rings.wait_for(|_| stay.has_left.get() || oldest_ns().is_some()).await;
         let Some(since_ns) = oldest_ns() else { continue };
-        let left = Duration::from_nanos(
+        let timeout = Duration::from_nanos(
             (since_ns + cluster.stretched_ns(PROMISE_NS)).saturating_sub(cluster.now_ns()),
         );
-        within(&net, left, rings.wait_for(|_| stay.has_left.get())).await;
-        let ends = |it: &&Arc<Waiter>| promised_ns(it) == Some(since_ns) && it.guest.iter().any(Guest::pass);
-        let lapsed = Vec::from_iter(stay.waiters.borrow().values().filter(ends).map(|waiter| key_of(waiter)));
+        within(&net, timeout, rings.wait_for(|_| stay.has_left.get())).await;
+        let mut lapsed = Vec::new();
+        for waiter in stay.waiters.borrow().values() {
+            if promised_ns(waiter) == Some(since_ns) && waiter.guest.as_ref().is_some_and(Guest::pass) {
+                lapsed.push(key_of(waiter));
+            }
+        }
         if !lapsed.is_empty() {
             stay.bell.origin.note_lapse(since_ns);
             net.worker().serve(lapsed);
@@ -108,7 +121,8 @@ fn key_of(waiter: &Waiter) -> DbKey {
     (waiter.db, waiter.keys[0].clone())
 }
 
-/// Looks at all keys at one instant, from which on the guest misses no change of them.
+/// Queues the guest for all its keys and checks them, under the locks of all their partitions, so that it misses no
+/// later change.
 async fn look(net: &Net, stay: &Stay, row: &Row, asked: &Queueing, question: Question) -> Answer {
     let state = &*net.worker().state;
     let sharding = state.keyspace.sharding();
@@ -118,7 +132,8 @@ async fn look(net: &Net, stay: &Stay, row: &Row, asked: &Queueing, question: Que
     if stay.has_left.get() {
         return Answer::Aborted;
     }
-    let is_filed = state.keyspace.is_sharded_as(&sharding) && !held.iter().any(|(_, own)| own.is_misfiled());
+    let is_filed =
+        state.keyspace.is_sharded_as(&sharding) && !held.iter().any(|(_, partition)| partition.is_misfiled());
     if !is_filed || !serves(state, &held) {
         return Answer::Elsewhere;
     }
@@ -132,13 +147,13 @@ async fn look(net: &Net, stay: &Stay, row: &Row, asked: &Queueing, question: Que
         if question == Question::First && row.command.group == Group::Stream {
             let entry = partition.dbs[asked.db].find(hash(&awaited.key), &awaited.key);
             queued.may_fail |=
-                lacks_group(entry.filter(|it| !it.is_expired(unix_ms())), awaited.request.as_args());
+                lacks_group(entry.filter(|entry| !entry.is_expired(unix_ms())), awaited.request.as_args());
         }
     }
     Answer::Queued(queued)
 }
 
-/// The guest's waiter for a key, which joins the queue unless it is there.
+/// The guest's waiter for one key. It is created and queued if there is none.
 fn enqueue(
     state: &State,
     partition: &mut Partition,
@@ -151,7 +166,8 @@ fn enqueue(
     if let Some(waiter) = waiters.get(nth).filter(|waiter| !waiter.is_over()) {
         return Arc::clone(waiter);
     }
-    let (client, keys) = (&stay.bell.origin.client, vec![key[..].into()]);
+    let client = &stay.bell.origin.client;
+    let keys = vec![key[..].into()];
     let mut waiter = Waiter::new(client, state.acl.peer(), db, Proto::Resp2, row.id, request.clone(), keys);
     waiter.author =
         Author { node: if id.node == state.cluster.me() { 0 } else { id.node }, client: id.client };
@@ -163,26 +179,31 @@ fn enqueue(
     waiter
 }
 
-/// Wakes a guest or lets it sleep, and says whether its key is worth an attempt.
+/// Wakes a guest or lets it sleep, and returns whether its node should try the request on this key.
 fn is_ready(state: &State, partition: &mut Partition, waiter: &Waiter, question: Question) -> bool {
-    let (guest, db, key) = (waiter.guest.as_ref().expect("it is a guest"), waiter.db, &*waiter.keys[0]);
-    // A stream may seem to have news in which an attempt has just found nothing.
+    let guest = waiter.guest.as_ref().expect("it is a guest");
+    let db = waiter.db;
+    let key = &*waiter.keys[0];
+    // A sleeping guest waits for the next change. A stream may seem to have new entries although an attempt has just
+    // found none.
     if question == Question::Next && guest.standing() == Standing::Asleep {
         return false;
     }
     if partition.ledger().is_some_and(|ledger| ledger.pins(db, key)) {
+        // A transaction has locked the key, so its value says nothing yet. Look again when the lock is released.
         partition.ledger_mut().deferred.insert(key_of(waiter));
         if guest.standing() == Standing::Passed {
             guest.sleep();
         }
         return true;
     }
-    let (command, entry) = (table::by_number(waiter.row).command, partition.dbs[db].find(hash(key), key));
+    let command = table::by_number(waiter.row).command;
+    let entry = partition.dbs[db].find(hash(key), key);
     let has_news = blocking::is_news(waiter, key, entry, unix_ms());
-    let is_own = |other: &Waiter| other.author == waiter.author;
+    let is_same_client = |other: &Waiter| other.author == waiter.author;
     let promised = || match question {
-        Question::Next => Promised::before(partition, db, key, is_own),
-        Question::First | Question::Now => Promised::firmly_before(partition, db, key, is_own),
+        Question::Next => Promised::before(partition, db, key, is_same_client),
+        Question::First | Question::Now => Promised::firmly_before(partition, db, key, is_same_client),
     };
     if has_news && !promised().exhausts(entry, command, waiter.request.as_args()) {
         guest.wake(&state.cluster);
@@ -190,11 +211,16 @@ fn is_ready(state: &State, partition: &mut Partition, waiter: &Waiter, question:
     }
     guest.sleep();
     // An attempt would wait for the ordered transactions that may have taken effect.
-    let meets = |horizon| {
-        partition
-            .ledger()
-            .is_some_and(|it| it.clash(Some(fingerprint(db, key)), Mode::Read, horizon) >= Clash::Ordered)
+    let has_ordered_below = |horizon| {
+        partition.ledger().is_some_and(|ledger| {
+            ledger.clash(Some(fingerprint(db, key)), Mode::Read, horizon) >= Clash::Ordered
+        })
     };
-    let is_odd = if entry.is_some() { !has_news } else { state.is_warming(db) };
-    (question == Question::First && is_odd) || (meets(Place::LAST) && meets(state.cluster.horizon()))
+    // A new request must get its WRONGTYPE error, or fetch a missing key from upstream.
+    let needs_first_try = if entry.is_some() { !has_news } else { state.is_warming(db) };
+    if question == Question::First && needs_first_try {
+        return true;
+    }
+    // Reading the horizon takes a lock, which the first test mostly avoids.
+    has_ordered_below(Place::LAST) && has_ordered_below(state.cluster.horizon())
 }

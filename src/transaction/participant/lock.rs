@@ -1,4 +1,4 @@
-//! Takes the locks that a step wants, all at once, waiting for them no longer than its patience lasts.
+//! Takes all locks that a step wants at once, or none if its time limit for waiting runs out.
 
 use super::serves;
 use crate::state::keyspace::Held;
@@ -8,14 +8,15 @@ use crate::state::transaction::{Answer, Claim, Mode, Step};
 use crate::transaction::{Net, within};
 use std::time::Duration;
 
-/// Delay before the first in the queue looks at its keys again, unless one is released before.
+/// Delay before the first transaction in the queue checks its keys again, unless a lock is released earlier.
 const FIRST_DELAY: Duration = Duration::from_millis(1);
-/// Delay before the others do, to notice that they wait in vain.
+/// Delay before a transaction further back in the queue checks its keys again. It may find that their partition has
+/// moved.
 const QUEUED_DELAY: Duration = Duration::from_millis(50);
-/// Up to which age, in ns, a transaction that is under way leaves further keys to other requests that wait for them.
+/// Up to this age, in ns, a transaction that already holds locks lets waiting plain requests go first on further keys.
 const YOUNG_NS: u64 = 1_000_000_000;
 /// How many contended keys an answer names at most.
-pub(super) const MAX_NAMED: usize = 64;
+pub(super) const MAX_REPORTED_KEYS: usize = 64;
 
 /// What keeps a step from its locks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,27 +27,34 @@ enum Obstacle {
     Older,
 }
 
-/// Takes the locks that `step` wants, and adds their partitions to those that it holds. Returns for how many ns it has waited; an error is
-/// the answer to the step.
+/// Takes the locks that `step` wants, and adds their partitions to those that it holds. Returns for how many ns it has
+/// waited; an error is the answer to the step.
 pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<u64, Answer> {
     if step.wanted.is_empty() {
         return Ok(0);
     }
     let state = &*net.worker().state;
-    let (cluster, partitions) = (&state.cluster, step.wanted.partitions());
-    let (began_ns, mut behind_older_since_ns, mut place) = (cluster.now_ns(), None, None);
+    let cluster = &state.cluster;
+    let partitions = step.wanted.partitions();
+    let began_ns = cluster.now_ns();
+    let mut behind_older_since_ns = None;
+    let mut queued = None;
     let mut is_first = !cluster.reserving.has_older(step.age, &step.wanted);
     loop {
-        let (releases, now_ns) = (cluster.releases(), cluster.now_ns());
+        let releases = cluster.releases();
+        let now_ns = cluster.now_ns();
         let Some(held) = state.keyspace.try_enter_all(partitions.iter()) else {
             net.give_way().await;
             continue;
         };
-        let left_ns = match obstacle(net, step, &held, now_ns)?.max((!is_first).then_some(Obstacle::Older)) {
+        let mut in_the_way = obstacle(net, step, &held, now_ns)?;
+        if !is_first {
+            in_the_way = Some(Obstacle::Older);
+        }
+        let left_ns = match in_the_way {
             None => {
-                for ((_, mut partition), (_, locks)) in
-                    held.into_iter().zip(std::mem::take(&mut step.wanted).0)
-                {
+                let wanted = std::mem::take(&mut step.wanted);
+                for ((_, mut partition), (_, locks)) in held.into_iter().zip(wanted.0) {
                     partition.ledger_mut().lock(step.id, step.age, locks, now_ns);
                 }
                 step.held.extend(&partitions);
@@ -57,37 +65,42 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<u64, Answer> {
                 step.patience.younger_ns.saturating_sub(now_ns - began_ns)
             }
             Some(Obstacle::Older) => {
-                step.patience.older_ns.saturating_sub(now_ns - *behind_older_since_ns.get_or_insert(now_ns))
+                let since_ns = *behind_older_since_ns.get_or_insert(now_ns);
+                step.patience.older_ns.saturating_sub(now_ns - since_ns)
             }
         };
         if left_ns == 0 {
             return Err(Answer::Contended(contended(step, &held)));
         }
         drop(held);
-        let place = place
+        let queued = queued
             .get_or_insert_with(|| cluster.reserving.join_by_age(step.id, step.age, step.wanted.clone()));
         let left = Duration::from_nanos(left_ns);
         if is_first {
             within(net, FIRST_DELAY.min(left), cluster.released(releases)).await;
         } else {
-            within(net, QUEUED_DELAY.min(left), place.turn()).await;
+            within(net, QUEUED_DELAY.min(left), queued.turn()).await;
         }
-        is_first = place.is_first();
+        is_first = queued.is_first();
     }
 }
 
-/// What is in the way of `step` in the `held` partitions, apart from the queue. An error is the answer to it.
+/// What is in the way of `step` in the `held` partitions, apart from the queue. An error is the answer with which the
+/// step is refused.
 fn obstacle(net: &Net, step: &Step, held: &Held<'_>, now_ns: u64) -> Result<Option<Obstacle>, Answer> {
-    let (state, (regions, refiles)) = (&*net.worker().state, step.under());
+    let state = &*net.worker().state;
+    let (regions, refiles) = step.under();
     let is_misfiled = !refiles && held.iter().any(|(_, partition)| partition.is_misfiled());
     if regions != state.keyspace.regions_version() || is_misfiled || !serves(state, held) {
         return Err(Answer::Elsewhere);
     }
-    // If the transaction ends later, its release waits for the partitions that are held here.
+    // A cancellation after this check is safe: its release needs the partitions that are held here, so it finds the new
+    // locks.
     if state.cluster.reserving.is_cancelled(step.id) {
         return Err(Answer::Refused);
     }
-    // Whoever holds transactions back may be waiting for a refiling. And a long script would never end if it always gave way.
+    // A refiling never gives way, as the waiting request may depend on it. Nor does an old transaction, or a long
+    // script would never end.
     let gives_way = || !refiles && (step.is_first || net.unix_ns().saturating_sub(step.age) < YOUNG_NS);
     let is_held_back = step.held.is_empty() && state.cluster.reserving.is_held_back(now_ns) && gives_way();
     let mut obstacle = is_held_back.then_some(Obstacle::Older);
@@ -104,8 +117,11 @@ fn obstacle(net: &Net, step: &Step, held: &Held<'_>, now_ns: u64) -> Result<Opti
             is_new && partition.replication.as_ref().is_some_and(|replication| replication.is_closing);
         let is_wanted =
             is_new && partition.ledger().is_some_and(|ledger| ledger.is_wanted(locks, now_ns)) && gives_way();
-        obstacle = obstacle.max((is_closing || is_wanted).then_some(Obstacle::Older));
-        for rival in partition.ledger().into_iter().flat_map(|ledger| ledger.rivals(step.id, locks)) {
+        if is_closing || is_wanted {
+            obstacle = Some(Obstacle::Older);
+        }
+        let Some(ledger) = partition.ledger() else { continue };
+        for rival in ledger.rivals(step.id, locks) {
             if rival.is_slow && !is_earlier_attempt(rival, step) {
                 return Err(Answer::Slow);
             }
@@ -120,10 +136,10 @@ fn obstacle(net: &Net, step: &Step, held: &Held<'_>, now_ns: u64) -> Result<Opti
 fn is_late(step: &Step, partition: &Partition) -> bool {
     let attempt = Attempt { request: step.id.number, ..Attempt::default() };
     partition.is_newer_than(step.known)
-        || partition.replication.as_ref().is_some_and(|it| it.completions.is_late(attempt))
+        || partition.replication.as_ref().is_some_and(|replication| replication.completions.is_late(attempt))
 }
 
-/// Whether `claim` is of the same request as `step`. Its release is then on its way.
+/// Whether `claim` belongs to an earlier attempt at the request of `step`. Its release is then on its way.
 fn is_earlier_attempt(claim: &Claim, step: &Step) -> bool {
     claim.id.node == step.id.node && claim.age == step.age
 }
@@ -132,20 +148,18 @@ fn is_earlier_attempt(claim: &Claim, step: &Step) -> bool {
 fn contended(step: &Step, held: &Held<'_>) -> Vec<u64> {
     let mut keys = Vec::new();
     for ((_, partition), locks) in held.iter().zip(step.wanted.0.values()) {
-        let rivals = partition.ledger().into_iter().flat_map(|ledger| ledger.rivals(step.id, locks));
-        for rival in rivals.filter(|rival| !is_earlier_attempt(rival, step)).take(MAX_NAMED) {
-            let is_hot = |key: &u64| {
-                rival
-                    .locks
-                    .mode_of(*key)
-                    .zip(locks.mode_of(*key))
-                    .is_some_and(|(one, other)| one.contends(other))
+        let Some(ledger) = partition.ledger() else { continue };
+        let rivals = ledger.rivals(step.id, locks);
+        for rival in rivals.filter(|rival| !is_earlier_attempt(rival, step)).take(MAX_REPORTED_KEYS) {
+            let is_hot = |key: &u64| match (rival.locks.mode_of(*key), locks.mode_of(*key)) {
+                (Some(held), Some(wanted)) => held.contends(wanted),
+                _ => false,
             };
-            keys.extend(rival.locks.common(locks, Mode::Write).filter(is_hot).take(MAX_NAMED));
+            keys.extend(rival.locks.common(locks, Mode::Write).filter(is_hot).take(MAX_REPORTED_KEYS));
         }
     }
     keys.sort_unstable();
     keys.dedup();
-    keys.truncate(MAX_NAMED);
+    keys.truncate(MAX_REPORTED_KEYS);
     keys
 }

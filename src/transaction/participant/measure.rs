@@ -1,4 +1,5 @@
-//! Measures the keys with a prefix, in short slices and without locking anything: the result is only about right.
+//! Measures the keys with a prefix. It works in short slices, between which keys may change, so the result is an
+//! estimate.
 
 use super::RETRY_DELAY;
 use crate::state::State;
@@ -8,7 +9,7 @@ use crate::state::transaction::regions::{Space, Usage};
 use crate::transaction::Net;
 use std::time::Duration;
 
-/// How long a measurement waits for keys that are on their way, in ns.
+/// How long a measurement waits for misfiled partitions to be refiled, in ns.
 const MISFILED_PATIENCE_NS: u64 = 10_000_000_000;
 
 /// Answers [`Ask::Measure`](crate::state::transaction::Ask::Measure).
@@ -18,12 +19,15 @@ pub(super) async fn measure(
     (db, prefix): (usize, &[u8]),
     enough: u64,
 ) -> Answer {
-    let (keyspace, mut usage) = (&net.worker().state.keyspace, Usage::default());
+    let keyspace = &net.worker().state.keyspace;
+    let mut usage = Usage::default();
     let cluster = &net.worker().state.cluster;
     let until_ns = cluster.now_ns() + MISFILED_PATIENCE_NS;
     for number in partitions.iter().copied() {
         let mut cursor = Some(0);
-        while let Some(from) = cursor.filter(|_| usage.bytes <= enough) {
+        while usage.bytes <= enough
+            && let Some(from) = cursor
+        {
             let Some(partition) = keyspace.try_enter(number) else {
                 net.give_way().await;
                 continue;
@@ -36,8 +40,13 @@ pub(super) async fn measure(
                 net.sleep(RETRY_DELAY).await;
                 continue;
             }
-            cursor = Some(partition.measure(db, prefix, from, &mut usage)).filter(|next| *next != 0);
-            usage.requests += if cursor.is_none() { partition.requests_for(db, prefix).all } else { 0 };
+            let next = partition.measure(db, prefix, from, &mut usage);
+            if next == 0 {
+                cursor = None;
+                usage.requests += partition.requests_for(db, prefix).all;
+            } else {
+                cursor = Some(next);
+            }
             drop(partition);
             net.sleep(Duration::ZERO).await;
         }

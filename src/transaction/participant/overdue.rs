@@ -1,4 +1,4 @@
-//! Ends distributed transactions whose coordinator is gone or has given up, and has old decisions forgotten.
+//! Ends distributed transactions whose coordinator is gone or has given up, and removes old decisions.
 //!
 //! The delays here only save messages: a transaction may be ended by anybody at any time.
 
@@ -18,32 +18,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How often this node looks for transactions that nothing was heard of for a while.
+/// How often this node looks for overdue transactions.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// The age of a claim from which on its coordinator is asked whether it still needs it, in ns.
+/// Once a claim is this old, in ns, its coordinator is asked whether the transaction still runs.
 const CLAIM_DELAY_NS: u64 = 200_000_000;
-/// How often the same is asked about a decision, in ns.
+/// How often the coordinator of a remembered decision is asked whether the transaction still runs, in ns.
 const DECISION_DELAY_NS: u64 = 2_000_000_000;
-/// How long a coordinator that the cluster takes for alive may leave that question open before it loses its open claims, in ns. It is most
-/// likely busy with a command on very large values.
+/// How long a coordinator that is up may fail to answer before its open claims are released, in ns. It is most likely
+/// busy with a command on very large values.
 const SILENCE_TIMEOUT_NS: u64 = 60_000_000_000;
-/// After so many sweeps, misfiled partitions are not left to the node that moves a region: it may be gone, or they may have
-/// come from an older file.
+/// Sweeps in a row that must find misfiled partitions before this node refiles them itself. The node that moves the
+/// region may be gone, or the partitions may have been loaded from an older file.
 const MISFILED_SWEEPS: u32 = 3;
 
-/// What this node has of a transaction that nothing was heard of for a while.
+/// This node's part in a transaction that has made no progress for a while.
 #[derive(Default)]
 struct Overdue {
-    /// The partitions in which it has not voted.
+    /// The partitions in which the transaction has locks but no vote.
     open: PartitionSet,
-    /// Its ballot, if any has.
+    /// The ballot, if a partition of this node has voted.
     ballot: Option<Ballot>,
-    /// The partitions that have committed it.
+    /// The partitions of this node that have committed the transaction.
     decided: PartitionSet,
-    /// All its partitions, if any has.
+    /// All partitions of the transaction, if `decided` is not empty.
     partners: PartitionSet,
-    /// Set if it has changed indexes, and this node is to keep or undo that.
+    /// Set if the transaction has changed search indexes, and this node has to keep or undo those changes.
     indexes: Option<Owner>,
+    /// The state of a transaction of protocol 7.
     old: protocol7::Overdue,
 }
 
@@ -53,41 +54,57 @@ enum Coordinator {
     Running {
         is_slow: bool,
     },
+    /// The coordinator is up according to the map, but has not answered.
     Silent,
-    /// It may return, and ask for the results.
+    /// The coordinator is down. It may return, and ask for the results.
     Down,
+    /// The coordinator has ended the transaction, or has left the cluster.
     Done,
 }
 
 /// Looks after overdue transactions as long as the node runs.
 pub async fn keep(net: Net) {
     // The transactions that are being looked after.
-    let busy = Rc::new(RefCell::new(BTreeSet::new()));
-    // For how many sweeps partitions have been misfiled under one table, and a token that whoever refiles them holds.
-    let (mut misfiled, refiling) = ((0, 0), Rc::new(()));
+    let in_progress = Rc::new(RefCell::new(BTreeSet::new()));
+    // For how many sweeps in a row partitions have been misfiled under one version of the table of regions.
+    let mut misfiled_sweeps = 0;
+    let mut last_version = 0;
+    // The task that refiles holds a clone of this, so that only one runs at a time.
+    let refiling = Rc::new(());
     loop {
         net.sleep(until_due_at(SWEEP_INTERVAL, net.worker().state.cluster.now_ns())).await;
         if !net.worker().state.cluster.is_on() {
             continue;
         }
-        have_forgotten(&net);
-        let (all, is_misfiled) = sweep(net.worker());
+        send_forgets(&net);
+        let (transactions, is_misfiled) = sweep(net.worker());
         let version = net.worker().state.keyspace.regions_version();
-        misfiled = (version, if is_misfiled && misfiled.0 == version { misfiled.1 + 1 } else { 0 });
-        if misfiled.1 >= MISFILED_SWEEPS && Rc::strong_count(&refiling) == 1 {
-            let (own, refiling) = (Rc::clone(&net), Rc::clone(&refiling));
-            net.spawn(Box::pin(async move { drop((refile(&own, None).await, refiling)) }));
-        }
-        for (id, overdue) in all.into_iter().filter(|(id, _)| busy.borrow_mut().insert(*id)) {
-            let (own, busy) = (Rc::clone(&net), Rc::clone(&busy));
+        misfiled_sweeps = if is_misfiled && version == last_version { misfiled_sweeps + 1 } else { 0 };
+        last_version = version;
+        if misfiled_sweeps >= MISFILED_SWEEPS && Rc::strong_count(&refiling) == 1 {
+            let task_net = Rc::clone(&net);
+            let refiling = Rc::clone(&refiling);
             net.spawn(Box::pin(async move {
-                look_after(&own, id, overdue).await;
-                busy.borrow_mut().remove(&id);
+                // After a failure, the next sweep tries again.
+                let _ = refile(&task_net, None).await;
+                drop(refiling);
+            }));
+        }
+        for (id, overdue) in transactions {
+            if !in_progress.borrow_mut().insert(id) {
+                continue;
+            }
+            let task_net = Rc::clone(&net);
+            let in_progress = Rc::clone(&in_progress);
+            net.spawn(Box::pin(async move {
+                look_after(&task_net, id, overdue).await;
+                in_progress.borrow_mut().remove(&id);
             }));
         }
     }
 }
 
+/// Asks the coordinator about an overdue transaction, and ends the transaction unless it still runs there.
 async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
     let state = &net.worker().state;
     let began_ns = state.cluster.now_ns();
@@ -107,14 +124,16 @@ async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
         }
         return;
     }
-    // The sweep releases those of a node that is down, unless it is only loading.
+    // The sweep itself releases the open claims of a node that is down, unless that node is only loading.
     if coordinator != Coordinator::Down && !overdue.open.is_empty() {
         finish::release(net, id, overdue.open).await;
     }
     if let Some(ballot) = overdue.ballot {
         outcome::settle(net, id, ballot).await;
     }
-    if let Some(owner) = overdue.indexes.filter(|_| coordinator != Coordinator::Silent) {
+    if coordinator != Coordinator::Silent
+        && let Some(owner) = overdue.indexes
+    {
         end_index_changes(net, owner).await;
     }
     if coordinator == Coordinator::Done && !overdue.decided.is_empty() {
@@ -123,17 +142,18 @@ async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
     overdue.old.settle(net, id).await;
 }
 
-/// Has `all` partitions commit `id`, and then those forget it that have `decided` it here.
-async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, all: PartitionSet) {
-    // The ledger may have a decision that its replicas lack. The answer to a question waits for them.
+/// Makes sure that all `partners` have committed `id`, and then removes its decision from this node's `decided`
+/// partitions.
+async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, partners: PartitionSet) {
+    // Poll instead of reading the ledger: the replicas may still lack the decision, and a poll waits for them.
     let statuses = outcome::poll(net, id, decided).await;
     let mut records =
         statuses.values().filter(|status| matches!(status, Status::Committed(_))).filter_map(Status::record);
-    let is_known = match records.find(|record| !record.is_decided_elsewhere) {
-        Some(record) => outcome::commit(net, id, all, record).await.is_some(),
+    let may_forget = match records.find(|record| !record.is_decided_elsewhere) {
+        Some(record) => outcome::commit(net, id, partners, record).await.is_some(),
         None => true,
     };
-    if is_known {
+    if may_forget {
         finish::forget(net, statuses.keys().map(|number| (id, *number)).collect()).await;
     }
 }
@@ -162,27 +182,31 @@ async fn end_index_changes(net: &Net, owner: Owner) {
     Changes::left_by(owner).end(&net.worker().state, is_committed, || net.sleep(DELAY)).await;
 }
 
-/// Tells the partitions of the transactions that were coordinated here, and that all of them have committed.
-fn have_forgotten(net: &Net) {
+/// Tells the participants to forget the transactions of this coordinator that all of them have committed.
+fn send_forgets(net: &Net) {
     let cluster = &net.worker().state.cluster;
-    let (map, mut by_node) = (cluster.map(), VecMap::<NodeId, Vec<_>>::new());
-    for (id, partitions) in cluster.coordinated.take_known() {
-        for (node, number) in partitions.iter().filter_map(|number| Some((map.primary(number)?, number))) {
-            by_node.entry(node).or_default().push((id, number));
+    let map = cluster.map();
+    let mut by_node = VecMap::<NodeId, Vec<_>>::new();
+    for (id, partitions) in cluster.coordinated.take_forgettable() {
+        for number in partitions.iter() {
+            if let Some(node) = map.primary(number) {
+                by_node.entry(node).or_default().push((id, number));
+            }
         }
     }
-    for (node, all) in by_node {
-        let own = Rc::clone(net);
-        net.spawn(Box::pin(async move { drop(ask(&own, node, Ask::ForgetAll(all)).await) }));
+    for (node, decisions) in by_node {
+        let task_net = Rc::clone(net);
+        net.spawn(Box::pin(async move { drop(ask(&task_net, node, Ask::ForgetAll(decisions)).await) }));
     }
 }
 
-/// Ends the claims that need no question. Returns the overdue transactions, and whether a partition that this node leads is misfiled
-/// while no transaction has it.
+/// Visits all partitions, and ends the claims for which no coordinator has to be asked. Returns the overdue
+/// transactions, and whether a partition that this node leads is misfiled and not locked by any transaction.
 fn sweep(worker: &Worker) -> (BTreeMap<TransactionId, Overdue>, bool) {
     let state = &*worker.state;
-    let (mut all, mut is_misfiled, mut ready) =
-        (BTreeMap::<TransactionId, Overdue>::new(), false, Vec::new());
+    let mut transactions = BTreeMap::<TransactionId, Overdue>::new();
+    let mut is_misfiled = false;
+    let mut ready = Vec::new();
     for number in 0..=u8::MAX {
         let Some(mut partition) = state.keyspace.try_enter(number).filter(|partition| !partition.is_paused)
         else {
@@ -194,7 +218,7 @@ fn sweep(worker: &Worker) -> (BTreeMap<TransactionId, Overdue>, bool) {
         }
         end_needless_claims(state, &mut partition);
         if partition.is_led() {
-            collect(state, (number, &mut partition), &mut all);
+            collect(state, (number, &mut partition), &mut transactions);
         }
         let ledger = partition.ledger_mut();
         ready.extend(std::mem::take(&mut ledger.deferred));
@@ -204,15 +228,16 @@ fn sweep(worker: &Worker) -> (BTreeMap<TransactionId, Overdue>, bool) {
         }
     }
     for (_, owner) in state.search.now().undecided().filter(|(_, owner)| state.cluster.leads(owner.decider)) {
-        all.entry(owner.id).or_default().indexes = Some(owner);
+        transactions.entry(owner.id).or_default().indexes = Some(owner);
     }
     worker.serve(ready);
-    (all, is_misfiled)
+    (transactions, is_misfiled)
 }
 
 /// Ends the open claims of nodes that are down, and the unconfirmed ones whose task has given up.
 fn end_needless_claims(state: &State, partition: &mut Partition) {
-    let (map, now_ns) = (state.cluster.local_map(), state.cluster.now_ns());
+    let map = state.cluster.local_map();
+    let now_ns = state.cluster.now_ns();
     let needless = partition.claims().iter().filter(|claim| match claim.stage {
         Stage::Open | Stage::Broken | Stage::Running => {
             !map.is_up(claim.id.node) && !state.cluster.borrowed.is_needed(claim, now_ns)
@@ -226,19 +251,20 @@ fn end_needless_claims(state: &State, partition: &mut Partition) {
     }
 }
 
-/// Adds what is overdue in a partition to `all`.
+/// Adds what is overdue in a partition to `transactions`.
 fn collect(
     state: &State,
     (number, partition): (u8, &mut Partition),
-    all: &mut BTreeMap<TransactionId, Overdue>,
+    transactions: &mut BTreeMap<TransactionId, Overdue>,
 ) {
-    let (ledger, now_ns) = (partition.ledger_mut(), state.cluster.now_ns());
-    for claim in ledger
-        .claims
-        .iter()
-        .filter(|claim| claim.holds() && now_ns.saturating_sub(claim.since_ns) > CLAIM_DELAY_NS)
-    {
-        let overdue = all.entry(claim.id).or_default();
+    let ledger = partition.ledger_mut();
+    let now_ns = state.cluster.now_ns();
+    for claim in &ledger.claims {
+        let is_overdue = claim.holds() && now_ns.saturating_sub(claim.since_ns) > CLAIM_DELAY_NS;
+        if !is_overdue {
+            continue;
+        }
+        let overdue = transactions.entry(claim.id).or_default();
         match claim.prepared().map(|prepared| &prepared.terms) {
             None => overdue.open.insert(number),
             Some(Terms::Vote(vote)) => overdue.ballot = Some(vote.ballot),
@@ -251,10 +277,12 @@ fn collect(
         let age_ns = now_ns.saturating_sub(decision.since_ns);
         match &decision.record {
             _ if age_ns <= DECISION_DELAY_NS => {}
-            None => all.entry(*id).or_default().old.add_decision(number, decision.partitions, age_ns),
+            None => {
+                transactions.entry(*id).or_default().old.add_decision(number, decision.partitions, age_ns)
+            }
             Some(_) => {
                 decision.since_ns = now_ns;
-                let overdue = all.entry(*id).or_default();
+                let overdue = transactions.entry(*id).or_default();
                 overdue.decided.insert(number);
                 overdue.partners = decision.partitions;
             }

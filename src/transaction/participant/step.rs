@@ -1,4 +1,5 @@
-//! Carries out a step of a transaction: decides whether this node can take it, locks its keys, does its work, and ends it.
+//! Carries out a step of a transaction: decides whether this node can take it, locks its keys, does its work, and ends
+//! it.
 
 use super::work::Runner;
 use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
@@ -19,15 +20,17 @@ pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
 /// Answers [`Ask::Step`](crate::state::transaction::Ask::Step).
 pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     let state = &*net.worker().state;
-    let read = copy::weigh(net, &step).await;
-    let Some(_memory) = copy::grant_for(state, &mut step, read) else { return Answer::NoMemory };
-    let (mut runner, deferred) = match lock_and_work(net, &mut step, read).await {
+    let read_bytes = copy::weigh(net, &step).await;
+    let Some(_memory) = copy::grant_for(state, &mut step, read_bytes) else { return Answer::NoMemory };
+    let (mut runner, deferred) = match lock_and_work(net, &mut step, read_bytes).await {
         Ok(worked) => worked,
         Err(answer) => return answer,
     };
-    let (stepped, waits) = (std::mem::take(&mut runner.stepped), std::mem::take(&mut runner.waits));
+    let stepped = std::mem::take(&mut runner.stepped);
+    let waits = std::mem::take(&mut runner.waits);
     drop(runner);
-    if stepped.has_failed || (step.end == End::Continue && waits.is_empty()) {
+    let has_nothing_to_confirm = step.end == End::Continue && waits.is_empty();
+    if stepped.has_failed || has_nothing_to_confirm {
         return Answer::Stepped(stepped);
     }
     let mut held = enter(net, step.held).await;
@@ -42,8 +45,9 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     let answer = match step.end {
         End::Continue => Answer::Stepped(stepped),
         End::Release => {
-            held.iter_mut()
-                .for_each(|(number, partition)| response.release_unchanged(step.id, (*number, partition)));
+            for (number, partition) in &mut held {
+                response.release_unchanged(step.id, (*number, partition));
+            }
             Answer::Concluded(stepped)
         }
         End::Vote(ballot) if ballot.is_ordered => {
@@ -58,26 +62,32 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     response.confirm(answer).await
 }
 
-/// Takes the locks and the work out of `step`, and carries them out. It has memory to `read` so many bytes. An error is the answer to it.
-async fn lock_and_work(net: &Net, step: &mut Step, read: usize) -> Result<(Box<Runner>, Deferred), Answer> {
+/// Takes the locks of `step` and does its work, except for the deferred commands. Memory has been reserved to copy
+/// `read_bytes`. An error is the answer with which the step is refused.
+async fn lock_and_work(
+    net: &Net,
+    step: &mut Step,
+    read_bytes: usize,
+) -> Result<(Box<Runner>, Deferred), Answer> {
     let worker = net.worker();
-    let (state, (regions, _)) = (&*worker.state, step.under());
+    let state = &*worker.state;
+    let (regions, _) = step.under();
     let mut runner = admit(worker, step)?;
     if state.snapshots.concern_requests() {
-        Box::pin(ahead::help_snapshot(net, step)).await;
+        Box::pin(ahead::save_for_snapshot(net, step)).await;
     }
     let _offers = ahead::decode(net, step).await;
     if state.warm.is_on() {
         runner.client.request.fetches = Box::pin(warm::fetch_for(net, step)).await?;
     }
-    let _moving = ahead::work_for(net, step).await;
+    let _moving = ahead::prepare_moves(net, step).await;
     let locked = step.wanted.partitions();
     runner.stepped.waited_ns = lock::acquire(net, step).await?;
     if state.cluster.read_leases.are_granted() && matches!(step.end, End::Continue | End::Release) {
         Box::pin(await_earlier_writes(net, locked)).await?;
     }
-    // Others could change the values until now. The next attempt asks for more memory.
-    if copy::has_outgrown(net, step, read).await {
+    // The values may have grown before they were locked. The next attempt then reserves more memory.
+    if copy::has_outgrown(net, step, read_bytes).await {
         return Err(Answer::Refused);
     }
     runner.set_time(worker, step.now_ms);
@@ -92,9 +102,13 @@ async fn lock_and_work(net: &Net, step: &mut Step, read: usize) -> Result<(Box<R
         if !is_open || regions != state.keyspace.regions_version() {
             return Err(Answer::Refused);
         }
-        held.iter_mut().for_each(|(number, partition)| partition.resume(*number, step.id));
+        for (number, partition) in &mut held {
+            partition.resume(*number, step.id);
+        }
         let done = runner.work(worker, &mut held, work);
-        held.iter_mut().for_each(|(_, partition)| partition.suspend());
+        for (_, partition) in &mut held {
+            partition.suspend();
+        }
         done?;
         if runner.stepped.has_failed {
             break;
@@ -103,18 +117,21 @@ async fn lock_and_work(net: &Net, step: &mut Step, read: usize) -> Result<(Box<R
     Ok((runner, deferred))
 }
 
-/// Waits until replicas' readers see what a transaction is about to read in the partitions that it has `locked`. One that only reads casts no
-/// votes, which would ensure that before any lock is released.
+/// Waits until the replicas with read leases have all writes that a transaction is about to read in the `locked`
+/// partitions. A vote would ensure that before any lock is released, but a transaction that only reads casts none.
 async fn await_earlier_writes(net: &Net, locked: PartitionSet) -> Result<(), Answer> {
     let mut response = Response::new(net);
-    enter(net, locked).await.iter().for_each(|(_, partition)| partition.add_uncommitted(&mut response.waits));
+    for (_, partition) in enter(net, locked).await.iter() {
+        partition.add_uncommitted(&mut response.waits);
+    }
     if response.confirm(Answer::Done).await == Answer::Done { Ok(()) } else { Err(Answer::Refused) }
 }
 
-/// What does the work of `step`, unless this node has to refuse it.
+/// Checks that this node can take `step`, and returns a runner for its work.
 fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
     let state = &*worker.state;
-    if step.under().0 != state.keyspace.regions_version() {
+    let (regions, _) = step.under();
+    if regions != state.keyspace.regions_version() {
         return Err(Answer::Elsewhere);
     }
     let is_foreign = step.id.node != state.cluster.me();
@@ -137,7 +154,7 @@ fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
     if let Some(name) = &step.user {
         runner.client.user = crate::transaction::user_named(state, name);
     }
-    // The coordinator tracks what its own clients read there.
+    // Track the reads for the coordinator's node, which passes invalidations on to its client.
     if step.caller.tracks && is_foreign {
         let tracker = state.reader_for(step.id.node).ok_or(Answer::Elsewhere)?;
         runner.client.tracking = Some(Tracked { tracker, caching: false });
@@ -145,12 +162,14 @@ fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
     Ok(runner)
 }
 
-/// Whether CLIENT PAUSE holds `step`. It does not hold snapshots and regions, which run no commands.
+/// Whether CLIENT PAUSE applies to `step`. It does not apply to snapshots and moves of regions, which run no commands.
 fn is_paused(state: &State, step: &Step) -> bool {
     let is_for_client = |work: &Work| matches!(work, Work::Call(_) | Work::Defer(..) | Work::Copy { .. });
-    state.pause.at(unix_ms()).is_some_and(|(paused, _)| {
-        step.writes || (paused == Paused::All && step.work.iter().any(is_for_client))
-    })
+    let Some((paused, _)) = state.pause.at(unix_ms()) else { return false };
+    if step.writes {
+        return true;
+    }
+    paused == Paused::All && step.work.iter().any(is_for_client)
 }
 
 /// Whether any database that `step` may write to is full, even after eviction.
@@ -158,7 +177,8 @@ fn is_out_of_memory(worker: &Worker, step: &Step) -> bool {
     let is_full = |db| is_full(worker, db);
     step.work.iter().any(|work| match work {
         Work::Call(call) | Work::Defer(_, call) => is_full(call.db),
-        // The changes of a delegated transaction come when they can no longer be refused.
+        // A delegated transaction only copies here. Its changes arrive after the commit, when they can no longer be
+        // refused.
         Work::Copy { wanted, .. } if step.end != End::Continue => is_full(wanted.reads.db),
         Work::Apply(_, change) => change.keys.iter().any(|(db, _)| is_full(*db)),
         _ => false,

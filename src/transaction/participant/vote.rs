@@ -1,7 +1,7 @@
 //! Ends the last step of a transaction: its partitions vote for it, or are released if it has only read.
 
 use super::Response;
-use super::lock::MAX_NAMED;
+use super::lock::MAX_REPORTED_KEYS;
 use super::step::Deferred;
 use crate::memory;
 use crate::state::State;
@@ -14,7 +14,8 @@ use crate::state::transaction::{
 };
 use crate::transaction::messages::Announcing;
 
-/// Results of more than this many bytes go to the coordinator before the vote. That takes a round trip, but spares the replicas and the log.
+/// Results of more than this many bytes go to the coordinator before the vote. That takes a round trip, but spares the
+/// replicas and the log.
 const MAX_RECORDED_BYTES: usize = 16 << 10;
 
 /// Has the `held` partitions vote for the changes that the transaction of `step` has made in place.
@@ -32,11 +33,12 @@ pub(super) fn cast(
         return Answer::Stepped(stepped);
     }
     let mut results = encode(&stepped);
-    // A partition that is alone commits by its vote.
+    // If the transaction has only this partition, it commits at once instead of voting.
     if let [(number, partition)] = &mut **held
         && ballot.partitions.iter().eq([*number])
     {
-        let (state, record) = (response.state(), Some(Record { results, ..Record::default() }));
+        let state = response.state();
+        let record = Some(Record { results, ..Record::default() });
         let decision = Decision { partitions: ballot.partitions, record, since_ns: state.cluster.now_ns() };
         let announced = step.announcement.clone().zip(partition.claim(step.id));
         let announcing =
@@ -64,8 +66,8 @@ pub(super) fn cast(
     Answer::Voted(stepped)
 }
 
-/// Proposes a place for the ordered transaction of `step`, and has the `held` partitions vote for running the `deferred` commands there.
-/// The answer does not wait for the replicas: the coordinator's next round does.
+/// Proposes a place for the ordered transaction of `step`, and has the `held` partitions vote for running the
+/// `deferred` commands there. The answer does not wait for the replicas: the coordinator's next round does.
 pub(super) fn propose(
     response: &mut Response,
     step: &Step,
@@ -74,52 +76,51 @@ pub(super) fn propose(
     mut deferred: Deferred,
     stepped: Stepped,
 ) -> Answer {
-    let (cluster, mut shared) = (&response.state().cluster, Vec::new());
+    let cluster = &response.state().cluster;
+    let mut shared = Vec::new();
     let mut proposals = cluster.read_leases.pledges.proposals();
-    // Partitions get their roles before the map is published.
+    // The coordinator's map may be newer than this node's, as partitions get their roles before the map is published.
     let place = cluster.sequencer.propose(cluster.version().max(step.known), response.net.unix_ns());
     for (number, partition) in held {
         let ledger = partition.ledger_mut();
-        shared.extend(ledger.shared_keys(step.id).take(MAX_NAMED - shared.len()));
+        shared.extend(ledger.shared_keys(step.id).take(MAX_REPORTED_KEYS - shared.len()));
         let claim = ledger.claim_mut(step.id).expect("it is open");
         claim.place = Some(place);
         claim.age = u64::MAX;
         if ballot.decider == Some(*number) {
             claim.delegated = Some(Box::new(ballot.partitions));
-            // It casts no vote, from which replicas would learn its locks.
-            if let Some(own) = partition.replication.as_mut().filter(|_| proposals.is_some()) {
-                own.make_all_dirty(*number);
-                own.add_unsafe_entries(&mut response.waits);
+            // A decider casts no vote, so replicas do not learn its locks. They must stop reading any key of the
+            // partition.
+            if proposals.is_some()
+                && let Some(replication) = &mut partition.replication
+            {
+                replication.make_all_dirty(*number);
+                replication.add_unsafe_entries(&mut response.waits);
             }
         } else {
             let share = deferred.remove(number).map(|calls| Share { caller: step.caller, calls });
-            response.prepare(
-                step,
-                (*number, partition),
-                Terms::Vote(Vote {
-                    ballot,
-                    share,
-                    results: Vec::new(),
-                    announcement: announcement_of(step, &ballot, *number),
-                }),
-            );
+            let announcement = announcement_of(step, &ballot, *number);
+            let vote = Vote { ballot, share, results: Vec::new(), announcement };
+            response.prepare(step, (*number, partition), Terms::Vote(vote));
         }
-        proposals.iter_mut().for_each(|proposals| proposals.add(place, &response.waits));
+        if let Some(proposals) = &mut proposals {
+            proposals.add(place, &response.waits);
+        }
         let claim = partition.ledger_mut().claim_mut(step.id).expect("it has just been placed");
         claim.waits = Some(Box::new(std::mem::take(&mut response.waits)));
     }
     Answer::Proposed { stepped: Box::new(stepped), place, shared }
 }
 
-/// Whether there is memory to replicate what `id` has changed in the `held` partitions. Its steps were counted one by one, but all
-/// their changes leave at once.
+/// Whether there is memory to replicate what `id` has changed in the `held` partitions. Each step has reserved memory
+/// only for itself, but the changes of all steps are sent at once.
 pub(super) fn has_room(state: &State, id: TransactionId, held: &Held) -> bool {
     let changes = held.iter().filter_map(|(_, partition)| partition.claim(id)?.uncommitted.as_ref());
     let bytes: usize = changes.map(|uncommitted| uncommitted.effect_bytes()).sum();
     if bytes <= memory::SMALL_BYTES {
         return true;
     }
-    // At the same time this node is a replica for about as much, which it keeps and then applies.
+    // As a replica of other participants, this node receives about as much again, which it stores and then applies.
     let as_replica = if state.cluster.local_map().copies > 1 { 2 } else { 0 };
     let needed = bytes * (state.copies_of_a_change() + as_replica);
     // A script that deletes many keys has to get through at a full node.

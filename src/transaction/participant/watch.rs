@@ -20,11 +20,13 @@ pub(super) async fn look(net: &Net, number: u8, db: usize, keys: &[Vec<u8>]) -> 
     if state.is_warming(db) {
         Box::pin(warm::load_watched(net, number, db, keys)).await;
     }
-    let (horizon, until_ns) = (state.cluster.horizon(), state.cluster.now_ns() + LOOK_TIMEOUT_NS);
+    let horizon = state.cluster.horizon();
+    let until_ns = state.cluster.now_ns() + LOOK_TIMEOUT_NS;
     loop {
         let mut held = enter(net, PartitionSet::from_iter([number])).await;
-        let (mut response, releases, now_ns) =
-            (Response::new(net), state.cluster.releases(), state.cluster.now_ns());
+        let mut response = Response::new(net);
+        let releases = state.cluster.releases();
+        let now_ns = state.cluster.now_ns();
         if !serves(state, &held) {
             return Answer::Elsewhere;
         }
@@ -41,12 +43,14 @@ pub(super) async fn look(net: &Net, number: u8, db: usize, keys: &[Vec<u8>]) -> 
     }
 }
 
-/// Whether `keys` may be read, as in `engine/place/locked.rs`.
+/// Whether no transaction keeps `keys` from being read. If one has locked a key, new ones are kept off them, as in
+/// `engine/place/locked.rs`.
 fn are_free(partition: &Partition, db: usize, keys: &[Vec<u8>], horizon: Place, now_ns: u64) -> bool {
     let Some(ledger) = partition.ledger() else { return !partition.is_misfiled() };
-    let all = keys.iter().map(|key| Some(fingerprint(db, key)));
-    let clash = all.clone().map(|key| ledger.clash(key, Mode::Read, horizon)).max().unwrap_or(Clash::None);
-    for key in all {
+    let fingerprints = keys.iter().map(|key| Some(fingerprint(db, key)));
+    let clash =
+        fingerprints.clone().map(|key| ledger.clash(key, Mode::Read, horizon)).max().unwrap_or(Clash::None);
+    for key in fingerprints {
         if clash >= Clash::Locked {
             ledger.want(key, Mode::Read, now_ns);
         } else {
@@ -56,20 +60,22 @@ fn are_free(partition: &Partition, db: usize, keys: &[Vec<u8>], horizon: Place, 
     clash <= Clash::Unconfirmed && !partition.is_misfiled()
 }
 
-/// The state of `keys`. Replicas that read must have it before the answer. Others need not, as the epoch changes if they take over.
+/// The state of `keys`. The answer waits until replicas with read leases have that state. Other replicas need not have
+/// it: if one takes over, the epoch changes and the watch fails.
 fn see(
     response: &mut Response,
     (number, partition): (u8, &mut Partition),
     db: usize,
     keys: &[Vec<u8>],
 ) -> Vec<Seen> {
-    let (state, now_ms) = (response.state(), unix_ms());
+    let state = response.state();
+    let now_ms = unix_ms();
     let mut expiry = Expiry::new(state, response.net.worker().stats(), now_ms);
-    // The later removal of a key that has expired would count as a change.
+    // Remove expired keys now, as their later removal would count as a change.
     for key in keys {
-        let h = hash(key);
-        if partition.dbs[db].find(h, key).is_some_and(|entry| entry.is_expired(now_ms)) {
-            expiry.remove_key(partition, db, h, key);
+        let key_hash = hash(key);
+        if partition.dbs[db].find(key_hash, key).is_some_and(|entry| entry.is_expired(now_ms)) {
+            expiry.remove_key(partition, db, key_hash, key);
         }
         partition.end_stale_for_watch(state, db, key, now_ms);
     }

@@ -52,7 +52,7 @@ impl Runner {
         })
     }
 
-    /// Sets the time at which keys expire or not: the present one, unless it has been `fixed`.
+    /// Sets the time against which TTLs are checked: the present, unless an earlier step has `fixed` it.
     pub(in crate::transaction) fn set_time(&mut self, worker: &Worker, fixed: Option<i64>) {
         let clock = &mut worker.buffers.borrow_mut().clock;
         clock.sync();
@@ -64,18 +64,20 @@ impl Runner {
         self.replies = HeldReplies::default();
     }
 
-    /// The partitions that `work` needs, on a node where its transaction has locks in these `own` ones.
+    /// The partitions that `work` needs, on a node where its transaction has locks in the `locked` ones.
     pub(in crate::transaction) fn partitions_of(
         state: &State,
         work: &Work,
-        own: PartitionSet,
+        locked: PartitionSet,
     ) -> PartitionSet {
         match work {
             Work::Call(call) => {
-                let (keyspace, args) = (&state.keyspace, call.args.as_args());
-                let Some(row) = table::find(args).ok().filter(|_| call.db < keyspace.max_databases()) else {
+                let keyspace = &state.keyspace;
+                let args = call.args.as_args();
+                let Ok(row) = table::find(args) else { return PartitionSet::default() };
+                if call.db >= keyspace.max_databases() {
                     return PartitionSet::default();
-                };
+                }
                 let sharding = keyspace.sharding();
                 // Invalid arguments may name no key. The command then has no lock, even in the home of its database.
                 if sharding.home(call.db).is_some()
@@ -83,9 +85,13 @@ impl Runner {
                 {
                     return PartitionSet::default();
                 }
-                let all = reach(&sharding, call.db, keyspace.databases(), row.command, args);
-                // Other nodes do the rest.
-                if table::is_whole(row.command) { all.without(&all.without(&own)) } else { all }
+                let reached = reach(&sharding, call.db, keyspace.databases(), row.command, args);
+                if !table::is_whole(row.command) {
+                    return reached;
+                }
+                // Each node runs a command on the whole keyspace for its own partitions.
+                let elsewhere = reached.without(&locked);
+                reached.without(&elsewhere)
             }
             Work::Under { .. } | Work::Combined => PartitionSet::default(),
             Work::Check(partition, _)
@@ -107,7 +113,7 @@ impl Runner {
         work: Work,
     ) -> Result<(), Answer> {
         let state = &*worker.state;
-        // An importer that has been replaced may have begun this long ago.
+        // The transaction may come from an importer that has been replaced since it began.
         if self.client.is_importer() && state.import.refuses(self.client.author.client) {
             return Err(Answer::Refused);
         }
@@ -148,7 +154,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs a command. One that `is_committed` cannot be refused, so it runs even if a region is about to move its keys.
+    /// Runs a command. One that `is_committed` cannot be refused, so it runs even if a region is about to move its
+    /// keys.
     fn call<'h>(
         &mut self,
         worker: &'h Worker,
@@ -156,15 +163,18 @@ impl Runner {
         call: &Call,
         is_committed: bool,
     ) -> Result<Option<Output>, Answer> {
-        let (state, stats, args) = (&*worker.state, worker.stats(), call.args.as_args());
-        let row = table::find(args)
-            .ok()
-            .filter(|_| call.db < state.keyspace.max_databases())
-            .ok_or(Answer::Refused)?;
+        let state = &*worker.state;
+        let stats = worker.stats();
+        let args = call.args.as_args();
+        let row = table::find(args).map_err(|_| Answer::Refused)?;
+        if call.db >= state.keyspace.max_databases() {
+            return Err(Answer::Refused);
+        }
         self.client.db = call.db;
         self.client.request.in_script = call.in_script;
         self.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
-        let (hits, misses) = (stats.hits.get(), stats.misses.get());
+        let hits = stats.hits.get();
+        let misses = stats.misses.get();
         let mut lacks_undo = false;
         let (result, nanos) = worker.with_site_in_batch(&mut self.client, &mut self.out, |context| {
             let mut keys = context.keys(std::mem::take(held), Routed::new());
@@ -179,7 +189,7 @@ impl Runner {
             let ran = if !is_committed {
                 keys.undoably(row.command, args, execute)
             } else if self.replies.is_full() && pops(row.command) {
-                // What it takes could neither be sent nor be put back.
+                // There is no memory to send the popped elements, and a committed pop cannot be undone.
                 Err(TAKES_TOO_MUCH)
             } else {
                 Ok(keys.holding_events(execute))
@@ -189,13 +199,13 @@ impl Runner {
             if state.warm.is_on() {
                 state.warm.transactions.add(self.id, keys.take_waits());
             }
-            let ready;
-            (*held, ready) = keys.into_held_and_ready();
-            defer(state, held, ready);
+            let (partitions, ready) = keys.into_held_and_ready();
+            *held = partitions;
+            serve_at_release(state, held, ready);
             context.clock.lap();
             (result, context.clock.now_ns() - began_ns)
         });
-        // They count at the client's node.
+        // Hits and misses are counted at the client's node, so take them out of this node's statistics.
         self.stepped.hits += stats.hits.lower_to(hits);
         self.stepped.misses += stats.misses.lower_to(misses);
         self.stepped.has_failed = match call.expect {
@@ -203,22 +213,27 @@ impl Runner {
             Expect::Number(number) => self.out.contiguous().and_then(number_in) != Some(number),
             Expect::Reply | Expect::Nothing => false,
         };
-        let reply = (call.expect == Expect::Reply).then(|| self.out.take_bytes());
+        if call.expect != Expect::Reply {
+            self.out.clear();
+            return Ok(None);
+        }
+        let mut bytes = self.out.take_bytes();
         self.out.clear();
-        let Some(mut bytes) = reply else { return Ok(None) };
         let room = || state.cluster.loads.room_of(self.id.node, state.cluster.now_ns());
         if is_committed && pops(row.command) {
             self.replies.keep(&bytes);
         } else if !self.replies.add_for(row.command, &mut bytes, room) && !is_committed {
             return Err(Answer::RepliesTooLarge);
         }
-        if self.is_combined && (lacks_undo || self.replies.has_dropped) {
+        let lacks_memory = lacks_undo || self.replies.has_dropped;
+        if self.is_combined && lacks_memory {
             return Err(Answer::NoMemory);
         }
         Ok(Some(Output::Reply { bytes, nanos }))
     }
 
-    /// Whether the `watched` keys of the partition with this `number` are unchanged.
+    /// Whether the `watched` keys of the partition with this `number` are unchanged. Without any keys, it makes the
+    /// answer wait for the replicas.
     fn check(&mut self, number: u8, partition: &mut Partition, watched: &[WatchedKey]) -> bool {
         for watched in watched {
             if let Some(db) = partition.dbs.get_mut(watched.db) {
@@ -234,6 +249,7 @@ impl Runner {
         watched.iter().all(|watched| partition.is_unchanged(number, watched))
     }
 
+    /// Does a [`Work::Copy`].
     fn copy(
         &mut self,
         worker: &Worker,
@@ -242,7 +258,9 @@ impl Runner {
         values: &Values,
         dbs: &[usize],
     ) -> Result<Output, Answer> {
-        let (state, now_ms, is_wanted) = (&*worker.state, self.stepped.now_ms, |db: usize| dbs.contains(&db));
+        let state = &*worker.state;
+        let now_ms = self.stepped.now_ms;
+        let is_wanted = |db: usize| dbs.contains(&db);
         for db in dbs.iter().copied().filter(|db| state.is_warming(*db)) {
             for key in
                 wanted.keys.iter().filter(|key| state.keyspace.partition_of(db, key) == wanted.partition)
@@ -261,20 +279,25 @@ impl Runner {
         }
         let copies = copy_keys(partition, wanted, &keys, is_wanted, values, now_ms, &encoding::limits(state));
         if let Some(Tracked { tracker, .. }) = &self.client.tracking {
-            wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
+            for key in &wanted.keys {
+                state.tracking.remember(partition, key, tracker.reader());
+            }
         }
         Ok(copies)
     }
 
+    /// Does a [`Work::Apply`].
     fn apply<'h>(
         &mut self,
         worker: &'h Worker,
         held: &mut Held<'h>,
         mut change: PartitionChange,
     ) -> Result<(), Answer> {
-        let (state, (number, partition)) = (&*worker.state, held.pop().expect("a change has one partition"));
-        let (mut replayer, mut ready, events) =
-            (Replayer::new(state), Vec::new(), std::mem::take(&mut change.events));
+        let state = &*worker.state;
+        let (number, partition) = held.pop().expect("a change has one partition");
+        let mut replayer = Replayer::new(state);
+        let mut ready = Vec::new();
+        let events = std::mem::take(&mut change.events);
         replayer.author = self.client.author;
         replayer.records = partition.may_replicas_lack_keys() || partition.is_followed();
         let Some(mut partition) =
@@ -295,15 +318,17 @@ impl Runner {
         if !replayer.records {
             partition.effect(|out| *out = change.effects);
         }
-        debts.into_iter().for_each(|debt| super::warm::owe(state, self.id, &mut partition, debt));
+        for debt in debts {
+            super::warm::owe(state, self.id, &mut partition, debt);
+        }
         held.push((number, partition));
-        defer(state, held, ready);
+        serve_at_release(state, held, ready);
         Ok(())
     }
 }
 
-/// Has the clients that are blocked on `ready` keys served once these are released.
-fn defer(state: &State, held: &mut Held, ready: Vec<DbKey>) {
+/// Notes the `ready` keys in their ledgers, so that their blocked clients are served when the locks are released.
+fn serve_at_release(state: &State, held: &mut Held, ready: Vec<DbKey>) {
     for (db, key) in ready {
         let number = state.keyspace.partition_of(db, &key);
         let at = held.iter().position(|(other, _)| *other == number).unwrap_or(0);
