@@ -1,6 +1,6 @@
 //! Reads the effects of an entry (`state/replication/effect.rs`) for what they mean to a follower.
 //!
-//! Locks, tombstones, stale values and the debts of warm mode stay in the cluster.
+//! Locks, tombstones, stale values and the pending writes of warm mode stay in the cluster.
 
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::effect::staged::{StagedArgument, StagedEffect};

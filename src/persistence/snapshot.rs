@@ -372,9 +372,9 @@ fn access_of(state: &State) -> impl Fn(usize, u32) -> Access + Send + Sync + use
 }
 
 /// The field by which the copies of a member of a cluster are compared with those of others, at a cut. It also has
-/// the debts of warm mode, for which any node needs it.
+/// the pending writes of warm mode, for which any node needs it.
 pub(super) fn copies_of_member(state: &State, held: &mut Held<'_>) -> Vec<Aux> {
-    let is_needed = state.cluster.is_on() || held.iter().any(|(_, partition)| partition.has_debts());
+    let is_needed = state.cluster.is_on() || held.iter().any(|(_, partition)| partition.has_warm_notes());
     let field = is_needed.then(|| (restored::FIELD.to_vec(), restored::describe(state, held)));
     field.into_iter().collect()
 }

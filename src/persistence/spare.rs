@@ -70,7 +70,7 @@ fn load_file(state: &State, cluster: u64, path: &Path, numbers: &[u8]) -> Result
         replayer
             .apply_and_hold(state, &stats, number, partition, &ledger)
             .or(Err("its field shoal-copies is damaged"))?
-            .withhold_debts();
+            .withhold_pending_writes();
     }
     Ok(())
 }

@@ -163,8 +163,8 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     }
     let Some(cluster) = cluster else {
         if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
-            restore_debts(state, own)?;
-            state.withhold_debts();
+            restore_warm_notes(state, own)?;
+            state.withhold_pending_writes();
         }
         if !complete::is_noted(state) {
             state.suspect_keys();
@@ -184,12 +184,12 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     let filed_by = state.cluster.borrowed.filed_by().unwrap_or_else(|| state.keyspace.sharding().unsharded);
     replay.describe(&description.unwrap_or_else(|| Description::of_all(filed_by)))?;
     replay.finish(Some(restored::Source::Snapshot))?;
-    state.withhold_debts();
+    state.withhold_pending_writes();
     spare::load(state, cluster, PartitionSet::ALL).map(|()| true)
 }
 
-/// Gives the partitions of a node outside any cluster the debts of warm mode, which are all that it has `described`.
-fn restore_debts(state: &State, described: &Description) -> Result<(), &'static str> {
+/// Gives the partitions of a node outside any cluster the pending writes of warm mode, which are all that it has `described`.
+fn restore_warm_notes(state: &State, described: &Description) -> Result<(), &'static str> {
     let (mut replayer, stats) = (Replayer::new(state), WorkerStats::default());
     for (number, copy) in (0..=u8::MAX).zip(&described.copies) {
         let Some((_, effects)) = copy else { continue };

@@ -100,7 +100,7 @@ pub struct State {
     pub(crate) import: import::Import,
     /// The servers that follow the cluster (PSYNC).
     pub(crate) exports: export::Exports,
-    /// The fetches and payments of warm mode.
+    /// The fetches and write-backs of warm mode.
     pub(crate) warm: warm::Warm,
     /// Versions of values.
     pub versions: keyspace::version::Versions,

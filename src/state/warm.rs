@@ -1,17 +1,19 @@
 //! Warm mode: a key that is missing here is fetched from upstream, and a key that is written here is removed or copied there.
 //!
 //! The node that serves a key does both, on the thread of `upstream/warm.rs`. A request waits for its fetches, is called again,
-//! and stores what they found under the partition's lock (`keyspace/partition/warm.rs`). A write leaves a debt (`notes.rs`); only
-//! its reply waits for the payment.
+//! and stores what they found under the partition's lock (`keyspace/partition/warm.rs`).
+//!
+//! A change to a key leaves a *pending write* in the partition's notes (`notes.rs`). A *write-back* is one attempt to send it
+//! upstream (`write_back.rs`). The command does not wait for that, but its reply waits for the first attempt (`receipt.rs`).
 
 mod fetch;
 pub(crate) mod notes;
-pub(crate) mod payment;
 pub(crate) mod plan;
 mod receipt;
 pub(crate) mod record;
 mod restart;
 pub(crate) mod switch;
+pub(crate) mod write_back;
 
 pub(crate) use fetch::{Fetch, Fetches, Outcome};
 pub(crate) use receipt::{Promise, Receipt, Receipts, TransactionWaits};
@@ -23,16 +25,16 @@ use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use crate::config::upstream::Settings;
 use parking_lot::Mutex;
-use payment::Flush;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use write_back::Flush;
 
 /// A hash of a server's address and database.
 pub(crate) type ServerId = u64;
 
-/// With so many keys whose payments have failed, a node refuses writes that a Redis would have to hear of.
+/// Maximum number of keys with a failed write-back. Beyond it, a node refuses writes to databases whose upstream is a Redis.
 const MAX_FAILED: usize = 500_000;
 /// The name that stands for all upstream servers.
 pub(crate) const ALL_SERVERS: &str = "*";
@@ -54,7 +56,7 @@ pub(crate) enum Access {
 pub enum Refusal {
     /// The key's server has not answered, or is not ready.
     Silent,
-    /// It does not let Shoal read the key.
+    /// The key's server does not let Shoal read it.
     Denied,
     /// Shoal lacks the type of the value.
     UnknownType,
@@ -62,7 +64,7 @@ pub enum Refusal {
     NoRoom,
     /// The servers have missed too many writes.
     FarBehind,
-    /// The servers are taking over.
+    /// The database is changing to proxy mode or to an import, or has just left warm mode.
     Switching,
 }
 
@@ -79,13 +81,13 @@ impl Refusal {
         }
     }
 
-    /// The same without its code, for a client of memcached.
+    /// The error without its code, for a client of memcached.
     pub(crate) fn reason(self) -> &'static str {
         self.text().split_once(' ').map_or("", |(_, reason)| reason)
     }
 }
 
-/// Work for the upstream servers. It has failed if it is dropped before its end, so nobody waits for ever.
+/// Work for the thread of warm mode. Dropping an unfinished job marks it as failed, so nobody waits for ever.
 pub(crate) enum Job {
     Fetch(Arc<Fetch>),
     Flush {
@@ -138,7 +140,7 @@ impl WarmStats {
 pub(crate) struct Figures {
     /// Look-ups of keys in warm databases.
     pub reads: u64,
-    /// Those that got a value from upstream.
+    /// Look-ups that got their value from upstream.
     pub hits: u64,
     pub misses: u64,
     pub fetch_errors: u64,
@@ -157,22 +159,24 @@ pub(crate) struct Figures {
 pub(crate) struct Warm {
     pub plans: plan::Plans,
     pub transactions: TransactionWaits,
-    /// Grows whenever there may be notes to maintain.
+    /// Increased to ask for a round of maintenance. It stays 0 on a node that has never used warm mode.
     pub woken: EventCount,
-    /// The partitions that have keys to check.
+    /// The partitions with keys from a snapshot that have to be checked against upstream.
     pub unchecked: Mailbox<u8>,
-    /// The partitions that may have payments to begin or to settle.
+    /// The partitions that may have write-backs to begin or to finish.
     due: Mutex<PartitionSet>,
     became_due: EventCount,
-    /// The set of the databases whose writes are held back, and until which Unix time in ms.
+    /// A bit for each database whose writes are held back.
     held: AtomicU64,
+    /// The Unix time in ms at which held writes are released, even if the mode has not changed.
     held_until_ms: AtomicI64,
     jobs: Mutex<Vec<Job>>,
     started: EventCount,
     /// Reads and hits at recent times, the oldest first.
     samples: Mutex<VecDeque<(u64, u64)>>,
-    /// The numbers of keys whose payments have failed, and of abandoned servers.
+    /// The number of keys whose latest write-back has failed.
     failed: AtomicUsize,
+    /// The number of servers that are no longer read.
     abandoned: AtomicUsize,
 }
 
@@ -186,13 +190,13 @@ impl Warm {
         warm
     }
 
-    /// Whether any database is in warm mode, or still remembers it.
+    /// Whether any database is in warm mode, or still tracks its writes after the end of warm mode.
     #[inline(always)]
     pub(crate) fn is_on(&self) -> bool {
         self.plans.tracked() != 0
     }
 
-    /// Has the notes maintained now.
+    /// Starts a round of maintenance now.
     pub(crate) fn wake(&self) {
         self.woken.increase();
     }
@@ -216,7 +220,7 @@ impl Warm {
         self.failed.load(Ordering::Relaxed) > MAX_FAILED
     }
 
-    /// Has the payments of a partition looked at.
+    /// Asks the thread of warm mode to begin or finish the write-backs of `partition`.
     pub(crate) fn note_due(&self, partition: u8) {
         let mut due = self.due.lock();
         let is_first = due.is_empty();
@@ -227,7 +231,7 @@ impl Warm {
         }
     }
 
-    /// Takes those partitions, once there are any.
+    /// Waits until some partitions have write-backs due, and takes their numbers.
     pub(crate) async fn next_due(&self) -> PartitionSet {
         self.became_due.wait_for(|_| !self.due.lock().is_empty()).await;
         std::mem::take(&mut *self.due.lock())
@@ -240,7 +244,7 @@ impl Warm {
         }
     }
 
-    /// Has `job` carried out.
+    /// Queues `job` for the thread of warm mode.
     pub(crate) fn start(&self, job: Job) {
         let mut jobs = self.jobs.lock();
         jobs.push(job);
@@ -271,7 +275,7 @@ impl Warm {
         self.samples.lock().clear();
     }
 
-    /// Records what a round of maintenance has left.
+    /// Stores the counts from a round of maintenance, for INFO and [`Warm::is_far_behind`].
     pub(crate) fn note_backlog(&self, backlog: &notes::Backlog) {
         self.failed.store(backlog.failed, Ordering::Relaxed);
         self.abandoned.store(backlog.abandoned.len(), Ordering::Relaxed);
@@ -281,7 +285,7 @@ impl Warm {
         let share = |hits: u64, reads: u64| (hits as f64 / reads.max(1) as f64).min(1.0);
         let (earlier_reads, earlier_hits) = {
             let samples = self.samples.lock();
-            samples.front().copied().filter(|_| samples.len() == RECENT_SAMPLES).unwrap_or_default()
+            if samples.len() == RECENT_SAMPLES { samples[0] } else { (0, 0) }
         };
         let (reads, hits) = reads_and_hits(stats);
         Figures {

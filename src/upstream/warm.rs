@@ -1,4 +1,4 @@
-//! Warm mode's side of the upstream servers: carries out the fetches and payments of `state/warm.rs`.
+//! Warm mode's side of the upstream servers: carries out the fetches and write-backs of `state/warm.rs`.
 //!
 //! That happens on a thread of its own, which exists once a database is in warm mode. So a script can wait for a key that
 //! it has not declared, although it blocks its worker. The thread never waits for a partition.
@@ -9,9 +9,9 @@ mod drain;
 mod flush;
 mod memcached;
 mod notices;
-mod payments;
 mod redis;
 mod redis_writes;
+mod write_backs;
 
 pub(crate) use ahead::fetch_ahead;
 pub(crate) use drain::{before_import, drain};
@@ -28,7 +28,7 @@ use crate::state::{State, unix_ms};
 use crate::store::entry::{Entry, Extras};
 use crate::transaction::Net;
 use crate::worker::tasks::{erased, spawn_local};
-use notices::{Notices, tell_all};
+use notices::{Notices, broadcast};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -46,7 +46,7 @@ const ROUND: Duration = Duration::from_millis(250);
 const MAX_REMEMBERED: usize = 100_000;
 /// Refused writes are logged at most once in this time.
 const LOG_INTERVAL_MS: i64 = 10_000;
-/// The lifetime of a value whose server does not tell it, unless its cache has a `ttl`.
+/// The TTL of a value whose server does not tell it, unless its cache has a `ttl`.
 const UNKNOWN_LIFETIME_MS: i64 = 3_600_000;
 
 /// How long a value has left.
@@ -66,17 +66,17 @@ impl From<Failed> for Refusal {
     }
 }
 
-/// What a server has made of an order.
+/// The result of an order that a server has accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Paid {
+enum Applied {
     Done,
-    /// It did not have the value that the order builds on.
+    /// The server did not have the value that the order builds on.
     Differs,
-    /// It cannot hold the value, and does not have the key now.
-    Unfit,
+    /// The server cannot store the value, and no longer has the key.
+    Unstorable,
 }
 
-/// A value and its lifetime, if a server has one.
+/// A value and its TTL, if a server has one.
 type Found = Result<Option<(Entry, Lifetime)>, Refusal>;
 
 /// Starts the thread once it is needed, and joins it when the node stops.
@@ -89,13 +89,14 @@ pub(crate) async fn run(net: Net) {
     }
     let state = &net.worker().state;
     state.warm.woken.wait_for(|times| times > 0).await;
-    let (own, (notices, mut noticed)) = (Arc::clone(state), tokio::sync::mpsc::unbounded_channel());
+    let thread_state = Arc::clone(state);
+    let (notices, mut noticed) = tokio::sync::mpsc::unbounded_channel();
     let work = move || match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
         Ok(runtime) => {
-            runtime.block_on(erased(serve(&own, notices)));
+            runtime.block_on(erased(serve(&thread_state, notices)));
             runtime.shutdown_background();
         }
-        Err(error) => own.fail(format!("cannot start the runtime of warm mode: {error}")),
+        Err(error) => thread_state.fail(format!("cannot start the runtime of warm mode: {error}")),
     };
     let thread = std::thread::Builder::new().name("warm".into()).spawn(work);
     let failed =
@@ -110,7 +111,7 @@ pub(crate) async fn run(net: Net) {
 
 async fn serve(state: &Arc<State>, notices: Notices) {
     spawn_local(maintain(Arc::clone(state), notices.clone()));
-    spawn_local(payments::run(Arc::clone(state)));
+    spawn_local(write_backs::run(Arc::clone(state)));
     loop {
         tokio::select! {
             () = state.stopped() => return,
@@ -123,13 +124,17 @@ async fn serve(state: &Arc<State>, notices: Notices) {
 
 /// Maintains the notes of all partitions, and samples the counters.
 async fn maintain(state: Arc<State>, notices: Notices) {
-    let (mut sampled, mut logged) = (Instant::now(), BTreeSet::new());
+    let mut sampled = Instant::now();
+    let mut logged = BTreeSet::new();
     loop {
-        let (woken, mut backlog) = (state.warm.woken.get(), Backlog::default());
+        let woken = state.warm.woken.get();
+        let mut backlog = Backlog::default();
         for number in 0..=u8::MAX {
-            match state.keyspace.try_enter(number).filter(|_| !state.snapshots.is_loading()) {
-                Some(mut partition) => partition.maintain_notes(&state, number, &mut backlog),
-                None => backlog.has_notes = true,
+            match state.keyspace.try_enter(number) {
+                Some(mut partition) if !state.snapshots.is_loading() => {
+                    partition.maintain_notes(&state, number, &mut backlog)
+                }
+                _ => backlog.has_notes = true,
             }
             if number % 16 == 0 {
                 tokio::task::yield_now().await;
@@ -144,7 +149,7 @@ async fn maintain(state: Arc<State>, notices: Notices) {
             // Any node may be asked to return to those servers, and must then warn of them.
             let notices = notices.clone();
             spawn_local(async move {
-                if !tell_all(&notices, Ask::ForgetPast(db)).await {
+                if !broadcast(&notices, Ask::ForgetPast(db)).await {
                     tracing::warn!(
                         "not all nodes may know that the earlier upstream servers of database {db} are outdated"
                     );
@@ -189,11 +194,11 @@ fn warn(state: &State, backlog: &Backlog, logged: &mut BTreeSet<String>) {
              own, and does not send their edits. To overwrite the servers, set upstream-writes to remove and then to copy",
         )
     });
-    modes
-        .chain(abandoned)
-        .chain(undecided)
-        .filter(|line| logged.insert(line.clone()))
-        .for_each(|line| tracing::warn!("{line}"));
+    for line in modes.chain(abandoned).chain(undecided) {
+        if logged.insert(line.clone()) {
+            tracing::warn!("{line}");
+        }
+    }
 }
 
 async fn forget_past(state: &State, db: usize) {
@@ -205,18 +210,19 @@ async fn forget_past(state: &State, db: usize) {
             if let Some(partition) = state.keyspace.try_enter(number) {
                 break partition;
             }
-            tokio::time::sleep(payments::LOCK_DELAY).await;
+            tokio::time::sleep(write_backs::LOCK_DELAY).await;
         };
-        partition.edit_notes(state, number, |own, notes, _, tell| {
-            if own == db {
-                notes.forget_past(tell);
+        partition.edit_notes(state, number, |notes_db, notes, _, emit| {
+            if notes_db == db {
+                notes.forget_past(emit);
             }
         });
     }
 }
 
 fn warm_pool(state: &Arc<State>, db: usize) -> Option<Rc<Pool>> {
-    pool(state, db).filter(|_| state.upstreams.is_warm(db))
+    let pool = pool(state, db)?;
+    state.upstreams.is_warm(db).then_some(pool)
 }
 
 async fn carry_out(state: Arc<State>, job: Job, notices: Notices) {
@@ -231,7 +237,7 @@ async fn carry_out(state: Arc<State>, job: Job, notices: Notices) {
             counts.misses.add(matches!(outcome, Outcome::Missing).into());
             counts.fetch_errors.add(matches!(outcome, Outcome::Failed(_)).into());
             fetch.end(outcome);
-            // Requests of other nodes wait for that.
+            // Wakes the forwarded requests that wait for this fetch.
             state.cluster.note_release();
         }
         Job::Flush { flush, .. } => {
@@ -245,8 +251,9 @@ async fn carry_out(state: Arc<State>, job: Job, notices: Notices) {
 
 /// Asks the servers that may have a key, and takes the first value that arrives.
 async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome {
-    // A lifetime counts from the request, so that a value never outlives its original.
-    let (asked_ms, mut asked) = (unix_ms(), JoinSet::new());
+    // A TTL counts from the request, so that a value never outlives its original.
+    let asked_ms = unix_ms();
+    let mut asked = JoinSet::new();
     let is_read = |target: &Target| {
         (fetch.abandoned.is_empty() || !is_abandoned(&fetch.abandoned, &name(&pool, target)))
             && fetch.sources.as_ref().is_none_or(|sources| sources.contains(&identity(&pool, target)))
@@ -282,7 +289,7 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         outcome
     };
     let outcome = timeout(pool.settings().timeout, first).await.unwrap_or(Outcome::Failed(Refusal::Silent));
-    // A request that runs into its own timeout marks its server as failed, so that the next ones do not wait.
+    // The requests run on: one that reaches its own timeout marks its server as failed, so that later ones do not wait.
     asked.detach_all();
     match (outcome, fetch.check) {
         (Outcome::Missing, Some(mirrored_ms)) => checks::lack(&pool, &targets, mirrored_ms).await,
@@ -292,15 +299,21 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
 
 /// Gives the `entry` that `fetch` has found the `lifetime` that it had at the Unix time `asked_ms`.
 fn expiring(state: &State, fetch: &Fetch, mut entry: Entry, lifetime: Lifetime, asked_ms: i64) -> Entry {
-    let of_cache = Some(state.caches.rules_for(fetch.db, &fetch.key).ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
+    let default_ttl_ms =
+        Some(state.caches.rules_for(fetch.db, &fetch.key).ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
     let left_ms = match lifetime {
         Lifetime::Ms(left_ms) => Some(left_ms),
-        Lifetime::Unlimited => of_cache.inspect(|_| fetch.is_cut_short.store(true, Ordering::Relaxed)),
-        Lifetime::Unknown => of_cache.or(Some(UNKNOWN_LIFETIME_MS)),
+        Lifetime::Unlimited => {
+            if default_ttl_ms.is_some() {
+                fetch.has_default_ttl.store(true, Ordering::Relaxed);
+            }
+            default_ttl_ms
+        }
+        Lifetime::Unknown => default_ttl_ms.or(Some(UNKNOWN_LIFETIME_MS)),
     };
     let expires_at = left_ms.map(|left_ms| asked_ms.saturating_add(left_ms));
     entry.set_extras(Extras { expires_at, ..entry.extras() });
-    entry.set_default_lifetime(of_cache.is_some() && !matches!(lifetime, Lifetime::Ms(_)));
+    entry.set_default_lifetime(default_ttl_ms.is_some() && !matches!(lifetime, Lifetime::Ms(_)));
     entry
 }
 
@@ -319,7 +332,7 @@ fn refused(error: &[u8]) -> Failed {
     Failed
 }
 
-/// What stands for a server among those that have confirmed a write.
+/// The id under which a server is listed as having confirmed a write.
 fn identity(pool: &Pool, target: &Target) -> ServerId {
     match name(pool, target) {
         name if name == ALL_SERVERS => layout(pool.settings()),

@@ -1,7 +1,7 @@
 //! The keys of a request in warm mode (`state/warm.rs`).
 //!
 //! Commands know nothing of it. A request first waits for the fetches of its missing keys, and fails if it cannot have one. Each
-//! of its commands then finds the values in place, and the keys whose changes it announces become debts.
+//! of its commands then finds the values in place, and the keys whose changes it announces become pending writes.
 
 use super::Keys;
 use super::access::{is_repeatable, visit_keys};
@@ -9,8 +9,8 @@ use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, flag};
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
-use crate::state::warm::payment::{Change, Flush, SMALL_BYTES};
 use crate::state::warm::plan::Phase;
+use crate::state::warm::write_back::{Change, Flush, SMALL_BYTES};
 use crate::state::warm::{Access, Fetches, Promise, Refusal};
 use crate::store::hasher::hash;
 use shoal_protocol::resp::Args;
@@ -21,14 +21,15 @@ use std::sync::Arc;
 /// What a command has done to a key. A later variant covers the earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Touch {
+    /// The TTL was renewed or removed.
     Lifetime,
     /// A client has set the expiry, which unlike a renewal may end the key earlier.
     Expiry,
-    /// It has changed the value in a way that the same command would elsewhere.
+    /// The value was edited, and running the same command upstream would give the same result.
     Edited,
-    /// It has changed the value in another way.
+    /// The value was changed in a way that upstream cannot repeat.
     Changed,
-    /// It has stored a string or a whole document, or deleted the key.
+    /// A string or a whole document was stored, or the key was deleted.
     Replaced,
 }
 
@@ -44,14 +45,14 @@ impl Touch {
     }
 }
 
-/// The keys of the running command that upstream has to hear of.
+/// The keys that the running command has changed, and that will become pending writes.
 #[derive(Default)]
 pub(super) struct Written {
-    /// Each with the steps that the command has named in place of itself.
+    /// For each key: how it was changed, and the commands given to [`Keys::copy_as`], if any.
     keys: BTreeMap<DbKey, (Touch, Option<Change>)>,
     /// The keys that count as missing because their memcached has failed.
     unfetched: BTreeSet<DbKey>,
-    /// The keys whose values it has edited while upstream may have had later ones, even if it has emptied them by that.
+    /// The keys that were edited while upstream may have had newer values. It includes those that the edit has emptied.
     edited_suspects: BTreeSet<DbKey>,
     /// Whether the command has fetched its keys.
     has_fetched: bool,
@@ -104,8 +105,8 @@ impl Keys<'_> {
         result
     }
 
-    /// Stores what upstream has of the keys that a command is about to read. Only a script has not waited for that, if it
-    /// has not declared them: it cannot let others run, so its thread blocks.
+    /// Stores upstream's values of the keys that a command is about to read. The request has normally waited for the fetches. A
+    /// script that uses an undeclared key has not, and cannot yield, so its thread blocks.
     #[cold]
     pub(crate) fn load_all(
         &mut self,
@@ -131,7 +132,8 @@ impl Keys<'_> {
         args: Args,
         awaited: &[Box<[u8]>],
     ) -> Result<(), Refusal> {
-        let (mut result, mut fetches) = (Ok(()), Fetches::default());
+        let mut result = Ok(());
+        let mut fetches = Fetches::default();
         if awaited.iter().any(|key| self.peek(key).is_some()) {
             visit_keys(self.db, command, args, |db, key, access| {
                 if !awaited.iter().any(|other| **other == *key) {
@@ -152,10 +154,10 @@ impl Keys<'_> {
         fetches: &mut Fetches,
     ) -> Result<(), Refusal> {
         let Some(at) = self.warm_at(db, key) else { return Ok(()) };
-        // Before anything is stored, and again for a fetch that fails only now.
+        // A refused request must store nothing. The check is repeated below, as a blocking fetch may fail only then.
         self.held[at].1.admit(self.state, (db, key), access, fetches)?;
-        let (partition, is_fetched) =
-            (&mut *self.held[at].1, access != Access::Replace && self.state.is_warming(db));
+        let partition = &mut *self.held[at].1;
+        let is_fetched = access != Access::Replace && self.state.is_warming(db);
         if is_fetched {
             if !partition.load((self.state, self.stats), (db, key), self.now_ms, fetches) {
                 partition.admit(self.state, (db, key), access, fetches)?;
@@ -166,7 +168,9 @@ impl Keys<'_> {
         if access != Access::Read {
             let written = &mut self.rare().written;
             written.has_fetched = is_fetched;
-            written.unfetched.extend(fetches.failure(db, key).map(|_| (db, key.into())));
+            if fetches.failure(db, key).is_some() {
+                written.unfetched.insert((db, key.into()));
+            }
         }
         Ok(())
     }
@@ -208,11 +212,13 @@ impl Keys<'_> {
         }
     }
 
-    /// Has `key`, which is not here, removed upstream, unless it is known not to be there either.
+    /// Removes a `key` upstream that is missing here, unless a fetch has shown that it is missing there too.
     #[cold]
     pub(crate) fn delete_upstream(&mut self, key: &[u8]) {
         let db = self.db;
-        if let Some(at) = self.warm_at(db, key).filter(|_| self.peek(key).is_none()) {
+        if let Some(at) = self.warm_at(db, key)
+            && self.peek(key).is_none()
+        {
             // A server of an earlier list may have it.
             let has_moved = self.held[at].1.notes(self.state, db).has_moved();
             let written = &self.rare().written;
@@ -222,7 +228,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Lets upstream run this command in place of the present one, if that has changed `key`. Several calls add up.
+    /// Sends the command `words` upstream in place of the running one, if that has changed `key`. Further calls append
+    /// commands.
     #[inline]
     pub(crate) fn copy_as<'k>(&mut self, words: impl IntoIterator<Item = &'k [u8]>, key: &[u8]) {
         let written = self.rare.as_mut().map(|rare| &mut rare.written.keys).filter(|keys| !keys.is_empty());
@@ -231,13 +238,13 @@ impl Keys<'_> {
         }
     }
 
-    /// Whether upstream has to hear of the running command.
+    /// Whether the running command has changed a key that warm mode tracks.
     #[inline(always)]
     pub(crate) fn has_written(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| !rare.written.keys.is_empty())
     }
 
-    /// Makes debts of the keys that were changed, by this `request` if one describes that.
+    /// Adds a pending write for each changed key. `request` is the command that changed them, if there is one.
     #[cold]
     pub(super) fn owe_written(&mut self, request: Option<(&Command, Args)>) {
         let state = self.state;
@@ -245,15 +252,17 @@ impl Keys<'_> {
         let writes = request.map_or(self.dirty > 0, |(command, _)| command.flags.has(flag::WRITE));
         let repeatable = request.filter(|(command, args)| is_repeatable(command, *args));
         for (id, (touch, steps)) in std::mem::take(&mut self.rare().written.keys) {
-            let ((db, key), has_failed) = ((id.0, &*id.1), self.rare().written.unfetched.contains(&id));
+            let (db, key) = (id.0, &*id.1);
+            let has_failed = self.rare().written.unfetched.contains(&id);
             let is_edited_suspect = self.rare().written.edited_suspects.remove(&id);
-            let Some(at) = self.warm_at(db, key).filter(|_| writes || touch != Touch::Edited) else {
+            let Some(at) = self.warm_at(db, key) else { continue };
+            if !writes && touch == Touch::Edited {
                 continue;
-            };
+            }
             let partition = &mut *self.held[at].1;
             let weight = partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
             let notes = partition.notes(state, db);
-            // A list that was not fetched is also deleted when its last element goes, which says nothing about upstream's.
+            // Popping the last element deletes a list. If the list was never fetched, upstream's may still have elements.
             let is_blind = if weight.is_some() { touch != Touch::Replaced } else { notes.withholds(key) };
             let change = match touch {
                 _ if is_blind && notes.plan.phase != Phase::Warm => Change::Blind,
@@ -269,10 +278,12 @@ impl Keys<'_> {
             // A client waits for a slow server only once.
             let promise = (is_write && !has_failed && notes.plan.phase == Phase::Warm).then(Promise::default);
             let receipt = promise.as_ref().map(Promise::receipt);
-            partition.owe(state, db, key, change, promise);
+            partition.add_pending(state, db, key, change, promise);
             let rare = self.rare();
             rare.has_debt |= is_write;
-            receipt.into_iter().for_each(|receipt| rare.waits.add_receipt(receipt));
+            if let Some(receipt) = receipt {
+                rare.waits.add_receipt(receipt);
+            }
         }
     }
 
@@ -283,7 +294,8 @@ impl Keys<'_> {
 
     /// [`Keys::flush`], also at the upstream servers.
     pub(crate) fn flush_with_upstream(&mut self, dbs: Range<usize>, in_thread: bool) {
-        let (state, mut committed) = (self.state, Vec::new());
+        let state = self.state;
+        let mut committed = Vec::new();
         // A request that does not find all its partitions here is sent again, and must flush the servers only then.
         if state.warm.is_on() {
             self.each_partition(|_, _| {});
@@ -291,7 +303,7 @@ impl Keys<'_> {
                 return;
             }
         }
-        // The debts come first, so that no key is fetched in between.
+        // The flush becomes pending before the keys are removed, so that no key is fetched in between.
         for db in dbs.clone() {
             if !state.is_warming(db) || self.is_confined {
                 self.forget_warm_mode(db);
@@ -312,8 +324,10 @@ impl Keys<'_> {
                 failed_at: Default::default(),
             });
             let mut is_committed = false;
-            self.each_partition(|_, partition| is_committed |= partition.owe_flush(state, &flush));
-            committed.extend(is_committed.then_some(flush));
+            self.each_partition(|_, partition| is_committed |= partition.add_pending_flush(state, &flush));
+            if is_committed {
+                committed.push(flush);
+            }
         }
         self.flush(dbs, in_thread);
         committed.iter().for_each(|flush| state.warm.start_flush(flush));
@@ -321,7 +335,8 @@ impl Keys<'_> {
 
     /// Removes all keys of database `db`, while the upstream servers keep theirs.
     pub(crate) fn flush_here(&mut self, db: usize) -> Result<(), CmdError> {
-        let (state, mut has_uncopied) = (self.state, false);
+        let state = self.state;
+        let mut has_uncopied = false;
         if state.is_warming(db) && !self.is_confined {
             self.each_partition(|_, partition| has_uncopied |= partition.has_uncopied(state, db));
         } else {
@@ -339,7 +354,7 @@ impl Keys<'_> {
     fn forget_warm_mode(&mut self, db: usize) {
         let state = self.state;
         if state.warm.is_awake() && !self.is_confined {
-            self.each_partition(|_, partition| partition.forget_debts(state, db));
+            self.each_partition(|_, partition| partition.forget_pending_writes(state, db));
             if !state.upstreams.is_warm(db) {
                 state.warm.plans.reset(db);
                 // The partitions have to store the new history.

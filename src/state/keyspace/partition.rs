@@ -301,7 +301,7 @@ impl Partition {
         }
     }
 
-    /// The effects that give another copy this one's prepared changes and decisions, its stamp, and its debts to upstream.
+    /// The effects that give another copy this one's prepared changes and decisions, its stamp, and its notes of warm mode.
     pub(crate) fn ledger_effects(&self) -> Vec<u8> {
         let mut effects = Vec::new();
         if let Some(ledger) = &self.ledger {

@@ -14,8 +14,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// How many fetches a client waits for at once, so that none times out in a queue. A request with more keys takes several
-/// rounds, each of which looks at all keys; so they grow from the first number to the second.
-const MAX_AWAITED: (usize, usize) = (1024, 16_384);
+/// rounds.
+const MIN_ROUND_FETCHES: usize = 1024;
+/// Each round looks at all keys of its request, so the rounds of a large request grow up to this size.
+const MAX_ROUND_FETCHES: usize = 16_384;
 
 /// The bytes of the values that this process has fetched and not yet stored.
 static UNSTORED: AtomicUsize = AtomicUsize::new(0);
@@ -36,7 +38,7 @@ pub(crate) enum Outcome {
     /// A request has stored what was found.
     Taken,
     Missing,
-    /// The servers lack a key that is being checked. That only means that it `is_deleted` if they cannot have lost it.
+    /// The servers lack a key that came from a snapshot. `is_deleted` is false if they may have evicted or lost it.
     Lacking {
         is_deleted: bool,
     },
@@ -47,23 +49,23 @@ pub(crate) enum Outcome {
 pub(crate) struct Fetch {
     pub db: usize,
     pub key: Box<[u8]>,
-    /// The partition's epoch when it began. Another primary may have written the key by a later one.
+    /// The partition's epoch when the fetch began. In a later epoch it is void, as another primary may have written the key.
     pub epoch: u64,
     /// The servers that must not be asked.
     pub abandoned: Vec<String>,
-    /// The only ones that may be, if the key has been written.
+    /// If the key has been written: the servers that have confirmed the write. No others may be asked.
     pub sources: Option<Vec<ServerId>>,
-    /// For the check of a key from a snapshot: [`Notes::mirrored_ms`].
+    /// [`Notes::mirrored_ms`] if this fetch checks a key from a snapshot, and `None` for an ordinary fetch.
     pub check: Option<i64>,
-    /// Whether the server has restarted since that time, so that its value may be older than the snapshot's.
+    /// Whether the server has restarted since it got all keys, so that its value may be older than the snapshot's.
     pub may_be_older: AtomicBool,
-    /// Whether the key has been written since. Earlier fetches of the key share this, as their clients may still rely on a miss.
-    is_outdated: Arc<AtomicBool>,
-    /// Whether its cache has given a lifetime to a value that has none upstream.
-    pub is_cut_short: AtomicBool,
+    /// Set when the key is written. Earlier fetches of the key share the flag, as their clients may still rely on a miss.
+    is_invalidated: Arc<AtomicBool>,
+    /// Whether the value has no TTL upstream, and has been given the default TTL of its cache.
+    pub has_default_ttl: AtomicBool,
     outcome: Mutex<Outcome>,
     claim: Mutex<Option<Claim>>,
-    /// 1 once it has ended.
+    /// Becomes 1 when the fetch ends.
     ended: EventCount,
     blocked: Condvar,
 }
@@ -78,12 +80,12 @@ impl Fetch {
             sources: notes.sources(key).map(Vec::from),
             check: notes.awaits_check(key).then(|| notes.mirrored_ms()),
             may_be_older: false.into(),
-            is_outdated: notes
+            is_invalidated: notes
                 .fetches
                 .get(key)
-                .map(|earlier| Arc::clone(&earlier.is_outdated))
+                .map(|earlier| Arc::clone(&earlier.is_invalidated))
                 .unwrap_or_default(),
-            is_cut_short: false.into(),
+            has_default_ttl: false.into(),
             outcome: Mutex::new(Outcome::Pending),
             claim: Mutex::new(None),
             ended: EventCount::default(),
@@ -91,16 +93,16 @@ impl Fetch {
         }
     }
 
-    pub(super) fn outdate(&self) {
-        self.is_outdated.store(true, Ordering::Relaxed);
+    pub(super) fn invalidate(&self) {
+        self.is_invalidated.store(true, Ordering::Relaxed);
     }
 
-    /// Whether anybody but its partition has it, or an earlier fetch of its key.
+    /// Whether a client or a job still refers to this fetch, or to an earlier fetch of the same key.
     pub(crate) fn is_in_use(self: &Arc<Self>) -> bool {
-        Arc::strong_count(self) > 1 || Arc::strong_count(&self.is_outdated) > 1
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.is_invalidated) > 1
     }
 
-    /// Counts the `entry` that it has found; false if there is no memory to store that with all others that wait.
+    /// Claims memory for the fetched `entry`. Returns false if it does not fit together with all other values not yet stored.
     pub(crate) fn claim_room(&self, state: &State, entry: &Entry) -> bool {
         let claim = Claim(entry.weight());
         let before = UNSTORED.fetch_add(claim.0, Ordering::Relaxed);
@@ -113,12 +115,12 @@ impl Fetch {
         fits
     }
 
-    /// Ends it, unless it has ended.
+    /// Sets the outcome and wakes the waiters. Only the first call has an effect.
     pub(crate) fn end(&self, outcome: Outcome) {
-        let mut own = self.outcome.lock();
-        if matches!(*own, Outcome::Pending) {
-            *own = outcome;
-            drop(own);
+        let mut current = self.outcome.lock();
+        if matches!(*current, Outcome::Pending) {
+            *current = outcome;
+            drop(current);
             self.ended.set(1);
             self.blocked.notify_all();
         }
@@ -128,19 +130,19 @@ impl Fetch {
         matches!(*self.outcome.lock(), Outcome::Pending)
     }
 
-    /// Whether it has found something that a request has yet to store: a value, or that a checked key is lacking.
+    /// Whether the fetch has a result that no request has applied yet: a value, or the absence of a checked key.
     pub(crate) fn has_found(&self) -> bool {
         matches!(*self.outcome.lock(), Outcome::Found(_) | Outcome::Lacking { .. })
     }
 
-    /// Blocks the thread until it has ended; it fails after `timeout`.
+    /// Blocks the thread until the fetch ends. After `timeout`, it ends the fetch as failed.
     pub(crate) fn block(&self, timeout: Duration) {
         let is_pending = |outcome: &mut Outcome| matches!(outcome, Outcome::Pending);
         self.blocked.wait_while_for(&mut self.outcome.lock(), is_pending, timeout);
         self.end(Outcome::Failed(Refusal::Silent));
     }
 
-    /// Takes what it has found, unless that has expired by `now_ms`.
+    /// Takes the fetched value. One that has expired by `now_ms` counts as missing upstream.
     pub(crate) fn take(&self, now_ms: i64) -> Option<Entry> {
         *self.claim.lock() = None;
         let mut outcome = self.outcome.lock();
@@ -155,7 +157,7 @@ impl Fetch {
         None
     }
 
-    /// Takes the finding that the servers lack a checked key, and returns whether it is deleted.
+    /// Takes an [`Outcome::Lacking`], and returns its `is_deleted`. Returns `None` for any other outcome.
     pub(crate) fn take_lack(&self) -> Option<bool> {
         let mut outcome = self.outcome.lock();
         let Outcome::Lacking { is_deleted } = *outcome else { return None };
@@ -180,7 +182,7 @@ impl Fetches {
         self.0.is_none()
     }
 
-    /// Forgets them, as their requests have run.
+    /// Forgets the fetches. Call it once their requests have run.
     #[inline]
     pub(crate) fn clear(&mut self) {
         if self.0.is_some() {
@@ -205,7 +207,7 @@ impl Fetches {
     pub(crate) fn has_missed(&self, db: usize, key: &[u8]) -> bool {
         self.of(db, key).is_some_and(|fetch| match *fetch.outcome.lock() {
             // The key may have been written, copied and evicted since.
-            Outcome::Missing => !fetch.is_outdated.load(Ordering::Relaxed),
+            Outcome::Missing => !fetch.is_invalidated.load(Ordering::Relaxed),
             Outcome::Failed(_) => true,
             Outcome::Pending | Outcome::Found(_) | Outcome::Lacking { .. } | Outcome::Taken => false,
         })
@@ -219,23 +221,23 @@ impl Fetches {
     /// Whether the client has to wait before it starts another fetch.
     pub(crate) fn is_full(&self) -> bool {
         self.0.as_ref().is_some_and(|joined| {
-            joined.awaited.len() >= (joined.all.len() / 4).clamp(MAX_AWAITED.0, MAX_AWAITED.1)
+            joined.awaited.len() >= (joined.all.len() / 4).clamp(MIN_ROUND_FETCHES, MAX_ROUND_FETCHES)
         })
     }
 
-    /// Whether [`Fetches::ended`] has not been awaited since a request needed it.
+    /// Whether the client has fetches to wait for with [`Fetches::ended`].
     pub(crate) fn are_awaited(&self) -> bool {
         self.0.as_ref().is_some_and(|joined| !joined.awaited.is_empty())
     }
 
-    /// Whether all have ended.
+    /// Whether all awaited fetches have ended.
     pub(crate) fn have_ended(&mut self) -> bool {
         let Some(joined) = &mut self.0 else { return true };
         while joined.awaited.pop_if(|fetch| !fetch.is_pending()).is_some() {}
         joined.awaited.is_empty()
     }
 
-    /// Ready once all have ended.
+    /// Waits until all awaited fetches have ended.
     pub(crate) async fn ended(&mut self) {
         while !self.have_ended() {
             if let Some(fetch) = self.0.as_ref().and_then(|joined| joined.awaited.last()) {

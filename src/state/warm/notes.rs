@@ -1,21 +1,24 @@
 //! What a partition remembers of a warm database: its fetches, and what is outdated upstream.
 //!
-//! A debt names a key and holds no value: it is paid with what the key has by then (`notes/paying.rs`). It is no entry, so it is
-//! neither evicted nor does it expire. It is part of the effects of its write, so replicas, the log and snapshots have it.
+//! A *pending write* names a key and holds no value: its write-back sends what the key has by then (`notes/sending.rs`). It is
+//! kept outside the table, so it is never evicted and never expires. It is part of the effects of its command, so replicas, the
+//! log and snapshots have it (`notes/records.rs`).
 //!
-//! Invariant: if a server may have an outdated value of a key, a debt covers that key or it is withheld, and no fetch asks that
-//! server. Only if Shoal has lost the key's newer value is the older one fetched again.
+//! If Shoal cannot tell which side has the newer value, the key is *withheld*: it is neither fetched nor sent.
+//!
+//! Invariant: if a server may have an outdated value of a key, the key has a pending write or is withheld, and no fetch asks
+//! that server. The older value is fetched again only if Shoal has lost the newer one.
 
-mod paying;
+mod records;
+mod sending;
 mod suspects;
-mod telling;
 
-pub(crate) use paying::Backlog;
+pub(crate) use sending::Backlog;
 pub(crate) use suspects::Trust;
 
-use super::payment::{Change, Flush, Life};
 use super::plan::{History, Phase, Plan};
-use super::record::{Debt, Record};
+use super::record::{Outdated, Record};
+use super::write_back::{Change, Flush, Life};
 use super::{ALL_SERVERS, Fetch, Promise, ServerId};
 use crate::cluster::metadata::NodeId;
 use crate::state::unix_ms;
@@ -26,67 +29,71 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use suspects::Suspicion;
 
-/// Takes the records for replicas and the log.
-pub(crate) type Tell<'t> = &'t mut dyn FnMut(Record);
+/// A callback that appends a record to the effects for replicas and the log.
+pub(crate) type Emit<'t> = &'t mut dyn FnMut(Record);
 
-/// Whether upstream has the keys that are here, apart from those with debts.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) enum Standing {
-    /// Unknown, as for keys from before warm mode. They may be older than upstream's, so they are not copied unasked.
+/// Whether upstream has the keys of a partition, apart from those with pending writes. Logs store the order of the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) enum SyncState {
+    /// Either side may have the newer values, as for keys from before warm mode. Keys are copied only if the operator asks.
     #[default]
-    Apart,
-    /// It may lack some. With `upstream-writes copy`, all are copied.
+    Unknown,
+    /// Upstream may lack some keys. With `upstream-writes copy`, all keys are copied in the background.
     Ahead,
-    /// It has all.
+    /// Upstream has all keys.
     Mirrored,
 }
 
-/// Whether a request that was given up may still reach the server, and undo a later one.
+/// Whether a write-back that has failed or timed out may still reach the server, and overwrite a later one.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Doubt {
     #[default]
     None,
+    /// Such a write-back may be on its way, and none has succeeded since.
     Raised,
     /// The server answers again. The key is copied once more at this Unix time in ms.
     Until(i64),
 }
 
-/// The debt of one key.
+/// A change to one key that upstream has not confirmed.
 #[derive(Default)]
-struct Owed {
-    /// What no payment has taken along yet.
+struct PendingWrite {
+    /// The change since the latest write-back began.
     unsent: Option<Change>,
-    /// The payment in flight. There is at most one, which keeps the writes of a key in order.
-    payment: Option<u64>,
-    /// False if only the lifetime is outdated.
+    /// The id of the write-back in flight. There is at most one, which keeps the writes of a key in order.
+    write_back: Option<u64>,
+    /// False if only the TTL is outdated upstream.
     is_value: bool,
-    /// `None` if the key is deleted, or is to be removed upstream anyway.
+    /// How long the key should exist. `None` if it is deleted, or is to be removed upstream anyway.
     life: Option<Life>,
-    /// Whether a client has written it, so that the servers of earlier lists are outdated too.
+    /// Whether a client has changed the value. If so, the servers of earlier `upstream` lists are outdated too.
     is_written: bool,
+    /// The servers that have the latest change.
     confirmed: Vec<ServerId>,
-    /// The servers at which the last payment has failed, and the number of failures in a row.
+    /// The servers at which the latest write-back has failed.
     failed_at: Vec<String>,
+    /// The number of write-backs that have failed in a row.
     failures: u32,
-    /// The Unix time in ms before which it is not tried again.
+    /// The earliest Unix time in ms for the next attempt; 0 for no delay.
     retry_ms: i64,
     doubt: Doubt,
+    /// The replies that wait for the next write-back.
     promises: Vec<Promise>,
 }
 
-impl Owed {
+impl PendingWrite {
     fn add(&mut self, change: Change) {
         self.is_value |= !change.is_lifetime();
         self.unsent = Some(change.after(self.unsent.take()));
         self.confirmed.clear();
     }
 
-    /// Whether the key has been lost if it is missing at `now_ms`, as it was neither deleted nor can it have expired.
+    /// True if the key was not deleted and cannot have expired by `now_ms`. If it is missing anyway, Shoal has lost it.
     fn should_exist(&self, now_ms: i64) -> bool {
         self.life.is_some_and(|life| life.lasts_beyond(now_ms))
     }
 
-    /// Has it paid in a way that builds on no earlier payment.
+    /// Makes the next write-back send the whole value or TTL, not commands that rely on an earlier write-back.
     fn start_over(&mut self) {
         self.unsent = Some(if self.is_value { Change::Whole } else { Change::Lifetime });
     }
@@ -95,17 +102,17 @@ impl Owed {
 /// A flush that upstream has not confirmed.
 pub(crate) enum Flushing {
     Sent(Arc<Flush>),
-    /// Another process has sent it, with an unknown outcome.
+    /// An earlier primary, or this node before a restart, has sent it. The outcome is unknown.
     Inherited,
 }
 
-/// A written key whose present servers are up to date. Another list makes it a debt again.
-struct Resting {
+/// A written key that its present servers have confirmed. It becomes pending again if the list of servers changes.
+struct Synced {
     confirmed: Vec<ServerId>,
     life: Option<Life>,
 }
 
-/// What a transaction or script has done that may yet be undone. Upstream hears of it at the commit.
+/// The changes of running transactions and scripts, which may yet be rolled back. They become pending writes at the commit.
 #[derive(Default)]
 pub(crate) struct Tentative {
     pub keys: HashMap<Box<[u8]>, (Change, Vec<Promise>)>,
@@ -121,62 +128,66 @@ impl Tentative {
 /// The notes of one partition about one database.
 #[derive(Default)]
 pub(crate) struct Notes {
-    /// The plan that they follow, and its version.
+    /// The settings that these notes follow.
     pub plan: Plan,
+    /// The version of the node's plans when `plan` was adopted. It is 0 at a replica, and after loading.
     pub version: u64,
-    /// The history that ends in that plan.
+    /// The settings that led up to `plan`.
     pub history: Arc<History>,
     /// Whether the keys come from an import, so that the history says nothing about them.
     pub is_imported: bool,
     pub fetches: HashMap<Box<[u8]>, Arc<Fetch>>,
-    keys: HashMap<Box<[u8]>, Owed>,
-    /// The keys to pay next.
+    keys: HashMap<Box<[u8]>, PendingWrite>,
+    /// The keys to write back next.
     due: VecDeque<Box<[u8]>>,
-    resting: HashMap<Box<[u8]>, Resting>,
+    synced: HashMap<Box<[u8]>, Synced>,
     /// Keys for which either side may be outdated. They are neither fetched nor sent, until a client writes them or the operator
     /// has all keys copied.
     withheld: HashSet<Box<[u8]>>,
     pub tentative: Tentative,
     pub flush: Option<Flushing>,
+    /// The servers that are no longer read, as they have missed a flush or too many writes.
     pub abandoned: Vec<String>,
-    /// The nodes whose latest flush has failed. It may still arrive, and remove the copies of this partition.
+    /// The nodes whose latest flush has failed. It may still reach the servers, and remove what this partition has copied
+    /// there.
     pub late_flushers: Vec<NodeId>,
-    pub standing: Standing,
-    /// The layout that `standing` and `resting` refer to; 0 for none.
+    pub sync_state: SyncState,
+    /// The layout that `sync_state` and `synced` refer to; 0 for none.
     layout: u64,
-    told: telling::Told,
+    emitted: records::Emitted,
     /// Whether the layout has changed. Unlike the plan, this notices a change at a restart.
     has_moved: bool,
-    /// Whether upstream could not hold a key. That sets the standing apart once all others are copied.
-    has_unfit: bool,
-    /// How far the copying of all keys has come.
+    /// True if upstream could not store some key. Copying all keys then ends as `Unknown`, not `Mirrored`.
+    has_unstorable: bool,
+    /// The scan cursor of [`Notes::catch_up`].
     cursor: u64,
     /// Whether an earlier flush has failed, and may still arrive after the present one.
     follows_failed_flush: bool,
     /// Until this Unix time in ms, a late flush may remove what is copied.
     flushed_until_ms: i64,
-    /// The number of retries that have worked since the last round.
+    /// The number of retries that have succeeded since the last round of maintenance.
     recovered: usize,
-    /// Whether `plan` is that of a snapshot. A change since then must not send the old values once more.
+    /// Whether `plan` was loaded from a snapshot. If the settings have changed since, that must not send the snapshot's old
+    /// values.
     has_saved_plan: bool,
     trust: Trust,
-    /// The hashes of the suspects that are not withheld. A primary in warm mode lists them.
+    /// The hashes of the suspects (`notes/suspects.rs`) that are not withheld. `None` until a primary in warm mode lists them.
     suspects: Option<HashSet<u64>>,
-    /// Whether upstream had all keys when the snapshot that they come from was taken.
+    /// For notes from a snapshot: whether upstream had all keys when it was taken.
     was_mirrored: bool,
 }
 
 impl Notes {
-    /// Whether maintenance has anything to do for them.
+    /// Whether these notes need further rounds of maintenance.
     pub(crate) fn need_maintenance(&self) -> bool {
         self.remembered() > 0
             || self.distrusts_servers()
             || self.flush.is_some()
-            || self.standing != Standing::Apart
+            || self.sync_state != SyncState::Unknown
             || self.trust.suspicion != Suspicion::None
     }
 
-    /// Whether a key that the servers have confirmed may not come back from them.
+    /// True if even a confirmed key may be impossible to fetch again: its server is abandoned, or a late flush may remove it.
     pub(crate) fn distrusts_servers(&self) -> bool {
         !self.abandoned.is_empty() || !self.late_flushers.is_empty()
     }
@@ -186,7 +197,7 @@ impl Notes {
         self.keys.len() + self.withheld.len() + self.tentative.keys.len()
     }
 
-    /// Whether the standing refers to the servers of the plan.
+    /// Whether the sync state refers to the servers of the plan.
     pub(crate) fn is_of_planned_layout(&self) -> bool {
         self.layout == self.plan.layout
     }
@@ -194,7 +205,7 @@ impl Notes {
     /// Whether `table` has a key that is to be copied, and that upstream may lack.
     pub(crate) fn has_uncopied(&self, table: &Db) -> bool {
         let mut pending = self.keys.keys().chain(&self.withheld).chain(self.tentative.keys.keys());
-        let may_lack_any = self.standing == Standing::Ahead || self.distrusts_servers();
+        let may_lack_any = self.sync_state == SyncState::Ahead || self.distrusts_servers();
         self.plan.copies
             && !table.is_empty()
             && (may_lack_any || pending.any(|key| Life::of(table, key).is_some()))
@@ -220,11 +231,12 @@ impl Notes {
         self.has_moved || self.plan.has_moved
     }
 
+    /// The number of keys that are pending, synced or withheld.
     fn remembered(&self) -> usize {
-        self.keys.len() + self.resting.len() + self.withheld.len()
+        self.keys.len() + self.synced.len() + self.withheld.len()
     }
 
-    /// The only servers that may be asked for the missing `key`; `None` if all may.
+    /// The servers that may be asked for the missing `key`: `None` for all, and an empty list if it must not be fetched.
     pub(crate) fn sources(&self, key: &[u8]) -> Option<&[ServerId]> {
         let is_flushing = self.flush.as_ref().is_some_and(|flush| match flush {
             Flushing::Sent(flush) => !flush.failed_at.get().is_some_and(Vec::is_empty),
@@ -234,51 +246,72 @@ impl Notes {
             return Some(&[]);
         }
         match self.keys.get(key) {
-            Some(owed) if owed.should_exist(unix_ms()) => Some(&*owed.confirmed).filter(|it| !it.is_empty()),
+            // Shoal has lost the key. If no server has confirmed the write, an older value is better than none.
+            Some(pending) if pending.should_exist(unix_ms()) => {
+                if pending.confirmed.is_empty() {
+                    None
+                } else {
+                    Some(&pending.confirmed)
+                }
+            }
             Some(_) => Some(&[]),
             None if self.withheld.contains(key) => Some(&[]),
-            None => self.resting.get(key).map(|resting| &*resting.confirmed),
+            None => self.synced.get(key).map(|synced| &*synced.confirmed),
         }
     }
 
     /// Whether `key` must not be evicted, as upstream could not give it back.
     pub(crate) fn pins(&self, key: &[u8]) -> bool {
         let Plan { phase, copies, is_redis, .. } = self.plan;
-        // A memcached that fails must not make a cache refuse writes.
-        let is_needed = |owed: &Owed| (copies || !owed.is_value) && (is_redis || owed.failures == 0);
-        let is_unsafe = self.flush.is_some() || self.distrusts_servers() || self.withheld.contains(key);
         // A replica that has just taken over has no plan yet.
-        self.version == 0 && self.keys.contains_key(key)
-            || phase == Phase::Warm
-                && (self.keys.get(key).is_some_and(is_needed) || copies && is_redis && is_unsafe)
+        if self.version == 0 && self.keys.contains_key(key) {
+            return true;
+        }
+        if phase != Phase::Warm {
+            return false;
+        }
+        if let Some(pending) = self.keys.get(key) {
+            let write_back_needs_entry = copies || !pending.is_value;
+            // A memcached that fails must not make a cache refuse writes.
+            let is_worth_waiting = is_redis || pending.failures == 0;
+            if write_back_needs_entry && is_worth_waiting {
+                return true;
+            }
+        }
+        let cannot_refetch = self.flush.is_some() || self.distrusts_servers() || self.withheld.contains(key);
+        copies && is_redis && cannot_refetch
     }
 
-    /// Makes the fetches of `key` count for nothing.
-    pub(crate) fn outdate_fetch(&mut self, key: &[u8]) {
-        self.fetches.remove(key).iter().for_each(|fetch| fetch.outdate());
+    /// Invalidates the fetches of `key`, so that no request uses their results.
+    pub(crate) fn invalidate_fetch(&mut self, key: &[u8]) {
+        if let Some(fetch) = self.fetches.remove(key) {
+            fetch.invalidate();
+        }
     }
 
-    pub(crate) fn outdate_fetches(&mut self) {
-        self.fetches.drain().for_each(|(_, fetch)| fetch.outdate());
+    pub(crate) fn invalidate_fetches(&mut self) {
+        self.fetches.drain().for_each(|(_, fetch)| fetch.invalidate());
     }
 
-    fn owed(&mut self, key: &[u8]) -> &mut Owed {
-        self.outdate_fetch(key);
+    /// The pending write of `key`, created if there is none. The key stops being synced, withheld or a suspect.
+    fn pending_write(&mut self, key: &[u8]) -> &mut PendingWrite {
+        self.invalidate_fetch(key);
         self.clear_suspect(key);
-        let was_written = self.resting.remove(key).is_some() | self.withheld.remove(key);
-        let owed = self.keys.entry(key.into()).or_default();
-        owed.is_written |= was_written;
-        owed
+        let was_synced = self.synced.remove(key).is_some();
+        let was_withheld = self.withheld.remove(key);
+        let pending = self.keys.entry(key.into()).or_default();
+        pending.is_written |= was_synced || was_withheld;
+        pending
     }
 
-    /// What the debt for a `change` of `key` in `table` keeps of the key's life.
+    /// The value of [`PendingWrite::life`] after a `change` of `key` in `table`.
     fn life_after(&self, change: &Change, table: &Db, key: &[u8]) -> Option<Life> {
-        let is_value = || !change.is_lifetime() || self.keys.get(key).is_some_and(|owed| owed.is_value);
+        let is_value = || !change.is_lifetime() || self.keys.get(key).is_some_and(|pending| pending.is_value);
         if !self.plan.copies && is_value() { None } else { Life::of(table, key) }
     }
 
-    /// Adds a committed `change` of `key` in `table`. The `promises` end with the first attempt to pay for it.
-    pub(crate) fn owe(
+    /// Adds a committed `change` of `key` in `table`. The `promises` end with its first write-back, even if that fails.
+    pub(crate) fn add_pending(
         &mut self,
         table: &Db,
         key: &[u8],
@@ -288,86 +321,88 @@ impl Notes {
         if matches!(change, Change::Blind) {
             return self.withhold(key);
         }
-        let (is_warm, life) = (self.plan.phase == Phase::Warm, self.life_after(&change, table, key));
-        let owed = self.owed(key);
-        owed.life = life;
-        let is_queued = owed.unsent.is_some() && !owed.promises.is_empty();
-        owed.is_written |= !change.is_lifetime();
-        owed.add(change);
-        if is_warm && owed.retry_ms == 0 {
-            owed.promises.extend(promises);
-            if owed.payment.is_none() && !is_queued {
+        let is_warm = self.plan.phase == Phase::Warm;
+        let life = self.life_after(&change, table, key);
+        let pending = self.pending_write(key);
+        pending.life = life;
+        let is_queued = pending.unsent.is_some() && !pending.promises.is_empty();
+        pending.is_written |= !change.is_lifetime();
+        pending.add(change);
+        if is_warm && pending.retry_ms == 0 {
+            pending.promises.extend(promises);
+            if pending.write_back.is_none() && !is_queued {
                 self.due.push_back(key.into());
             }
         }
     }
 
-    /// Has upstream get the state of `key` in `table`, which no client has changed.
-    fn owe_copy(&mut self, table: &Db, key: &[u8], tell: Tell) {
-        self.tell_change(table, key, &Change::Whole, tell);
-        let owed = self.owed(key);
-        owed.life = Life::of(table, key);
-        owed.add(Change::Whole);
+    /// Queues a write-back of the whole value of `key`, although no client has changed it.
+    fn add_pending_copy(&mut self, table: &Db, key: &[u8], emit: Emit) {
+        self.emit_change(table, key, &Change::Whole, emit);
+        let pending = self.pending_write(key);
+        pending.life = Life::of(table, key);
+        pending.add(Change::Whole);
         self.due.push_back(key.into());
     }
 
     fn withhold(&mut self, key: &[u8]) {
-        self.outdate_fetch(key);
+        self.invalidate_fetch(key);
         self.clear_suspect(key);
         self.keys.remove(key);
-        self.resting.remove(key);
+        self.synced.remove(key);
         self.withheld.insert(key.into());
-        self.standing = Standing::Apart;
+        self.sync_state = SyncState::Unknown;
     }
 
-    /// Withholds what a snapshot with the keys of `table` says is owed. It may have been paid since, and upstream may have
-    /// later writes, which a second payment would undo. Returns the number of withheld keys.
+    /// Withholds the keys that were pending in a snapshot, whose keys are in `table`. Upstream may have got them since, and
+    /// later writes too, which another write-back would undo. Returns the number of withheld keys.
     pub(crate) fn withhold_all(&mut self, table: &Db) -> usize {
         self.was_mirrored = self.allow_checks();
         if !self.was_mirrored {
             self.trust.mirrored_ms = 0;
         }
-        for (key, owed) in std::mem::take(&mut self.keys) {
-            let is_lost = owed.should_exist(unix_ms()) && Life::of(table, &key).is_none();
+        for (key, pending) in std::mem::take(&mut self.keys) {
+            let is_lost = pending.should_exist(unix_ms()) && Life::of(table, &key).is_none();
             if !is_lost {
                 self.withhold(&key);
             }
         }
-        if self.standing == Standing::Ahead {
-            self.standing = Standing::Apart;
+        if self.sync_state == SyncState::Ahead {
+            self.sync_state = SyncState::Unknown;
         }
         self.has_saved_plan = true;
         self.withheld.len()
     }
 
     /// Adds a committed flush, which takes the place of all that the servers have missed.
-    pub(crate) fn owe_flush(&mut self, flush: Flushing) {
-        self.outdate_fetches();
+    pub(crate) fn add_pending_flush(&mut self, flush: Flushing) {
+        self.invalidate_fetches();
         self.follows_failed_flush |= !std::mem::take(&mut self.abandoned).is_empty();
         self.flush = Some(flush);
         self.withheld.clear();
         self.clear_suspects();
-        self.resting.values_mut().for_each(|resting| resting.life = None);
-        // A payment in flight may reach its server after the flush.
-        for owed in self.keys.values_mut() {
-            owed.life = None;
-            owed.add(Change::Whole);
+        self.synced.values_mut().for_each(|synced| synced.life = None);
+        // A write-back in flight may reach its server after the flush.
+        for pending in self.keys.values_mut() {
+            pending.life = None;
+            pending.add(Change::Whole);
         }
     }
 
     /// Keeps upstream's outdated value of `key` from returning, now that the key is evicted from `table`. If it `had_tags`, any
     /// value is outdated: it would come back without them, even after TAG.DEL.
-    pub(crate) fn note_eviction(&mut self, table: &Db, key: &[u8], had_tags: bool, tell: Tell) {
-        let is_outdated = self.keys.get(key).is_some_and(|owed| owed.life.is_some());
-        if (is_outdated || had_tags && self.plan.copies) && !self.withholds(key) {
+    pub(crate) fn note_eviction(&mut self, table: &Db, key: &[u8], had_tags: bool, emit: Emit) {
+        let is_pending = self.keys.get(key).is_some_and(|pending| pending.life.is_some());
+        let would_lose_tags = had_tags && self.plan.copies;
+        if (is_pending || would_lose_tags) && !self.withholds(key) {
             let change = match self.plan.phase {
                 Phase::Warm if self.suspects(key) => Change::Blind,
                 Phase::Warm => Change::Whole,
                 Phase::Ended => Change::Blind,
                 Phase::Off | Phase::Proxy => return,
             };
-            self.tell_change(table, key, &change, tell);
-            self.owe(table, key, change, None);
+            self.emit_change(table, key, &change, emit);
+            self.add_pending(table, key, change, None);
         }
     }
 
@@ -377,65 +412,76 @@ impl Notes {
         if self.withheld.is_empty() {
             self.note_mirrored();
             self.cursor = 0;
-            self.has_unfit = false;
+            self.has_unstorable = false;
         }
     }
 
     /// Forgets everything about upstream.
-    pub(crate) fn forget_all(&mut self, tell: Tell) {
-        self.forget_untold();
-        self.tell_forgotten(tell);
+    pub(crate) fn forget_all(&mut self, emit: Emit) {
+        self.forget_without_records();
+        self.emit_forgotten(emit);
     }
 
-    /// The same, but the replicas hear of it only with the standing.
-    fn forget_untold(&mut self) {
-        let (keys, resting) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.resting));
-        let all = keys.into_keys().chain(resting.into_keys()).chain(std::mem::take(&mut self.withheld));
-        self.told.forgotten_keys.extend(all);
-        self.told.forgotten_servers.append(&mut self.abandoned);
+    /// Forgets everything about upstream, and leaves the records of that to the next [`Notes::emit_sync_state`].
+    fn forget_without_records(&mut self) {
+        let keys = std::mem::take(&mut self.keys);
+        let synced = std::mem::take(&mut self.synced);
+        let all = keys.into_keys().chain(synced.into_keys()).chain(std::mem::take(&mut self.withheld));
+        self.emitted.forgotten_keys.extend(all);
+        self.emitted.forgotten_servers.append(&mut self.abandoned);
         self.late_flushers.clear();
         self.clear_suspects();
-        self.told.has_forgotten_flush |= self.flush.take().is_some();
-        (self.standing, self.trust.mirrored_ms, self.has_moved) = (Standing::Apart, 0, false);
-    }
-
-    /// Forgets the keys that are only remembered for earlier settings.
-    pub(crate) fn forget_past(&mut self, tell: Tell) {
-        if self.plan.phase != Phase::Warm {
-            return self.forget_all(tell);
-        }
-        std::mem::take(&mut self.resting).keys().for_each(|key| tell(Record::Paid(Debt::Key(key))));
+        self.emitted.has_forgotten_flush |= self.flush.take().is_some();
+        self.sync_state = SyncState::Unknown;
+        self.trust.mirrored_ms = 0;
         self.has_moved = false;
     }
 
-    /// Follows the plan of another `history`.
+    /// Forgets the keys that are only remembered for earlier settings.
+    pub(crate) fn forget_past(&mut self, emit: Emit) {
+        if self.plan.phase != Phase::Warm {
+            return self.forget_all(emit);
+        }
+        std::mem::take(&mut self.synced).keys().for_each(|key| emit(Record::Cleared(Outdated::Key(key))));
+        self.has_moved = false;
+    }
+
+    /// Applies a change of the settings: the notes follow the plan of `history` from now on.
     pub(crate) fn adopt(&mut self, history: Arc<History>) {
-        let (plan, is_saved) = (history.plan, std::mem::take(&mut self.has_saved_plan));
-        let has_removed = !is_saved && self.plan.phase == Phase::Warm && !self.plan.copies;
-        if std::mem::replace(&mut self.history, history).is_left_for(&self.history) {
-            self.forget_untold();
+        let plan = history.plan;
+        let is_from_snapshot = std::mem::take(&mut self.has_saved_plan);
+        let was_removing = !is_from_snapshot && self.plan.phase == Phase::Warm && !self.plan.copies;
+        let is_new_migration = self.history.is_unrelated_to(&history);
+        self.history = history;
+        if is_new_migration {
+            self.forget_without_records();
             self.layout = 0;
         }
-        if std::mem::replace(&mut self.plan, plan) != plan {
-            self.outdate_fetches();
+        if self.plan != plan {
+            self.plan = plan;
+            self.invalidate_fetches();
             self.cursor = 0;
-            self.keys.values_mut().for_each(|owed| (owed.failures, owed.retry_ms) = (0, 0));
-        }
-        match (plan.phase, self.standing) {
-            (Phase::Off, _) | (Phase::Ended, Standing::Ahead) => {
-                (self.standing, self.trust.mirrored_ms) = (Standing::Apart, 0);
+            for pending in self.keys.values_mut() {
+                pending.failures = 0;
+                pending.retry_ms = 0;
             }
-            // So a change from `remove` to `copy` always copies all keys.
-            (Phase::Warm, Standing::Apart) if !plan.copies => self.standing = Standing::Ahead,
-            (Phase::Warm, Standing::Mirrored) if has_removed && plan.copies => {
-                self.standing = Standing::Ahead
+        }
+        match (plan.phase, self.sync_state) {
+            (Phase::Off, _) | (Phase::Ended, SyncState::Ahead) => {
+                self.sync_state = SyncState::Unknown;
+                self.trust.mirrored_ms = 0;
+            }
+            // These two arms ensure that a change from `remove` to `copy` always copies all keys.
+            (Phase::Warm, SyncState::Unknown) if !plan.copies => self.sync_state = SyncState::Ahead,
+            (Phase::Warm, SyncState::Mirrored) if was_removing && plan.copies => {
+                self.sync_state = SyncState::Ahead
             }
             _ => {}
         }
         if plan.phase == Phase::Warm {
-            if is_saved && ![0, plan.layout].contains(&self.layout) {
-                std::mem::take(&mut self.resting).keys().for_each(|key| self.withhold(key));
-                self.standing = if plan.copies { Standing::Apart } else { Standing::Ahead };
+            if is_from_snapshot && self.layout != 0 && self.layout != plan.layout {
+                std::mem::take(&mut self.synced).keys().for_each(|key| self.withhold(key));
+                self.sync_state = if plan.copies { SyncState::Unknown } else { SyncState::Ahead };
             }
             self.move_to(plan.layout);
         } else {
@@ -443,32 +489,36 @@ impl Notes {
         }
     }
 
+    /// Changes to another list or placement of servers. Written keys become pending again, as their servers may be different
+    /// now.
     fn move_to(&mut self, layout: u64) {
-        if [0, layout].contains(&std::mem::replace(&mut self.layout, layout)) {
+        let previous = std::mem::replace(&mut self.layout, layout);
+        if previous == 0 || previous == layout {
             return;
         }
-        // Its outcome says nothing about the new servers, which may have the same keys.
+        // The outcome of an unconfirmed flush says nothing about the new servers, which may have the same keys.
         if self.flush.take().is_some() {
             self.abandon(ALL_SERVERS, &mut |_| {});
         }
         self.has_moved = true;
-        if self.standing == Standing::Mirrored {
-            self.standing = Standing::Ahead;
+        if self.sync_state == SyncState::Mirrored {
+            self.sync_state = SyncState::Ahead;
         }
         self.stop_checks();
-        for (key, Resting { confirmed, life }) in std::mem::take(&mut self.resting) {
-            self.keys.insert(key, Owed { confirmed, life, is_written: true, ..Owed::default() });
+        for (key, Synced { confirmed, life }) in std::mem::take(&mut self.synced) {
+            self.keys
+                .insert(key, PendingWrite { confirmed, life, is_written: true, ..PendingWrite::default() });
         }
-        for owed in self.keys.values_mut() {
-            owed.is_value |= owed.is_written;
-            owed.start_over();
+        for pending in self.keys.values_mut() {
+            pending.is_value |= pending.is_written;
+            pending.start_over();
         }
     }
 
-    fn abandon(&mut self, server: &str, tell: Tell) {
+    fn abandon(&mut self, server: &str, emit: Emit) {
         if !self.abandoned.iter().any(|other| other == server) {
             self.abandoned.push(server.into());
-            tell(Record::Owed(Debt::Abandoned(server)));
+            emit(Record::Pending(Outdated::Abandoned(server)));
         }
     }
 }
@@ -477,3 +527,6 @@ impl Notes {
 pub(crate) fn is_abandoned(abandoned: &[String], server: &str) -> bool {
     abandoned.iter().any(|other| other == server || other == ALL_SERVERS)
 }
+
+#[cfg(test)]
+mod tests;

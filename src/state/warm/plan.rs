@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where a database is in a move.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// The stage of a database's migration from its upstream servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) enum Phase {
     #[default]
     Off,
@@ -29,13 +29,13 @@ pub(crate) enum Phase {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub phase: Phase,
-    /// Whether writes are made upstream too.
+    /// True with `upstream-writes copy`, false with `remove`.
     pub copies: bool,
     /// A Redis may hold the only copy of its data, so a failed fetch is an error. At a memcached it is a miss.
     pub is_redis: bool,
     /// See [`layout`].
     pub layout: u64,
-    /// Whether keys have been placed otherwise before.
+    /// Whether the database has had another layout since warm mode began.
     pub has_moved: bool,
 }
 
@@ -49,11 +49,16 @@ impl Plan {
 /// A hash of the settings that decide where each key is. It is stored, so it must stay the same for the same settings.
 pub(crate) fn layout(settings: &Settings) -> u64 {
     let Settings { kind, hash, distribution, hash_tag, db, .. } = settings;
-    let servers: Vec<_> = settings.servers.iter().map(|it| (it.address(), it.weight, &it.name)).collect();
+    let servers: Vec<_> =
+        settings.servers.iter().map(|server| (server.address(), server.weight, &server.name)).collect();
     let placement = (servers.len() > 1).then_some((hash, distribution, hash_tag));
     let mut bytes = postcard::to_stdvec(&(kind.name(), &servers, placement, db)).expect("it is plain data");
-    bytes.extend(settings.primary_name.iter().flat_map(|name| name.bytes()));
-    bytes.extend(placement.iter().flat_map(|_| settings.key_prefixes.join(&b' ')));
+    if let Some(name) = &settings.primary_name {
+        bytes.extend(name.bytes());
+    }
+    if placement.is_some() {
+        bytes.extend(settings.key_prefixes.join(&b' '));
+    }
     xxhash_rust::xxh3::xxh3_64(&bytes)
 }
 
@@ -61,7 +66,7 @@ pub(crate) fn layout(settings: &Settings) -> u64 {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Listing {
     layout: u64,
-    /// The address of each, and the database there.
+    /// The address of each server, and the number of the database there.
     servers: Vec<(String, Option<usize>)>,
 }
 
@@ -79,47 +84,60 @@ impl Listing {
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct History {
     pub plan: Plan,
-    /// The lists that it has had since warm mode began, the latest last.
+    /// The lists of servers since warm mode began, the latest last.
     used: Vec<Listing>,
-    /// The layouts and the servers that have missed writes which nobody remembers.
-    outdated: (BTreeSet<u64>, BTreeSet<(String, Option<usize>)>),
+    /// The layouts that have missed writes which the partitions have forgotten.
+    outdated_layouts: BTreeSet<u64>,
+    /// The unlisted servers that have missed writes which the partitions have forgotten.
+    outdated_servers: BTreeSet<(String, Option<usize>)>,
 }
 
 impl History {
-    /// Whether it has no bearing on later settings.
+    /// Whether the history has no bearing on later settings, and need not be stored.
     pub(crate) fn is_blank(&self) -> bool {
-        self.plan.phase == Phase::Off && self.outdated.0.is_empty() && self.outdated.1.is_empty()
+        self.plan.phase == Phase::Off && self.outdated_layouts.is_empty() && self.outdated_servers.is_empty()
     }
 
-    /// Whether the servers of `settings` are owed the remembered writes. After the end of warm mode, a list without any
-    /// earlier server belongs to another move.
-    pub(crate) fn owes(&self, settings: &Settings) -> bool {
-        self.plan.phase == Phase::Warm
-            || self.plan.phase == Phase::Ended && self.has_used(&Listing::of(settings))
+    /// Whether `settings` continue the migration, so that their servers must get the remembered writes. After the end of warm
+    /// mode, a list without any earlier server begins a new migration.
+    pub(crate) fn continues_with(&self, settings: &Settings) -> bool {
+        match self.plan.phase {
+            Phase::Warm => true,
+            Phase::Ended => self.has_used(&Listing::of(settings)),
+            Phase::Off | Phase::Proxy => false,
+        }
     }
 
-    /// Whether the history `next` begins another move: see [`History::owes`].
-    pub(crate) fn is_left_for(&self, next: &History) -> bool {
+    /// Whether the history `next` begins a new migration: see [`History::continues_with`].
+    pub(crate) fn is_unrelated_to(&self, next: &History) -> bool {
         self.plan.phase == Phase::Ended && !next.used.iter().any(|listing| self.has_used(listing))
     }
 
     /// Whether an import may come from a server that lacks the written keys. Its address proves nothing: it may be another
     /// name, a replica, or a further node of a Redis Cluster.
     pub(crate) fn concerns_import(&self) -> bool {
-        self.plan.phase == Phase::Warm || self.plan.phase == Phase::Ended && self.plan.is_redis
+        match self.plan.phase {
+            Phase::Warm => true,
+            Phase::Ended => self.plan.is_redis,
+            Phase::Off | Phase::Proxy => false,
+        }
     }
 
     fn has_used(&self, listing: &Listing) -> bool {
-        self.used.iter().flat_map(|it| &it.servers).any(|server| listing.servers.contains(server))
+        self.used.iter().flat_map(|used| &used.servers).any(|server| listing.servers.contains(server))
     }
 
-    /// Whether `settings` would read servers that have missed forgotten writes. That is told only once.
+    /// Whether `settings` would read servers that have missed forgotten writes. It is true only once, so the operator can
+    /// confirm the change by repeating it.
     pub(crate) fn take_warning(&mut self, settings: Option<&Settings>) -> bool {
-        let Some(listing) = settings.filter(|it| it.mode == Mode::Warm).map(Listing::of) else {
+        let Some(listing) = settings.filter(|settings| settings.mode == Mode::Warm).map(Listing::of) else {
             return false;
         };
-        let is_outdated = self.outdated.0.remove(&listing.layout);
-        listing.servers.iter().fold(is_outdated, |any, server| any | self.outdated.1.remove(server))
+        let mut has_missed_writes = self.outdated_layouts.remove(&listing.layout);
+        for server in &listing.servers {
+            has_missed_writes |= self.outdated_servers.remove(server);
+        }
+        has_missed_writes
     }
 
     fn configure(&mut self, settings: Option<&Settings>) {
@@ -127,22 +145,23 @@ impl History {
             self.plan.phase = if self.used.is_empty() { Phase::Off } else { Phase::Ended };
             return;
         };
-        if self.plan.phase == Phase::Ended && !self.owes(settings) {
+        if self.plan.phase == Phase::Ended && !self.continues_with(settings) {
             self.forget();
         }
-        let (is_warm, own) = (settings.mode == Mode::Warm, layout(settings));
+        let is_warm = settings.mode == Mode::Warm;
+        let new_layout = layout(settings);
         if is_warm || !self.used.is_empty() {
-            self.used.retain(|earlier| earlier.layout != own);
+            self.used.retain(|earlier| earlier.layout != new_layout);
             self.used.push(Listing::of(settings));
         }
         self.plan = Plan {
             phase: if is_warm { Phase::Warm } else { Phase::Proxy },
             copies: settings.writes == Writes::Copy,
             is_redis: settings.kind != Kind::Memcached,
-            layout: own,
+            layout: new_layout,
             has_moved: self.used.len() > 1,
         };
-        // Only the node that was asked has warned of these servers, which are in use from now on.
+        // These servers are in use from now on. So far, only the node that got the command has cleared its warning.
         self.take_warning(Some(settings));
         // Nobody remembers the writes of proxy mode.
         if !is_warm {
@@ -150,12 +169,14 @@ impl History {
         }
     }
 
+    /// Drops all lists but the one in use, and marks their layouts and servers as outdated.
     fn forget(&mut self) {
-        let present = self.used.pop_if(|_| self.plan.phase != Phase::Ended);
-        let listed: Vec<_> = present.iter().flat_map(|it| &it.servers).cloned().collect();
+        let present = if self.plan.phase == Phase::Ended { None } else { self.used.pop() };
+        let listed = present.as_ref().map(|listing| listing.servers.clone()).unwrap_or_default();
         for earlier in std::mem::replace(&mut self.used, Vec::from_iter(present)) {
-            self.outdated.0.insert(earlier.layout);
-            self.outdated.1.extend(earlier.servers.into_iter().filter(|it| !listed.contains(it)));
+            self.outdated_layouts.insert(earlier.layout);
+            self.outdated_servers
+                .extend(earlier.servers.into_iter().filter(|server| !listed.contains(server)));
         }
         self.plan.has_moved = false;
         if self.plan.phase == Phase::Ended {
@@ -168,7 +189,7 @@ impl History {
 struct Database {
     history: Arc<History>,
     settings: Option<Settings>,
-    /// False until the history has been recalled or changed. So far it only has the settings that the node has started with.
+    /// False while the history has only the settings that the node started with. A stored history may then replace it.
     is_known: bool,
 }
 
@@ -182,14 +203,14 @@ impl Database {
 /// The plans of all databases.
 #[derive(Default)]
 pub(crate) struct Plans {
-    /// The last stands for all further ones.
+    /// Indexed by database. The last element stands for all further databases.
     all: RwLock<Vec<Database>>,
     version: AtomicU64,
     tracked: AtomicU64,
 }
 
 impl Plans {
-    /// Takes over the settings of each database. Those before count only if the node `has_served` with them.
+    /// Applies the settings of each database. The previous ones enter the history only if the node `has_served` with them.
     pub(crate) fn configure(&self, configured: &[Option<Settings>], has_served: bool) {
         self.change(|all| {
             for (database, settings) in all.iter_mut().zip(configured) {
@@ -198,7 +219,8 @@ impl Plans {
                 }
                 if database.settings != *settings {
                     database.edit().configure(settings.as_ref());
-                    (database.settings, database.is_known) = (settings.clone(), has_served);
+                    database.settings = settings.clone();
+                    database.is_known = has_served;
                 }
             }
         });
@@ -224,22 +246,23 @@ impl Plans {
         self.change(|all| all[db.min(MAX_CACHES)].edit().forget());
     }
 
-    /// Lets database `db`, which has been emptied outside warm mode, begin anew.
+    /// Clears the history and the warnings of database `db`, which has been flushed outside warm mode.
     pub(crate) fn reset(&self, db: usize) {
         self.change(|all| {
             let history = all[db.min(MAX_CACHES)].edit();
             history.forget();
-            history.outdated = Default::default();
+            history.outdated_layouts.clear();
+            history.outdated_servers.clear();
         });
     }
 
     /// [`History::take_warning`] for all databases.
     pub(crate) fn take_warning(&self, configured: &[Option<Settings>]) -> bool {
-        let mut is_outdated = false;
+        let mut has_warning = false;
         for (database, settings) in self.all.write().iter_mut().zip(configured) {
-            is_outdated |= Arc::make_mut(&mut database.history).take_warning(settings.as_ref());
+            has_warning |= Arc::make_mut(&mut database.history).take_warning(settings.as_ref());
         }
-        is_outdated
+        has_warning
     }
 
     fn change(&self, change: impl FnOnce(&mut [Database])) {
@@ -256,7 +279,11 @@ impl Plans {
     }
 
     pub(crate) fn history(&self, db: usize) -> Arc<History> {
-        self.all.read().get(db.min(MAX_CACHES)).map(|it| Arc::clone(&it.history)).unwrap_or_default()
+        self.all
+            .read()
+            .get(db.min(MAX_CACHES))
+            .map(|database| Arc::clone(&database.history))
+            .unwrap_or_default()
     }
 
     /// A number that grows whenever a plan may have changed.
@@ -264,9 +291,12 @@ impl Plans {
         self.version.load(Ordering::Acquire)
     }
 
-    /// The databases that are in warm mode, or remember it.
+    /// A bit for each database that is in warm mode, or still tracks its writes after the end of warm mode.
     #[inline(always)]
     pub(crate) fn tracked(&self) -> u64 {
         self.tracked.load(Ordering::Relaxed)
     }
 }
+
+#[cfg(test)]
+mod tests;

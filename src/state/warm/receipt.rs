@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
-/// Tells when the first attempt to pass a write on has ended.
+/// Signals that the first write-back of a change has ended.
 #[derive(Default)]
 pub(crate) struct Receipt {
     has_ended: AtomicBool,
@@ -38,7 +38,7 @@ impl Drop for Promise {
 pub(crate) struct Receipts(pub Vec<Arc<Receipt>>);
 
 impl Receipts {
-    /// Ready once all have ended, well or not.
+    /// Ready once all write-backs have succeeded or failed.
     pub(crate) fn poll(&mut self, task: &mut Context<'_>) -> Poll<()> {
         while let Some(receipt) = self.0.last() {
             receipt.waiter.register(task.waker());
@@ -51,7 +51,7 @@ impl Receipts {
     }
 }
 
-/// The receipts of distributed transactions at a participant. Their payments begin only after the commit, so the coordinator
+/// The receipts of distributed transactions at a participant. Their write-backs begin only after the commit, so the coordinator
 /// asks for them then.
 #[derive(Default)]
 pub(crate) struct TransactionWaits(Mutex<BTreeMap<TransactionId, Waits>>);
@@ -67,7 +67,7 @@ impl TransactionWaits {
         self.0.lock().remove(&id).unwrap_or_default()
     }
 
-    /// Drops those that have ended, as nobody asks for the ones of an aborted transaction.
+    /// Drops the receipts that have ended, as nobody asks for those of an aborted transaction.
     pub(crate) fn prune(&self) {
         self.0.lock().retain(|_, waits| waits.poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }

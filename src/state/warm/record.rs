@@ -1,25 +1,27 @@
 //! The effects by which replicas, the log and snapshots get a partition's notes.
 //!
-//! The format has kinds only for [`Debt`]s. Any other [`Record`] is written as the end of a debt about a server that cannot exist.
+//! The stored format can only say that something [`Outdated`] is pending or cleared. Any other [`Record`] is encoded in the
+//! name of a server that cannot exist, and written as "this server is no longer abandoned".
 
 use super::ServerId;
-use super::notes::{Standing, Trust};
-use super::payment::Life;
+use super::notes::{SyncState, Trust};
 use super::plan::History;
+use super::write_back::Life;
 use crate::cluster::metadata::NodeId;
 use crate::state::replication::effect::{self, UpstreamRecord};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// No server's name begins with one of these. Version 0.2.0 takes a remark that it does not know for damage, but ignores the others.
+/// The first character of an encoded [`Remark`]. No real server's name begins with one of these three characters. Version 0.2.0
+/// treats an unknown remark as damage, but ignores the other two kinds.
 const REMARK: char = '+';
 const TRUST: char = '?';
 const SUSPECTS: char = '!';
 
 /// Something that is outdated upstream.
 #[derive(Clone, Copy)]
-pub(crate) enum Debt<'a> {
+pub(crate) enum Outdated<'a> {
     Key(&'a [u8]),
     /// All keys.
     Flush,
@@ -27,18 +29,18 @@ pub(crate) enum Debt<'a> {
     Abandoned(&'a str),
 }
 
-/// More about the debts. Logs store these, so variants are only ever appended.
+/// Further details of the notes. Logs store these, so variants are only ever appended.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Remark {
-    /// How the keys stand to the servers with this layout.
-    Standing(u64, Standing),
-    /// The lifetime of this key is outdated upstream.
+    /// A layout, and the partition's sync state with its servers.
+    SyncState(u64, SyncState),
+    /// The TTL of this key is outdated upstream.
     Lifetime(Box<[u8]>),
     /// These servers are up to date for the key, and others have yet to be.
     Confirmed(Box<[u8]>, Vec<ServerId>),
-    /// The same, but the others do not hold the key under the present list.
-    Resting(Box<[u8]>, Vec<ServerId>),
-    /// The key of the record before this one exists. Without this remark, its debt may be paid by a removal.
+    /// These servers are up to date for the key, and the present list places it on no others.
+    Synced(Box<[u8]>, Vec<ServerId>),
+    /// The key of the preceding record exists. Without this remark, a missing key counts as deleted, and is removed upstream.
     Alive(Box<[u8]>, Life),
     /// This key is neither fetched nor sent upstream.
     Withheld(Box<[u8]>),
@@ -47,10 +49,10 @@ pub(crate) enum Remark {
     LateFlushers(Vec<NodeId>),
 }
 
-/// One effect.
+/// One change to a partition's notes.
 pub(crate) enum Record<'a> {
-    Owed(Debt<'a>),
-    Paid(Debt<'a>),
+    Pending(Outdated<'a>),
+    Cleared(Outdated<'a>),
     Remark(Remark),
     Trust(Trust),
     /// The hashes of the keys of a snapshot that cannot be checked.
@@ -58,58 +60,58 @@ pub(crate) enum Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Writes it, for database `db`.
+    /// Appends the record to `out`, as an effect for database `db`.
     pub(crate) fn write(&self, out: &mut Vec<u8>, db: usize) {
-        let (is_owed, debt) = match self {
-            Record::Owed(debt) => (true, *debt),
-            Record::Paid(debt) => (false, *debt),
+        let (is_owed, outdated) = match self {
+            Record::Pending(outdated) => (true, *outdated),
+            Record::Cleared(outdated) => (false, *outdated),
             Record::Remark(remark) => {
-                return Record::Paid(Debt::Abandoned(&as_name(REMARK, remark))).write(out, db);
+                return Record::Cleared(Outdated::Abandoned(&as_name(REMARK, remark))).write(out, db);
             }
             Record::Suspects(hashes) => {
-                return Record::Paid(Debt::Abandoned(&as_name(SUSPECTS, hashes))).write(out, db);
+                return Record::Cleared(Outdated::Abandoned(&as_name(SUSPECTS, hashes))).write(out, db);
             }
             Record::Trust(trust) => {
-                return Record::Paid(Debt::Abandoned(&as_name(TRUST, trust))).write(out, db);
+                return Record::Cleared(Outdated::Abandoned(&as_name(TRUST, trust))).write(out, db);
             }
         };
-        let (tag, name) = match debt {
-            Debt::Key(key) => (0, key),
-            Debt::Flush => (1, &[][..]),
-            Debt::Abandoned(server) => (2, server.as_bytes()),
+        let (tag, name) = match outdated {
+            Outdated::Key(key) => (0, key),
+            Outdated::Flush => (1, &[][..]),
+            Outdated::Abandoned(server) => (2, server.as_bytes()),
         };
         effect::write_upstream(out, db, UpstreamRecord { is_owed, tag, name });
     }
 
     /// What a `stored` record means; `None` if it is damaged.
     pub(crate) fn read(stored: UpstreamRecord<'a>) -> Option<Record<'a>> {
-        let debt = match (stored.tag, stored.name) {
-            (0, key) => Debt::Key(key),
-            (1, _) => Debt::Flush,
-            (2, server) => Debt::Abandoned(std::str::from_utf8(server).ok()?),
+        let outdated = match (stored.tag, stored.name) {
+            (0, key) => Outdated::Key(key),
+            (1, _) => Outdated::Flush,
+            (2, server) => Outdated::Abandoned(std::str::from_utf8(server).ok()?),
             _ => return None,
         };
-        match debt {
-            Debt::Abandoned(name) if let Some(text) = name.strip_prefix(REMARK) => {
+        match outdated {
+            Outdated::Abandoned(name) if let Some(text) = name.strip_prefix(REMARK) => {
                 of_name(text).map(Record::Remark)
             }
-            Debt::Abandoned(name) if let Some(text) = name.strip_prefix(TRUST) => {
+            Outdated::Abandoned(name) if let Some(text) = name.strip_prefix(TRUST) => {
                 of_name(text).map(Record::Trust)
             }
-            Debt::Abandoned(name) if let Some(text) = name.strip_prefix(SUSPECTS) => {
+            Outdated::Abandoned(name) if let Some(text) = name.strip_prefix(SUSPECTS) => {
                 of_name(text).map(Record::Suspects)
             }
-            _ => Some(if stored.is_owed { Record::Owed(debt) } else { Record::Paid(debt) }),
+            _ => Some(if stored.is_owed { Record::Pending(outdated) } else { Record::Cleared(outdated) }),
         }
     }
 }
 
-/// The name of a server that stands for `value`.
+/// Encodes `value` as the name of a server.
 fn as_name(kind: char, value: &impl Serialize) -> String {
     format!("{kind}{}", BASE64_STANDARD.encode(postcard::to_stdvec(value).expect("it is plain data")))
 }
 
-/// The value in the `text` that follows the first character of such a name.
+/// Decodes a name from [`as_name`]. `text` is the name without its first character.
 fn of_name<T: DeserializeOwned>(text: &str) -> Option<T> {
     postcard::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok()
 }

@@ -1,4 +1,4 @@
-//! What a node makes of the notes in its files when it starts.
+//! Reconciles the notes that a starting node has loaded with its present settings.
 
 use super::notes::Notes;
 use super::plan::{History, Phase};
@@ -10,8 +10,9 @@ use crate::store::db::Db;
 
 impl State {
     /// [`Notes::withhold_all`] for a node that has loaded a snapshot.
-    pub(crate) fn withhold_debts(&self) {
-        let keys: usize = (0..=u8::MAX).map(|number| self.keyspace.enter(number).withhold_debts()).sum();
+    pub(crate) fn withhold_pending_writes(&self) {
+        let keys: usize =
+            (0..=u8::MAX).map(|number| self.keyspace.enter(number).withhold_pending_writes()).sum();
         if keys > 0 {
             tracing::warn!(
                 "the upstream servers had yet to confirm {keys} keys of the snapshot, and may have newer values by now. These \
@@ -62,7 +63,8 @@ impl State {
         if !switch.to_warm.is_empty() && !table.is_empty() {
             return Err(Switch::not_empty(db));
         }
-        if switch.to_proxy != 0 || self.import.is_following() && notes.history.concerns_import() {
+        let starts_import = self.import.is_following() && notes.history.concerns_import();
+        if switch.to_proxy != 0 || starts_import {
             Lag::of(notes).check()?;
         }
         Ok(())

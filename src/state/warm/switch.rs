@@ -3,7 +3,7 @@
 //! Proxy mode and REPLICAOF put the servers' keys in place of Shoal's. So writes are held back first, until the servers have
 //! everything; if they cannot get it, the change is refused.
 
-use super::notes::{Notes, Standing};
+use super::notes::{Notes, SyncState};
 use super::plan::{History, Phase};
 use crate::cluster::metadata::NodeId;
 use crate::config::cache::MAX_CACHES;
@@ -15,12 +15,17 @@ use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How often, and at what interval, a change looks whether the servers have everything.
-pub(crate) const DRAIN: (usize, Duration) = (400, Duration::from_millis(5));
+/// The interval at which a change of mode checks whether the servers have all writes.
+pub(crate) const DRAIN_INTERVAL: Duration = Duration::from_millis(5);
+/// How many checks a change of mode makes before it is refused.
+const DRAIN_CHECKS: u32 = 400;
+/// How long a change of mode waits for the servers to get all writes.
+pub(crate) const DRAIN_TIMEOUT: Duration = DRAIN_INTERVAL.saturating_mul(DRAIN_CHECKS);
 /// For how long writes are held back at most, should the change never come.
 const HOLD_MS: i64 = 5000;
-/// How many ms a change waits for locked partitions in all. The transaction that makes it may hold some.
-const LOCK_PATIENCE_MS: usize = 200;
+/// The total time that a change waits for locked partitions. It is bounded, as the change may run in a transaction that holds
+/// some.
+const LOCK_TIMEOUT_MS: usize = 200;
 /// Why servers that have missed forgotten writes are refused.
 pub(super) const OUTDATED: &str =
     "these servers have missed more writes than Shoal remembers, so deleted values could return";
@@ -28,19 +33,20 @@ pub(super) const OUTDATED: &str =
 /// How far the old servers are behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Lag {
-    /// They have everything.
+    /// The servers have all writes.
     None,
-    /// What they lack is on its way.
+    /// The writes that the servers lack are on their way.
     Pending,
-    /// They lack something, and will not get it.
+    /// The servers lack writes, and will not get them under the present settings.
     Lasting,
 }
 
 impl Lag {
-    /// That of one partition and database.
+    /// The lag for one partition and database.
     pub(crate) fn of(notes: &Notes) -> Lag {
-        let is_ahead = notes.standing == Standing::Ahead;
-        if notes.standing == Standing::Apart || notes.distrusts_servers() || is_ahead && !notes.plan.copies {
+        let is_ahead = notes.sync_state == SyncState::Ahead;
+        let stays_ahead = is_ahead && !notes.plan.copies;
+        if notes.sync_state == SyncState::Unknown || notes.distrusts_servers() || stays_ahead {
             Lag::Lasting
         } else if is_ahead || notes.pending() > 0 || notes.flush.is_some() {
             if notes.plan.phase == Phase::Warm { Lag::Pending } else { Lag::Lasting }
@@ -59,21 +65,21 @@ impl Lag {
     }
 }
 
-/// The databases that new settings concern.
+/// The databases that new settings switch between warm mode and proxy mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Switch {
-    /// The set of those that go from warm to proxy mode.
+    /// A bit for each database that goes from warm to proxy mode.
     pub to_proxy: u64,
-    /// Those that go the other way. They must have no keys, as these have missed the writes of proxy mode.
+    /// The databases that go from proxy to warm mode. They must be empty, as their keys have missed the writes of proxy mode.
     pub to_warm: Vec<usize>,
 }
 
 impl Switch {
-    /// Adds database `db`, if these `settings` concern it after its `history`.
+    /// Adds database `db`, if the new `settings` switch its mode.
     pub(super) fn add(&mut self, db: usize, history: &History, settings: Option<&Settings>) {
         let Some(new) = settings else { return };
         match new.mode {
-            Mode::Proxy if history.owes(new) => self.to_proxy |= bit(db),
+            Mode::Proxy if history.continues_with(new) => self.to_proxy |= bit(db),
             Mode::Warm if history.plan.phase == Phase::Proxy => self.to_warm.push(db),
             Mode::Proxy | Mode::Warm => {}
         }
@@ -88,7 +94,7 @@ impl Switch {
 }
 
 impl State {
-    /// What a change to the `configured` servers means.
+    /// The databases whose mode a change to the `configured` servers would switch.
     pub(crate) fn switch_to(&self, configured: &[Option<Settings>]) -> Switch {
         let mut switch = Switch::default();
         for db in 0..self.keyspace.databases() {
@@ -97,7 +103,8 @@ impl State {
         switch
     }
 
-    /// Fails if a change to the `configured` servers would have to be confirmed by repeating it, which a retry must not do.
+    /// Fails if the operator would have to confirm a change to the `configured` servers. It keeps the warning, so that an
+    /// automatic retry does not count as a confirmation.
     pub(crate) fn check_unattended(&self, configured: &[Option<Settings>]) -> Result<(), String> {
         let warns = |(db, settings): (usize, &Option<Settings>)| {
             History::clone(&self.warm.plans.history(db)).take_warning(settings.as_ref())
@@ -116,7 +123,8 @@ impl State {
         if self.cluster.is_on() || self.snapshots.is_loading() {
             return Ok(());
         }
-        let (switch, mut filled) = (self.switch_to(configured), None);
+        let switch = self.switch_to(configured);
+        let mut filled = None;
         if !switch.to_warm.is_empty() {
             self.align_partitions();
             let has_seen_all = self.each_unlocked(|_, partition| {
@@ -126,15 +134,17 @@ impl State {
                 return Err("a script or transaction is running".into());
             }
         }
-        filled.map_or(Ok(()), |db| Err(Switch::not_empty(db)))?;
+        if let Some(db) = filled {
+            return Err(Switch::not_empty(db));
+        }
         if switch.to_proxy == 0 {
             return Ok(());
         }
-        for _ in 0..DRAIN.0 {
+        for _ in 0..DRAIN_CHECKS {
             if self.drain(switch.to_proxy) != Lag::Pending {
                 break;
             }
-            std::thread::sleep(DRAIN.1);
+            std::thread::sleep(DRAIN_INTERVAL);
         }
         self.drain(switch.to_proxy).check().inspect_err(|_| self.warm.release_writes())
     }
@@ -162,7 +172,7 @@ impl State {
         if (0..=u8::MAX).all(note) { Lag::None } else { Lag::Pending }
     }
 
-    /// Gives up making up for what the earlier servers of database `db` have missed, unless that has happened already.
+    /// Stops remembering the writes that the earlier servers of database `db` have missed. It can safely be repeated.
     pub(crate) fn forget_past(&self, db: usize) -> Lag {
         let plan = self.warm.plans.of(db);
         if plan.phase == Phase::Ended || plan.has_moved {
@@ -178,7 +188,7 @@ impl State {
         tracked.filter(|db| self.warm.plans.history(*db).concerns_import()).fold(0, |dbs, db| dbs | bit(db))
     }
 
-    /// Takes over the `configured` servers.
+    /// Applies the `configured` servers to the pools, the plans and the partitions.
     pub(crate) fn configure_upstreams(&self, configured: Vec<Option<Settings>>) {
         let has_served = !self.snapshots.is_loading() && !self.cluster.is_learning();
         let is_in_use = has_served && (self.warm.is_awake() || configured.iter().any(Option::is_some));
@@ -206,9 +216,11 @@ impl State {
     /// Visits the partitions; false if some have stayed locked.
     fn each_unlocked(&self, mut visit: impl FnMut(u8, &mut Partition)) -> bool {
         let mut left: Vec<u8> = (0..=u8::MAX).collect();
-        for _ in 0..LOCK_PATIENCE_MS {
+        for _ in 0..LOCK_TIMEOUT_MS {
             left.retain(|number| {
-                self.keyspace.try_enter(*number).map(|mut own| visit(*number, &mut own)).is_none()
+                let Some(mut partition) = self.keyspace.try_enter(*number) else { return true };
+                visit(*number, &mut partition);
+                false
             });
             if left.is_empty() {
                 return true;

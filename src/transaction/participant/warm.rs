@@ -6,7 +6,7 @@ use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::replication::Waits;
 use crate::state::replication::effect::{Effect, Effects};
 use crate::state::transaction::{Answer, PartitionChange, Step, TransactionId, Work};
-use crate::state::warm::payment::{Change, SMALL_BYTES};
+use crate::state::warm::write_back::{Change, SMALL_BYTES};
 use crate::state::warm::{Access, Fetches, Promise};
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
@@ -14,7 +14,7 @@ use crate::transaction::{Net, UPSTREAM_TIMEOUT, within};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 
-/// Fetches the missing keys that `step` reads. If it cannot have one, the error is the answer to it.
+/// Fetches the missing keys that `step` reads. If a key is refused, the error is the answer to the step.
 pub(super) async fn fetch_for(net: &Net, step: &Step) -> Result<Fetches, Answer> {
     let state = &*net.worker().state;
     let mut keys = keys_of(step);
@@ -24,7 +24,9 @@ pub(super) async fn fetch_for(net: &Net, step: &Step) -> Result<Fetches, Answer>
     for ((db, key), access) in keys {
         let admitted = loop {
             match state.keyspace.try_enter(state.keyspace.partition_of(db, &key)) {
-                Some(mut own) if own.is_led() => break own.admit(state, (db, &key), access, &fetches),
+                Some(mut partition) if partition.is_led() => {
+                    break partition.admit(state, (db, &key), access, &fetches);
+                }
                 Some(_) => break Ok(()),
                 None => net.give_way().await,
             }
@@ -59,50 +61,52 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
     keys
 }
 
-/// What upstream has to hear of a `change` that the coordinator has worked out, and that the `partition` with this `number` has applied.
+/// The pending writes for a `change` that the coordinator has computed, and that the `partition` with this `number` has
+/// applied.
 pub(super) fn debts_of(
     state: &State,
     number: u8,
     partition: &mut Partition,
     change: &PartitionChange,
 ) -> Vec<(DbKey, Change)> {
-    let mut debts = steps_in(state, &change.effects).unwrap_or_default();
+    let mut writes = steps_in(state, &change.effects).unwrap_or_default();
     let weight = |db: usize, key: &[u8]| partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
     for (db, key) in change.keys.iter().filter(|(db, _)| state.tracks_writes(*db)) {
-        let debt = debts.entry((*db, key[..].into())).or_insert(Change::Whole);
+        let write = writes.entry((*db, key[..].into())).or_insert(Change::Whole);
         if weight(*db, key) <= Some(SMALL_BYTES) {
-            *debt = Change::Whole;
+            *write = Change::Whole;
         }
     }
     // A key that a region takes to another partition is not deleted.
-    debts.retain(|(db, key), _| state.tracks_writes(*db) && state.keyspace.partition_of(*db, key) == number);
-    for ((db, key), debt) in debts.iter_mut().filter(|((db, _), _)| !state.is_warming(*db)) {
+    writes.retain(|(db, key), _| state.tracks_writes(*db) && state.keyspace.partition_of(*db, key) == number);
+    for ((db, key), write) in writes.iter_mut().filter(|((db, _), _)| !state.is_warming(*db)) {
         if partition.dbs[*db].find(hash(key), key).is_some() || partition.notes(state, *db).withholds(key) {
-            *debt = Change::Blind;
+            *write = Change::Blind;
         }
     }
-    for ((db, key), debt) in &mut debts {
-        if partition.suspects(*db, key) && !debt.is_lifetime() {
-            *debt = Change::Blind;
+    for ((db, key), write) in &mut writes {
+        if partition.suspects(*db, key) && !write.is_lifetime() {
+            *write = Change::Blind;
         }
     }
-    debts.into_iter().collect()
+    writes.into_iter().collect()
 }
 
-/// Adds one of those debts, for the transaction `id`.
+/// Adds a pending write to `partition`, and makes the reply to transaction `id` wait for its write-back.
 pub(super) fn owe(
     state: &State,
     id: TransactionId,
     partition: &mut Partition,
     ((db, key), change): (DbKey, Change),
 ) {
-    let (promise, mut waits) = (Promise::default(), Waits::default());
+    let promise = Promise::default();
+    let mut waits = Waits::default();
     waits.add_receipt(promise.receipt());
     state.warm.transactions.add(id, waits);
-    partition.owe(state, db, &key, change, Some(promise));
+    partition.add_pending(state, db, &key, change, Some(promise));
 }
 
-/// Waits for the first attempts to pay for the transaction `id`.
+/// Waits for the first write-back of each key that transaction `id` has changed.
 pub(super) async fn await_payments(net: &Net, id: TransactionId) -> Answer {
     let mut waits = net.worker().state.warm.transactions.take(id);
     within(net, UPSTREAM_TIMEOUT, poll_fn(|task| waits.poll(task)))
@@ -110,7 +114,7 @@ pub(super) async fn await_payments(net: &Net, id: TransactionId) -> Answer {
         .map_or(Answer::Unknown, |_| Answer::Done)
 }
 
-/// The changes in `effects`, if these hold only lifetimes and commands that upstream can repeat, as those of LMOVE do.
+/// The changes in `effects`, if these hold only TTLs and commands that upstream can repeat, as those of LMOVE do.
 fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
     let mut effects = Effects::within(effects, state.keyspace.max_databases());
     let mut changes = BTreeMap::new();
@@ -158,9 +162,10 @@ fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
     Some(changes)
 }
 
-/// Stores what upstream has of `keys` of a partition that are about to be watched. Later that would count as a change.
+/// Fetches and stores `keys` before they are watched. Storing them later would count as a change, and abort the transaction.
 pub(super) async fn load_watched(net: &Net, number: u8, db: usize, keys: &[Vec<u8>]) {
-    let (state, stats) = (&*net.worker().state, net.worker().stats());
+    let state = &*net.worker().state;
+    let stats = net.worker().stats();
     let mut fetches = fetch(net, |want| keys.iter().for_each(|key| want(db, key))).await;
     loop {
         if let Some(mut partition) = state.keyspace.try_enter(number) {

@@ -1,4 +1,4 @@
-//! Starts the fetches of requests that queue behind one that waits for its own, so that a pipeline of misses takes one round
+//! While a request waits for a fetch, starts the fetches of the requests behind it. A pipeline of misses then takes one round
 //! trip.
 
 use crate::engine::keys::access::visit_keys;
@@ -11,7 +11,7 @@ use crate::worker::codec::Protocol;
 use shoal_protocol::memcache::{KeyScratch, Request, RequestParser, binary};
 use shoal_protocol::resp::{Args, Span, plain};
 
-/// How many requests are looked at.
+/// Maximum number of requests to look ahead.
 const MAX_REQUESTS: usize = 256;
 /// A request with more arguments ends the lookahead.
 const MAX_ARGUMENTS: usize = 64;
@@ -55,16 +55,22 @@ fn memcached(state: &State, input: &[u8], mut want: impl FnMut(&[u8])) -> Option
     if *input.first()? == binary::MAGIC {
         let (frame, len) = binary::RequestParser::new().parse(input, &limits).ok()??;
         let stores = matches!(frame.request, binary::Request::Store { .. });
-        frame.request.key().filter(|_| !stores).into_iter().for_each(want);
+        if !stores && let Some(key) = frame.request.key() {
+            want(key);
+        }
         return Some(len);
     }
     let (request, len) = RequestParser::new().parse(input, &limits).ok()??;
     match request {
         Request::Get { keys, .. } | Request::Gat { keys, .. } => keys.for_each(want),
         Request::Store { .. } | Request::MetaSet { .. } => {}
-        // What follows is its data.
+        // The input continues with the oversized value, not with a request.
         Request::TooLarge { .. } => return None,
-        _ => request.key(&mut KeyScratch::default()).into_iter().for_each(&mut want),
+        _ => {
+            if let Some(key) = request.key(&mut KeyScratch::default()) {
+                want(key);
+            }
+        }
     }
     Some(len)
 }

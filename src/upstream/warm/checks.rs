@@ -1,7 +1,7 @@
 //! Checks the keys of a snapshot against upstream (`state/warm/notes/suspects.rs`): fetches those that no client asks for, and
 //! finds out whether a key that a server lacks was deleted, and whether one that it has may be outdated.
 
-use super::payments::LOCK_DELAY;
+use super::write_backs::LOCK_DELAY;
 use super::{Failed, Found, identity, redis};
 use crate::client::memcached::stat;
 use crate::config::upstream::Kind;
@@ -24,7 +24,7 @@ const MEMCACHED_HEAD_START_S: i64 = 2;
 
 /// Checks the partitions that maintenance names, one batch of keys at a time, as long as the node runs.
 pub(super) async fn run(net: Net) {
-    // These fetches are no reads of clients.
+    // These fetches must not count as reads by clients.
     let uncounted = WorkerStats::default();
     loop {
         let due: PartitionSet = net.worker().state.warm.unchecked.receive().await.into_iter().collect();
@@ -41,7 +41,8 @@ pub(super) async fn run(net: Net) {
 async fn check(net: &Net, stats: &WorkerStats, number: u8, db: usize) {
     let state = &*net.worker().state;
     let Some(term) = enter(net, number).await.term_of_checks(state, db) else { return };
-    let (mut cursor, mut is_complete) = (0, true);
+    let mut cursor = 0;
+    let mut is_complete = true;
     loop {
         let mut fetches = Fetches::default();
         let keys = enter(net, number).await.begin_checks(state, db, &mut cursor, &mut fetches);
@@ -84,15 +85,15 @@ pub(super) async fn at_redis(state: &State, pool: Rc<Pool>, target: &Target, fet
     let found = redis::fetch(state, Rc::clone(&pool), target, &fetch.key).await?;
     if found.is_some()
         && let Some(mirrored_ms @ 1..) = fetch.check
-        && past_of(&pool, target).await?.started_ms.is_some_and(|started_ms| started_ms > mirrored_ms)
+        && loss_stats(&pool, target).await?.started_ms.is_some_and(|started_ms| started_ms > mirrored_ms)
     {
         fetch.may_be_older.store(true, Ordering::Relaxed);
     }
     Ok(found)
 }
 
-/// The outcome of the check of a key that none of the `asked` servers has, which were given all keys from `mirrored_ms` on.
-/// A server that has restarted or evicted may have lost it, and then the snapshot has the last copy.
+/// Decides whether a checked key that none of the `asked` servers has was deleted. They have had all keys since `mirrored_ms`.
+/// A server that has restarted or evicted may have lost the key, and then the snapshot has the last copy.
 pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) -> Outcome {
     let kept = Outcome::Lacking { is_deleted: false };
     if asked.is_empty() || mirrored_ms == 0 {
@@ -104,10 +105,14 @@ pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) ->
         if pool.lossy_until_ms.borrow().get(&server).is_some_and(|until_ms| *until_ms > mirrored_ms) {
             return kept;
         }
-        let Ok(past) = past_of(pool, target).await else {
+        let Ok(losses) = loss_stats(pool, target).await else {
             return Outcome::Failed(Refusal::Silent);
         };
-        let intact_ms = past.started_ms.filter(|_| past.evictions == Some(0)).unwrap_or(i64::MAX);
+        // The time since which the server has lost no key.
+        let intact_ms = match (losses.started_ms, losses.evictions) {
+            (Some(started_ms), Some(0)) => started_ms,
+            _ => i64::MAX,
+        };
         if intact_ms > mirrored_ms {
             pool.lossy_until_ms.borrow_mut().insert(server, intact_ms);
             return kept;
@@ -116,14 +121,14 @@ pub(super) async fn lack(pool: &Rc<Pool>, asked: &[Target], mirrored_ms: i64) ->
     Outcome::Lacking { is_deleted: true }
 }
 
-/// What a server tells of the ways in which it loses writes.
-struct Past {
+/// The statistics that show whether a server may have lost keys. Each is `None` if the server does not report it.
+struct LossStats {
     /// The Unix time in ms of its start.
     started_ms: Option<i64>,
     evictions: Option<i64>,
 }
 
-async fn past_of(pool: &Rc<Pool>, target: &Target) -> Result<Past, Failed> {
+async fn loss_stats(pool: &Rc<Pool>, target: &Target) -> Result<LossStats, Failed> {
     let is_memcached = pool.settings().kind == Kind::Memcached;
     let mut exchange =
         Exchange::new(Rc::clone(pool), if is_memcached { Dialect::Text } else { Dialect::Resp2 });
@@ -144,5 +149,5 @@ async fn past_of(pool: &Rc<Pool>, target: &Target) -> Result<Past, Failed> {
     };
     let now_s = now_s.unwrap_or(unix_ms() / 1000);
     let started_ms = uptime_s.map(|uptime_s| now_s.saturating_sub(uptime_s).saturating_mul(1000));
-    Ok(Past { started_ms, evictions })
+    Ok(LossStats { started_ms, evictions })
 }

@@ -1,25 +1,24 @@
 //! Has all nodes bring the old servers up to date, before these take over (`state/warm/switch.rs`).
 
 use crate::state::transaction::{Answer, Ask};
-use crate::state::warm::switch::{DRAIN, Lag};
+use crate::state::warm::switch::{DRAIN_INTERVAL, DRAIN_TIMEOUT, Lag};
 use crate::transaction::{Net, ask, join_all, within};
 use std::time::Duration;
-
-const LIMIT: Duration = DRAIN.1.saturating_mul(DRAIN.0 as u32);
 
 /// Holds back the writes to the set `dbs` until their servers have everything, and then until the change that the caller makes.
 pub(crate) async fn drain(net: &Net, dbs: u64) -> Result<(), String> {
     if dbs == 0 {
         return Ok(());
     }
-    let result = ask_until_settled(net, LIMIT, || Ask::Drain(dbs)).await.check();
+    let result = ask_until_settled(net, DRAIN_TIMEOUT, || Ask::Drain(dbs)).await.check();
     if result.is_err() {
-        within(net, LIMIT, ask_all(net, &|| Ask::Drain(0))).await;
+        // Draining the empty set releases the writes.
+        within(net, DRAIN_TIMEOUT, ask_all(net, &|| Ask::Drain(0))).await;
     }
     result
 }
 
-/// [`drain`] before the keys are replaced by those of a source.
+/// [`drain`] before an import replaces the keys.
 pub(crate) async fn before_import(net: &Net) -> Result<(), String> {
     let dbs = net.worker().state.endangered_by_import();
     drain(net, dbs).await.map_err(|why| format!("ERR REPLICAOF would lose keys, as {why}"))
@@ -30,7 +29,7 @@ pub(super) async fn ask_until_settled(net: &Net, limit: Duration, question: impl
     let settled = async {
         loop {
             match ask_all(net, &question).await {
-                Lag::Pending => net.sleep(DRAIN.1).await,
+                Lag::Pending => net.sleep(DRAIN_INTERVAL).await,
                 lag => return lag,
             }
         }
@@ -48,7 +47,7 @@ async fn ask_all(net: &Net, question: &impl Fn() -> Ask) -> Lag {
     }
     let map = state.cluster.map();
     let lags = join_all(map.members.keys().copied().filter(|node| map.is_up(*node)).map(lag_of)).await;
-    // Nobody may have answered for a partition that has no node, or that has just moved.
+    // The answers may not cover a partition that has no primary, or that has just moved.
     let now = state.cluster.map();
     let is_covered = (0..=u8::MAX)
         .all(|at| map.primary(at).is_some_and(|node| map.is_up(node) && now.primary(at) == Some(node)));

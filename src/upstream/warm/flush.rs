@@ -3,14 +3,14 @@
 //! In a cluster each node sends its own flush, which may remove what the others have copied since theirs. So a flush ends only
 //! when all nodes have heard of it, and copy their keys again.
 
-use super::notices::{Notices, tell_all};
+use super::notices::{Notices, broadcast};
 use super::{name, warm_pool};
 use crate::config::upstream::Kind;
 use crate::state::State;
 use crate::state::transaction::Ask;
 use crate::state::warm::ALL_SERVERS;
-use crate::state::warm::payment::Flush;
 use crate::state::warm::plan::layout;
+use crate::state::warm::write_back::Flush;
 use crate::text::error_code::ErrorCode;
 use crate::upstream::{Dialect, Effect, Exchange, Expect};
 use std::rc::Rc;
@@ -23,15 +23,15 @@ pub(super) async fn flush(state: &Arc<State>, flush: &Flush, notices: &Notices) 
         return failed_at;
     }
     let news = Ask::Flushed { db: flush.db, node: state.cluster.me(), has_failed: !failed_at.is_empty() };
-    if tell_all(notices, news).await { failed_at } else { vec![ALL_SERVERS.into()] }
+    if broadcast(notices, news).await { failed_at } else { vec![ALL_SERVERS.into()] }
 }
 
 async fn send(state: &Arc<State>, flush: &Flush) -> Vec<String> {
-    // Servers that have been listed since were not meant.
+    // If the list has changed since the command, the new servers must not be flushed.
     let pool = warm_pool(state, flush.db).filter(|pool| layout(pool.settings()) == flush.layout);
     let Some(pool) = pool else { return vec![ALL_SERVERS.into()] };
     let Ok(mut targets) = pool.servers().await else { return vec![ALL_SERVERS.into()] };
-    // Freeing millions of keys would outlast the timeout, but Redis before 4.0 knows no other way.
+    // ASYNC goes first, as freeing millions of keys would outlast the timeout. Redis before 4.0 refuses it.
     let mut failed = Vec::new();
     for request in [&[&b"FLUSHDB"[..], b"ASYNC"][..], &[b"FLUSHDB"]] {
         let is_memcached = pool.settings().kind == Kind::Memcached;

@@ -1,10 +1,10 @@
 //! Fetches and writes the items of memcached servers.
 
-use super::{Failed, Found, Lifetime, Paid, refused};
+use super::{Applied, Failed, Found, Lifetime, refused};
 use crate::client::memcached::{is_plain_key, meta, values};
 use crate::engine::keys::text;
 use crate::state::unix_ms;
-use crate::state::warm::payment::Order;
+use crate::state::warm::write_back::Order;
 use crate::store::entry::{Entry, Extras, Mark, Payload};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -12,12 +12,12 @@ use shoal_protocol::memcache::MAX_KEY;
 use std::rc::Rc;
 use std::str::FromStr;
 
-/// memcached takes longer lifetimes for Unix time.
+/// memcached reads a larger expiry as a Unix time.
 const MAX_RELATIVE_S: i64 = 30 * 86_400;
-/// A lifetime that was set so few ms ago still counts as its whole seconds.
+/// Added before a TTL is rounded down, so that one that has just been set does not lose a whole second.
 const SLACK_MS: i64 = 50;
 
-/// Fetches an item by `mg`, or by `get` from a server before version 1.6, which does not tell lifetimes.
+/// Fetches an item by `mg`, or by `get` from a server before version 1.6, which does not tell TTLs.
 pub(super) async fn fetch(pool: Rc<Pool>, target: &Target, key: &[u8]) -> Found {
     let Some(word) = meta_key(key) else { return Ok(None) };
     let mut exchange = Exchange::new(pool, Dialect::Text);
@@ -44,10 +44,11 @@ pub(super) async fn fetch(pool: Rc<Pool>, target: &Target, key: &[u8]) -> Found 
 /// The item in the `reply` to `mg`.
 fn of_meta(key: &[u8], reply: &[u8]) -> Found {
     let reply = meta(reply).ok_or(Failed)?;
-    // An item that is stale, or that only stands for a client's turn to make it, is no value.
-    let is_void = reply.flag(b'X').is_some() || reply.flag(b'Z').is_some() && reply.data.is_empty();
+    let is_stale = reply.flag(b'X').is_some();
+    // An empty item with this flag only marks that some client is computing the value.
+    let is_placeholder = reply.flag(b'Z').is_some() && reply.data.is_empty();
     match reply.code {
-        b"VA" if !is_void => {}
+        b"VA" if !is_stale && !is_placeholder => {}
         b"VA" | b"EN" => return Ok(None),
         _ => return Err(Failed.into()),
     }
@@ -59,9 +60,14 @@ fn of_meta(key: &[u8], reply: &[u8]) -> Found {
 }
 
 /// Has a server carry out an `order` for `key`.
-pub(super) async fn pay(pool: &Rc<Pool>, target: &Target, key: &[u8], order: &Order) -> Result<Paid, Failed> {
+pub(super) async fn apply(
+    pool: &Rc<Pool>,
+    target: &Target,
+    key: &[u8],
+    order: &Order,
+) -> Result<Applied, Failed> {
     let Some(word) = meta_key(key) else {
-        return Ok(if matches!(order, Order::Store(_)) { Paid::Unfit } else { Paid::Done });
+        return Ok(if matches!(order, Order::Store(_)) { Applied::Unstorable } else { Applied::Done });
     };
     let is_plain = is_plain_key(key);
     let ask = async |expect, pieces: &[&[u8]]| {
@@ -70,7 +76,7 @@ pub(super) async fn pay(pool: &Rc<Pool>, target: &Target, key: &[u8], order: &Or
         exchange.finish().await;
         exchange.reply(asked).map(|reply| reply.trim_ascii_end().to_vec()).map_err(|_| Failed)
     };
-    let mut paid = Paid::Done;
+    let mut applied = Applied::Done;
     match order {
         Order::Expire(at) if let Some(exptime) = exptime(*at) => {
             let reply = if is_plain {
@@ -79,9 +85,9 @@ pub(super) async fn pay(pool: &Rc<Pool>, target: &Target, key: &[u8], order: &Or
                 ask(Expect::Meta, &[b"mg ", &word, b" T", exptime.as_bytes()]).await?
             };
             return match &*reply {
-                b"TOUCHED" | b"HD" | b"OK" => Ok(Paid::Done),
-                b"NOT_FOUND" | b"EN" => Ok(Paid::Differs),
-                other if !is_plain && is_unknown(other) => Ok(Paid::Done),
+                b"TOUCHED" | b"HD" | b"OK" => Ok(Applied::Done),
+                b"NOT_FOUND" | b"EN" => Ok(Applied::Differs),
+                other if !is_plain && is_unknown(other) => Ok(Applied::Done),
                 other => Err(refused(other)),
             };
         }
@@ -96,8 +102,8 @@ pub(super) async fn pay(pool: &Rc<Pool>, target: &Target, key: &[u8], order: &Or
                 format!("ms {} {} b F{flags} T{exptime}", BASE64_STANDARD.encode(key), data.len()).into()
             };
             match &*ask(Expect::Stored, &[&head, b"\r\n", data]).await? {
-                b"STORED" | b"HD" | b"OK" => return Ok(Paid::Done),
-                b"SERVER_ERROR object too large for cache" => paid = Paid::Unfit,
+                b"STORED" | b"HD" | b"OK" => return Ok(Applied::Done),
+                b"SERVER_ERROR object too large for cache" => applied = Applied::Unstorable,
                 other => return Err(refused(other)),
             }
         }
@@ -105,17 +111,17 @@ pub(super) async fn pay(pool: &Rc<Pool>, target: &Target, key: &[u8], order: &Or
     }
     let (expect, verb) = if is_plain { (Expect::Line, "delete ") } else { (Expect::Meta, "md ") };
     match &*ask(expect, &[verb.as_bytes(), &word]).await? {
-        b"DELETED" | b"NOT_FOUND" | b"HD" | b"OK" | b"NF" => Ok(paid),
+        b"DELETED" | b"NOT_FOUND" | b"HD" | b"OK" | b"NF" => Ok(applied),
         // A server without meta commands is not asked for such a key either.
-        other if !is_plain && is_unknown(other) => Ok(paid),
+        other if !is_plain && is_unknown(other) => Ok(applied),
         other => Err(refused(other)),
     }
 }
 
-/// Whether an item is stale, or only stands for a client's turn to make it.
+/// Whether an item is stale, or only marks that some client is computing the value.
 fn is_void(entry: &Entry) -> bool {
-    entry.is_marked(Mark::Stale)
-        || entry.is_marked(Mark::Won) && text(entry).is_ok_and(|mut text| text.is_empty())
+    let is_placeholder = || entry.is_marked(Mark::Won) && text(entry).is_ok_and(|mut text| text.is_empty());
+    entry.is_marked(Mark::Stale) || is_placeholder()
 }
 
 /// An expiry as memcached takes it; `None` if less than a second is left. It is rounded down, as an item that outlived its

@@ -1,4 +1,4 @@
-//! News for all nodes. A worker spreads it, as the thread of warm mode has no links to other nodes.
+//! Broadcasts from the thread of warm mode to all nodes. A worker sends them, as that thread has no links to other nodes.
 
 use super::drain::ask_until_settled;
 use crate::state::transaction::Ask;
@@ -7,7 +7,7 @@ use crate::transaction::Net;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// How long nodes that do not answer are asked.
+/// How long a broadcast is retried while some node does not answer.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) struct Notice {
@@ -15,7 +15,7 @@ pub(super) struct Notice {
     is_spread: oneshot::Sender<bool>,
 }
 
-/// The way to that worker.
+/// The channel to the worker that sends the broadcasts.
 pub(super) type Notices = mpsc::UnboundedSender<Notice>;
 
 impl Notice {
@@ -26,7 +26,7 @@ impl Notice {
 }
 
 /// Tells all nodes the `news`, this one too; false if some may have missed it.
-pub(super) async fn tell_all(notices: &Notices, news: Ask) -> bool {
+pub(super) async fn broadcast(notices: &Notices, news: Ask) -> bool {
     let (is_spread, outcome) = oneshot::channel();
     notices.send(Notice { news, is_spread }).is_ok() && outcome.await == Ok(true)
 }

@@ -20,7 +20,7 @@ use crate::upstream::{Dialect, Effect, Exchange, Pool, Target};
 use shoal_protocol::resp::Reply;
 use std::rc::Rc;
 
-/// What a line of a reply takes beyond its text, on its way into a collection.
+/// The memory overhead of each line of a reply while it is turned into a collection.
 const LINE_BYTES: usize = 64;
 
 /// Fetches a value of any type.
@@ -36,7 +36,7 @@ pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &
         Reply::Int(..0) => return Ok(None),
         Reply::Int(left) => Lifetime::Ms(left.saturating_mul(unit_ms)),
         _ if matches!(dump, Reply::Null) => return Ok(None),
-        // With a lifetime that is made up, a written key would vanish.
+        // Guessing a TTL could make a key expire that should stay.
         _ => return Err(Refusal::Denied),
     };
     let value = match dump {
@@ -121,7 +121,7 @@ async fn by_type(
         _ => {
             let mut words = texts(&reply).ok_or(Failed)?;
             if kind == b"zset" {
-                // The scores come first.
+                // ZADD takes each score before its member.
                 words.reverse();
             }
             writes.add(&[&[write, key], &*words].concat());
@@ -137,7 +137,8 @@ async fn filter(
     target: &Target,
     key: &[u8],
 ) -> Result<Entry, Refusal> {
-    let (mut writes, mut cursor) = (Writes { effects: Vec::new(), now_ms: crate::state::unix_ms() }, 0);
+    let mut writes = Writes { effects: Vec::new(), now_ms: crate::state::unix_ms() };
+    let mut cursor = 0;
     loop {
         let [reply] = ask(exchange, target, [&[b"BF.SCANDUMP", key, cursor.to_string().as_bytes()]]).await?;
         match items(&reply).ok_or(Refusal::Denied)? {
@@ -162,9 +163,9 @@ impl Writes {
         effect::write_command(&mut self.effects, 0, self.now_ms, args.iter().copied());
     }
 
-    /// Adds those for the stream that `info`, a reply to XINFO STREAM FULL, describes.
+    /// Adds the commands that build the stream which `info`, a reply to XINFO STREAM FULL, describes.
     fn add_stream(&mut self, key: &[u8], info: &Reply) -> Option<()> {
-        // A stream may be empty.
+        // A temporary group creates the stream even if it has no entries.
         self.add(&[b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"]);
         self.add(&[b"XGROUP", b"DESTROY", key, b""]);
         for entry in items(field(info, b"entries")?)? {
@@ -179,8 +180,10 @@ impl Writes {
                 let [id, consumer, Reply::Int(at_ms), Reply::Int(count)] = items(pending)? else {
                     return None;
                 };
-                let (id, consumer, at_ms, count) =
-                    (text(id)?, text(consumer)?, at_ms.to_string(), count.to_string());
+                let id = text(id)?;
+                let consumer = text(consumer)?;
+                let at_ms = at_ms.to_string();
+                let count = count.to_string();
                 let options: [&[u8]; 5] =
                     [b"TIME", at_ms.as_bytes(), b"RETRYCOUNT", count.as_bytes(), b"FORCE"];
                 self.add(&[&[b"XCLAIM", key, name, consumer, b"0", id], &options[..]].concat());
@@ -189,9 +192,10 @@ impl Writes {
         Some(())
     }
 
-    /// Runs them, and returns the entry of `key`.
+    /// Runs the commands on a scratch partition, and returns the entry of `key`.
     fn run(self, state: &State, key: &[u8]) -> Option<Entry> {
-        let (scratch, stats) = (ScratchPartitions::new([0].into_iter(), 1), WorkerStats::default());
+        let scratch = ScratchPartitions::new([0].into_iter(), 1);
+        let stats = WorkerStats::default();
         Replayer::new(state).apply(state, &stats, 0, scratch.enter_one(0)?, &self.effects).ok()?;
         scratch.enter_one(0)?.dbs[0].remove(hash(key), key)
     }

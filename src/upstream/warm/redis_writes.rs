@@ -3,10 +3,10 @@
 //! A whole value goes as SET or RESTORE. If the server refuses that, as an older one does, the commands of its type build it in
 //! a transaction. Expiries are sent as Unix time, so that a stall does not prolong them.
 
-use super::{Failed, Paid, refused};
+use super::{Applied, Failed, refused};
 use crate::engine::keys::text;
 use crate::ordered::CollectTree;
-use crate::state::warm::payment::Order;
+use crate::state::warm::write_back::Order;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
 use crate::store::types::bloom::SCAN_BYTES;
@@ -18,31 +18,38 @@ use shoal_protocol::resp::Reply;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-/// The number of arguments after which another command goes on with a value. It is even, as some come in pairs.
+/// Maximum number of arguments that one command adds to a collection. It is even, as some come in pairs.
 const MAX_WORDS: usize = 1024;
 
 /// Has a server carry out an `order` for `key`.
-pub(super) async fn pay(pool: &Rc<Pool>, target: &Target, key: &[u8], order: &Order) -> Result<Paid, Failed> {
+pub(super) async fn apply(
+    pool: &Rc<Pool>,
+    target: &Target,
+    key: &[u8],
+    order: &Order,
+) -> Result<Applied, Failed> {
     let mut batch = Batch { pool, target, key, bytes: Vec::new(), len: 0 };
     let outcome = match order {
         Order::Remove => batch.add(&[b"DEL", key]).run().await?,
         Order::Expire(expires_at) => match batch.expire(*expires_at).run().await? {
-            // PERSIST does not tell a missing key from one without an expiry. Either is a surprise.
-            Ok(Reply::Int(0)) => return Ok(Paid::Differs),
+            // PERSIST replies 0 both for a missing key and for one without a TTL. Either way the server's state differed.
+            Ok(Reply::Int(0)) => return Ok(Applied::Differs),
             outcome => outcome,
         },
         Order::Steps { steps, expires_at, length: (measure, length) } => {
-            steps.iter().for_each(|step| _ = batch.add(&Vec::from_iter(step.as_args().iter())));
+            for step in steps {
+                batch.add(&Vec::from_iter(step.as_args().iter()));
+            }
             let outcome = batch.expire(*expires_at).add(&[measure.as_bytes(), key]).run().await?;
             let is_same = matches!(outcome, Ok(Reply::Int(theirs)) if theirs == *length as i64);
-            return Ok(if is_same { Paid::Done } else { Paid::Differs });
+            return Ok(if is_same { Applied::Done } else { Applied::Differs });
         }
         Order::Store(entry) => match batch.store(entry).run().await? {
             Err(_) => batch.build(entry).await?,
             done => done,
         },
     };
-    outcome.map(|_| Paid::Done).map_err(|why| refused(&why))
+    outcome.map(|_| Applied::Done).map_err(|why| refused(&why))
 }
 
 /// The reply to the last of some commands, or the first error.
@@ -66,7 +73,8 @@ impl Batch<'_> {
 
     /// Sends the commands, several of them as a transaction, and forgets them.
     async fn run(&mut self) -> Result<Outcome, Failed> {
-        let (bytes, len) = (std::mem::take(&mut self.bytes), std::mem::take(&mut self.len));
+        let bytes = std::mem::take(&mut self.bytes);
+        let len = std::mem::take(&mut self.len);
         let mut exchange = Exchange::new(Rc::clone(self.pool), Dialect::Resp2);
         let expect = Expect::Resp(if len == 1 { 1 } else { len + 2 });
         let asked = exchange.send(self.target, expect, Effect::Writes, |out| {
@@ -78,7 +86,8 @@ impl Batch<'_> {
             write_request(out, &[b"EXEC"]);
         });
         exchange.finish().await;
-        let (mut rest, mut replies) = (exchange.reply(asked).map_err(|_| Failed)?, Vec::new());
+        let mut rest = exchange.reply(asked).map_err(|_| Failed)?;
+        let mut replies = Vec::new();
         while let Ok(Some((reply, used))) = Reply::decode(rest) {
             rest = &rest[used..];
             match reply {
@@ -118,7 +127,7 @@ impl Batch<'_> {
     async fn build(&mut self, entry: &Entry) -> Result<Outcome, Failed> {
         let key = self.key;
         if let ValueRef::Object(object) = entry.value() {
-            // A server that refuses MULTI would run the DEL by itself.
+            // Try a harmless transaction first: a server that refuses MULTI would run the DEL by itself.
             if let Err(why) = self.add(&[b"TYPE", key]).add(&[b"TYPE", key]).run().await? {
                 return Ok(Err(why));
             }
@@ -147,9 +156,10 @@ impl Batch<'_> {
                     b"HSET",
                     hash.iter().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]),
                 );
-                for field in
-                    hash.iter().take_while(|_| hash.next_expiry().is_some()).map(|(field, _)| field.to_vec())
-                {
+                if hash.next_expiry().is_none() {
+                    return;
+                }
+                for field in hash.iter().map(|(field, _)| field.to_vec()) {
                     if let Some(Some(at_ms)) = hash.stored_expiry(&field) {
                         self.add(&[
                             b"HPEXPIREAT",
@@ -180,7 +190,7 @@ impl Batch<'_> {
 
     fn add_stream(&mut self, stream: &Stream) {
         let key = self.key;
-        // A stream may be empty.
+        // A temporary group creates the stream even if it has no entries.
         self.add(&[b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"])
             .add(&[b"XGROUP", b"DESTROY", key, b""]);
         // Only an entry that exists can be claimed, so a deleted one that is still pending gets a stand-in.
@@ -196,7 +206,9 @@ impl Batch<'_> {
             let head: [&[u8]; 3] = [b"XADD", key, &entry.id.spelled()];
             self.add(&Vec::from_iter(head.into_iter().chain(pairs.iter().map(Vec::as_slice))));
         }
-        stand_ins.for_each(|id| _ = self.add(&[b"XADD", key, &id.spelled(), b"", b""]));
+        for id in stand_ins {
+            self.add(&[b"XADD", key, &id.spelled(), b"", b""]);
+        }
         self.add(&[b"XSETID", key, &stream.last_id.spelled()]);
         for (name, group) in stream.groups() {
             self.add(&[b"XGROUP", b"CREATE", key, name, &group.last_id.spelled()]);
@@ -205,7 +217,8 @@ impl Batch<'_> {
                 self.add(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
             }
             for (id, pending) in group.pending() {
-                let (at_ms, count) = (pending.shown_ms().to_string(), pending.deliveries.to_string());
+                let at_ms = pending.shown_ms().to_string();
+                let count = pending.deliveries.to_string();
                 let consumer = pending.consumer.as_deref().unwrap_or_default();
                 let head: [&[u8]; 6] = [b"XCLAIM", key, name, consumer, b"0", &id.spelled()];
                 self.add(

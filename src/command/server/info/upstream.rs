@@ -49,7 +49,7 @@ fn warm(cx: &mut Cx, text: &mut Vec<u8>) {
         lag = lag.max(partition.lag(state, state.upstreams.warm()));
         (pending, served) = (pending + partition.pending_upstream(state), served + 1);
     });
-    // The debts of a partition that this node is still taking over are not counted yet.
+    // The pending writes of a partition that this node is still taking over are not counted yet.
     let (cluster, map) = (&state.cluster, state.cluster.map());
     let own = (0..=u8::MAX).filter(|at| map.primary(*at) == Some(cluster.me())).count();
     let is_all = !cluster.is_on() || cluster.has_lease() && served >= own;

@@ -69,7 +69,7 @@ pub(crate) struct Uncommitted {
     /// The stamp that the partition was filed under, if that has changed.
     pub(super) filed: Option<u64>,
     /// The keys whose changes upstream is yet to hear of.
-    pub(super) owed: Vec<DbKey>,
+    pub(super) warm_keys: Vec<DbKey>,
     /// The databases and hashes of the keys that earlier commands have removed, and that watches are yet to count.
     removed: Vec<(usize, u32)>,
 }
@@ -278,7 +278,7 @@ impl Partition {
             effects: Vec::new(),
             timed: Timed::default(),
             filed: None,
-            owed: Vec::new(),
+            warm_keys: Vec::new(),
             removed: Vec::new(),
         }));
     }
@@ -353,7 +353,7 @@ impl Partition {
             self.replication.as_ref().is_none_or(|own| !matches!(own.role, Role::Replica | Role::None)),
             "only a primary has uncommitted changes"
         );
-        self.commit_debts(state, uncommitted.number, &uncommitted.owed);
+        self.commit_pending_writes(state, uncommitted.number, &uncommitted.warm_keys);
         let Uncommitted { log, removed, changed, watchers, events, effects, .. } = *uncommitted;
         removed.into_iter().for_each(|(db, h)| self.dbs[db].count_removal(h));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
@@ -374,7 +374,7 @@ impl Partition {
     /// Undoes the changes of the script or transaction that is running, if there is one.
     pub(crate) fn undo(&mut self) {
         let Some(mut uncommitted) = self.end_undoable() else { return };
-        self.undo_debts(&uncommitted.owed);
+        self.undo_pending_writes(&uncommitted.warm_keys);
         if !uncommitted.expired.is_empty() {
             // What has expired under a new key is then missing under the old one.
             let moved = uncommitted.log.iter().filter(|undo| matches!(undo, Undo::Moved(..)));

@@ -1,4 +1,5 @@
-//! What requests do to a partition in warm mode (`state/warm.rs`): they start fetches, store what was fetched, and leave debts.
+//! What requests do to a partition in warm mode (`state/warm.rs`): they start fetches, store the results, and add pending
+//! writes.
 //!
 //! Only a fetch that is listed in the partition's notes may be stored, and a write takes it off the list. Both happen under
 //! the partition's lock, so an old value never overtakes a write.
@@ -12,10 +13,10 @@ use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
-use crate::state::warm::notes::{Flushing, Notes, Tell};
-use crate::state::warm::payment::{Change, Flush};
+use crate::state::warm::notes::{Emit, Flushing, Notes};
 use crate::state::warm::plan::{Phase, Plan};
 use crate::state::warm::record::Record;
+use crate::state::warm::write_back::{Change, Flush};
 use crate::state::warm::{Access, Fetch, Fetches, Job, Promise, Refusal};
 use crate::store::attachment::{Attachment, Lock, Tags};
 use crate::store::db::Db;
@@ -36,12 +37,12 @@ impl State {
         )
     }
 
-    /// Whether database `db` is in warm mode. That rests while the source of an import decides about the keys.
+    /// Whether database `db` is in warm mode. Warm mode pauses during an import.
     pub(crate) fn is_warming(&self, db: usize) -> bool {
         self.upstreams.is_warm(db) && self.tracks_writes(db)
     }
 
-    /// Whether database `db` is in warm mode, or still remembers it.
+    /// Whether database `db` is in warm mode, or still tracks its writes after the end of warm mode.
     pub(crate) fn tracks_writes(&self, db: usize) -> bool {
         self.warm.plans.tracked() & bit(db) != 0
             && db < self.keyspace.max_databases()
@@ -62,7 +63,7 @@ impl Partition {
             return true;
         }
         let Some(fetch) = self.fetch(state, db, key, fetches) else { return false };
-        // Even one that has just failed, as it was not known to have.
+        // A fetch that has just failed is awaited too, so that the request is called again and sees the failure.
         let is_awaited = !fetch.has_found();
         fetches.join(&fetch, is_awaited);
         is_awaited
@@ -79,10 +80,11 @@ impl Partition {
         let Plan { phase, is_redis, .. } = self.notes(state, db).plan;
         match phase {
             Phase::Off | Phase::Ended => Ok(()),
-            // It was admitted or forwarded just before the mode changed.
+            // The request was admitted or forwarded just before the mode changed.
             Phase::Proxy => Err(Refusal::Switching),
             Phase::Warm if access != Access::Read && state.warm.holds_writes(db) => Err(Refusal::Switching),
-            // A memcached that fails counts as empty, but this one has the key. A write goes on, as it may be an invalidation.
+            // A failed fetch from a memcached counts as a miss, unless the value was found and did not fit in memory. Even then
+            // a write goes on, as it may be an invalidation.
             Phase::Warm if !is_redis => match fetches.failure(db, key) {
                 Some(why @ Refusal::NoRoom) if access == Access::Read && !self.knows(db, key) => Err(why),
                 _ => Ok(()),
@@ -95,7 +97,10 @@ impl Partition {
                     Access::Update => !self.knows(db, key) || self.awaits_check(db, key),
                     Access::Replace => false,
                 };
-                fetches.failure(db, key).filter(|_| needs_value()).map_or(Ok(()), Err)
+                match fetches.failure(db, key) {
+                    Some(why) if needs_value() => Err(why),
+                    _ => Ok(()),
+                }
             }
         }
     }
@@ -124,11 +129,12 @@ impl Partition {
             return false;
         };
         if fetch.may_be_older.load(Ordering::Relaxed) && self.awaits_check(db, key) {
-            self.keep_own_value(state, db, &entry);
+            self.keep_local_value(state, db, &entry);
             return false;
         }
         self.notes(state, db).clear_suspect(key);
-        let (recorder, old) = (Recorder::of(state, db), self.dbs[db].remove(hash(key), key));
+        let recorder = Recorder::of(state, db);
+        let old = self.dbs[db].remove(hash(key), key);
         // Upstream knows nothing of locks, tags and accesses.
         if let Some(old) = &old {
             let lock = old.lock(now_ms).map(|lock| Lock { is_placeholder: false, ..lock });
@@ -148,15 +154,18 @@ impl Partition {
         }
         state.key_changed(self, db, key, NOBODY);
         self.note_states();
-        // It would come back whenever it has expired here. No rollback undoes this either.
-        if fetch.is_cut_short.load(Ordering::Relaxed) {
-            self.with_notes(state, db, |notes, table, _| notes.owe(table, key, Change::Lifetime, None));
-            self.owe(state, db, key, Change::Lifetime, None);
+        // Upstream needs the default TTL too, or the key would be fetched again after it expires here. The first call makes the
+        // write pending even if a transaction rolls back; the second one replicates it.
+        if fetch.has_default_ttl.load(Ordering::Relaxed) {
+            self.with_notes(state, db, |notes, table, _| {
+                notes.add_pending(table, key, Change::Lifetime, None)
+            });
+            self.add_pending(state, db, key, Change::Lifetime, None);
         }
         true
     }
 
-    /// Whether upstream has no say about `key`.
+    /// True if `key` is not to be fetched: it has a value, a tombstone or a stale value here, or no server may be asked for it.
     fn knows(&self, db: usize, key: &[u8]) -> bool {
         let (table, h) = (&self.dbs[db], hash(key));
         table.find(h, key).is_some_and(|entry| !entry.is_placeholder())
@@ -172,7 +181,7 @@ impl Partition {
         if self.knows(db, key) && !self.awaits_check(db, key) {
             return None;
         }
-        let epoch = self.replication.as_ref().map_or(0, |own| own.epoch);
+        let epoch = self.replication.as_ref().map_or(0, |replication| replication.epoch);
         let notes = self.notes(state, db);
         match notes.fetches.get(key).filter(|fetch| fetch.epoch == epoch) {
             Some(fetch) if fetch.has_found() => Some(Arc::clone(fetch)),
@@ -187,8 +196,8 @@ impl Partition {
         }
     }
 
-    /// Has upstream told of a `change` of `key` once that is committed, and tells the replicas of this debt.
-    pub(crate) fn owe(
+    /// Adds a pending write for a `change` of `key`, and replicates it. In a transaction or script, it waits for the commit.
+    pub(crate) fn add_pending(
         &mut self,
         state: &State,
         db: usize,
@@ -197,35 +206,35 @@ impl Partition {
         promise: Option<Promise>,
     ) {
         let is_tentative = self.is_tentative();
-        self.with_notes(state, db, |notes, table, tell| {
+        self.with_notes(state, db, |notes, table, emit| {
             let change = match change {
                 Change::Blind if notes.supersedes(key) => Change::Whole,
-                // A lifetime does not settle which value is right, and steps may not fit upstream's.
+                // A TTL does not settle which value is right, and steps may not fit upstream's.
                 Change::Lifetime if notes.withholds(key) || notes.suspects(key) => return,
                 Change::Steps(..) if notes.withholds(key) => Change::Whole,
                 change => change,
             };
-            notes.tell_change(table, key, &change, tell);
+            notes.emit_change(table, key, &change, emit);
             if !is_tentative {
-                return notes.owe(table, key, change, promise);
+                return notes.add_pending(table, key, change, promise);
             }
-            notes.outdate_fetch(key);
+            notes.invalidate_fetch(key);
             let (earlier, promises) = notes.tentative.keys.remove(key).unzip();
-            // One is enough for a run.
+            // A transaction or script has one reply, so one promise is enough.
             let promises = promises.filter(|all| !all.is_empty()).unwrap_or_else(|| Vec::from_iter(promise));
             notes.tentative.keys.insert(key.into(), (change.after(earlier), promises));
         });
         match &mut self.uncommitted {
-            Some(uncommitted) if is_tentative => uncommitted.owed.push((db, key.into())),
+            Some(uncommitted) if is_tentative => uncommitted.warm_keys.push((db, key.into())),
             _ => state.warm.note_due(state.keyspace.partition_of(db, key)),
         }
     }
 
     /// Fetches nothing until `flush` is done, and tells the replicas. False if the flush has to wait for a commit.
-    pub(crate) fn owe_flush(&mut self, state: &State, flush: &Arc<Flush>) -> bool {
+    pub(crate) fn add_pending_flush(&mut self, state: &State, flush: &Arc<Flush>) -> bool {
         let is_tentative = self.is_tentative();
-        self.with_notes(state, flush.db, |notes, _, tell| {
-            notes.tell_flush(tell);
+        self.with_notes(state, flush.db, |notes, _, emit| {
+            notes.emit_flush(emit);
             // No node will report this flush, which would otherwise end its earlier failure.
             if !(state.cluster.is_on() && notes.plan.copies) {
                 notes.late_flushers.clear();
@@ -234,16 +243,16 @@ impl Partition {
                 notes.tentative.keys.clear();
                 notes.tentative.flush = Some(Arc::clone(flush));
             } else {
-                notes.owe_flush(Flushing::Sent(Arc::clone(flush)));
+                notes.add_pending_flush(Flushing::Sent(Arc::clone(flush)));
             }
         });
         !is_tentative
     }
 
-    /// Forgets what database `db` owes, as it is flushed outside warm mode.
-    pub(crate) fn forget_debts(&mut self, state: &State, db: usize) {
+    /// Forgets the pending writes and the sync state of database `db`, as it is flushed outside warm mode.
+    pub(crate) fn forget_pending_writes(&mut self, state: &State, db: usize) {
         if self.warm.contains_key(&db) {
-            self.with_notes(state, db, |notes, _, tell| notes.forget_all(tell));
+            self.with_notes(state, db, |notes, _, emit| notes.forget_all(emit));
         }
     }
 
@@ -266,7 +275,7 @@ impl Partition {
     pub(crate) fn note_eviction(&mut self, state: &State, db: usize, entry: &Entry) {
         if self.warm.contains_key(&db) && state.tracks_writes(db) {
             let (key, had_tags) = (entry.key(), entry.attachment().tags != Tags::NONE);
-            self.with_notes(state, db, |notes, table, tell| notes.note_eviction(table, key, had_tags, tell));
+            self.with_notes(state, db, |notes, table, emit| notes.note_eviction(table, key, had_tags, emit));
             if self.has_due() {
                 state.warm.note_due(state.keyspace.partition_of(db, key));
             }
@@ -278,26 +287,28 @@ impl Partition {
         self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_running)
     }
 
-    /// Lets upstream hear of the changes to the `owed` keys, which have just been committed. `number` is the partition's own.
-    pub(super) fn commit_debts(&mut self, state: &State, number: u8, owed: &[super::DbKey]) {
+    /// Turns the tentative changes of `keys` into pending writes, as they have been committed. `number` is this partition's.
+    pub(super) fn commit_pending_writes(&mut self, state: &State, number: u8, keys: &[super::DbKey]) {
         for (db, notes) in self.warm.iter_mut().filter(|(_, notes)| !notes.tentative.is_empty()) {
             if let Some(flush) = notes.tentative.flush.take() {
                 state.warm.start_flush(&flush);
-                notes.owe_flush(Flushing::Sent(flush));
+                notes.add_pending_flush(Flushing::Sent(flush));
             }
-            owed.iter()
-                .filter(|(other, _)| other == db)
-                .for_each(|(_, key)| notes.commit(&self.dbs[*db], key));
+            for (_, key) in keys.iter().filter(|(key_db, _)| key_db == db) {
+                notes.commit(&self.dbs[*db], key);
+            }
             state.warm.note_due(number);
         }
     }
 
-    /// Drops what upstream would have heard of the changes to the `owed` keys, which are undone.
-    pub(super) fn undo_debts(&mut self, owed: &[super::DbKey]) {
+    /// Drops the tentative changes of `keys`, as they are rolled back.
+    pub(super) fn undo_pending_writes(&mut self, keys: &[super::DbKey]) {
         for (db, notes) in &mut self.warm {
-            // A run that flushes has the partition to itself.
+            // A transaction that flushes locks the whole partition, so the flush cannot belong to another one.
             notes.tentative.flush = None;
-            owed.iter().filter(|(other, _)| other == db).for_each(|(_, key)| notes.roll_back(key));
+            for (_, key) in keys.iter().filter(|(key_db, _)| key_db == db) {
+                notes.roll_back(key);
+            }
         }
     }
 
@@ -311,26 +322,28 @@ impl Partition {
     }
 
     /// Whether [`Partition::write_debts`] has anything to write.
-    pub(crate) fn has_debts(&self) -> bool {
+    pub(crate) fn has_warm_notes(&self) -> bool {
         self.warm.values().any(Notes::has_records)
     }
 
     /// Writes the effects that give another copy the notes of this one.
     pub(crate) fn write_debts(&self, out: &mut Vec<u8>) {
         for (db, notes) in self.warm.iter().filter(|(_, notes)| notes.has_records()) {
-            notes.tell_all(&mut |record| record.write(out, *db));
+            notes.emit_all(&mut |record| record.write(out, *db));
         }
     }
 
     /// The notes about database `db`, under its present plan. Only for the primary.
     pub(crate) fn notes(&mut self, state: &State, db: usize) -> &mut Notes {
         let is_empty = self.dbs[db].is_empty() && !self.may_get_back(db);
-        let (notes, version) = (self.warm.entry(db).or_default(), state.warm.plans.version());
+        let notes = self.warm.entry(db).or_default();
+        let version = state.warm.plans.version();
         // What is being loaded must stay as it was stored, until it has been checked against the settings.
         if state.snapshots.is_loading() {
             return notes;
         }
-        if std::mem::replace(&mut notes.version, version) != version {
+        if notes.version != version {
+            notes.version = version;
             state.warm.plans.recall(db, &notes.history);
             notes.adopt(state.warm.plans.history(db));
         }
@@ -342,16 +355,20 @@ impl Partition {
         notes
     }
 
-    /// Runs `work` on the notes and the keys of database `db`. What it tells becomes part of the partition's next entry.
+    /// Runs `work` on the notes and the keys of database `db`. The records that it emits join the partition's next effects.
     fn with_notes<R>(
         &mut self,
         state: &State,
         db: usize,
-        work: impl FnOnce(&mut Notes, &Db, Tell) -> R,
+        work: impl FnOnce(&mut Notes, &Db, Emit) -> R,
     ) -> R {
         self.notes(state, db);
-        let mut copied = self.replication.as_mut().filter(|own| own.is_copied());
-        let mut tell = |record: Record| copied.iter_mut().for_each(|own| record.write(own.effects(), db));
-        work(self.warm.entry(db).or_default(), &self.dbs[db], &mut tell)
+        let mut replication = self.replication.as_mut().filter(|replication| replication.is_copied());
+        let mut emit = |record: Record| {
+            if let Some(replication) = &mut replication {
+                record.write(replication.effects(), db);
+            }
+        };
+        work(self.warm.entry(db).or_default(), &self.dbs[db], &mut emit)
     }
 }

@@ -5,9 +5,9 @@
 //! replaces it. Otherwise either side may be right, so an edit withholds the key.
 //!
 //! While they are checked, replicas and files learn only that a partition has suspects, and a new primary checks all keys again.
-//! Suspects that cannot be checked are told, as keys that clients have written since must not join them.
+//! Suspects that cannot be checked are replicated as a list, so that a new primary does not suspect keys written since.
 
-use super::{Notes, Standing, Tell};
+use super::{Emit, Notes, SyncState};
 use crate::state::unix_ms;
 use crate::state::warm::plan::{Phase, Plan};
 use crate::state::warm::record::Record;
@@ -23,7 +23,7 @@ pub(super) enum Suspicion {
     None,
     /// The withheld keys, and those that have yet to be checked.
     Unchecked,
-    /// All that no client has replaced. They cannot be checked.
+    /// All keys that no client has replaced. They cannot be checked.
     All,
     /// Only the withheld keys.
     Withheld,
@@ -33,30 +33,29 @@ pub(super) enum Suspicion {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Trust {
     pub(super) suspicion: Suspicion,
-    /// Since which Unix time in ms upstream has been given all keys that are not withheld; 0 if that is unknown.
+    /// The Unix time in ms since which upstream has had all keys that are not withheld; 0 if that is unknown.
     pub(super) mirrored_ms: i64,
 }
 
 impl Notes {
     /// Notes that upstream has all keys from now on.
     pub(super) fn note_mirrored(&mut self) {
-        if self.standing != Standing::Mirrored || self.trust.mirrored_ms == 0 {
+        if self.sync_state != SyncState::Mirrored || self.trust.mirrored_ms == 0 {
             self.trust.mirrored_ms = unix_ms();
         }
-        self.standing = Standing::Mirrored;
+        self.sync_state = SyncState::Mirrored;
     }
 
-    /// Whether the notes of a snapshot, as they were stored, let its keys be checked.
+    /// For notes just loaded from a snapshot: whether upstream had all keys then, so that they can be checked against it.
     pub(super) fn allow_checks(&self) -> bool {
-        let had_all = self.standing == Standing::Mirrored
+        let had_all = self.sync_state == SyncState::Mirrored
             || self.trust.suspicion == Suspicion::Unchecked
-            // Only withheld keys have set it apart.
+            // If this time is still set, the sync state is `Unknown` only because of withheld keys.
             || self.mirrored_ms() != 0;
         had_all && self.flush.is_none() && !self.distrusts_servers()
     }
 
-    /// Suspects the keys of a snapshot, if writes were copied under its plan or are under the `present` one. Returns whether
-    /// they are suspected.
+    /// Marks the keys of a snapshot as suspects, and returns true, if its plan or the `present` one copies writes upstream.
     pub(crate) fn suspect_all(&mut self, present: Plan) -> bool {
         if !present.is_copying() && !self.plan.is_copying() {
             return false;
@@ -66,7 +65,7 @@ impl Notes {
             self.trust.suspicion = Suspicion::Unchecked;
         } else {
             self.trust = Trust { suspicion: Suspicion::All, mirrored_ms: 0 };
-            self.standing = Standing::Apart;
+            self.sync_state = SyncState::Unknown;
         }
         true
     }
@@ -78,14 +77,16 @@ impl Notes {
         if has_suspects && self.suspects.is_none() && self.plan.phase == Phase::Warm {
             let keys = table.iter().map(Keyed::key).filter(|key| !self.keys.contains_key(*key));
             self.suspects = Some(keys.map(xxh3_64).collect());
-            self.told.lacks_suspects = true;
+            self.emitted.lacks_suspects = true;
         }
     }
 
-    /// Tells the suspects, if they cannot be checked.
-    pub(super) fn tell_suspects(&self, tell: Tell) {
-        if let Some(suspects) = self.suspects.as_ref().filter(|_| self.trust.suspicion == Suspicion::All) {
-            tell(Record::Suspects(suspects.iter().copied().collect()));
+    /// Emits the list of suspects, if they cannot be checked.
+    pub(super) fn emit_suspects(&self, emit: Emit) {
+        if self.trust.suspicion == Suspicion::All
+            && let Some(suspects) = &self.suspects
+        {
+            emit(Record::Suspects(suspects.iter().copied().collect()));
         }
     }
 
@@ -121,16 +122,18 @@ impl Notes {
         self.is_checking() && self.suspects(key) && !self.withholds(key)
     }
 
-    /// Since which Unix time in ms a server must have lost no key, so that one which it lacks has been deleted. It is 0 if
-    /// Shoal itself may have left keys out.
+    /// The Unix time in ms since which upstream has had all keys, or 0 if Shoal may have left some out. If a server lacks a key
+    /// and has lost none since then, the key was deleted.
     pub(crate) fn mirrored_ms(&self) -> i64 {
-        let may_lack_keys = self.standing == Standing::Ahead || self.has_unfit || self.distrusts_servers();
+        let may_lack_keys =
+            self.sync_state == SyncState::Ahead || self.has_unstorable || self.distrusts_servers();
         if may_lack_keys || !self.plan.copies { 0 } else { self.trust.mirrored_ms }
     }
 
-    /// Makes that 0 last until upstream has all keys again, as a later primary could not tell which were left out.
+    /// Updates the trust before it is emitted. If keys may have been left out, its time stays 0 until upstream has all keys
+    /// again, as a later primary could not tell which ones.
     pub(super) fn review_trust(&mut self) {
-        if self.is_checking() || self.standing != Standing::Mirrored || self.has_unfit {
+        if self.is_checking() || self.sync_state != SyncState::Mirrored || self.has_unstorable {
             self.trust.mirrored_ms = self.mirrored_ms();
         }
         if self.trust.suspicion == Suspicion::Withheld && self.withheld.is_empty() {
@@ -138,7 +141,7 @@ impl Notes {
         }
     }
 
-    /// Notes that `key` is no longer that of the snapshot.
+    /// Notes that `key` no longer has its value from the snapshot.
     pub(crate) fn clear_suspect(&mut self, key: &[u8]) {
         if let Some(suspects) = &mut self.suspects {
             suspects.remove(&xxh3_64(key));
@@ -154,13 +157,13 @@ impl Notes {
         }
     }
 
-    /// Gives up the checks, as other servers are listed, whose values need not be later ones.
+    /// Gives up the checks after a change of servers, as the values of the new ones may be older than the snapshot.
     pub(super) fn stop_checks(&mut self) {
         self.trust.mirrored_ms = 0;
         if self.trust.suspicion == Suspicion::Unchecked {
             self.trust.suspicion = Suspicion::All;
-            self.told.lacks_suspects = true;
-            self.standing = if self.plan.copies { Standing::Apart } else { Standing::Ahead };
+            self.emitted.lacks_suspects = true;
+            self.sync_state = if self.plan.copies { SyncState::Unknown } else { SyncState::Ahead };
         }
     }
 }

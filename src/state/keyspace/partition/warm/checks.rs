@@ -1,9 +1,9 @@
-//! What is done to the keys of a snapshot, of which upstream may have later values (`state/warm/notes/suspects.rs`).
+//! Checks a partition's keys from a snapshot against upstream, which may have newer values (`state/warm/notes/suspects.rs`).
 
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
-use crate::state::warm::payment::Change;
+use crate::state::warm::write_back::Change;
 use crate::state::warm::{Fetch, Fetches, Refusal};
 use crate::state::{State, unix_ms};
 use crate::store::digest::Digest;
@@ -16,8 +16,8 @@ use crate::store::value::Object;
 const BATCH_KEYS: usize = 64;
 
 impl Partition {
-    /// Suspects the keys of a copy that comes from a snapshot, and is about to be served. Writes the `effects` that tell
-    /// the other copies, which may be handed the partition at once.
+    /// Marks the keys as suspects, as this copy comes from a snapshot and is about to be served. Appends the `effects` for the
+    /// replicas, which may become primary at once.
     pub(crate) fn suspect_keys(&mut self, state: &State, effects: &mut Vec<u8>) {
         if !state.warm.is_on() && self.warm.is_empty() {
             return;
@@ -30,7 +30,7 @@ impl Partition {
             }
             let notes = self.warm.entry(db).or_default();
             if notes.suspect_all(plan) {
-                notes.tell_standing(&mut |record| record.write(effects, db));
+                notes.emit_sync_state(&mut |record| record.write(effects, db));
                 state.warm.wake();
             }
         }
@@ -56,14 +56,14 @@ impl Partition {
 
     /// Ends the check of a key for which upstream has `found` a value that may be older or later. The key is withheld if the
     /// two values differ.
-    pub(super) fn keep_own_value(&mut self, state: &State, db: usize, found: &Entry) {
+    pub(super) fn keep_local_value(&mut self, state: &State, db: usize, found: &Entry) {
         let key = found.key();
-        if self.dbs[db].find(hash(key), key).is_some_and(|own| contents(own) == contents(found)) {
+        if self.dbs[db].find(hash(key), key).is_some_and(|local| contents(local) == contents(found)) {
             self.notes(state, db).clear_suspect(key);
         } else {
-            // No rollback undoes this.
-            self.with_notes(state, db, |notes, table, _| notes.owe(table, key, Change::Blind, None));
-            self.owe(state, db, key, Change::Blind, None);
+            // The first call withholds the key even if a transaction rolls back; the second one replicates that.
+            self.with_notes(state, db, |notes, table, _| notes.add_pending(table, key, Change::Blind, None));
+            self.add_pending(state, db, key, Change::Blind, None);
         }
     }
 
@@ -91,12 +91,13 @@ impl Partition {
         checking.map(|(db, _)| *db).collect()
     }
 
-    /// A value that stays the same while the suspects of database `db` only get fewer; `None` if none are checked here.
+    /// The epoch and the plan's version, or `None` if this node is not checking database `db`. While both stay the same, no key
+    /// becomes a suspect, so one scan finds all.
     pub(crate) fn term_of_checks(&mut self, state: &State, db: usize) -> Option<(u64, u64)> {
         if !self.is_led() || !state.is_warming(db) {
             return None;
         }
-        let epoch = self.replication.as_ref().map_or(0, |own| own.epoch);
+        let epoch = self.replication.as_ref().map_or(0, |replication| replication.epoch);
         let notes = self.notes(state, db);
         notes.is_checking().then_some((epoch, notes.version))
     }
@@ -136,14 +137,14 @@ impl Partition {
             self.load((state, stats), (db, key), unix_ms(), fetches);
             // No later attempt would succeed.
             if self.awaits_check(db, key) && fetches.failure(db, key) == Some(Refusal::UnknownType) {
-                self.owe(state, db, key, Change::Blind, None);
+                self.add_pending(state, db, key, Change::Blind, None);
             }
         }
         !keys.iter().any(|key| self.awaits_check(db, key))
     }
 }
 
-/// What is equal for two copies of a value. Times are left out, as they differ between servers.
+/// A fingerprint for comparing two copies of a value. Times are left out, as they differ between servers.
 fn contents(entry: &Entry) -> impl PartialEq + use<> {
     // A digest has only the entries of a stream, and not how far they have been read and acknowledged.
     let progress = if let ValueRef::Object(Object::Stream(stream)) = entry.value() {

@@ -1,4 +1,5 @@
-//! What upstream lacks of a key, and the attempts to give it that.
+//! A write-back is one attempt to bring a key up to date upstream. How the key has changed ([`Change`]) decides what its
+//! servers are asked to do ([`Order`]).
 
 use super::plan::Plan;
 use super::{Promise, ServerId};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::OwnedArgs;
 use std::sync::OnceLock;
 
-/// A value of up to so many bytes is always sent whole, which is right whatever the server had.
+/// Values up to this size are always sent whole, which gives the right result whatever the server had.
 pub(crate) const SMALL_BYTES: usize = 1024;
 /// Steps that take more memory than this are replaced by the whole value.
 const MAX_STEP_BYTES: usize = 4 << 20;
@@ -27,7 +28,7 @@ pub(crate) struct Life {
 }
 
 impl Life {
-    /// That of `key` in `table`; `None` if it has been deleted.
+    /// How long `key` in `table` lasts; `None` if it has been deleted.
     pub(crate) fn of(table: &Db, key: &[u8]) -> Option<Life> {
         let entry = table.find(hash(key), key).filter(|entry| !entry.is_placeholder())?;
         let fields_expire_at = match entry.value() {
@@ -44,11 +45,14 @@ impl Life {
 
 /// How a key has changed.
 pub(crate) enum Change {
+    /// Only the TTL has changed.
     Lifetime,
-    /// These commands, of so many bytes, make the new value of the old one. The lifetime may have changed too.
+    /// The commands that turn the old value into the new one, and their size in bytes. The TTL may have changed too.
     Steps(Vec<OwnedArgs>, usize),
+    /// The key was replaced or deleted, or changed in a way that upstream cannot repeat.
     Whole,
-    /// It was edited after the end of warm mode, without a fetch. The result must not take the place of upstream's value.
+    /// The key was edited without knowing upstream's value, as after the end of warm mode. The result must not overwrite that
+    /// value, so the key is withheld.
     Blind,
 }
 
@@ -84,10 +88,11 @@ pub(crate) enum Order {
     /// Set or clear its expiry, a Unix time in ms.
     Expire(Option<i64>),
     Store(Entry),
-    /// Run these commands and set the expiry. Unless `length`, a command and its reply, holds then, the server had another value.
+    /// Run these commands and set the expiry.
     Steps {
         steps: Vec<OwnedArgs>,
         expires_at: Option<i64>,
+        /// A command that measures the value, and the expected reply. Any other reply means that the server had another value.
         length: (&'static str, usize),
     },
 }
@@ -96,12 +101,11 @@ impl Order {
     /// The order for a key that has `entry` after a `change`, and about how many bytes it takes.
     pub(super) fn of(plan: Plan, change: Change, entry: Option<&Entry>, key: &[u8]) -> (Order, usize) {
         let Some(entry) = entry else { return (Order::Remove, 0) };
+        let can_be_stored = plan.is_redis || !matches!(entry.value(), ValueRef::Object(_));
         match change {
             Change::Lifetime => (Order::Expire(entry.expires_at()), 0),
-            Change::Blind => unreachable!("such a key is withheld, and has no debt"),
-            _ if !plan.copies || !plan.is_redis && matches!(entry.value(), ValueRef::Object(_)) => {
-                (Order::Remove, 0)
-            }
+            Change::Blind => unreachable!("such a key is withheld, and has no pending write"),
+            _ if !plan.copies || !can_be_stored => (Order::Remove, 0),
             Change::Steps(steps, bytes) if plan.is_redis && entry.client_flags() == 0 => {
                 (Order::Steps { steps, expires_at: entry.expires_at(), length: length(entry) }, bytes)
             }
@@ -114,6 +118,7 @@ impl Order {
     }
 }
 
+/// The Redis command that measures the value of `entry`, and the reply that it should give.
 fn length(entry: &Entry) -> (&'static str, usize) {
     match entry.value() {
         ValueRef::Inline(text) => ("STRLEN", text.len()),
@@ -135,13 +140,13 @@ fn length(entry: &Entry) -> (&'static str, usize) {
 }
 
 /// One attempt to bring the servers of a key up to date.
-pub(crate) struct Payment {
+pub(crate) struct WriteBack {
     pub id: u64,
     pub db: usize,
     pub key: Box<[u8]>,
     pub plan: Plan,
     pub order: Order,
-    /// What it counts against the limit of payments in flight.
+    /// Its size, as counted against the limit of bytes in flight.
     pub bytes: usize,
     /// The servers that are up to date. They are not sent the order.
     pub confirmed: Vec<ServerId>,
@@ -150,7 +155,7 @@ pub(crate) struct Payment {
     /// Whether a server did not have the value that the order builds on.
     pub differs: bool,
     /// Whether a server cannot hold the value, and has removed the key instead.
-    pub is_unfit: bool,
+    pub is_unstorable: bool,
     pub promises: Vec<Promise>,
 }
 
@@ -160,6 +165,6 @@ pub(crate) struct Flush {
     pub layout: u64,
     /// Whoever takes this starts the attempt.
     pub unstarted: Mutex<Option<Promise>>,
-    /// Once it has ended: the servers that have not confirmed it.
+    /// Set when the flush ends: the servers that have not confirmed it.
     pub failed_at: OnceLock<Vec<String>>,
 }
