@@ -5,7 +5,7 @@
 //! only while it is filed under its stamp, which it gets from the transaction that moves the keys
 //! (`transaction/attempt/refile.rs`). So a crash in between, or a restart from an older file, needs no other repair.
 //!
-//! This module only decides. Invariant: a change counts only if it follows the present table.
+//! This module is pure. Invariant: a new table is accepted only if it was made from the present one.
 
 use super::key::{Entry, Key};
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};
@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 
 /// The first byte of the setting.
 const FORMAT: u8 = 1;
-/// The greatest number of regions, and of bytes in a prefix. Each step sends the whole table to all members.
+/// Maximum number of regions. It is small, as each step sends the whole table to all members.
 pub(crate) const MAX_REGIONS: usize = 1024;
+/// Maximum length of a region's prefix.
 pub(crate) const MAX_PREFIX_BYTES: usize = 256;
 
 const ALL: u16 = PARTITIONS as u16;
@@ -27,9 +28,9 @@ pub(crate) struct Region {
     pub(crate) db: usize,
     pub(crate) prefix: Vec<u8>,
     home: u16,
-    /// Keys are at the home if the partition of their slot has a lower number than this.
+    /// How far the move has come: a key is at the home if the partition of its slot has a lower number than this.
     moved: u16,
-    /// Whether the cluster has made it, and may dissolve it.
+    /// Whether the cluster has created the region by itself, and may dissolve it.
     pub(crate) is_automatic: bool,
     /// Whether it is being dissolved.
     pub(crate) is_ending: bool,
@@ -38,14 +39,14 @@ pub(crate) struct Region {
 /// All regions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Regions {
-    /// Counts all changes.
+    /// Increases with each change of the table, whether or not keys move.
     pub(crate) revision: u64,
-    /// Changes with each step; 0 before the first. Its lowest bits count, and the others are random, so that it means nothing in
-    /// the files of another cluster.
+    /// Changes with each step; 0 before the first. The lowest 16 bits count the steps. The others are random, so that a version
+    /// in another cluster's files does not match by chance.
     pub(crate) version: u64,
     /// Sorted by database and prefix.
     all: Vec<Region>,
-    /// For each partition, the version of the last step that has concerned it; empty before the first.
+    /// For each partition, the version of the last step that involved it. Empty before the first step.
     stamps: Vec<u64>,
     /// How many steps each database has had.
     pub(crate) moves: BTreeMap<usize, u64>,
@@ -59,7 +60,7 @@ pub(crate) struct Step {
     pub(crate) db: usize,
     /// The partitions that keys may leave.
     pub(crate) sources: VecSet<u8>,
-    /// These, and those where keys may arrive.
+    /// The partitions that keys may leave or reach.
     pub(crate) concerned: VecSet<u8>,
 }
 
@@ -78,7 +79,7 @@ impl Region {
         self.moved > 0
     }
 
-    /// Whether all are.
+    /// Whether all of its keys are at its home.
     pub(crate) fn is_complete(&self) -> bool {
         self.moved == ALL
     }
@@ -100,18 +101,18 @@ impl Regions {
         map.value(Key::Regions).map_or(Some(Regions::default()), decode)
     }
 
-    /// The same for whoever only wants to change it: no change follows a table that cannot be read.
+    /// The table of `map`, or an empty one if it cannot be read. A change made from that empty table is refused.
     pub(crate) fn of(map: &Metadata) -> Regions {
         Regions::read(map).unwrap_or_default()
     }
 
-    /// The change that puts this in place of the table that it was made from.
+    /// The change of the metadata that stores this table in place of the one that it was made from.
     pub(crate) fn change(&self) -> Change {
         Change::Set(vec![Key::Regions.entry(self.next_value())])
     }
 
-    /// The same as an entry that only the `task` proposes. Equal tables would pass for one proposal that is repeated, so its
-    /// number follows the table, where readers ignore it.
+    /// The metadata entry that stores this table, marked with the `task` that proposes it. Without the mark, equal tables from
+    /// two tasks would look like one repeated proposal. The mark follows the table, where readers ignore it.
     pub(crate) fn entry_by(&self, task: u64) -> Entry {
         Key::Regions.entry(self.next_value().and_then(|value| postcard::to_extend(&task, value).ok()))
     }
@@ -151,7 +152,7 @@ impl Regions {
         }
     }
 
-    /// The table without the regions that have not begun: all that decides where keys lie.
+    /// The table without the regions that have moved no key yet, as these do not affect where keys lie.
     pub(crate) fn begun(mut self) -> Regions {
         self.all.retain(Region::has_begun);
         self
@@ -171,13 +172,15 @@ impl Regions {
         by_slot: u8,
         has_tag: impl Fn() -> bool,
     ) -> Option<u8> {
-        let (all, has_moved) = (self.of_database(db), |region: &Region| u16::from(by_slot) < region.moved);
+        let all = self.of_database(db);
+        let has_moved = |region: &Region| u16::from(by_slot) < region.moved;
         if let Some(whole) = all.first().filter(|first| first.prefix.is_empty() && has_moved(first)) {
             return Some(whole.home());
         }
         let mut text = key;
         loop {
-            // Whatever sorts between a prefix of the text and the text begins with that prefix.
+            // If some region is a prefix of `text`, the last region that sorts at or before `text` begins with that prefix too.
+            // So the search can go on with the part that `nearest` and `text` have in common.
             let nearest = all[..all.partition_point(|region| *region.prefix <= *text)].last()?;
             let common = nearest.prefix.iter().zip(text).take_while(|(one, other)| one == other).count();
             let is_prefix = common == nearest.prefix.len();
@@ -197,14 +200,15 @@ impl Regions {
 
     /// The step that moves the keys of `region` for the slots of `width` partitions.
     pub(crate) fn step(&self, region: &Region, width: u16, random: u64) -> Step {
-        let (mut after, mut next) = (self.clone(), region.clone());
+        let mut after = self.clone();
+        let mut next = region.clone();
         next.moved =
             if region.is_ending { region.moved.saturating_sub(width) } else { ALL.min(region.moved + width) };
         let slots = region.moved.min(next.moved)..region.moved.max(next.moved);
-        let is_rival = |other: &&Region| *other != region && other.overlaps(region.db, &region.prefix);
+        let overlaps = |other: &&Region| *other != region && other.overlaps(region.db, &region.prefix);
         // Without the region, its keys are in the partitions of their slots, or at the homes of others.
         let away: VecSet<u8> =
-            slots.map(|at| at as u8).chain(self.iter().filter(is_rival).map(Region::home)).collect();
+            slots.map(|at| at as u8).chain(self.iter().filter(overlaps).map(Region::home)).collect();
         let concerned: VecSet<u8> = away.iter().copied().chain([region.home()]).collect();
         after.all.retain(|other| other != region);
         if next.has_begun() || !next.is_ending {
@@ -213,7 +217,9 @@ impl Regions {
         after.version = (random | 1) << 16 | u64::from(steps_of(self.version).wrapping_add(1));
         *after.moves.entry(region.db).or_default() += 1;
         after.stamps.resize(PARTITIONS, 0);
-        concerned.iter().for_each(|partition| after.stamps[usize::from(*partition)] = after.version);
+        for partition in concerned.iter() {
+            after.stamps[usize::from(*partition)] = after.version;
+        }
         let sources = if region.is_ending { VecSet::from([region.home()]) } else { away };
         Step { before: self.clone(), after, db: region.db, sources, concerned }
     }
@@ -232,8 +238,8 @@ pub(crate) fn is_table(setting: &Setting) -> bool {
     Key::of(setting) == Some(Key::Regions)
 }
 
-/// Whether `setting` is the table, and its new `value` was not made from that of `map`.
-pub(super) fn is_outdated(map: &Metadata, setting: &Setting, value: Option<&[u8]>) -> bool {
+/// Whether `setting` is the table of regions, and its new `value` was made from another table than the one in `map`.
+pub(super) fn is_stale_table(map: &Metadata, setting: &Setting, value: Option<&[u8]>) -> bool {
     let revision = |value: &[u8]| Some(postcard::take_from_bytes::<u64>(value.get(1..)?).ok()?.0);
     let present = || map.settings.get(setting).and_then(Option::as_deref);
     is_table(setting)

@@ -2,11 +2,12 @@
 //! or used as a cache.
 //!
 //! A cache whose keys share a prefix must stay spread, even if some script keeps using two of them. So a candidate
-//! (`state/regions.rs`) first stands a trial: its keys must be used mainly by those transactions, and must be no more than
-//! these could have made. A region is made only with half the size at which it is dissolved, so that it does not flap.
+//! (`state/regions.rs`) must first pass a trial: its keys must be used mainly by those transactions, and there must be no more
+//! keys than the transactions could have created. To avoid flapping, a region is created only up to half the size at which it
+//! is dissolved.
 //!
-//! Nothing is made or dissolved unasked in a cluster that would restart from snapshots. A partition that came back from a
-//! snapshot would lack the keys that have moved there since, while the partitions that they have left go on without them.
+//! No region is created or dissolved automatically in a cluster that would restart from snapshots. A partition restored from a
+//! snapshot would lack the keys that have moved there since, and their earlier partitions no longer have them either.
 
 use super::{describe, edit, home, may_move, measure, measure_once};
 use crate::cluster::regions::{Region, Regions};
@@ -18,28 +19,31 @@ use std::time::Duration;
 
 /// The greatest number of automatic regions.
 const MAX_AUTOMATIC: usize = 256;
-/// For how long the other requests for a candidate's keys are counted.
+/// The length of a trial, which counts the requests for a candidate's keys outside distributed transactions.
 const TRIAL: Duration = Duration::from_secs(1);
-/// How many of them there may be meanwhile, besides one for each key of the transactions at each node.
-const FEW_REQUESTS: u64 = 100;
-/// How many keys a candidate may have: so many, and so many more for each new key that its transactions have named.
-const FEW_KEYS: u64 = 1000;
+/// Requests that a trial always tolerates. It allows one more per node for each key that the transactions name meanwhile.
+const BASE_REQUESTS: u64 = 100;
+/// The number of keys that any candidate may have.
+const BASE_KEYS: u64 = 1000;
+/// Further keys that a candidate may have for each new key that its transactions have named.
 const KEYS_PER_FRESH_KEY: u64 = 16;
-/// How often the regions of this node are looked at, and how many times as long as that takes it then rests at least.
+/// Minimum time between two checks of this node's regions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Checks are spaced by this multiple of their duration, up to ten intervals, so that they cost little.
 const REST_FACTOR: u32 = 100;
-/// A region is a cache if at so many checks in a row it has had so many single commands per second, and so many more for each
-/// other request.
+/// Checks in a row that must find cache traffic before a region is dissolved.
 const CACHE_CHECKS: u32 = 5;
-const FEW_COMMANDS: u64 = 1000;
+/// Single commands per second that never count as cache traffic.
+const BASE_COMMANDS_PER_S: u64 = 1000;
+/// Further single commands that are tolerated for each transaction or script.
 const COMMANDS_PER_ATOMIC: u64 = 32;
-/// A region without requests for so long is dissolved, in ns.
+/// A region is dissolved after this time without requests.
 const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 /// Why keys stay where they are in a cluster with snapshots.
 const SAVED_KEYS_STAY: &str = "keys move only on order while a node has snapshots and no append-only log";
 
-/// Makes a candidate a region if it stands its trial.
+/// Makes a region of a candidate prefix if it passes its trial.
 pub(super) async fn try_out(net: &Net, db: usize, prefix: &[u8]) {
     if let Err(why) = make(net, db, prefix).await {
         tracing::debug!("{} is not made: {why}", describe(net, db, prefix));
@@ -49,19 +53,20 @@ pub(super) async fn try_out(net: &Net, db: usize, prefix: &[u8]) {
 async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     let state = &*net.worker().state;
     may_move(state, db)?;
-    has_place(&Regions::of(&state.cluster.map()), db, prefix)?;
+    check_can_add(&Regions::of(&state.cluster.map()), db, prefix)?;
     let before = state.regions.totals(db, prefix);
     let others = count_requests(net, db, prefix).await;
-    let (totals, nodes) = (state.regions.totals(db, prefix), state.cluster.serving_nodes().len() as u64);
-    if others > FEW_REQUESTS + nodes * totals.keys.saturating_sub(before.keys) {
+    let totals = state.regions.totals(db, prefix);
+    let nodes = state.cluster.serving_nodes().len() as u64;
+    if others > BASE_REQUESTS + nodes * totals.keys.saturating_sub(before.keys) {
         return Err("most requests for its keys are no transactions".into());
     }
-    let most_bytes = state.region_max_bytes(db) / 2;
-    let usage = measure(net, PartitionSet::ALL, db, prefix, most_bytes).await?;
-    if usage.bytes > most_bytes || usage.keys > FEW_KEYS + KEYS_PER_FRESH_KEY * totals.fresh {
+    let max_bytes = state.region_max_bytes(db) / 2;
+    let usage = measure(net, PartitionSet::ALL, db, prefix, max_bytes).await?;
+    if usage.bytes > max_bytes || usage.keys > BASE_KEYS + KEYS_PER_FRESH_KEY * totals.fresh {
         return Err(format!("it has at least {} keys of {} bytes", usage.keys, usage.bytes));
     }
-    // The node that counts enough transactions first is the one that most of them come to.
+    // Prefer this node: it has counted enough transactions first, so it probably gets most of them.
     let home = home::choose(net, (db, prefix), usage.bytes, Some(state.cluster.me()))
         .await?
         .ok_or(super::UNSERVED)?;
@@ -76,8 +81,8 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
         return Ok(());
     }
     edit(net, |table| {
-        has_place(table, db, prefix)?;
-        take_in(table, db, prefix);
+        check_can_add(table, db, prefix)?;
+        absorb_nested(table, db, prefix);
         table.add(Region::new(db, prefix, home, true));
         Ok(())
     })
@@ -86,16 +91,16 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a scan of database `db` goes on that a move has made begin again. It might never end if further moves did not wait.
+/// Whether a SCAN of database `db` is running that a move has already restarted. Further moves wait, or it might never end.
 async fn is_rescanned(net: &Net, db: usize) -> bool {
     let nodes = net.worker().state.cluster.serving_nodes();
     join_all(nodes.into_iter().map(|node| ask(net, node, Ask::IsRescanned(db)))).await.contains(&Answer::Busy)
 }
 
 /// Fails unless `table` can take an automatic region with `prefix`.
-fn has_place(table: &Regions, db: usize, prefix: &[u8]) -> Result<(), String> {
-    let is_taken_in = |region: &Region| region.is_automatic && region.prefix.len() > prefix.len();
-    if table.iter().any(|region| region.overlaps(db, prefix) && !is_taken_in(region)) {
+fn check_can_add(table: &Regions, db: usize, prefix: &[u8]) -> Result<(), String> {
+    let is_absorbed = |region: &Region| region.is_automatic && region.prefix.len() > prefix.len();
+    if table.iter().any(|region| region.overlaps(db, prefix) && !is_absorbed(region)) {
         return Err("another region has some of its keys".into());
     }
     if table.iter().filter(|region| region.is_automatic).count() >= MAX_AUTOMATIC {
@@ -105,17 +110,24 @@ fn has_place(table: &Regions, db: usize, prefix: &[u8]) -> Result<(), String> {
 }
 
 /// Dissolves the automatic regions within `prefix`, which would keep their keys apart from the others.
-pub(super) fn take_in(table: &mut Regions, db: usize, prefix: &[u8]) {
-    let is_within =
-        |it: &&Region| it.is_automatic && it.prefix.len() > prefix.len() && it.prefix.starts_with(prefix);
-    let within: Vec<_> = table.of_database(db).iter().filter(is_within).map(|it| it.prefix.clone()).collect();
-    within.iter().for_each(|prefix| table.get_mut(db, prefix).into_iter().for_each(|it| it.is_ending = true));
+pub(super) fn absorb_nested(table: &mut Regions, db: usize, prefix: &[u8]) {
+    let is_within = |region: &&Region| {
+        region.is_automatic && region.prefix.len() > prefix.len() && region.prefix.starts_with(prefix)
+    };
+    let within: Vec<_> =
+        table.of_database(db).iter().filter(is_within).map(|region| region.prefix.clone()).collect();
+    for prefix in &within {
+        if let Some(region) = table.get_mut(db, prefix) {
+            region.is_ending = true;
+        }
+    }
 }
 
-/// About how many requests for keys with `prefix` the cluster runs during a trial outside distributed transactions, judging by
-/// the partitions of this node.
+/// Runs a trial, and estimates the cluster's requests for keys with `prefix` outside distributed transactions. It counts in
+/// this node's partitions, and extrapolates.
 async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> u64 {
-    let (state, mut requests) = (&*net.worker().state, 0);
+    let state = &*net.worker().state;
+    let mut requests = 0;
     let enter = async |number| loop {
         match state.keyspace.try_enter(number) {
             Some(partition) => break partition,
@@ -133,42 +145,51 @@ async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> u64 {
     requests * PARTITIONS as u64 / led.max(1) as u64
 }
 
-/// What was last seen of a region: its requests, since when it has had so many, and its size in bytes.
+/// What the latest check of a region has found.
 #[derive(Default)]
-struct Seen {
+struct LastCheck {
     requests: Option<Requests>,
+    /// When the request counters last changed.
     since_ns: u64,
     bytes: u64,
-    /// At how many checks in a row it has been used as a cache.
-    as_cache: u32,
+    /// Checks in a row that have found cache traffic.
+    cache_checks: u32,
     checked_ns: u64,
     /// The last reason to dissolve it that the log has warned of.
     warned_of: Option<&'static str>,
 }
 
-/// Whether the requests between two counts, `apart_ns`, are those of a cache, which all nodes should share.
-fn are_of_cache(before: Requests, now: Requests, apart_ns: u64) -> bool {
-    let (all, atomic) = (now.all.saturating_sub(before.all), now.atomic.saturating_sub(before.atomic));
-    all.saturating_sub(atomic) > FEW_COMMANDS * apart_ns / 1_000_000_000 + COMMANDS_PER_ATOMIC * atomic
+/// Whether the requests between two counts, taken `apart_ns` apart, are mostly single commands. Such load is better spread.
+fn is_cache_traffic(before: Requests, now: Requests, apart_ns: u64) -> bool {
+    let all = now.all.saturating_sub(before.all);
+    let atomic = now.atomic.saturating_sub(before.atomic);
+    all.saturating_sub(atomic) > BASE_COMMANDS_PER_S * apart_ns / 1_000_000_000 + COMMANDS_PER_ATOMIC * atomic
 }
 
-/// Dissolves the automatic regions of this node that should not go on, as long as it runs.
+/// Periodically checks the automatic regions that this node serves. Never returns.
 pub(super) async fn watch(net: Net) {
     let state = &*net.worker().state;
-    let (mut seen, mut due_ns) = (BTreeMap::<(usize, Vec<u8>), Seen>::new(), 0);
+    let mut seen = BTreeMap::<(usize, Vec<u8>), LastCheck>::new();
+    let mut due_ns = 0;
     loop {
-        let (map, now_ns) = (state.cluster.map(), state.cluster.now_ns());
+        let map = state.cluster.map();
+        let now_ns = state.cluster.now_ns();
         let table = Regions::of(&map);
-        table.iter().filter(|it| it.is_ending).for_each(|it| state.regions.rest(it.db, &it.prefix, now_ns));
-        let is_own = |it: &&Region| it.is_automatic && !it.is_ending && state.cluster.leads(it.home());
-        let own: Vec<&Region> = table.iter().filter(is_own).collect();
-        seen.retain(|(db, prefix), _| own.iter().any(|it| it.db == *db && it.prefix == *prefix));
-        if own.is_empty() {
+        for region in table.iter().filter(|region| region.is_ending) {
+            state.regions.back_off(region.db, &region.prefix, now_ns);
+        }
+        let is_watched =
+            |region: &&Region| region.is_automatic && !region.is_ending && state.cluster.leads(region.home());
+        let watched: Vec<&Region> = table.iter().filter(is_watched).collect();
+        seen.retain(|(db, prefix), _| {
+            watched.iter().any(|region| region.db == *db && region.prefix == *prefix)
+        });
+        if watched.is_empty() {
             state.cluster.newer(map.version).await;
             continue;
         }
         if now_ns >= due_ns {
-            for region in own {
+            for region in watched {
                 check(&net, region, seen.entry((region.db, region.prefix.clone())).or_default()).await;
             }
             let took = Duration::from_nanos(state.cluster.now_ns() - now_ns);
@@ -179,31 +200,35 @@ pub(super) async fn watch(net: Net) {
     }
 }
 
-/// Dissolves `region` if it should not go on.
-async fn check(net: &Net, region: &Region, seen: &mut Seen) {
-    let (state, Region { db, prefix, .. }) = (&*net.worker().state, region);
-    let (now_ns, most_bytes) = (state.cluster.now_ns(), state.region_max_bytes(*db));
+/// Dissolves `region` if it is too large, idle or used as a cache, or if automatic regions are off.
+async fn check(net: &Net, region: &Region, seen: &mut LastCheck) {
+    let state = &*net.worker().state;
+    let Region { db, prefix, .. } = region;
+    let now_ns = state.cluster.now_ns();
+    let max_bytes = state.region_max_bytes(*db);
     let requests = state.keyspace.try_enter(region.home()).map(|home| home.requests_for(*db, prefix));
     let apart_ns = now_ns - std::mem::replace(&mut seen.checked_ns, now_ns);
     if let Some((before, now)) = seen.requests.zip(requests) {
-        seen.as_cache = if are_of_cache(before, now, apart_ns) { seen.as_cache + 1 } else { 0 };
+        seen.cache_checks = if is_cache_traffic(before, now, apart_ns) { seen.cache_checks + 1 } else { 0 };
     }
     if requests.is_none() || requests != seen.requests {
-        (seen.requests, seen.since_ns) = (requests, now_ns);
+        seen.requests = requests;
+        seen.since_ns = now_ns;
     }
-    // Distributed transactions add keys, too, and count as no requests.
+    // A region that seems idle is still measured now and then: distributed transactions add keys, but are not counted as
+    // requests.
     if seen.since_ns == now_ns || fastrand::u8(..16) == 0 {
         let usage = measure_once(net, PartitionSet::from_iter([region.home()]), *db, prefix, u64::MAX).await;
         seen.bytes = usage.map_or(seen.bytes, |usage| usage.bytes);
     }
     let why = match seen {
         _ if !state.makes_regions() => "automatic regions are off",
-        Seen { bytes, .. } if *bytes > most_bytes => "it has grown beyond region-max-size",
-        Seen { as_cache: CACHE_CHECKS.., .. } => "nearly all of its requests are single commands",
-        Seen { since_ns, .. } if now_ns - *since_ns > IDLE_NS => "it has not been used for a day",
+        LastCheck { bytes, .. } if *bytes > max_bytes => "it has grown beyond region-max-size",
+        LastCheck { cache_checks: CACHE_CHECKS.., .. } => "nearly all of its requests are single commands",
+        LastCheck { since_ns, .. } if now_ns - *since_ns > IDLE_NS => "it has not been used for a day",
         _ => return,
     };
-    // To turn automatic regions off is an order.
+    // Turning automatic regions off is an explicit order, so neither snapshots nor scans hold it up.
     if state.makes_regions() && state.expects_snapshots() {
         if seen.warned_of.replace(why) != Some(why) {
             tracing::warn!(
@@ -217,7 +242,11 @@ async fn check(net: &Net, region: &Region, seen: &mut Seen) {
         return;
     }
     let end = |table: &mut Regions| {
-        table.get_mut(*db, prefix).into_iter().for_each(|it| it.is_ending |= it.is_automatic);
+        if let Some(region) = table.get_mut(*db, prefix)
+            && region.is_automatic
+        {
+            region.is_ending = true;
+        }
         Ok(())
     };
     if edit(net, end).await.is_ok() {

@@ -2,7 +2,7 @@
 //! meanwhile would be flushed twice, or not at all.
 //!
 //! A step is proposed only once every running member holds back the flushes of its clients, and has none under way. A member
-//! lets them go on when it has a later table: that of the step, or another one, after which the step is refused.
+//! releases them when it gets a newer table. That is either the step's table, or another change, which makes the step fail.
 
 use super::{RETRY_DELAY, propose};
 use crate::cluster::regions::Regions;
@@ -31,7 +31,11 @@ pub(super) async fn hold(net: &Net, revision: u64) -> bool {
                 return;
             }
             let answers = join_all(left.iter().map(|node| ask(net, *node, Ask::HoldFlushes(revision)))).await;
-            holding.extend(left.iter().zip(&answers).filter(|(_, it)| it.is_done()).map(|(node, _)| *node));
+            for (node, answer) in left.iter().zip(&answers) {
+                if answer.is_done() {
+                    holding.insert(*node);
+                }
+            }
             if answers.iter().any(|answer| !answer.is_done()) {
                 net.sleep(ASK_DELAY).await;
             }
@@ -40,11 +44,11 @@ pub(super) async fn hold(net: &Net, revision: u64) -> bool {
     within(net, HOLD, asking).await.is_some()
 }
 
-/// Lets this node's flushes go on once it goes by a later table than that with this `revision`.
+/// Releases this node's flushes once it has applied a table newer than `revision`.
 pub(super) async fn release(net: &Net, revision: u64) {
     let state = &net.worker().state;
     if within(net, HOLD, replaced(net, revision)).await.is_none() {
-        // The step may never come, or come late. The same table under the next revision rules it out.
+        // The step may never come, or come late. Storing the unchanged table under the next revision makes sure that it fails.
         let ruling_out = async {
             while let table = Regions::of(&state.cluster.map())
                 && table.revision <= revision
@@ -61,7 +65,7 @@ pub(super) async fn release(net: &Net, revision: u64) {
     state.cluster.note_release();
 }
 
-/// Ready once this node goes by a later table than that with this `revision`.
+/// Waits until this node has applied a table newer than `revision`.
 async fn replaced(net: &Net, revision: u64) {
     let cluster = &net.worker().state.cluster;
     loop {

@@ -11,16 +11,17 @@ use crate::state::transaction::regions::Space;
 use crate::state::transaction::{Answer, Ask};
 use crate::transaction::{Net, ask, join_all};
 
-/// The node that a region's clients use gets it unless it has so many more regions than another node.
-const MAX_LEAD: usize = 4;
-/// A region must leave a node one part in so many of its limit, unless it takes less than half of that.
+/// The preferred node loses its preference once it has this many more regions than some other node.
+const MAX_EXTRA_REGIONS: usize = 4;
+/// A new region must leave `1 / HEADROOM_SHARE` of a node's memory limit free, unless it needs at most half of that headroom.
 const HEADROOM_SHARE: u64 = 8;
-/// Nodes count as equally full within one part in so many of their limits.
+/// Memory use is compared in steps of `1 / FULLNESS_STEPS` of the limit, so that small differences do not decide.
 const FULLNESS_STEPS: u64 = 4;
 
-/// The home for the region with `prefix` in database `db`, whose keys take so many `bytes`. Most of its clients use the node
-/// that is `preferred`. Otherwise it goes to the emptiest nodes, then to the one with the fewest regions, and the fewest requests.
-/// `None` if the node that would be needed does not answer.
+/// Chooses the home for the region with `prefix` in database `db`, whose keys take `bytes`.
+///
+/// The `preferred` node, which most of its clients use, comes first. The others rank by memory use, then by their number of
+/// regions, then by requests. Returns `None` if a node that is needed does not answer.
 pub(super) async fn choose(
     net: &Net,
     (db, prefix): (usize, &[u8]),
@@ -29,49 +30,60 @@ pub(super) async fn choose(
 ) -> Result<Option<u8>, String> {
     let state = &*net.worker().state;
     let spaces = spaces(net, db).await;
-    let (map, sharding) = (state.cluster.map(), state.keyspace.sharding());
+    let map = state.cluster.map();
+    let sharding = state.keyspace.sharding();
     let table = Regions::of(&map);
     let unsharded = sharding.unsharded.differences(Unsharded::default(), state.keyspace.databases());
     let homes: Vec<u8> =
         table.iter().map(|region| region.home()).chain(unsharded.map(Unsharded::home_for)).collect();
-    let at_node = |node| homes.iter().filter(|home| map.primary(**home) == Some(node)).count();
-    let fewest = map.serving_nodes().map(at_node).min().unwrap_or(0);
+    let regions_at = |node| homes.iter().filter(|home| map.primary(**home) == Some(node)).count();
+    let fewest = map.serving_nodes().map(regions_at).min().unwrap_or(0);
     let rank = |(number, node): &(u8, NodeId)| {
         let assignment = &map.partitions[usize::from(*number)];
-        let is_preferred = preferred == Some(*node) && at_node(*node) < fewest + MAX_LEAD;
+        let is_preferred = preferred == Some(*node) && regions_at(*node) < fewest + MAX_EXTRA_REGIONS;
         let copies = assignment.in_sync.iter().filter_map(|node| spaces.get(node));
-        let fullness: u64 = copies.filter_map(|it| (it.used * FULLNESS_STEPS).checked_div(it.limit)).sum();
+        let fullness: u64 =
+            copies.filter_map(|space| (space.used * FULLNESS_STEPS).checked_div(space.limit)).sum();
         let here = homes.iter().filter(|home| *home == number).count();
-        (!is_preferred, fullness, at_node(*node), requests_per_s(state, *node), assignment.is_moving(), here)
+        (
+            !is_preferred,
+            fullness,
+            regions_at(*node),
+            requests_per_s(state, *node),
+            assignment.is_moving(),
+            here,
+        )
     };
     let served = map.numbered().filter_map(|(number, assignment)| Some((number, assignment.primary()?)));
-    // The directives may make the database unsharded next, and then no key must move.
+    // A region for a whole database goes where an unsharded database lies, so that no key moves if it becomes unsharded next.
     let possible = served.filter(|(number, _)| !prefix.is_empty() || *number == Unsharded::home_for(db));
     let copies = if state.caches.unreplicated() & bit(db) == 0 { usize::MAX } else { 1 };
-    let gain = |node| gain(&map, copies, node, bytes);
-    let cramped = |number: u8| {
+    let added_bytes = |node| added_bytes(&map, copies, node, bytes);
+    let node_without_room = |number: u8| {
         let mut copies = map.partitions[usize::from(number)].in_sync.iter().copied().take(copies);
-        copies.find(|node| !spaces.get(node).is_some_and(|space| takes(*space, gain(*node))))
+        copies.find(|node| !spaces.get(node).is_some_and(|space| has_room(*space, added_bytes(*node))))
     };
     let mut ranked: Vec<(u8, NodeId)> = possible.collect();
     ranked.cold_sort_by_cached_key(rank);
-    if let Some((number, _)) = ranked.iter().find(|(number, _)| cramped(*number).is_none()) {
+    if let Some((number, _)) = ranked.iter().find(|(number, _)| node_without_room(*number).is_none()) {
         return Ok(Some(*number));
     }
-    let Some(node) = ranked.first().and_then(|(number, _)| cramped(*number)) else { return Ok(None) };
+    let Some(node) = ranked.first().and_then(|(number, _)| node_without_room(*number)) else {
+        return Ok(None);
+    };
     let Some(space) = spaces.get(&node) else { return Ok(None) };
     let name = map.name(node);
     let limit = if state.caches.quota(db) == 0 { "maxmemory" } else { "the cache's quota" };
     Err(format!(
         "no node and its replicas have room for these {bytes} bytes of keys: node {name} would get {} more, and uses {} of \
          {}. Raise {limit}, or add nodes",
-        gain(node),
+        added_bytes(node),
         space.used,
         space.limit
     ))
 }
 
-/// The space that the serving nodes have for database `db`, as far as they answer.
+/// The memory limit and use for database `db` at each running node that answers.
 async fn spaces(net: &Net, db: usize) -> VecMap<NodeId, Space> {
     let space = |node| async move {
         let Answer::Space(space) = ask(net, node, Ask::Space(db)).await else { return None };
@@ -85,22 +97,25 @@ async fn spaces(net: &Net, db: usize) -> VecMap<NodeId, Space> {
         .collect()
 }
 
-/// What `node` would get more with a copy of a region of so many `bytes`, of which it has its share already. Only the first
-/// `copies` of a partition have such keys.
-fn gain(map: &Metadata, copies: usize, node: NodeId, bytes: u64) -> u64 {
-    let lacking =
-        map.partitions.iter().filter(|it| !it.in_sync.iter().take(copies).any(|at| *at == node)).count();
+/// The additional bytes that `node` would hold with a whole copy of a region of `bytes`. It already has its share of the spread
+/// keys. Only the first `copies` nodes of a partition store them.
+fn added_bytes(map: &Metadata, copies: usize, node: NodeId, bytes: u64) -> u64 {
+    let lacking = map
+        .partitions
+        .iter()
+        .filter(|partition| !partition.in_sync.iter().take(copies).any(|at| *at == node))
+        .count();
     bytes * lacking as u64 / map.partitions.len() as u64
 }
 
-/// Whether so many `more` bytes fit. A cache that is always full makes room for a small region as it does for any write.
-fn takes(Space { limit, used, evicts }: Space, more: u64) -> bool {
+/// Whether `more` bytes fit. A node that evicts makes room for a small region as it does for any write.
+fn has_room(Space { limit, used, evicts }: Space, more: u64) -> bool {
+    if limit == 0 || more == 0 {
+        return true;
+    }
     let headroom = limit / HEADROOM_SHARE;
     let is_small = more <= headroom / 2;
-    limit == 0
-        || more == 0
-        || is_small && evicts
-        || used + more + if is_small { 0 } else { headroom } <= limit
+    if is_small { evicts || used + more <= limit } else { used + more + headroom <= limit }
 }
 
 fn requests_per_s(state: &State, node: NodeId) -> u64 {
@@ -119,8 +134,8 @@ mod tests {
     #[test]
     fn only_a_node_that_evicts_goes_beyond_its_limit_and_only_a_little() {
         let space = |used, evicts| Space { limit: 1600, used, evicts };
-        assert!(takes(space(1000, false), 400) && !takes(space(1001, false), 400));
-        assert!(takes(space(1500, false), 100) && !takes(space(1501, false), 100));
-        assert!(takes(space(1600, true), 100) && !takes(space(1600, true), 101));
+        assert!(has_room(space(1000, false), 400) && !has_room(space(1001, false), 400));
+        assert!(has_room(space(1500, false), 100) && !has_room(space(1501, false), 100));
+        assert!(has_room(space(1600, true), 100) && !has_room(space(1600, true), 101));
     }
 }

@@ -24,40 +24,40 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// How long an order waits for the next step of its region, or for the nodes that have its keys.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before another attempt while partitions change their nodes.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// For how long such attempts are made. As for any request, that outlasts a failover.
+/// How long to retry while a partition has no primary. Like the deadline of any request, it outlasts a failover.
 const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Looks after regions, as long as the node runs.
+/// Starts the background tasks for regions, and carries out orders. Never returns.
 pub(crate) async fn keep(net: Net) {
     net.spawn(Box::pin(moving::run(Rc::clone(&net))));
     net.spawn(Box::pin(automatic::watch(Rc::clone(&net))));
     loop {
         for order in net.worker().state.regions.orders.receive().await {
-            let own = Rc::clone(&net);
+            let task_net = Rc::clone(&net);
             net.spawn(Box::pin(async move {
                 match order {
-                    Order::Add(db, prefix, done) => done(add(&own, db, &prefix).await),
-                    Order::Remove(db, prefix, done) => done(remove(&own, db, &prefix).await),
-                    Order::List(done) => done(Ok(list(&own).await)),
-                    Order::ReleaseFlushes(revision) => flushes::release(&own, revision).await,
-                    Order::Try(db, prefix) => automatic::try_out(&own, db, &prefix).await,
+                    Order::Add(db, prefix, done) => done(add(&task_net, db, &prefix).await),
+                    Order::Remove(db, prefix, done) => done(remove(&task_net, db, &prefix).await),
+                    Order::List(done) => done(Ok(list(&task_net).await)),
+                    Order::ReleaseFlushes(revision) => flushes::release(&task_net, revision).await,
+                    Order::Try(db, prefix) => automatic::try_out(&task_net, db, &prefix).await,
                 }
             }));
         }
     }
 }
 
-/// Makes a region by hand, and waits until it has all its keys. An automatic one with that prefix stays for good.
+/// Creates a manual region, and waits until it has all its keys. An automatic one with that prefix becomes manual.
 pub(crate) async fn add(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     let home = home_for(net, db, prefix).await?;
     edit(net, |table| enter(table, db, prefix, home)).await?;
     await_keys(net, db, prefix, false).await
 }
 
-/// The home that a region by hand has, or is to get.
+/// The home for a manual region: the present one if the region exists, or else a newly chosen one.
 async fn home_for(net: &Net, db: usize, prefix: &[u8]) -> Result<u8, String> {
     let state = &*net.worker().state;
     may_move(state, db)?;
@@ -75,7 +75,7 @@ async fn home_for(net: &Net, db: usize, prefix: &[u8]) -> Result<u8, String> {
     }
 }
 
-/// Enters a region by hand into `table`.
+/// Adds a manual region to `table`, or makes the existing region manual.
 fn enter(table: &mut Regions, db: usize, prefix: &[u8], home: u8) -> Result<(), String> {
     if table.iter().len() >= MAX_REGIONS && table.get(db, prefix).is_none() {
         return Err(format!("a cluster has at most {MAX_REGIONS} regions"));
@@ -85,7 +85,7 @@ fn enter(table: &mut Regions, db: usize, prefix: &[u8], home: u8) -> Result<(), 
         region.is_automatic = false;
         region.is_ending = false;
     }
-    automatic::take_in(table, db, prefix);
+    automatic::absorb_nested(table, db, prefix);
     Ok(())
 }
 
@@ -110,13 +110,17 @@ pub(crate) async fn remove(net: &Net, db: usize, prefix: &[u8]) -> Result<(), St
 /// Describes all regions, by database and prefix.
 async fn list(net: &Net) -> Vec<Listed> {
     let state = &*net.worker().state;
-    let (map, mut all) = (state.cluster.map(), Vec::new());
+    let map = state.cluster.map();
+    let mut all = Vec::new();
     let mut table = Regions::of(&map);
     let unsharded = state.keyspace.sharding().unsharded;
     let settled = Vec::from_iter(unsharded.differences(Unsharded::default(), state.keyspace.databases()));
-    settled.iter().for_each(|db| table.add(Region::new(*db, b"", Unsharded::home_for(*db), false)));
+    for db in &settled {
+        table.add(Region::new(*db, b"", Unsharded::home_for(*db), false));
+    }
     for region in table.iter() {
-        let (db, is_by_setting) = (region.db, region.prefix.is_empty() && settled.contains(&region.db));
+        let db = region.db;
+        let is_by_setting = region.prefix.is_empty() && settled.contains(&region.db);
         let home = state.keyspace.sharding().home(db).unwrap_or(region.home());
         let is_moving = region.is_moving() && !is_by_setting;
         let made = match region.is_automatic {
@@ -146,8 +150,7 @@ async fn list(net: &Net) -> Vec<Listed> {
     all
 }
 
-/// Fails if the keys of database `db` have to stay where they are. What a partition owes to upstream servers does not move
-/// with them.
+/// Fails if database `db` is in warm mode, as a partition's pending writes would not move with its keys.
 fn may_move(state: &State, db: usize) -> Result<(), String> {
     if state.is_warming(db) {
         return Err(format!("the keys of database {db} cannot move while it is in warm mode"));
@@ -169,19 +172,20 @@ async fn edit(net: &Net, mut change: impl FnMut(&mut Regions) -> Result<(), Stri
     }
 }
 
-/// Proposes `table`, and waits until this node goes by it; false if another change has come first.
+/// Proposes `table`, and waits until this node has applied it. Returns false if another change has come first.
 async fn propose(net: &Net, table: &Regions) -> Result<bool, String> {
     propose_change(net, table.change()).await
 }
 
-/// [`propose`] for a `change` that has a table.
+/// [`propose`] for a `change` of the metadata that includes a table.
 async fn propose_change(net: &Net, change: Change) -> Result<bool, String> {
-    let (cluster, (done, outcome)) = (&net.worker().state.cluster, tokio::sync::oneshot::channel());
+    let cluster = &net.worker().state.cluster;
+    let (done, outcome) = tokio::sync::oneshot::channel();
     let done = Box::new(move |outcome| drop(done.send(outcome)));
     cluster.admin_proposals.send(AdminProposal { change, done });
     match outcome.await.unwrap_or_else(|_| Err("the node stops".into())) {
         Ok(Outcome::Set(version)) => {
-            let settled = within(net, PATIENCE, cluster.settled(version)).await;
+            let settled = within(net, PROGRESS_TIMEOUT, cluster.settled(version)).await;
             settled
                 .map(|()| true)
                 .ok_or_else(|| "this node does not hear from the leader; see CLUSTER STATUS".into())
@@ -194,48 +198,51 @@ async fn propose_change(net: &Net, change: Change) -> Result<bool, String> {
 /// Waits until a region has all its keys or, if it `ends`, is gone.
 async fn await_keys(net: &Net, db: usize, prefix: &[u8], ends: bool) -> Result<(), String> {
     let cluster = &net.worker().state.cluster;
-    let mut patience = Patience::new(net);
+    let mut progress = ProgressWait::new(net);
     loop {
         let map = cluster.map();
         let table = Regions::of(&map);
-        match table.get(db, prefix) {
-            region if region.is_none_or(|it| it.is_ending) != ends => {
-                return Err("another order for that region has come in between".into());
-            }
+        let region = table.get(db, prefix);
+        let is_gone_or_ending = region.is_none_or(|region| region.is_ending);
+        if is_gone_or_ending != ends {
+            return Err("another order for that region has come in between".into());
+        }
+        match region {
             Some(region) if region.is_moving() => {}
             _ => {
-                // The last step is agreed on. A node that goes by it measures a partition once that has its keys.
-                within(net, PATIENCE, cluster.settled(map.version)).await.ok_or(UNSERVED)?;
+                // The last step is agreed on, but its keys may still be moving. Measuring its partitions waits for them.
+                within(net, PROGRESS_TIMEOUT, cluster.settled(map.version)).await.ok_or(UNSERVED)?;
                 let last = (0..=u8::MAX).filter(|partition| table.stamp(*partition) == table.version);
                 return measure(net, last.collect(), db, prefix, 0).await.map(drop);
             }
         }
-        if !patience.await_next(&map, &table).await {
+        if !progress.await_next(&map, &table).await {
             return Err("its keys do not move at present, and will once they can: see CLUSTER REGION LIST and CLUSTER STATUS".into());
         }
     }
 }
 
-/// A wait that lasts for as long as keys move.
-struct Patience<'n> {
+/// A wait whose timeout starts again with each step of any region.
+struct ProgressWait<'n> {
     net: &'n Net,
     /// The latest version of the table, and when it was first seen.
     version: u64,
     stepped_ns: u64,
 }
 
-impl Patience<'_> {
-    fn new(net: &Net) -> Patience<'_> {
-        Patience { net, version: 0, stepped_ns: net.worker().state.cluster.now_ns() }
+impl ProgressWait<'_> {
+    fn new(net: &Net) -> ProgressWait<'_> {
+        ProgressWait { net, version: 0, stepped_ns: net.worker().state.cluster.now_ns() }
     }
 
     /// Waits a while for the map after `map`, which has this `table`; false if there has been no step for too long.
     async fn await_next(&mut self, map: &Metadata, table: &Regions) -> bool {
         let cluster = &self.net.worker().state.cluster;
-        if std::mem::replace(&mut self.version, table.version) != table.version {
+        if self.version != table.version {
+            self.version = table.version;
             self.stepped_ns = cluster.now_ns();
         }
-        if Duration::from_nanos(cluster.now_ns() - self.stepped_ns) > PATIENCE {
+        if Duration::from_nanos(cluster.now_ns() - self.stepped_ns) > PROGRESS_TIMEOUT {
             return false;
         }
         within(self.net, Duration::from_secs(1), cluster.newer(map.version)).await;
@@ -243,7 +250,7 @@ impl Patience<'_> {
     }
 }
 
-/// Repeats an `attempt` while that gives `None`, as it does for want of a node.
+/// Retries an `attempt` while it returns `None`, which means that a node is unavailable, for up to [`UNSERVED_TIMEOUT`].
 async fn when_served<T, F>(net: &Net, attempt: impl Fn() -> F) -> Result<T, String>
 where
     F: Future<Output = Result<Option<T>, String>>,
@@ -261,7 +268,7 @@ where
     }
 }
 
-/// The keys with `prefix` in these `partitions`. Nodes stop counting once they have found `enough` bytes.
+/// Measures the keys with `prefix` in these `partitions`. Nodes stop counting once they have found `enough` bytes.
 async fn measure(
     net: &Net,
     partitions: PartitionSet,
@@ -272,6 +279,7 @@ async fn measure(
     when_served(net, || async move { Ok(measure_once(net, partitions, db, prefix, enough).await) }).await
 }
 
+/// [`measure`] without retries; `None` if some partition's primary does not answer.
 async fn measure_once(
     net: &Net,
     partitions: PartitionSet,

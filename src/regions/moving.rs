@@ -1,7 +1,7 @@
-//! Takes the steps of the regions that grow or dissolve, one at a time. The primary of the first partition does that; two
-//! nodes that both believe so only refuse each other's steps.
+//! Takes the steps of the regions that grow or dissolve, one at a time. The primary of partition 0 does that. If two nodes
+//! believe that they are that primary, only one of their steps is accepted.
 //!
-//! The partitions of a step serve nothing until its keys have moved, so each step is made as wide as keeps that short.
+//! The partitions of a step serve nothing until its keys have moved, so the width of the steps adapts to keep that pause short.
 
 use super::{describe, flushes, may_move, propose};
 use crate::cluster::metadata::PARTITIONS;
@@ -11,35 +11,38 @@ use std::time::Duration;
 
 /// The width of the first step of a region, in partitions.
 const FIRST_WIDTH: u16 = 4;
-/// The work that a step should be, in keys that are looked at. To move a key is as much work as to look at `MOVE_WORK`, and one
-/// more for every `BYTES_PER_WORK`.
+/// The target cost of a step. Scanning one key costs 1.
 const STEP_WORK: u64 = 50_000;
+/// The cost of moving one key, apart from its size.
 const MOVE_WORK: u64 = 20;
+/// Moving this many bytes costs 1.
 const BYTES_PER_WORK: u64 = 32;
-/// Delay before another attempt, at first and at most.
+/// Delay before the first retry. It doubles up to `MAX_DELAY`.
 const FIRST_DELAY: Duration = Duration::from_millis(1);
 const MAX_DELAY: Duration = Duration::from_millis(100);
 
-/// Moves keys whenever it is this node's turn, as long as it runs.
+/// Moves the keys of regions whenever this node is the primary of partition 0. Never returns.
 pub(super) async fn run(net: Net) {
     let state = &*net.worker().state;
     // The version under which all partitions are known to be filed.
     let mut filed = None;
-    let (mut last, mut width) = (None, FIRST_WIDTH);
+    let mut last = None;
+    let mut width = FIRST_WIDTH;
     loop {
         let map = state.cluster.map();
         let table = Regions::of(&map);
         if table.next_moving(|_| true).is_none() || map.primary(0) != Some(state.cluster.me()) {
-            (filed, last) = (None, None);
+            filed = None;
+            last = None;
             state.cluster.newer(map.version).await;
             continue;
         }
-        let Some(region) = table
-            .next_moving(|region| may_move(state, region.db).is_ok())
-            .filter(|_| state.cluster.local_map().is_all_served())
-        else {
-            within(&net, MAX_DELAY, state.cluster.newer(map.version)).await;
-            continue;
+        let region = match table.next_moving(|region| may_move(state, region.db).is_ok()) {
+            Some(region) if state.cluster.local_map().is_all_served() => region,
+            _ => {
+                within(&net, MAX_DELAY, state.cluster.newer(map.version)).await;
+                continue;
+            }
         };
         if filed != Some(table.version) {
             state.cluster.settled(map.version).await;
@@ -52,37 +55,41 @@ pub(super) async fn run(net: Net) {
         let work = (region.db, region.prefix.clone(), region.is_ending);
         if last.replace(work.clone()) != Some(work) {
             // No key of an unsharded database moves.
-            let is_idle = state.keyspace.sharding().unsharded.home(region.db).is_some();
-            width = if is_idle { PARTITIONS as u16 } else { FIRST_WIDTH };
+            let is_unsharded = state.keyspace.sharding().unsharded.home(region.db).is_some();
+            width = if is_unsharded { PARTITIONS as u16 } else { FIRST_WIDTH };
         }
         if !flushes::hold(&net, table.revision).await {
-            // The flushes that were held back in vain get their turn.
+            // Let the flushes run that were held back for this attempt.
             net.sleep(flushes::HOLD).await;
             continue;
         }
         if !state.cluster.local_map().is_all_served() {
             continue;
         }
-        let (step, began_ns) = (table.step(region, width, fastrand::u64(..)), state.cluster.now_ns());
+        let step = table.step(region, width, fastrand::u64(..));
+        let began_ns = state.cluster.now_ns();
         let Some(refiled) = take(&net, &step).await else {
             within(&net, MAX_DELAY, state.cluster.newer(map.version)).await;
             continue;
         };
-        (filed, width) = (Some(step.after.version), next_width(region, width, refiled));
+        filed = Some(step.after.version);
+        width = next_width(region, width, refiled);
         match step.after.get(region.db, &region.prefix) {
             None => tracing::info!("{} is dissolved", describe(&net, region.db, &region.prefix)),
             Some(now) if !now.is_moving() => {
                 tracing::info!("{} has all its keys", describe(&net, now.db, &now.prefix))
             }
-            // Its home is a part of each step, and has to serve clients in between.
+            // Each step blocks the home, so let it serve clients for as long as this step took.
             Some(_) => net.sleep(Duration::from_nanos(state.cluster.now_ns() - began_ns)).await,
         }
     }
 }
 
-/// Has all agree on `step`, and moves its keys; `None` if that is left to a refiling of all partitions.
+/// Proposes `step`, and moves its keys. After `None`, the caller's next round refiles all partitions if the table has changed.
 async fn take(net: &Net, step: &Step) -> Option<Refiled> {
-    propose(net, &step.after).await.ok().filter(|is_made| *is_made)?;
+    if propose(net, &step.after).await != Ok(true) {
+        return None;
+    }
     let mut delay = FIRST_DELAY;
     // Giving up would help nobody: a refiling of all partitions needs these nodes, too.
     loop {

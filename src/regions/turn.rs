@@ -1,8 +1,9 @@
-//! The turn to change the sharding or to drop a cache. One task of the cluster has it at a time: the one that the record in
-//! the metadata names (`cluster/unfinished.rs`).
+//! The *turn* is a cluster-wide lock for changing the sharding or dropping a cache. A record in the metadata names the task
+//! that holds it (`cluster/unfinished.rs`).
 
 use super::{
-    PATIENCE, Patience, RETRY_DELAY, await_keys, enter, home_for, may_move, propose_change, when_served,
+    PROGRESS_TIMEOUT, ProgressWait, RETRY_DELAY, await_keys, enter, home_for, may_move, propose_change,
+    when_served,
 };
 use crate::cluster::metadata::{Change, Metadata, Settings};
 use crate::cluster::regions::Regions;
@@ -13,11 +14,11 @@ use crate::transaction::{Net, within};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Why a change does not go on here.
+/// Why this task stops working on a change.
 pub(crate) enum Halt {
-    /// It cannot be made, for this reason.
+    /// The change cannot be made, for this reason.
     Refused(String),
-    /// The cluster may have recorded it, and another task may finish it.
+    /// The cluster may have recorded the change, and another task may finish it.
     Unknown,
 }
 
@@ -27,7 +28,7 @@ impl From<String> for Halt {
     }
 }
 
-/// The turn. If it is dropped before its record is removed, another task takes it over.
+/// Held by the task that has the turn. If it is dropped before its record is removed, another task takes over.
 pub(crate) struct Turn {
     net: Net,
     task: u64,
@@ -47,18 +48,18 @@ pub(crate) async fn await_free(net: &Net, concerns_sharding: bool) -> Result<Arc
         when_served(net, || async { Ok(state.cluster.is_up_to_date(&state.cluster.map()).then_some(())) })
             .await?;
     }
-    let mut patience = Patience::new(net);
+    let mut progress = ProgressWait::new(net);
     loop {
         let map = state.cluster.map();
         let table = Regions::of(&map);
         let spreading = table.iter().find(|region| region.prefix.is_empty() && region.is_ending);
-        if let Some(region) = spreading.filter(|_| concerns_sharding) {
+        if concerns_sharding && let Some(region) = spreading {
             may_move(state, region.db)?;
         } else if Unfinished::of(&map).is_none() {
-            within(net, PATIENCE, state.cluster.settled(map.version)).await.ok_or(UNSERVED)?;
+            within(net, PROGRESS_TIMEOUT, state.cluster.settled(map.version)).await.ok_or(UNSERVED)?;
             return Ok(map);
         }
-        if !patience.await_next(&map, &table).await {
+        if !progress.await_next(&map, &table).await {
             return Err("an earlier change of the sharding or the caches is not finished yet: see CLUSTER REGION LIST and CLUSTER STATUS".into());
         }
     }
@@ -67,7 +68,7 @@ pub(crate) async fn await_free(net: &Net, concerns_sharding: bool) -> Result<Arc
 /// Waits until the regions that had all keys of `dbs` are dissolved, as the map with this `version` has ordered.
 pub(crate) async fn await_spread(net: &Net, version: u64, dbs: &[usize]) -> Result<(), String> {
     let state = &*net.worker().state;
-    within(net, PATIENCE, state.cluster.settled(version)).await.ok_or(UNSERVED)?;
+    within(net, PROGRESS_TIMEOUT, state.cluster.settled(version)).await.ok_or(UNSERVED)?;
     for db in dbs.iter().copied() {
         if Regions::of(&state.cluster.map()).get(db, b"").is_some() {
             may_move(state, db)?;
@@ -78,7 +79,7 @@ pub(crate) async fn await_spread(net: &Net, version: u64, dbs: &[usize]) -> Resu
 }
 
 /// Whether this node can be expected to take the steps of a change now.
-fn is_able(state: &State) -> bool {
+fn can_take_steps(state: &State) -> bool {
     let cluster = &state.cluster;
     cluster.is_up_to_date(&cluster.map()) && !cluster.is_closing() && cluster.local_map().is_all_served()
 }
@@ -86,23 +87,23 @@ fn is_able(state: &State) -> bool {
 impl Turn {
     /// Takes the turn, which is free in `map`, for a `request`; `None` if the map was outdated.
     pub(crate) async fn take(net: &Net, map: &Metadata, request: Vec<Vec<u8>>) -> Result<Option<Turn>, Halt> {
-        // Until the record is proposed, a refusal is certain.
-        when_served(net, || async { Ok(is_able(&net.worker().state).then_some(())) }).await?;
+        // Wait before proposing: a failure here is a definite refusal, while a later one has an unknown outcome.
+        when_served(net, || async { Ok(can_take_steps(&net.worker().state).then_some(())) }).await?;
         Turn::claim(net, map, request, Vec::new()).await
     }
 
-    /// Takes the turn over from the task that `record`, which is that of `map`, names, if that task is gone.
+    /// Takes over the turn if the task that holds it is gone. `record` is the record in `map`.
     pub(crate) async fn take_over(net: &Net, map: &Metadata, record: &Unfinished) -> Option<Turn> {
         let state = &*net.worker().state;
-        let is_own =
+        let is_this_process =
             record.node == state.cluster.me() && Some(record.incarnation) == state.cluster.incarnation();
-        let is_gone = if is_own {
+        let is_gone = if is_this_process {
             !state.regions.tasks.lock().contains(&record.task)
         } else {
             record.has_lost_its_node(map)
         };
         // A directive that the cluster has not agreed on would make the change look done.
-        if !is_gone || !is_able(state) || state.cluster.has_open_change() {
+        if !is_gone || !can_take_steps(state) || state.cluster.has_open_change() {
             return None;
         }
         Turn::claim(net, map, record.request.clone(), record.gathered.clone()).await.ok().flatten()
@@ -117,7 +118,8 @@ impl Turn {
         let state = &*net.worker().state;
         let turn = Turn { net: Rc::clone(net), task: fastrand::u64(..) };
         state.regions.tasks.lock().push(turn.task);
-        let (node, incarnation) = (state.cluster.me(), state.cluster.incarnation().unwrap_or(0));
+        let node = state.cluster.me();
+        let incarnation = state.cluster.incarnation().unwrap_or(0);
         let record = Unfinished { task: turn.task, node, incarnation, request, gathered };
         let is_taken = turn.propose(map, record.stored_with(&Regions::of(map))).await?;
         Ok(is_taken.then_some(turn))
@@ -169,7 +171,7 @@ impl Turn {
         while !self.net.worker().state.cluster.is_closing() {
             let (map, record) = self.record()?;
             if self.propose(&map, record.ended_with(Regions::of(&map))).await? {
-                // If they cannot move now, they will later.
+                // If the keys cannot move now, `moving.rs` moves them later.
                 let _ = await_spread(&self.net, map.version, &record.gathered).await;
                 return Ok(());
             }

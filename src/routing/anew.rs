@@ -1,5 +1,5 @@
-//! Forwarded requests that were placed before a region has moved keys: what has not run is placed again, and a request on all
-//! keys begins again, unless it is a flush that has run somewhere.
+//! Reroutes forwarded requests whose keys a region has moved. A part that has not run is placed again. A request on all keys
+//! starts over, unless it is a flush that has run somewhere.
 //!
 //! A node runs a request only if it has the same table of regions as the sender had. So a request runs in the partition that
 //! its sender has named, or not at all, and that partition's records tell which (`dedup.rs`).
@@ -16,17 +16,19 @@ use smallvec::smallvec;
 
 impl PendingRequest<'_> {
     /// Whether the keys of `part` may lie elsewhere than they did when it was placed.
-    pub(super) fn is_outdated(&self, part: &Part) -> bool {
-        let (keyspace, placed_by) = (&self.worker.state.keyspace, &self.request.sharding);
+    pub(super) fn may_have_moved(&self, part: &Part) -> bool {
+        let keyspace = &self.worker.state.keyspace;
+        let placed_by = &self.request.sharding;
         match part.target {
             Target::Node(_) => false,
-            // It goes to all partitions under any sharding, and only the steps of regions move keys.
+            // A flush goes to all partitions under any sharding, so only a step of a region matters to it.
             _ if self.request.flush.is_some() => keyspace.regions_version() != placed_by.version,
             _ => !keyspace.is_sharded_as(placed_by),
         }
     }
 
-    /// Gets the answer to such a part under the present sharding.
+    /// Places `part` again under the present sharding, and gets its answer. A part for several partitions is only added to
+    /// `given_up`, as its whole request has to start over.
     pub(super) async fn place_anew(&mut self, part: &Part) -> Vec<u8> {
         let Target::Partition(before) = part.target else {
             self.given_up.extend(&PartitionSet::from_iter(part.target.partitions()));
@@ -47,7 +49,8 @@ impl PendingRequest<'_> {
             }
             _ => {
                 let target = Target::Partition(reach.first().copied().unwrap_or(before));
-                let (requests, places) = (part.requests.clone(), part.places.clone());
+                let requests = part.requests.clone();
+                let places = part.places.clone();
                 pending.resolve(&Part { target, requests, places, ..*part }, None).await
             }
         }
@@ -56,7 +59,8 @@ impl PendingRequest<'_> {
     /// Asks all nodes again, after these `answers` to a request on all keys: a key may have moved from a node that had not
     /// answered to one that had.
     pub(super) async fn ask_all_anew(&mut self, args: &OwnedArgs, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
-        let (first, mut removed) = (&self.request.parts[0], 0);
+        let first = &self.request.parts[0];
+        let mut removed = 0;
         loop {
             // A step waits for flushes, but not for those of a node that counts as down (`regions/flushes.rs`).
             if self.request.flush.is_some() && self.given_up != PartitionSet::ALL {
@@ -86,7 +90,9 @@ impl PendingRequest<'_> {
             }
             self.given_up = pending.given_up;
             if self.given_up.is_empty() {
-                answers.extend((removed > 0).then(|| format!(":{removed}\r\n").into_bytes()));
+                if removed > 0 {
+                    answers.push(format!(":{removed}\r\n").into_bytes());
+                }
                 return super::merge::merge(&request, request.proto, answers);
             }
         }
@@ -100,7 +106,7 @@ impl PendingRequest<'_> {
         Forwarded { sharding, flush, ..Forwarded::new(mark, db, proto, parts, merge, caller.clone()) }
     }
 
-    /// The same wait for another `request`.
+    /// A pending request for another `request`, which shares the client, the deadline and the failure of this one.
     pub(super) fn with<'p>(&'p mut self, request: &'p Forwarded) -> PendingRequest<'p> {
         let PendingRequest { worker, later, until, .. } = *self;
         PendingRequest {
@@ -116,7 +122,7 @@ impl PendingRequest<'_> {
     }
 }
 
-/// The number that an answer consists of.
+/// The value of an integer reply; `None` for any other reply.
 fn count_in(answer: &[u8]) -> Option<i64> {
     std::str::from_utf8(answer.strip_prefix(b":")?).ok()?.trim_end().parse().ok()
 }

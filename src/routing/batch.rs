@@ -1,4 +1,4 @@
-//! Gets the answers to all that one batch of a connection has forwarded, wave by wave.
+//! Gets the answers to the forwarded requests of one batch of a connection, wave by wave.
 
 use super::flight::Flight;
 use super::outcome::{Failure, may_lack_script};
@@ -38,7 +38,7 @@ struct Batch<'a> {
     client: &'a mut Client,
     answered: &'a mut Answered,
     until: &'a mut Instant,
-    /// The transactions that are sent otherwise than the client has queued them, by place.
+    /// By place, the original commands of transactions whose script digests were replaced by sources for sending.
     queues: BTreeMap<usize, SmallVec<[OwnedArgs; 1]>>,
     /// The length of the answers so far.
     bytes: usize,
@@ -46,8 +46,8 @@ struct Batch<'a> {
     has_unknown: bool,
 }
 
-/// Has everything that `client` forwarded `answered`. Requests whose keys no node serves wait up to `until`. Time that
-/// a node took to answer extends `until`. If the requests have been sent, `flight` has them.
+/// Collects in `answered` the answers to all that `client` has forwarded. `until` is the deadline for requests whose keys no
+/// node serves; it is extended by the time that nodes take to answer. If the requests have been sent, `flight` has them.
 pub(crate) async fn answer(
     worker: &Rc<Worker>,
     client: &mut Client,
@@ -60,7 +60,7 @@ pub(crate) async fn answer(
         client.ending = Ending::Now;
         return;
     }
-    // The keys may change right after they are read.
+    // Track before sending, as the keys may change right after they are read.
     track(&worker.state, &forwarded);
     answered.answers = forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
     let mut batch = Batch {
@@ -99,14 +99,14 @@ impl Batch<'_> {
                 requests.split_off_mut(..combinable.unwrap_or(stage)).expect("they are among the requests");
             let mut places = &places[place..];
             if combinable.is_some() {
-                self.await_own_changes().await;
+                self.await_local_changes().await;
                 if self.answer_combined(next, places).await {
                     continue;
                 }
             }
             for wave in next.chunk_by_mut(|one, next| one.wave == next.wave) {
                 if wave[0].wave > 0 {
-                    self.await_own_changes().await;
+                    self.await_local_changes().await;
                 }
                 if !self.has_ended() {
                     self.answer_wave(wave, places, None).await;
@@ -116,11 +116,11 @@ impl Batch<'_> {
         }
     }
 
-    /// Waits until the changes that this node has made for the batch can be read everywhere, as those of other nodes can once they are answered.
-    async fn await_own_changes(&mut self) {
+    /// Waits until the batch's changes at this node can be read at all replicas. Other nodes wait for that before they answer.
+    async fn await_local_changes(&mut self) {
         if self.worker.state.cluster.read_leases.are_granted() && self.client.conditions.waits.is_pending() {
             let mut waits = self.client.conditions.waits.of_replicas();
-            // The replies wait for the same, and tell of a failure.
+            // The result can be ignored: the replies wait for the same replicas, and report a failure.
             let _ =
                 tokio::time::timeout_at((*self.until).into(), std::future::poll_fn(|task| waits.poll(task)))
                     .await;
@@ -184,7 +184,7 @@ impl Batch<'_> {
                 && part.requests.iter().any(|args| script::digest(args.as_args()).is_some())
             {
                 self.queues.insert(*place, part.requests.clone());
-                take_scripts_along(self.worker, part).await;
+                inline_scripts(self.worker, part).await;
             }
         }
         let mut places = places.iter().copied();
@@ -218,12 +218,15 @@ impl Batch<'_> {
         asked: &mut [Option<Asked>],
         later: &[Forwarded],
     ) -> Bytes {
-        let (began, waits) = (Instant::now(), self.client.conditions.waits.additions());
+        let began = Instant::now();
+        let waits = self.client.conditions.waits.additions();
         let distributed = request.distributed.take();
         self.note_changes(distributed.as_deref());
-        if distributed.iter().flat_map(|it| &it.requests).any(|(row, _)| row.command.flags.has(flag::SIGNAL))
-        {
-            Box::pin(self.await_own_changes()).await;
+        let has_signal = distributed.as_ref().is_some_and(|distributed| {
+            distributed.requests.iter().any(|(row, _)| row.command.flags.has(flag::SIGNAL))
+        });
+        if has_signal {
+            Box::pin(self.await_local_changes()).await;
         }
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
         let mut failure = None;
@@ -231,7 +234,7 @@ impl Batch<'_> {
             worker: self.worker,
             client: self.client,
             request,
-            // Nothing is sent to a node behind a request that was not.
+            // If this request was not sent, no later request was sent to its node either.
             later: if number.is_some() { later } else { &[] },
             until: *self.until,
             shares: Vec::new(),
@@ -242,14 +245,14 @@ impl Batch<'_> {
             Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
-        // This node may have answered parts of it.
+        // If this node has run a part, the answer depends on its lease and its replicas.
         let has_lapsed = !self.client.conditions.lease.end(&self.worker.state.cluster);
         if has_lapsed || self.client.conditions.waits.additions() != waits {
             self.answered.has_lapsed |= has_lapsed;
             self.answered.unconfirmed.push(place);
         }
         if failure == Some(Failure::Unknown) && request.caller.holds {
-            // Nobody has reported its notices. If its number is not known, they are released after those of the others.
+            // The report of the messages that it holds back is lost. Without its number, they are released after all others.
             self.client.report.note_held(number.unwrap_or_default());
         }
         if let Some(failure) = failure {
@@ -262,7 +265,7 @@ impl Batch<'_> {
             // A read that is sent again was counted when it first ran, but did not fail in this way then.
             count_error(self.worker, request, &answer);
         }
-        // A slow reader may keep it.
+        // The answer is set aside, as a slow client may keep it in memory for long.
         crate::memory::set_aside(answer).into()
     }
 
@@ -289,7 +292,8 @@ impl Batch<'_> {
 
     fn end(self, forwarded: Vec<Forwarded>) {
         let Batch { worker, client, .. } = self;
-        // The invalidation of the client's own write has also ended the tracking of what it has read behind that.
+        // The invalidation for the client's own write also ends the tracking of keys that it read afterwards, so track them
+        // again.
         if client.tracking.is_some()
             && let Some(write) =
                 forwarded.iter().position(|request| request.parts.iter().any(|part| !part.is_repeatable))
@@ -345,7 +349,7 @@ fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut R
 
 /// Replaces the digests in a transaction by the sources that this node knows: once the transaction runs, an
 /// unknown script can no longer be fetched.
-async fn take_scripts_along(worker: &Rc<Worker>, part: &mut Part) {
+async fn inline_scripts(worker: &Rc<Worker>, part: &mut Part) {
     for args in &mut part.requests {
         if let Some(digest) = script::digest(args.as_args())
             && let Some(source) = own_script(worker, digest).await

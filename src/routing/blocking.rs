@@ -1,7 +1,8 @@
 //! A blocking request on keys of other nodes: its client's node makes *attempts*, and waits in between.
 //!
-//! An attempt is an ordinary forwarded request, which runs exactly once and never blocks. If it is [in vain](Vain), the request joins the
-//! queues of its keys as a guest (`queues.rs`), until a node wakes it. So nothing is taken unless this node runs and has just seen the client.
+//! An attempt is an ordinary forwarded request, which runs exactly once and never blocks. If it finds nothing ([`Vain`]), the
+//! request joins the wait queues of its keys as a guest (`queues.rs`), until a node wakes it. So an element is popped only
+//! right after this node has checked that the client is still connected.
 //!
 //! Keys of several partitions are asked one by one (`shape.rs`). Sockets and timers are behind [`Net`] and [`Asker`], so the simulation
 //! runs this very code.
@@ -30,15 +31,16 @@ use std::time::Duration;
 
 /// Makes the attempts of one request.
 pub trait Asker {
-    /// Has the `requests` run, and returns their answers, which may end early with an error. One on several partitions is a distributed transaction.
+    /// Runs the `requests`, and returns their answers. The list may end early with an error. A request on several partitions
+    /// runs as a distributed transaction.
     fn attempt(&mut self, requests: Vec<OwnedArgs>, has_waited: bool) -> Task<'_, Vec<Vec<u8>>>;
 }
 
 /// How a request has ended.
 pub enum Ended {
-    /// With this reply.
+    /// It has this reply.
     Answered(Vec<u8>),
-    /// It has taken nothing, and gets the reply for that.
+    /// It has timed out or been unblocked, and has taken nothing.
     Unblocked(Unblock),
     /// It has taken nothing, and its connection is about to close.
     Gone,
@@ -68,7 +70,8 @@ pub async fn run(
     ended
 }
 
-/// A request that has not ended. Its steps return how it has, as an error.
+/// A blocking request in progress. Its methods return `Err(Ended)` when it ends, even with success, so that `?` leaves the
+/// loop.
 struct Wait<'a> {
     net: &'a Net,
     client: &'a ClientShared,
@@ -85,7 +88,7 @@ struct Tries<'a> {
     asker: &'a mut dyn Asker,
     command: &'static Command,
     request: OwnedArgs,
-    /// The time after which another is due even if no key changes.
+    /// The delay after which another attempt is due even if no key changes.
     again: Option<Duration>,
     has_waited: bool,
 }
@@ -100,8 +103,8 @@ impl Wait<'_> {
         self.queues.is_prompt = !self.is_split;
         self.begin(limit.is_some()).await?;
         self.tries.has_waited = true;
-        let (_blocked, limit) =
-            (Counted::begin(&state.clients.blocked), limit.filter(|it| *it != Duration::MAX));
+        let _blocked = Counted::begin(&state.clients.blocked);
+        let limit = limit.filter(|limit| *limit != Duration::MAX);
         let is_time_up = || limit.map(left) == Some(Duration::ZERO);
         while !is_time_up() {
             self.client.set_flag(client_flag::ATTEMPTS, false);
@@ -113,7 +116,7 @@ impl Wait<'_> {
             if ready.is_none() && is_time_up() {
                 break;
             }
-            // A region may have dissolved.
+            // The keys may lie in several partitions by now, if their region has dissolved.
             self.is_split |= shape::is_split(state, db, self.tries.command, self.tries.request.as_args());
             match self.shape {
                 Shape::Pop if self.is_split => self.pop(ready.unwrap_or_default()).await?,
@@ -124,7 +127,7 @@ impl Wait<'_> {
         Err(Ended::Unblocked(Unblock::TimeUp))
     }
 
-    /// Takes what is there when the request arrives.
+    /// Makes the first attempt, before any waiting.
     async fn begin(&mut self, may_block: bool) -> Result<(), Ended> {
         match self.shape {
             _ if !self.is_split => self.whole().await,
@@ -165,7 +168,7 @@ impl Wait<'_> {
         unless_ended(self.client, self.queues.look(&self.keys, Question::First)).await
     }
 
-    /// Ends the request unless its client is there to get what an attempt takes.
+    /// Ends the request if its client could not get a reply, so that no attempt pops an element for nobody.
     fn check_client(&self) -> Result<(), Ended> {
         let state = &self.net.worker().state;
         match interruption(self.client) {
@@ -177,7 +180,7 @@ impl Wait<'_> {
         }
     }
 
-    /// Attempts the request as it is.
+    /// Makes an attempt with all keys in one request.
     async fn whole(&mut self) -> Result<(), Ended> {
         if self.tries.has_waited {
             self.check_client()?;
@@ -188,32 +191,33 @@ impl Wait<'_> {
                 self.tries.request = pinned;
             }
             Some(_) => {}
-            // A key has got another type, and would hide the others.
+            // One key now has the wrong type. Its error would hide the other keys, so they are tried one by one.
             None => self.is_split = true,
         }
         Ok(())
     }
 
-    /// Pops from the first key that has an element, after those at the `ready` places have seemed to.
+    /// Pops from the first key that has an element. `ready` has the indexes of the keys that were reported to have one.
     async fn pop(&mut self, ready: Vec<usize>) -> Result<(), Ended> {
-        let (mut ready, mut tried): (BTreeSet<usize>, _) =
-            (ready.into_iter().collect_tree(), BTreeSet::new());
+        let mut ready: BTreeSet<usize> = ready.into_iter().collect_tree();
+        let mut tried = BTreeSet::new();
         while let Some(&nth) = ready.first().filter(|nth| **nth < self.keys.len()) {
-            // An earlier key may have been filled first, although its node was heard earlier, or not yet.
+            // Earlier keys have priority. Ask their nodes again, as one may have been filled since its node last answered.
             let node = self.queues.node_of(&self.keys[nth]);
-            let is_unseen = |it: &&Awaited| !tried.contains(&it.nth) && self.queues.node_of(it) != node;
+            let is_unseen = |key: &&Awaited| !tried.contains(&key.nth) && self.queues.node_of(key) != node;
             let earlier = Vec::from_iter(self.keys[..nth].iter().filter(is_unseen).cloned());
             ready.extend(unless_ended(self.client, self.queues.look(&earlier, Question::Now)).await?.ready);
             if ready.first() == Some(&nth) {
                 self.check_client()?;
                 self.tries.one(self.keys[nth].request.clone()).await?;
-                tried.extend(ready.pop_first());
+                ready.remove(&nth);
+                tried.insert(nth);
             }
         }
         Ok(())
     }
 
-    /// Reads all streams, so that a reader whom a transaction has woken sees all of that.
+    /// Reads all streams, not only the ready ones, so that a reader woken by a transaction sees all its entries.
     async fn read(&mut self) -> Result<(), Ended> {
         if self.tries.has_waited {
             self.check_client()?;
@@ -221,16 +225,21 @@ impl Wait<'_> {
         let mut replies = Vec::new();
         for (answer, awaited) in self.read_each().await.into_iter().zip(&mut self.keys) {
             match self.tries.judge(answer) {
-                Ok(pinned) => pinned.into_iter().for_each(|pinned| awaited.request = pinned),
+                Ok(Some(pinned)) => awaited.request = pinned,
+                Ok(None) => {}
                 Err(reply) => replies.push(reply),
             }
         }
-        shape::join(self.tries.command, replies).map_or(Ok(()), |reply| Err(Ended::Answered(reply)))
+        match shape::join(self.tries.command, replies) {
+            Some(reply) => Err(Ended::Answered(reply)),
+            None => Ok(()),
+        }
     }
 
-    /// XREAD without BLOCK. If two readings agree, they show the instant between them.
+    /// XREAD without BLOCK. It reads all streams twice: equal results are a consistent snapshot. Otherwise it uses a
+    /// transaction.
     async fn read_at_one_instant(&mut self) -> Result<(), Ended> {
-        // This node's own readings may show writes that replicas' readers do not see yet.
+        // With local reads, this node could see writes that readers at replicas do not see yet.
         if self.net.worker().state.cluster.read_leases.are_granted() {
             return self.whole().await;
         }
@@ -248,13 +257,17 @@ impl Wait<'_> {
 }
 
 impl Tries<'_> {
-    /// Makes one attempt; returns the request to make from now on, if that is known.
+    /// Makes one attempt. If the request has to go on waiting, the result is that of [`Tries::judge`].
     async fn one(&mut self, request: OwnedArgs) -> Result<Option<OwnedArgs>, Ended> {
         let answer = self.asker.attempt(vec![request], self.has_waited).await.pop().unwrap_or_default();
         self.judge(answer).map_err(Ended::Answered)
     }
 
-    /// The same for an `answer`, which is the error unless it was in vain.
+    /// Interprets the `answer` to an attempt:
+    ///
+    /// - `Ok(Some(request))`: nothing was found. Later attempts send `request`, in which ids such as `$` are resolved.
+    /// - `Ok(None)`: a key has the wrong type, and the wait goes on.
+    /// - `Err(reply)`: the reply for the client.
     fn judge(&mut self, answer: Vec<u8>) -> Result<Option<OwnedArgs>, Vec<u8>> {
         if let Some(Vain { request, again }) = Vain::read(&answer) {
             self.again = self.again.into_iter().chain(again).min();
@@ -272,17 +285,19 @@ fn out_of_memory() -> Ended {
     Ended::Answered(error::PROCESS_IS_FULL.to_reply())
 }
 
-/// How others have ended the wait of `client`, if they have.
+/// How the request ends if `client` has been closed or unblocked; `None` if it may go on waiting.
 fn interruption(client: &ClientShared) -> Option<Ended> {
     let is_gone = client.has_flag(client_flag::LEAVES) || client.is_closed();
     if is_gone { Some(Ended::Gone) } else { client.take_unblock().map(Ended::Unblocked) }
 }
 
-/// Awaits `work`, which takes nothing. Whoever ends the wait wakes the connection's task.
+/// Awaits `work`, unless the client is closed or unblocked first, which wakes this task. `work` may be dropped, so it must not
+/// pop anything.
 async fn unless_ended<T>(client: &ClientShared, work: impl Future<Output = T>) -> Result<T, Ended> {
     let mut work = pin!(work);
-    poll_fn(|task| {
-        interruption(client).map_or_else(|| work.as_mut().poll(task).map(Ok), |it| Poll::Ready(Err(it)))
+    poll_fn(|task| match interruption(client) {
+        Some(ended) => Poll::Ready(Err(ended)),
+        None => work.as_mut().poll(task).map(Ok),
     })
     .await
 }

@@ -16,18 +16,21 @@ use crate::worker::Worker;
 use shoal_protocol::resp::Args;
 use std::rc::Rc;
 
-/// Stages are combined if they would cost as much as so many waves. A distributed transaction costs several.
+/// Stages are combined if running them one by one would cost at least this many waves.
 const MIN_WAVES: usize = 8;
+/// The cost of a distributed transaction, in waves.
 const WAVES_PER_TRANSACTION: usize = 3;
-/// How many commands one transaction combines at most, and how many of their bytes.
+/// Maximum number of commands in a combined transaction.
 const MAX_COMMANDS: usize = 768;
+/// Maximum size of the commands in a combined transaction.
 const MAX_BYTES: usize = 512 << 10;
 
-/// How many of the first `requests` should be combined, if any. They begin with a stage, at this `place` of their batch.
+/// How many of the first `requests` should be combined, if any. The first one begins a stage, and has index `place` in its
+/// batch.
 pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], place: usize) -> Option<usize> {
     // During the first stage, the client may have changed its user, its database or the like.
-    let has_client_as_it_is = place > 0 || requests[0].distributed.is_some();
-    if !has_client_as_it_is || !stages::may_combine(state, client) {
+    let is_client_unchanged = place > 0 || requests[0].distributed.is_some();
+    if !is_client_unchanged || !stages::may_combine(state, client) {
         return None;
     }
     // The messages of a transaction are released together, so no PUBLISH may lie between them.
@@ -44,7 +47,10 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
             && request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
         request.is_counted && is_whole && is_unwatched && commands_of(request).all(fits)
     };
-    let (mut len, mut waves, mut commands, mut bytes) = (0, 0, 0, 0);
+    let mut len = 0;
+    let mut waves = 0;
+    let mut commands = 0;
+    let mut bytes = 0;
     for stage in stages::split(requests) {
         if stage.len() > stages::MAX_REQUESTS || !stage.iter().all(is_combinable) {
             break;
@@ -86,7 +92,7 @@ pub(super) async fn run(
     outcomes
 }
 
-/// The request whose parts these are, if it has any.
+/// Rebuilds the client's request from the parts of `request`; `None` if it has no parts or cannot be distributed.
 fn join(request: &Forwarded) -> Option<Distributed> {
     let first = request.parts.first()?;
     if first.places.is_empty() {

@@ -1,4 +1,4 @@
-//! Requests that another node sends again, as their link ended before the answer arrived: finds out what became of them.
+//! Finds out whether a retried request has already run. Another node retries when its link ends before the answer arrives.
 //! See `state/replication/completions.rs`.
 
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
@@ -10,21 +10,22 @@ use crate::state::cluster::awaited::Status;
 use crate::state::replication::completions::{Began, Found};
 use shoal_protocol::resp::Output;
 
-/// A request that is sent again.
+/// What a retry carries, so that the record of an earlier attempt can be found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Again {
     /// The partition that may have run it.
     pub partition: u8,
     /// The time since it was first sent, in ms.
     pub age_ms: u32,
-    /// The version of the map by then. `None` in the first attempt.
+    /// The version of the map when it was first sent. `None` in the first attempt.
     pub first_known: Option<u64>,
 }
 
-/// It is unknown whether a request that is sent again has run.
+/// It is unknown whether a retried request has run.
 pub struct Forgotten;
 
-/// Answers `client`'s request if that is sent again and has run, as running it would. `None` if it must run now.
+/// If `client`'s request is a retry and has already run, writes its recorded answer to `out`. Returns `None` if the request
+/// must run now, and a flow if it has been answered or refused, or has to wait.
 pub fn recall(
     state: &State,
     client: &mut Client,
@@ -41,16 +42,16 @@ pub fn recall(
         client.refuse();
         return Ok(Some(Flow::Next));
     }
-    let Some(own) = &mut partition.replication else { return Ok(None) };
-    // Under the lock, so that this is no older than what records have been dropped by.
+    let Some(replication) = &mut partition.replication else { return Ok(None) };
+    // Read under the partition's lock, so that the status is at least as new as the one by which records were dropped.
     let status = state.cluster.senders().status(attempt.request);
     if status == Status::Done {
         return Err(Forgotten);
     }
-    let version = again.first_known.filter(|_| status == Status::Awaited);
+    let version = if status == Status::Awaited { again.first_known } else { None };
     let began = Began { version, age_ns: u64::from(again.age_ms) * 1_000_000 };
-    match own.completions.find(attempt, began, state.cluster.now_ns()) {
-        // The answer rests on an entry that cannot be synced here. Only a node that takes over can confirm it.
+    match replication.completions.find(attempt, began, state.cluster.now_ns()) {
+        // The answer depends on a log entry that cannot be synced here. Only a node that takes over can confirm it.
         Found::Answer(_) if state.log.is_failing() && state.log.confirms() => {
             match obstacle_to_writes(state, [again.partition].into_iter().collect()) {
                 Some(Obstacle::Unsaved(_)) => Err(Forgotten),
@@ -58,8 +59,8 @@ pub fn recall(
             }
         }
         Found::Answer(answer) => {
-            // It may rest on an entry that not all replicas have yet.
-            own.add_waits(&mut client.conditions.waits, false);
+            // The answer may depend on an entry that not all replicas have yet.
+            replication.add_waits(&mut client.conditions.waits, false);
             client.conditions.lease.is_due = true;
             if client.peer().is_some_and(|peer| peer.holds) {
                 client.report.note_held(attempt.request);
@@ -69,7 +70,10 @@ pub fn recall(
         }
         // The sender has to learn that it has not run here, before it looks for the keys elsewhere.
         Found::Nothing if is_misrouted(state, client) => {
-            client.peer_mut().into_iter().for_each(|peer| (peer.refused, peer.is_misrouted) = (true, true));
+            if let Some(peer) = client.peer_mut() {
+                peer.refused = true;
+                peer.is_misrouted = true;
+            }
             Ok(Some(Flow::Next))
         }
         Found::Nothing => Ok(None),

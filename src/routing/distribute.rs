@@ -1,5 +1,5 @@
-//! A client's request that runs as a distributed transaction (`transaction/`): what comes before, between and after the
-//! attempts at it.
+//! Runs a client's request as a distributed transaction (`transaction/`): fetches its scripts, calls the coordinator, and turns
+//! the outcome into a reply.
 
 pub(crate) mod redefine;
 mod watch;
@@ -15,7 +15,7 @@ use crate::worker::Worker;
 use shoal_protocol::resp::Args;
 use std::time::Duration;
 
-/// Delay before another look at this node's scripts, while one runs.
+/// Delay before this node's scripts are tried again while a busy script holds them.
 const SCRIPTS_DELAY: Duration = Duration::from_millis(1);
 
 impl PendingRequest<'_> {
@@ -38,7 +38,9 @@ impl PendingRequest<'_> {
             }
             _ => self.run_distributed(&distributed).await,
         };
-        later_db.into_iter().for_each(|db| self.client.select(db));
+        if let Some(db) = later_db {
+            self.client.select(db);
+        }
         self.client.multi = later_multi;
         multi::end_watches(&self.worker.state, std::mem::take(&mut distributed.watching));
         reply
@@ -46,7 +48,8 @@ impl PendingRequest<'_> {
 
     /// Fetches the script that a request calls by its digest, if only other nodes know it.
     async fn learn_script(&mut self, args: Args<'_>) {
-        let (state, Some(digest)) = (&self.worker.state, script::digest(args)) else { return };
+        let Some(digest) = script::digest(args) else { return };
+        let state = &self.worker.state;
         if !script::is_known(state, digest)
             && let Some(source) = Box::pin(self.find_script(digest)).await
         {
@@ -56,7 +59,8 @@ impl PendingRequest<'_> {
 
     /// Runs a command, script or transaction.
     async fn run_distributed(&mut self, distributed: &Distributed) -> Vec<u8> {
-        let (net, request) = (network::of(self.worker), self.request);
+        let net = network::of(self.worker);
+        let request = self.request;
         let mut coordinator =
             Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
         // The stages of a batch share one deadline.
@@ -91,7 +95,7 @@ impl PendingRequest<'_> {
         self.counted(UNKNOWN.to_vec())
     }
 
-    /// Counts and returns an `error` that no command has made.
+    /// Counts and returns an `error` that comes from routing, not from a command.
     fn counted(&self, error: Vec<u8>) -> Vec<u8> {
         super::count_error(self.worker, self.request, &error);
         error

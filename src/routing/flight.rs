@@ -1,16 +1,16 @@
-//! Forwarding while nothing goes wrong. Plain requests are sent as soon as their connection has run, and their answers are
-//! put in place once all have arrived. That takes no future and no timer. At anything else, [`super::answer`] takes the
-//! flight over as it is.
+//! The fast path of forwarding. Plain requests are sent together, as a *flight*, as soon as their connection has run. Their
+//! answers are put in place once all have arrived, which needs no future and no timer. If anything unusual happens, the general
+//! path ([`super::answer`]) takes over the requests in flight.
 //!
 //! A read of keys on several nodes, such as MGET, may have a part for this node. That runs once the others have answered. If
 //! the flight is taken over after all, its answer is dropped and it runs again, as any read may.
 
-use super::here::{Patience, run_here};
+use super::here::{IfBlocked, run_here};
 use super::merge::merge;
 use super::outcome::may_lack_script;
 use super::run::{self, Numbers};
 use super::{
-    Asked, Asks, Inserts, MIN_SHARED_BYTES, account, ask_all, into_vec, keep_room, large, without_report,
+    Asked, Asks, Inserts, MIN_SHARED_BYTES, account, ask_all, into_vec, keep_capacity, large, without_report,
 };
 use crate::command::script;
 use crate::config::{id, notify};
@@ -38,18 +38,20 @@ pub(crate) struct Flight {
     /// One for each part; `None` if it is this node's, or could not be sent.
     pub(super) asked: Asks,
     pub(super) numbers: Numbers,
-    /// How many of the first have their answers.
+    /// The number of leading parts that need no more polling.
     arrived: usize,
-    own: Own,
+    local: LocalParts,
 }
 
 /// The parts of a flight that were not sent.
-enum Own {
+enum LocalParts {
+    /// All parts were sent.
     Nothing,
-    /// All of them are this node's parts of reads, and have yet to run.
+    /// The unsent parts are all reads of this node's keys, and have yet to run.
     Due,
+    /// This node's parts have run.
     Read(Box<Reads>),
-    /// Not all can be answered here and now.
+    /// Some part could neither be sent nor run here at once, so the general path has to take over.
     Failed,
 }
 
@@ -73,17 +75,17 @@ impl Flight {
     #[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
     pub(crate) fn begin(worker: &Rc<Worker>, client: &Client) -> Flight {
         let (asked, numbers) = ask_all(worker, &client.pipeline.forwarded, client.pipeline.routed_under);
-        let is_own = |(request, part): (&Forwarded, &Part)| {
+        let is_local = |(request, part): (&Forwarded, &Part)| {
             request.merge != Merge::Only && owes(&worker.state.cluster, std::slice::from_ref(part))
         };
-        let own = if asked.iter().all(Option::is_some) {
-            Own::Nothing
-        } else if unsent(&client.pipeline.forwarded, &asked).all(is_own) {
-            Own::Due
+        let local = if asked.iter().all(Option::is_some) {
+            LocalParts::Nothing
+        } else if unsent(&client.pipeline.forwarded, &asked).all(is_local) {
+            LocalParts::Due
         } else {
-            Own::Failed
+            LocalParts::Failed
         };
-        Flight { asked, numbers, arrived: 0, own }
+        Flight { asked, numbers, arrived: 0, local }
     }
 
     /// Ready with true once all answers can be passed on as they are, and with false at the first that cannot.
@@ -93,7 +95,7 @@ impl Flight {
         client: &mut Client,
         task: &mut Context<'_>,
     ) -> Poll<bool> {
-        if matches!(self.own, Own::Failed) {
+        if matches!(self.local, LocalParts::Failed) {
             return Poll::Ready(false);
         }
         for asked in &mut self.asked[self.arrived..] {
@@ -104,47 +106,53 @@ impl Flight {
             }
             self.arrived += 1;
         }
-        if matches!(self.own, Own::Due) {
-            self.own = self.read_own(worker, client);
+        if matches!(self.local, LocalParts::Due) {
+            self.local = self.read_local(worker, client);
         }
-        match &mut self.own {
-            Own::Read(reads) => reads.waits.poll(task),
-            own => Poll::Ready(matches!(own, Own::Nothing)),
+        match &mut self.local {
+            LocalParts::Read(reads) => reads.waits.poll(task),
+            local => Poll::Ready(matches!(local, LocalParts::Nothing)),
         }
     }
 
     /// Runs this node's parts.
     #[inline(never)]
-    fn read_own(&mut self, worker: &Rc<Worker>, client: &mut Client) -> Own {
+    fn read_local(&mut self, worker: &Rc<Worker>, client: &mut Client) -> LocalParts {
         debug_assert!(client.conditions.is_empty(), "earlier replies are confirmed first");
-        // The parts would wait for their own requests.
-        let (forwarded, began, version) =
-            (client.pipeline.take(), Instant::now(), worker.state.cluster.version());
+        // Take the requests out of the pipeline, or the parts would wait behind the requests that they belong to.
+        let forwarded = client.pipeline.take();
+        let began = Instant::now();
+        let version = worker.state.cluster.version();
         let mut bytes = 0;
         let read = |(request, part): (&Forwarded, &Part)| {
             let run = self.numbers.run(0, part, false, began, version);
-            let answer = pin!(run_here(worker, client, request, part, run, Patience::GivesUp))
+            let answer = pin!(run_here(worker, client, request, part, run, IfBlocked::GivesUp))
                 .poll(&mut Context::from_waker(Waker::noop()));
             let Poll::Ready(answer) = answer else { unreachable!("it gives up instead of waiting") };
-            let (answer, report) = (answer.ok()?, std::mem::take(&mut client.report));
-            // More is left to the way that checks the memory after each request.
+            let answer = answer.ok()?;
+            let report = std::mem::take(&mut client.report);
+            // Larger answers are left to the general path, which checks the memory after each request.
             bytes += answer.len();
             (bytes <= ALWAYS_ALLOWED).then_some((answer, report))
         };
         let answers: Option<VecDeque<_>> = unsent(&forwarded, &self.asked).map(read).collect();
         client.pipeline.forwarded = forwarded;
         let waits = std::mem::take(&mut client.conditions.waits);
-        answers.map_or(Own::Failed, |answers| Own::Read(Box::new(Reads { answers, waits })))
+        answers.map_or(LocalParts::Failed, |answers| LocalParts::Read(Box::new(Reads { answers, waits })))
     }
 
     /// Counts the requests, and puts their answers into `out`, after [`Flight::poll`] has said true.
     #[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
     pub(crate) fn end(&mut self, worker: &Worker, client: &mut Client, out: &mut Output) {
-        let (mut forwarded, mut inserts, mut bytes) = (client.pipeline.take(), Inserts::new(), 0);
+        let mut forwarded = client.pipeline.take();
+        let mut inserts = Inserts::new();
+        let mut bytes = 0;
         inserts.reserve(forwarded.len());
         // Counting a request reads its name, which has left the processor's cache by now.
         for part in forwarded.iter().flat_map(|request| &request.parts) {
-            part.requests.iter().take(1).for_each(|args| prefetch(args.as_args()[0].as_ptr()));
+            if let Some(args) = part.requests.first() {
+                prefetch(args.as_args()[0].as_ptr());
+            }
         }
         let mut asked = self.asked.iter_mut();
         let mut arrived = |report: &mut Report| {
@@ -156,7 +164,7 @@ impl Flight {
             let answer = if request.merge == Merge::Only {
                 arrived(report).expect("it was sent")
             } else {
-                let answer = |_| arrived(report).map_or_else(|| self.own.next_answer(report), into_vec);
+                let answer = |_| arrived(report).map_or_else(|| self.local.next_answer(report), into_vec);
                 merge(request, request.proto, request.parts.iter().map(answer).collect()).into()
             };
             self.numbers.note_answer(&answer);
@@ -171,16 +179,16 @@ impl Flight {
             out.splice_sharing(&inserts, MIN_SHARED_BYTES);
         }
         recycle(&mut forwarded);
-        keep_room(client, forwarded);
+        keep_capacity(client, forwarded);
     }
 }
 
-impl Own {
+impl LocalParts {
     /// Takes the answer to the next part that has run here, and adds to the `report` on its request.
     fn next_answer(&mut self, report: &mut Report) -> Vec<u8> {
-        let Own::Read(reads) = self else { unreachable!("the parts that were not sent have run") };
-        let (answer, own) = reads.answers.pop_front().expect("each has an answer");
-        report.append(&own);
+        let LocalParts::Read(reads) = self else { unreachable!("the parts that were not sent have run") };
+        let (answer, part_report) = reads.answers.pop_front().expect("each has an answer");
+        report.append(&part_report);
         answer
     }
 }
@@ -203,7 +211,7 @@ fn is_plain(state: &State, request: &Forwarded) -> bool {
     };
     let has_plain_parts = match request.merge {
         Merge::Only => request.parts.len() == 1,
-        // A read that is dropped must leave no trace, as it would by the rules of a cache, a fetch or an event.
+        // The local read may be dropped and repeated, so it must have no side effects: no cache rules, fetches or events.
         Merge::Places | Merge::Items | Merge::Sum => {
             request.parts.iter().all(|part| part.is_repeatable)
                 && state.caches_with_rules() & bit(request.db) == 0

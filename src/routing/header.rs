@@ -1,7 +1,7 @@
 //! The header of a request that is forwarded to another node. The request itself follows it.
 //!
-//! In a bundle, one header stands for all requests, and each has only what is its own: its connection, its number and its
-//! place in its pipeline.
+//! The requests of a bundle share one header. Each adds only its own part: its place in its pipeline, its connection and its
+//! number.
 
 use super::dedup::Again;
 use crate::engine::record::report::Detail;
@@ -24,7 +24,7 @@ const IS_FOLLOWED: u8 = 64;
 const HOLDS: u8 = 2;
 /// In the byte of the kind: [`Again::first_known`] follows the length of the user's name.
 const HAS_FIRST_KNOWN: u8 = 128;
-/// In the same byte: [`RequestHeader::regions`] follows that.
+/// In the byte of the kind: [`RequestHeader::regions`] is present, just before the user's name.
 const HAS_REGIONS: u8 = 64;
 /// Flag: no other request of the same connection is on its way, so this one may wait while later frames are handled.
 pub(crate) const ALONE: u8 = 128;
@@ -59,7 +59,7 @@ pub(crate) struct RequestHeader<'h> {
     pub kind: Kind,
     /// Flags of its connection: [`TRACKS`] and the following.
     pub flags: u8,
-    /// Whether its messages wait for a release.
+    /// Whether the messages that the request publishes are held back until the sender releases them.
     pub holds: bool,
     /// The id of its connection at the sending node.
     pub client: u64,
@@ -90,9 +90,10 @@ impl std::ops::Deref for SharedPart {
 }
 
 impl<'h> RequestHeader<'h> {
-    /// Length of the header without the first version, that of the regions, the user's name and the partitions, which follow in this order.
+    /// Length of the fixed part. It is followed by [`Again::first_known`], `regions`, `user` and `cover`, as far as they are
+    /// present.
     pub const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
-    /// Length of what each request of a bundle has of its own.
+    /// Length of the part of the header that each request of a bundle has for itself.
     pub const OWN_LEN: usize = 1 + 8 + 8;
     /// Offset of the client's id.
     const CLIENT_AT: usize = 4 + 8 + 1 + 1 + 1;
@@ -127,29 +128,37 @@ impl<'h> RequestHeader<'h> {
         self.attempt.before == 0 && self.again == Again::default() && self.cover.is_none()
     }
 
-    /// For a request that [fits](RequestHeader::fits_bundle): the header of its bundle, up to the user's name, and what it has
-    /// of its own.
+    /// Splits the header of a request that [fits a bundle](RequestHeader::fits_bundle) into the shared part, up to the user's
+    /// name, and the request's own part.
     #[inline]
     pub fn split(&self) -> (SharedPart, [u8; RequestHeader::OWN_LEN]) {
-        let (attempt, again) = Default::default();
-        let shared =
-            RequestHeader { flags: self.flags & !FOLLOWS, client: 0, attempt, again, cover: None, ..*self };
-        let mut own = [self.flags & FOLLOWS | if self.attempt.is_followed { IS_FOLLOWED } else { 0 }; _];
-        own[1..9].copy_from_slice(&self.client.to_le_bytes());
-        own[9..].copy_from_slice(&self.attempt.request.to_le_bytes());
+        let shared = RequestHeader {
+            flags: self.flags & !FOLLOWS,
+            client: 0,
+            attempt: Attempt::default(),
+            again: Again::default(),
+            cover: None,
+            ..*self
+        };
+        let mut own_part = [0; _];
+        own_part[0] = (self.flags & FOLLOWS) | if self.attempt.is_followed { IS_FOLLOWED } else { 0 };
+        own_part[1..9].copy_from_slice(&self.client.to_le_bytes());
+        own_part[9..].copy_from_slice(&self.attempt.request.to_le_bytes());
         let mut bytes = [0; _];
         bytes[..RequestHeader::LEN].copy_from_slice(&shared.fixed());
         bytes[RequestHeader::LEN..].copy_from_slice(&self.regions.to_le_bytes());
-        (SharedPart { bytes, len: RequestHeader::LEN + if self.regions == 0 { 0 } else { 8 } }, own)
+        (SharedPart { bytes, len: RequestHeader::LEN + if self.regions == 0 { 0 } else { 8 } }, own_part)
     }
 
-    /// The header of the request that has this header's bundle, and `own`.
+    /// The reverse of [`RequestHeader::split`]: joins this shared header of a bundle with one request's `own_part` part.
     #[inline]
-    pub fn with_own(&self, own: &[u8; RequestHeader::OWN_LEN]) -> RequestHeader<'h> {
-        let mut own = &own[..];
-        let (flags, client, request) = (own.get_u8(), own.get_u64_le(), own.get_u64_le());
+    pub fn with_own(&self, own_part: &[u8; RequestHeader::OWN_LEN]) -> RequestHeader<'h> {
+        let mut own_part = &own_part[..];
+        let flags = own_part.get_u8();
+        let client = own_part.get_u64_le();
+        let request = own_part.get_u64_le();
         let attempt = Attempt { request, before: 0, is_followed: flags & IS_FOLLOWED != 0 };
-        RequestHeader { flags: self.flags | flags & FOLLOWS, client, attempt, ..*self }
+        RequestHeader { flags: self.flags | (flags & FOLLOWS), client, attempt, ..*self }
     }
 
     /// The part that every header has.
@@ -162,7 +171,8 @@ impl<'h> RequestHeader<'h> {
             (Kind::Single, Some(_)) => 3,
             (Kind::Memcached, Some(_)) => 4,
         };
-        let (mut fixed, mut len) = ([0; RequestHeader::LEN], 0);
+        let mut fixed = [0; RequestHeader::LEN];
+        let mut len = 0;
         let mut put = |bytes: &[u8]| {
             fixed[len..][..bytes.len()].copy_from_slice(bytes);
             len += bytes.len();
@@ -204,8 +214,8 @@ impl<'h> RequestHeader<'h> {
         };
         let mut cover = None;
         if is_restricted {
-            let partitions;
-            (partitions, bytes) = bytes.split_first_chunk()?;
+            let (partitions, rest) = bytes.split_first_chunk()?;
+            bytes = rest;
             cover = Some(PartitionSet::from_bytes(partitions));
         }
         let header = RequestHeader {
@@ -282,7 +292,9 @@ mod tests {
         for (kind, cover) in kinds {
             for (proto, user) in [(Proto::Resp2, &b""[..]), (Proto::Resp3, b"alice")] {
                 let flags = TRACKS | FOLLOWS;
-                let (db, known, client) = (3, 1 << 40, u64::MAX - 1);
+                let db = 3;
+                let known = 1 << 40;
+                let client = u64::MAX - 1;
                 let attempt = Attempt { request: 1 << 50, before: 2, is_followed: user.is_empty() };
                 let again = Again { partition: 7, age_ms: 70_000, first_known: cover.map(|_| 1 << 33) };
                 let regions = cover.map_or(0, |_| 1 << 45);

@@ -1,4 +1,4 @@
-//! Runs this node's part of a request that other nodes answer, too, as if another node had sent it.
+//! Runs a part of a forwarded request on the client's own node, as if another node had sent it.
 
 use super::dedup::{Forgotten, recall};
 use super::network;
@@ -21,13 +21,14 @@ use shoal_protocol::resp::{Output, OwnedArgs};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The answer to a part of several keys begins with so many bytes of room for each, up to so many keys.
+/// Initial capacity per key for the answer to a part of several keys.
 const GUESSED_BYTES: usize = 96;
+/// Maximum number of keys for which capacity is reserved ahead.
 const GUESSED_KEYS: usize = 32;
 
 /// What a part does if it cannot run at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum IfBlocked {
     Waits,
     /// It counts as refused, so its future is ready when it is first polled.
     GivesUp,
@@ -41,24 +42,26 @@ pub(super) async fn run_here(
     request: &Forwarded,
     part: &Part,
     run: Run,
-    patience: Patience,
+    if_blocked: IfBlocked,
 ) -> Result<Vec<u8>, CallError> {
     let mut out = Output::with_capacity(proto(request), part.places.len().min(GUESSED_KEYS) * GUESSED_BYTES);
+    // The client acts as a peer for this part. Its state may belong to later requests by now, and is restored below.
     let db = std::mem::replace(&mut client.db, request.db);
-    let (multi, fetches) = (client.multi.take(), std::mem::take(&mut client.request.fetches));
+    let multi = client.multi.take();
+    let fetches = std::mem::take(&mut client.request.fetches);
     // A later request of the pipeline may be between two of its slices.
     let progress = client.request.progress.take();
     let cover = match part.target {
         Target::Partitions(partitions) => Some(partitions),
         Target::Partition(_) | Target::Node(_) => None,
     };
-    let regions = Some(request.sharding.version).filter(|_| !matches!(part.target, Target::Node(_)));
+    let regions = if matches!(part.target, Target::Node(_)) { None } else { Some(request.sharding.version) };
     let as_peer = |attempt| {
         Caller::Peer(Peer { cover, regions, attempt, holds: request.caller.holds, ..Peer::default() })
     };
     let caller = std::mem::replace(&mut client.caller, as_peer(run.attempt));
     let caching = client.tracking.as_ref().map(|tracked| tracked.caching);
-    // Whether an earlier write is still to be checked.
+    // Whether the lease still has to be checked for an earlier write.
     let was_due = client.conditions.lease.is_due;
     let horizon = client.request.horizon;
     let with_head = request.head().map(|head| [&[head], &part.requests[..]].concat());
@@ -76,8 +79,10 @@ pub(super) async fn run_here(
         let again = run.again(part);
         client.caller = as_peer(run.attempt);
         let recalled = recall(&worker.state, client, &mut out, again);
-        // No answer can get lost on its way from here, so it needs no record.
-        client.peer_mut().into_iter().for_each(|peer| peer.attempt = Attempt::default());
+        // A local answer cannot get lost on a link, so it needs no record.
+        if let Some(peer) = client.peer_mut() {
+            peer.attempt = Attempt::default();
+        }
         let flow = match recalled {
             Ok(Some(flow)) => flow,
             Ok(None) => worker.with_site(client, &mut out, |context| {
@@ -96,7 +101,7 @@ pub(super) async fn run_here(
             }
         };
         let flow = match flow {
-            flow if flow != Flow::Next && patience == Patience::GivesUp => {
+            flow if flow != Flow::Next && if_blocked == IfBlocked::GivesUp => {
                 client.refuse();
                 break;
             }
@@ -123,16 +128,26 @@ pub(super) async fn run_here(
     client.request.horizon = horizon;
     let mut refused = client.is_refused();
     let why = client.peer().filter(|peer| peer.strayed.is_some() || peer.is_misrouted).map(why_refused);
-    (client.db, client.caller, client.multi) = (db, caller, multi);
-    (client.request.fetches, client.request.progress) = (fetches, progress);
+    client.db = db;
+    client.caller = caller;
+    client.multi = multi;
+    client.request.fetches = fetches;
+    client.request.progress = progress;
     if let (Some(tracked), Some(caching)) = (&mut client.tracking, caching) {
         tracked.caching = caching;
     }
     // What was read is up to date if the lease has lasted until now. Check before waiting for others, as the
     // lease may lapse then.
     let in_time = client.conditions.lease.passes(&worker.state.cluster);
-    client.conditions.lease.is_due = was_due || !in_time && !part.is_repeatable;
-    refused |= !in_time && part.is_repeatable;
+    client.conditions.lease.is_due = was_due;
+    if !in_time {
+        // A read is simply retried. A write has happened, so its reply has to depend on the lease.
+        if part.is_repeatable {
+            refused = true;
+        } else {
+            client.conditions.lease.is_due = true;
+        }
+    }
     if !refused {
         earlier.append(&client.report);
     }
@@ -157,8 +172,10 @@ async fn run_as_proxy(
 ) -> Flow {
     debug_assert!(request.required().is_none(), "a watched script is a distributed transaction");
     let mut proxy = Client::for_peer(&worker.state);
-    (proxy.db, proxy.author) = (request.db, client.author);
-    // If its keys have moved apart since it was placed, it needs a distributed transaction.
+    proxy.db = request.db;
+    proxy.author = client.author;
+    // With the version of the regions, the script is refused if its keys have moved apart, and then runs as a distributed
+    // transaction.
     proxy.caller = Caller::Peer(Peer {
         regions: client.peer().and_then(|peer| peer.regions),
         holds: request.caller.holds,
@@ -166,7 +183,8 @@ async fn run_as_proxy(
     });
     proxy.report.begin(client.report.detail);
     proxy.user = Arc::clone(&client.user);
-    (proxy.no_touch, proxy.imports) = (client.no_touch, client.imports);
+    proxy.no_touch = client.no_touch;
+    proxy.imports = client.imports;
     proxy.tracking = request.caller.tracker.clone().map(|tracker| {
         let mut tracked = Tracked { tracker, caching: false };
         tracked.remember_if(true);
@@ -174,13 +192,14 @@ async fn run_as_proxy(
     });
     proxy.request.fetches = std::mem::take(&mut client.request.fetches);
     let reply = std::mem::take(out);
-    let flow;
-    (proxy, *out, flow) =
-        run_on_stack(Rc::clone(worker), proxy, reply, part.form == Form::Transaction, part.requests.to_vec())
-            .await;
+    let is_transaction = part.form == Form::Transaction;
+    let (proxy, reply, flow) =
+        run_on_stack(Rc::clone(worker), proxy, reply, is_transaction, part.requests.to_vec()).await;
+    *out = reply;
     client.conditions.append(proxy.conditions);
     client.report.append(&proxy.report);
-    (client.caller, client.request.fetches) = (proxy.caller, proxy.request.fetches);
+    client.caller = proxy.caller;
+    client.request.fetches = proxy.request.fetches;
     flow
 }
 
@@ -195,14 +214,16 @@ pub(crate) async fn run_on_stack(
     let node = Rc::clone(&worker);
     let work = move |buffers: &mut Buffers, pause: &dyn Fn()| {
         buffers.clock.sync();
-        let (state, stats, clock) = (&*node.state, node.stats(), &mut buffers.clock);
+        let state = &*node.state;
+        let stats = node.stats();
+        let clock = &mut buffers.clock;
         let mut context =
             RequestContext { state, stats, client: &mut client, out: &mut out, clock, pause: Some(pause) };
         let flow =
             report::capture(&mut context, false, |context| run_all(context, is_transaction, &requests));
         (client, out, flow)
     };
-    // A coroutine takes at most 1 KB with it, and a client is about that large.
+    // Boxed, as a coroutine's closure may have at most 1 KB, and a client is about that large.
     on_stack::run(worker, Box::new(work)).await
 }
 

@@ -1,5 +1,5 @@
 //! Large requests. A connection sends such a request alone: after its earlier requests to that node are answered, and
-//! before later ones. So it can be copied and sent in parts that others overtake.
+//! before later ones. So it can be copied and sent in chunks, between which the requests of other connections pass.
 
 use super::header::ALONE;
 use super::{Run, header};
@@ -53,7 +53,8 @@ pub(super) async fn send(
 
 /// Stages the large arguments of a part that is about to run here.
 pub(super) async fn stage(worker: &Worker, db: usize, part: &Part) -> Vec<Prepared> {
-    let (sharding, mut staged) = (worker.state.keyspace.sharding(), Vec::new());
+    let sharding = worker.state.keyspace.sharding();
+    let mut staged = Vec::new();
     for args in part.requests.iter().map(|args| args.as_args()) {
         let arguments: Vec<_> = match part.form {
             Form::Memcached => Vec::from_iter(staging::of_memcached(&sharding, db, &args[0])),

@@ -55,10 +55,11 @@ use smallvec::SmallVec;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// Delay before a retry under the same map: at first, and at most.
+/// Delay before the first retry under the same map.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// Maximum delay between retries, up to which the delay doubles.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// For how many forwarded requests a connection keeps room between two batches.
+/// Maximum capacity of the list of forwarded requests that a connection keeps between batches.
 const MAX_KEPT_REQUESTS: usize = 4;
 /// An answer of this size is sent from the memory in which it has arrived. A shorter one is copied, or a slow reader would keep a
 /// link's buffer of many times its size.
@@ -90,24 +91,28 @@ impl Asked {
     }
 }
 
-/// Sends the parts of these requests without waiting, as far as links take them. If the map is another than that of
-/// version `routed_under`, nothing is sent: the keys of one part may have several primaries, and later requests for some
-/// of them would arrive first.
+/// Sends the parts of these requests without waiting, as far as the links accept them. Nothing is sent if the map has changed
+/// since version `routed_under`: the keys of one part may have several primaries now, and later requests for some of them would
+/// arrive first.
 fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (Asks, Numbers) {
-    let (map, began, mut asked) = (worker.state.cluster.local_map(), Instant::now(), Asks::new());
+    let map = worker.state.cluster.local_map();
+    let began = Instant::now();
+    let mut asked = Asks::new();
     let count = requests.iter().map(|request| request.parts.len()).sum();
     asked.reserve_exact(count);
     let mut numbers = Numbers::new(worker, count);
-    let (links, mut followed) = (worker.links.borrow(), run::followed(&worker.state, requests));
-    // The nodes that were to be sent something, with their links as long as they were sent everything. Later requests
-    // must not overtake one that could not be sent.
+    let links = worker.links.borrow();
+    let mut followed = run::followed(&worker.state, requests);
+    // The target nodes so far, each with its link. The link becomes `None` once a part is not sent, as later requests must not
+    // overtake that part.
     let mut nodes: SmallVec<[(NodeId, Option<&Sender>); 4]> = SmallVec::new();
     for request in requests {
         for part in &request.parts {
             let is_followed = followed.pop_if(|nth| *nth == asked.len()).is_some();
             let is_current =
                 map.version == routed_under && worker.state.keyspace.is_sharded_as(&request.sharding);
-            let Some(node) = node_of(&map, part).filter(|_| is_current) else {
+            let target = if is_current { node_of(&map, part) } else { None };
+            let Some(node) = target else {
                 asked.push(None);
                 continue;
             };
@@ -117,21 +122,25 @@ fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (A
                 nodes.len() - 1
             });
             let link = &mut nodes[at].1;
-            let sender = link.filter(|_| !large::is_large(part) && part.form.token().is_none());
-            let sent = sender.and_then(|sender| {
-                let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                let veto = if count > 1 { size::veto_in_batch(part) } else { size::veto(part) };
-                send(worker, sender, request, part, run, known.is_some(), veto).ok()
-            });
-            *link = sender.filter(|_| sent.is_some());
+            let sent = match *link {
+                Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
+                    let run = numbers.run(asked.len(), part, is_followed, began, map.version);
+                    let veto = if count > 1 { size::veto_in_batch(part) } else { size::veto(part) };
+                    send(worker, sender, request, part, run, known.is_some(), veto).ok()
+                }
+                _ => None,
+            };
+            if sent.is_none() {
+                *link = None;
+            }
             asked.push(sent);
         }
     }
     (asked, numbers)
 }
 
-/// Counts a request that has got its `answer`, and returns what its client gets, which is added to the bytes `held` for the
-/// batch. `queue` is what the client has queued, if that is not what was sent.
+/// Counts an answered request in the statistics, and returns the reply for its client. The reply's length is added to `held`,
+/// the total of the batch. `queue` has the original commands of a transaction that was rewritten for sending.
 #[inline]
 fn account(
     worker: &Worker,
@@ -147,7 +156,9 @@ fn account(
     let queue = queue.or(sent).unwrap_or_default();
     report::answered(&worker.state, worker.stats(), client, request, queue, &answer);
     // A script that has failed may have stopped before it reached an undeclared key.
-    if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
+    if let Some(called) = request.untried
+        && !answer.starts_with(b"-")
+    {
         worker.state.scripts.note_wandering(called, false);
     }
     if request.is_silent { Bytes::new() } else { size::keep(worker, client, request, answer, held) }
@@ -169,20 +180,20 @@ pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) 
         } else {
             out.splice_sharing(&answered.answers, MIN_SHARED_BYTES);
         }
-        keep_room(client, answered.requests);
+        keep_capacity(client, answered.requests);
     }
 }
 
-/// Keeps the room of a few `answered` requests, as the next batch is likely to be as long.
-fn keep_room(client: &mut Client, mut answered: Vec<Forwarded>) {
+/// Reuses the allocation of a short list of `answered` requests, as the next batch is likely to be as long.
+fn keep_capacity(client: &mut Client, mut answered: Vec<Forwarded>) {
     answered.clear();
     if answered.capacity() <= MAX_KEPT_REQUESTS && client.pipeline.forwarded.is_empty() {
         client.pipeline.forwarded = answered;
     }
 }
 
-/// Whether requests with the deadline `until` have been held for long enough. The time for which this node stood still
-/// does not count.
+/// Whether the deadline `until` has passed. It is false shortly after this process was paused, as the pause may have used up
+/// the time.
 pub(crate) fn is_overdue(worker: &Worker, until: Instant) -> bool {
     Instant::now() > until && !worker.state.cluster.has_stood_still_within(REQUEST_TIMEOUT)
 }
@@ -206,7 +217,7 @@ fn into_vec(answer: Bytes) -> Vec<u8> {
 /// Has the other nodes end the searches of `client` once it is gone; never returns.
 pub(crate) async fn pass_on_hang_up(worker: &Worker, client: &ClientShared) {
     loop {
-        // It is said again, as a search may be sent again, or have another round.
+        // The cancellation is repeated, as a search may be retried or have another round.
         tokio::time::sleep(walk::GRACE / 4).await;
         if walk::is_gone(client) {
             abandon(worker, client);
@@ -261,9 +272,9 @@ fn send(
     let reply = if sender.peer().version == 7 && part.is_attempt() {
         blocking::protocol7::send(sender, size, &with_header)?
     } else if header.fits_bundle() {
-        let (shared, own) = header.split();
+        let (shared, own_part) = header.split();
         sender.try_request_bundled([&shared, header.user], size, veto, |out| {
-            out.extend_from_slice(&own);
+            out.extend_from_slice(&own_part);
             write(out);
         })?
     } else {
@@ -323,7 +334,7 @@ pub(crate) async fn own_script(worker: &Rc<Worker>, digest: &[u8]) -> Option<Vec
     distribute::when_free(worker, || script::source(&worker.state, digest)).await
 }
 
-/// The reason that its sender is given for a request that is refused.
+/// The reason to give the sending node for a refused request.
 pub(crate) fn why_refused(peer: &Peer) -> &'static str {
     match peer {
         Peer { strayed: Some(_), .. } => STRAYS,

@@ -39,7 +39,7 @@ impl Answer<'_> {
             Some(items) => Answer::Items(items),
             // A key that is not a string is a miss, as if one node served all keys.
             None if *answer == *Fault::WrongType.line() => Answer::Miss,
-            // So is one that warm mode cannot fetch.
+            // A key that warm mode cannot fetch is a miss too.
             None if answer.starts_with(b"SERVER_ERROR upstream: ") => Answer::Miss,
             None => Answer::Error,
         }

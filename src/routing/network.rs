@@ -32,7 +32,7 @@ async fn is_cut_off(state: &State) {
     let mut in_touch = Instant::now();
     while in_touch.elapsed() < REQUEST_TIMEOUT || state.cluster.has_stood_still_within(REQUEST_TIMEOUT) {
         tokio::time::sleep(LEASE_INTERVAL).await;
-        // A node that is loading hears it from those whose map it borrows.
+        // A node that is loading has no lease, but hears of failures from the nodes whose map it borrows.
         if state.cluster.has_lease() || state.snapshots.is_loading() {
             in_touch = Instant::now();
         }
@@ -56,7 +56,7 @@ impl Network for Links {
             let is_periodic = matches!(ask, Ask::Renew(_));
             drop(ask);
             let sent = match question {
-                // Its `Leave` must not overtake it.
+                // Sent in one piece, so that a later `Leave` cannot overtake it.
                 Some(_) => sender.try_request(kind::GUEST, &payload),
                 None if is_periodic => {
                     sender.as_chatter(|| sender.try_request_in_parts(kind::TWO_PHASE, payload.into()))
@@ -73,7 +73,7 @@ impl Network for Links {
                     Err(error) if error.is_harmless() => Answer::Elsewhere,
                     Err(_) => Answer::Unknown,
                 },
-                // A witness serves nothing, but has clients.
+                // Give up only if the node is down, not if it serves no partition: a witness serves none, but has clients.
                 () = is_down(&self.0, node) => Answer::Unknown,
                 // An idle client needs no timer: `connection/cut_off.rs` closes it.
                 () = is_cut_off(&self.0.state), if question != Some(Question::Next) => Answer::Unknown,

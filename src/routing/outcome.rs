@@ -1,15 +1,15 @@
 //! What has become of a forwarded request, apart from its reply.
 //!
-//! A script can reply with any bytes, so routing takes no orders from a reply. What routing has found out itself is a
-//! [`Failure`], which is kept beside the reply. A node that has not run a request gives a
-//! [`Refusal`](crate::transport::data::Refusal) in place of one. Only the attempts of blocking commands, whose replies no client can word, are
-//! told apart by their type (`blocking.rs`).
+//! A script can reply with any bytes, so routing never acts on the text of a reply. Its own errors are kept beside the reply,
+//! as a [`Failure`]. A node that has not run a request answers with a [`Refusal`](crate::transport::data::Refusal) instead of a
+//! reply. The exception is the attempts of blocking commands (`blocking.rs`), as no client can choose the type of their
+//! replies.
 
 use crate::command::script::NO_SCRIPT;
 use crate::engine::record::report::Report;
 use crate::state::State;
 
-/// Why a request has got an error of routing in place of the reply of its command.
+/// Why a request gets a routing error instead of the reply of its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// It may or may not have run.
@@ -18,9 +18,9 @@ pub(super) enum Failure {
     Unserved,
 }
 
-/// Whether `answer`, which has come with this `report`, is that of a node of 0.2.0 to a call of a script that it lacks.
+/// Whether `answer`, with its `report`, means that a node of version 0.2.0 lacks the script that was called.
 ///
-/// Such a node answers with the error, which a script can return as well. But its report lists each command that a script has run. If
+/// Such a node answers NOSCRIPT, which a script can return as well. But its report lists each command that a script has run. If
 /// it lists none, a second run does no harm.
 pub(super) fn old_node_lacks_script(state: &State, answer: &[u8], report: &Report) -> bool {
     // A request that has become a distributed transaction has no report, and has fetched its script before.

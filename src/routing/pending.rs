@@ -1,7 +1,7 @@
 //! A forwarded request whose answer is awaited: asks again, under newer maps, until a node that serves its keys has
 //! answered.
 
-use super::here::{Patience, run_here};
+use super::here::{IfBlocked, run_here};
 use super::merge::{is_unserved, merge};
 use super::outcome::{Failure, old_node_lacks_script};
 use super::run::Numbers;
@@ -59,18 +59,18 @@ pub(crate) struct PendingRequest<'a> {
     pub request: &'a Forwarded,
     /// The requests of the same pipeline that were sent after it, before it was answered.
     pub later: &'a [Forwarded],
-    /// How long it waits while no node serves its keys.
+    /// The deadline for waiting while no node serves its keys.
     pub until: Instant,
-    /// The partitions that are yet to be asked, by node, after a part for several has had to be split.
+    /// The partitions yet to be asked, grouped by primary, after a part for several partitions has been split.
     pub shares: Vec<PartitionSet>,
-    /// The partitions in which a request on all keys has not run, as keys have changed their partitions.
+    /// The partitions in which a request on all keys has not run because keys have moved. If there are any, it starts over.
     pub(super) given_up: PartitionSet,
     /// The first failure of any of its parts, whose error becomes the reply.
     pub(super) failure: &'a mut Option<Failure>,
 }
 
 /// What to do after a part got no answer.
-enum After {
+enum Recovery {
     /// Send it again: it has not run, or changes nothing.
     Again,
     /// Send it again at once: it was refused only for a request before it, which is answered by now.
@@ -79,7 +79,7 @@ enum After {
     Each,
     /// Ask for the answer that may be recorded.
     Recall,
-    /// Return this.
+    /// Return this answer.
     Answer(Vec<u8>),
     /// Return this error, in the client's protocol.
     Fail(&'static [u8]),
@@ -88,7 +88,7 @@ enum After {
 }
 
 impl PendingRequest<'_> {
-    /// Gets the answers to all parts, as far as they were `asked` already, and makes one reply of them.
+    /// Gets the answers to all parts, and merges them into one reply. `asked` has the parts that are in flight already.
     pub(super) async fn resolve_parts(&mut self, asked: &mut [Option<Asked>]) -> Vec<u8> {
         let request = self.request;
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
@@ -185,8 +185,10 @@ impl PendingRequest<'_> {
         None
     }
 
+    /// Gets the answer to `part` as it is, and numbers it if it has not been sent.
     async fn resolve_unmodified(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
-        let (worker, mut numbers) = (self.worker, Numbers::new(self.worker, 1));
+        let worker = self.worker;
+        let mut numbers = Numbers::new(self.worker, 1);
         let first = || numbers.run(0, part, false, Instant::now(), worker.state.cluster.version());
         let run = asked.as_ref().map_or_else(first, |asked| asked.run);
         let answer = self.resolve_run(part, run, asked).await;
@@ -194,6 +196,7 @@ impl PendingRequest<'_> {
         answer
     }
 
+    /// The retry loop: sends `part`, or awaits it if it was `asked`, until it is answered, fails or has to be split.
     pub(super) async fn resolve_run(
         &mut self,
         part: &Part,
@@ -202,20 +205,23 @@ impl PendingRequest<'_> {
     ) -> Vec<u8> {
         let worker = self.worker;
         let cluster = &worker.state.cluster;
-        let (mut is_again, mut has_not_run) = (false, false);
+        let mut is_retry = false;
+        let mut has_not_run = false;
         let mut pause = FIRST_RETRY_DELAY;
         loop {
-            if is_again && self.client.shared.has_withdrawn() && part.is_attempt() {
+            if is_retry && self.client.shared.has_withdrawn() && part.is_attempt() {
                 return Box::pin(self.withdraw(part, run)).await;
             }
-            // What may have run is only sent again as it was.
-            if asked.is_none() && (run.attempt.before == 0 || has_not_run) && self.is_outdated(part) {
+            // A part that may have run must go to the same partition again, as its record is there.
+            if asked.is_none() && (run.attempt.before == 0 || has_not_run) && self.may_have_moved(part) {
                 return Box::pin(self.place_anew(part)).await;
             }
-            if std::mem::replace(&mut is_again, true) && run.attempt.before == 0 {
-                let distributed = as_distributed(part).filter(|_| !self.request.begins_watch());
-                if let Some(distributed) =
-                    distributed.filter(|own| has_scattered(worker, self.request.db, part, own))
+            let may_split = is_retry && run.attempt.before == 0;
+            is_retry = true;
+            if may_split {
+                if let Some(distributed) = as_distributed(part)
+                    && !self.request.begins_watch()
+                    && has_scattered(worker, self.request.db, part, &distributed)
                 {
                     return self.distribute_instead(distributed).await;
                 }
@@ -228,7 +234,7 @@ impl PendingRequest<'_> {
                 run.version = seen;
             }
             let answer = match asked.take() {
-                // Its node may have been given up while the answers to earlier requests were awaited.
+                // Its node may have been declared down while the answers to earlier requests were awaited.
                 Some(asked) => await_reply(worker, part, asked, run.version, &mut self.client.report).await,
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
@@ -237,7 +243,7 @@ impl PendingRequest<'_> {
                         } else {
                             Vec::new()
                         };
-                        match run_here(worker, self.client, self.request, part, run, Patience::Waits).await {
+                        match run_here(worker, self.client, self.request, part, run, IfBlocked::Waits).await {
                             Ok(answer) => match size::veto(part).and_then(|veto| veto(answer.len())) {
                                 Some(error) => Err(error),
                                 None => return answer,
@@ -254,7 +260,8 @@ impl PendingRequest<'_> {
                 Err(error) => error,
             };
             if self.request.begins_watch() && !error.is_harmless() && !self.later.is_empty() {
-                // The reads behind it may have been answered, and their keys may change before it runs again.
+                // Make EXEC abort: the reads after this WATCH may have been answered, and the key may change before it is
+                // retried.
                 self.client.watching.changed.store(true, Ordering::Relaxed);
             }
             let refusal = Refusal::of(&error);
@@ -270,27 +277,27 @@ impl PendingRequest<'_> {
             }
             if refusal == Some(Refusal::NoRoom) {
                 if self.request.caller.holds {
-                    // The report of its notices was dropped with the answer.
+                    // The report of the messages that it holds back was dropped with the answer.
                     self.client.report.note_held(run.attempt.request);
                 }
                 return self.fail(part, &REPLY_TOO_LARGE.to_reply());
             }
             has_not_run = refusal == Some(Refusal::Misrouted);
             match self.after(part, run, &error, refusal) {
-                After::Again => {}
-                After::Now => continue,
-                After::Each => return Box::pin(self.resolve_each(part)).await,
-                After::Recall => {
+                Recovery::Again => {}
+                Recovery::Now => continue,
+                Recovery::Each => return Box::pin(self.resolve_each(part)).await,
+                Recovery::Recall => {
                     run.attempt.before += 1;
-                    if run.attempt.before == 1
-                        && (part.places.len() > 1 || matches!(part.target, Target::Partitions(_)))
-                    {
+                    let may_span_partitions =
+                        part.places.len() > 1 || matches!(part.target, Target::Partitions(_));
+                    if run.attempt.before == 1 && may_span_partitions {
                         return Box::pin(self.resolve_recorded(part, run)).await;
                     }
                 }
-                After::Answer(answer) => return answer,
-                After::Fail(error) => return self.fail(part, error),
-                After::Unknown(cause) => return self.unknown(part, cause),
+                Recovery::Answer(answer) => return answer,
+                Recovery::Fail(error) => return self.fail(part, error),
+                Recovery::Unknown(cause) => return self.unknown(part, cause),
             }
             if is_overdue(worker, self.until) {
                 if run.attempt.before > 0 {
@@ -313,40 +320,40 @@ impl PendingRequest<'_> {
     }
 
     /// Decides what to do after a part got no answer.
-    fn after(&self, part: &Part, run: Run, error: &CallError, refusal: Option<Refusal>) -> After {
+    fn after(&self, part: &Part, run: Run, error: &CallError, refusal: Option<Refusal>) -> Recovery {
         let may_have_run = run.attempt.before > 0;
         match error {
             // A request to all nodes needs no answer from one that no longer serves anything.
             _ if matches!(part.target, Target::Node(node) if !self.worker.state.cluster.map().serves(node)) => {
-                After::Answer(Vec::new())
+                Recovery::Answer(Vec::new())
             }
-            CallError::TooLarge(_) => {
-                After::Answer(b"-ERR the request is too large to be passed on to another node\r\n".to_vec())
-            }
-            _ if refusal == Some(Refusal::NotUnderstood) => After::Fail(UNREADABLE),
-            _ if refusal == Some(Refusal::Forgotten) => After::Unknown(Cause::Forgotten),
-            _ if refusal == Some(Refusal::NotBefore) => After::Now,
+            CallError::TooLarge(_) => Recovery::Answer(
+                b"-ERR the request is too large to be passed on to another node\r\n".to_vec(),
+            ),
+            _ if refusal == Some(Refusal::NotUnderstood) => Recovery::Fail(UNREADABLE),
+            _ if refusal == Some(Refusal::Forgotten) => Recovery::Unknown(Cause::Forgotten),
+            _ if refusal == Some(Refusal::NotBefore) => Recovery::Now,
             // Its keys may now be served by several nodes.
-            CallError::Refused(_) if part.places.len() > 1 && !may_have_run => After::Each,
-            error if error.is_harmless() => After::Again,
-            _ if run.attempt.before == u8::MAX => After::Unknown(Cause::Unserved),
-            _ if run.attempt.is_followed => After::Recall,
+            CallError::Refused(_) if part.places.len() > 1 && !may_have_run => Recovery::Each,
+            error if error.is_harmless() => Recovery::Again,
+            _ if run.attempt.before == u8::MAX => Recovery::Unknown(Cause::Unserved),
+            _ if run.attempt.is_followed => Recovery::Recall,
             _ if part_only_reads(part)
                 && !is_followed_by_change(&self.worker.state, self.request, part, self.later) =>
             {
-                After::Again
+                Recovery::Again
             }
-            // A script that is run again would see these changes, too.
+            // A repeated read, or read-only script, would see the client's later changes.
             _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => {
-                After::Unknown(Cause::Overtaken)
+                Recovery::Unknown(Cause::Overtaken)
             }
-            _ if run.attempt.request != 0 => After::Recall,
-            _ if !matches!(part.target, Target::Node(_)) => After::Unknown(Cause::Unrecorded),
-            // A message for the subscribers there. Whoever still is one may have heard it, and nobody waits for their
-            // number: programs that get an error subscribe anew and miss messages meanwhile.
-            _ if self.request.merge == Merge::Sum => After::Answer(Vec::new()),
-            // What all nodes do besides, such as SCRIPT LOAD, may be done twice.
-            _ => After::Again,
+            _ if run.attempt.request != 0 => Recovery::Recall,
+            _ if !matches!(part.target, Target::Node(_)) => Recovery::Unknown(Cause::Unrecorded),
+            // A published message. The subscribers there may have got it, so it is not repeated. A count that is too low is
+            // better than an error, after which programs subscribe again and miss messages meanwhile.
+            _ if self.request.merge == Merge::Sum => Recovery::Answer(Vec::new()),
+            // Other requests to all nodes, such as SCRIPT LOAD, can safely run twice.
+            _ => Recovery::Again,
         }
     }
 
@@ -368,8 +375,10 @@ impl PendingRequest<'_> {
     async fn resolve_shares(&mut self, part: &Part, mut share: PartitionSet, mut answer: Vec<u8>) -> Vec<u8> {
         let mut answers = Vec::new();
         loop {
-            // Other answers than counts may begin like an unfinished one.
-            if let Some(count) = sliced::unfinished(&answer).filter(|_| self.request.merge == Merge::Sum) {
+            // Only a count can be unfinished. Other answers may begin with the same bytes by chance.
+            if let Some(count) = sliced::unfinished(&answer)
+                && self.request.merge == Merge::Sum
+            {
                 self.until = self.until.max(Instant::now() + REQUEST_TIMEOUT);
                 self.shares.extend(by_primary(share, &self.worker.state.cluster.map()).into_values());
                 answer = count.to_vec();
@@ -379,7 +388,8 @@ impl PendingRequest<'_> {
                 None if answers.is_empty() => return answer,
                 None => break,
             }
-            let (target, requests) = (Target::Partitions(share), part.requests.clone());
+            let target = Target::Partitions(share);
+            let requests = part.requests.clone();
             let one = Part { target, requests, places: Vec::new(), ..*part };
             answers.push(std::mem::replace(&mut answer, self.resolve_unmodified(&one, None).await));
         }
@@ -426,7 +436,7 @@ impl PendingRequest<'_> {
             let earlier = self.failure.take();
             let answer = self.resolve_run(one, run, None).await;
             let is_unknown = self.failure_since(earlier) == Some(Failure::Unknown);
-            // The merge would put the values of a read at the places of the whole request.
+            // A single answer is not merged: that would put the values of a read at their indexes in the whole request.
             if parts.len() == 1 || is_unknown {
                 return answer;
             }
@@ -437,18 +447,20 @@ impl PendingRequest<'_> {
 
     /// Continues a SCAN on further nodes after this `answer` of the first.
     async fn scan_on(&mut self, mut answer: Vec<u8>) -> Vec<u8> {
-        let (first, mut scanned) = (&self.request.parts[0], Scanned::default());
+        let first = &self.request.parts[0];
+        let mut scanned = Scanned::default();
         while scanned.add(&answer) {
             let Some((partition, next)) = scanned.next(first.requests[0].as_args()) else {
                 return scanned.reply(self.request.proto);
             };
-            let (target, requests) = (Target::Partition(partition), smallvec![next]);
+            let target = Target::Partition(partition);
+            let requests = smallvec![next];
             answer = self.resolve(&Part { target, requests, places: Vec::new(), ..*first }, None).await;
         }
         answer
     }
 
-    /// Runs a part as a distributed transaction, which counts itself.
+    /// Runs a part as a distributed transaction. That updates the statistics itself, so the request is marked as counted.
     pub(super) async fn distribute_instead(&mut self, mut distributed: Distributed) -> Vec<u8> {
         distributed.watching.elsewhere.extend(self.request.required().into_iter().flatten().cloned());
         let shown = distributed.requests.len();
@@ -467,7 +479,7 @@ impl PendingRequest<'_> {
         answer
     }
 
-    /// The answer to a part that may have run.
+    /// Counts and returns the UNKNOWN error for a part that may have run.
     pub(super) fn unknown(&mut self, part: &Part, cause: Cause) -> Vec<u8> {
         self.worker.state.cluster.unknown.note(cause);
         self.note_failure(Failure::Unknown);
@@ -522,13 +534,14 @@ fn serving_node(worker: &Worker, part: &Part) -> Option<NodeId> {
 /// Whether the client has already sent changes to the same keys, or the same unsharded database, after this part of
 /// `request`. If the part's answer is lost, these may have run, and a read that is sent again would return what came after it.
 fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later: &[Forwarded]) -> bool {
-    let (mut read, mut footprints) = (Footprints::default(), Vec::new());
+    let mut read = Footprints::default();
+    let mut footprints = Vec::new();
     footprint::of_part(state, part, &mut footprints);
     read.add(&footprints);
     let is_unsharded = state.keyspace.sharding().home(request.db).is_some();
     // Every read of a pipeline comes here, so most changes are dismissed without a look at their keys.
     let is_apart = |change: &Part| {
-        // Footprints have the partitions of slots.
+        // Footprints place keys by their slots, so this shortcut needs the default sharding.
         let is_in_one =
             change.is_recorded && change.places.len() <= 1 && state.keyspace.sharding().is_default();
         is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
@@ -537,7 +550,8 @@ fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later:
     parts.filter(|(_, part)| !is_apart(part) && part_changes(part)).any(|(db, change)| {
         footprints.clear();
         footprint::of_part(state, change, &mut footprints);
-        is_unsharded && db == request.db || read.meet(&footprints)
+        let is_in_same_unsharded_db = is_unsharded && db == request.db;
+        is_in_same_unsharded_db || read.meet(&footprints)
     })
 }
 
@@ -558,7 +572,8 @@ pub(super) fn as_distributed(part: &Part) -> Option<Distributed> {
 
 /// Whether the node that a part is for no longer serves all keys of its `request`, which is in database `db`.
 fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed) -> bool {
-    let (keyspace, map) = (&worker.state.keyspace, worker.state.cluster.local_map());
+    let keyspace = &worker.state.keyspace;
+    let map = worker.state.cluster.local_map();
     let on_keys = request.requests.iter().filter(|(row, _)| !table::is_whole(row.command));
     let mut all = on_keys.map(|(row, args)| {
         reach(&keyspace.sharding(), db, keyspace.databases(), row.command, args.as_args())
@@ -582,10 +597,10 @@ fn split_by_key(sharding: &Sharding, db: usize, part: &Part) -> Vec<Part> {
     let stride = (args.len() - 1) / part.places.len();
     let of_key = |(at, place): (usize, &usize)| {
         let first = 1 + at * stride;
-        let mut own = OwnedArgs::from(args.first(1));
-        args.from(first).first(stride).iter().chain(common).for_each(|arg| own.push(arg));
+        let mut request = OwnedArgs::from(args.first(1));
+        args.from(first).first(stride).iter().chain(common).for_each(|arg| request.push(arg));
         let target = Target::Partition(partition_of(&args[first]));
-        Part { target, requests: smallvec![own], places: vec![*place], ..*part }
+        Part { target, requests: smallvec![request], places: vec![*place], ..*part }
     };
     part.places.iter().enumerate().map(of_key).collect()
 }
@@ -594,17 +609,22 @@ fn split_by_key(sharding: &Sharding, db: usize, part: &Part) -> Vec<Part> {
 fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     for one in &by_key {
-        let (own, _) = one.own_and_common();
+        let (key_args, _) = one.own_and_common();
         match parts.iter_mut().find(|other| other.target == one.target) {
             Some(other) => {
-                own.from(1).iter().for_each(|arg| other.requests[0].push(arg));
+                key_args.from(1).iter().for_each(|arg| other.requests[0].push(arg));
                 other.places.extend(&one.places);
             }
-            None => parts.push(Part { requests: smallvec![own.into()], places: one.places.clone(), ..*one }),
+            None => {
+                parts.push(Part { requests: smallvec![key_args.into()], places: one.places.clone(), ..*one })
+            }
         }
     }
-    for arg in by_key.iter().take(1).flat_map(|one| one.own_and_common().1) {
-        parts.iter_mut().for_each(|part| part.requests[0].push(arg));
+    if let Some(first) = by_key.first() {
+        let (_, common) = first.own_and_common();
+        for arg in common {
+            parts.iter_mut().for_each(|part| part.requests[0].push(arg));
+        }
     }
     parts
 }
@@ -647,8 +667,8 @@ mod tests {
     fn reads_are_not_sent_again_after_a_later_change() {
         let state = State::new(Config::default(), 1, Default::default());
         let follows = |read: &str, later: &[&str]| {
-            let (read, later): (_, Vec<Forwarded>) =
-                (forwarded(read), later.iter().copied().map(forwarded).collect());
+            let read = forwarded(read);
+            let later: Vec<Forwarded> = later.iter().copied().map(forwarded).collect();
             is_followed_by_change(&state, &read, &read.parts[0], &later)
         };
         assert!(!follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}2 x", "rpush b x"]));

@@ -1,4 +1,4 @@
-//! Leads the rounds of a request that is concluded at its client's node (`engine/place/rounds.rs`).
+//! Drives a request that may ask all nodes several times before its client's node builds the reply (`engine/place/rounds.rs`).
 
 use super::PendingRequest;
 use super::outcome::Failure;
@@ -20,7 +20,9 @@ pub(super) fn conclusion(request: &Forwarded) -> Option<Conclude> {
 impl PendingRequest<'_> {
     /// The reply to the request, whose first round has this `answer`.
     pub(super) async fn conclude(&mut self, conclude: Conclude, answer: Vec<u8>) -> Vec<u8> {
-        let (state, request, mut changes) = (&*self.worker.state, self.request, Changes::default());
+        let state = &*self.worker.state;
+        let request = self.request;
+        let mut changes = Changes::default();
         let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
         let Ok(reply) = rounds.lead(self, request.parts[0].requests[0].as_args(), answer).await;
         if changes.is_unconfirmed {

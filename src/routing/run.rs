@@ -1,4 +1,5 @@
-//! The attempts to have a part run, and which parts of a batch get a record (`state/replication/completions.rs`).
+//! Numbers the parts of a batch for retries, and decides which get a record of their answer
+//! (`state/replication/completions.rs`).
 
 use super::dedup::Again;
 use crate::engine::place::forwarded::{Forwarded, Part, Target};
@@ -13,7 +14,7 @@ use crate::worker::Worker;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// The attempts to have a part run.
+/// The retry state of one part.
 #[derive(Clone, Copy)]
 pub(super) struct Run {
     /// The latest attempt.
@@ -31,7 +32,7 @@ impl Run {
         let recorded_in = |partition| Again { partition, age_ms: age_ms(), first_known: Some(self.version) };
         match part.target {
             Target::Partition(partition) if self.attempt.before > 0 => recorded_in(partition),
-            // Such a part is sent again for one partition at a time.
+            // A part for several partitions is retried for one at a time.
             Target::Partitions(only) if self.attempt.before > 0 => {
                 recorded_in(only.iter().next().unwrap_or(0))
             }
@@ -40,28 +41,28 @@ impl Run {
     }
 }
 
-/// Numbers for the parts that are sent together. Their records are kept until this is dropped.
+/// Request numbers for the parts that are sent together. Other nodes keep the records of these parts until this is dropped.
 pub(super) struct Numbers {
     worker: Rc<Worker>,
     count: usize,
     /// `None` until a part needs a number.
     ticket: Option<Ticket>,
-    /// The length of their answers, as far as these have come.
+    /// The total length of the answers so far.
     answer_bytes: usize,
 }
 
 impl Numbers {
-    /// For at most `count` parts.
+    /// Numbers for at most `count` parts. They are reserved when the first is needed.
     pub(super) fn new(worker: &Rc<Worker>, count: usize) -> Numbers {
         Numbers { worker: Rc::clone(worker), count, ticket: None, answer_bytes: 0 }
     }
 
-    /// Counts an answer, which its record holds as well.
+    /// Adds the length of an answer, as an estimate of the memory that its record takes.
     pub(super) fn note_answer(&mut self, answer: &[u8]) {
         self.answer_bytes += answer.len();
     }
 
-    /// The run of the `nth` part, which is sent under the map of `version`.
+    /// The initial retry state of the `nth` part, which is sent under the map of `version`.
     #[inline]
     pub(super) fn run(
         &mut self,
@@ -94,7 +95,8 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
     if requests.len() < 2 || !requests.iter().flat_map(|request| &request.parts).any(part_changes) {
         return requests.len();
     }
-    let (mut unrecorded, mut footprints) = (Footprints::default(), Vec::new());
+    let mut unrecorded = Footprints::default();
+    let mut footprints = Vec::new();
     for (at, request) in requests.iter().enumerate() {
         let db = request.db;
         for part in request.parts.iter().filter(|part| !matches!(part.target, Target::Node(_))) {
@@ -132,7 +134,8 @@ pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
     if requests.len() < 2 || !parts().any(|(_, part)| part_changes(part)) {
         return followed;
     }
-    let (mut changed, mut used) = (PartitionSet::default(), PartitionSet::default());
+    let mut changed = PartitionSet::default();
+    let mut used = PartitionSet::default();
     for (nth, (db, part)) in (0..parts().count()).rev().zip(parts().rev()) {
         let partitions = partitions_of(state, db, part);
         if !part_changes(part) {
@@ -164,7 +167,8 @@ pub(super) mod tests {
     /// The request in `line`, for the partition of its first key.
     pub(in crate::routing) fn forwarded(line: &str) -> Forwarded {
         let args: OwnedArgs = line.split(' ').collect();
-        let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
+        let args = args.as_args();
+        let row = table::find(args).expect("a command");
         let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
         let parts = smallvec![Part { is_recorded: !part.is_repeatable, ..part }];
         Forwarded::new(Mark::default(), 0, Proto::Resp2, parts, Merge::Only, Default::default())
@@ -195,7 +199,8 @@ pub(super) mod tests {
         assert_ne!(home, partition_of(b"a"));
         for (line, expected) in [("move a 1", &[0][..]), ("copy a a db 1", &[0]), ("rename a {a}2", &[])] {
             let [mut first, mut second] = ["del a", line].map(forwarded);
-            (first.db, first.parts[0].target) = (1, Target::Partition(home));
+            first.db = 1;
+            first.parts[0].target = Target::Partition(home);
             second.parts[0].is_recorded = false;
             assert_eq!(followed(&state, &[first, second]), expected, "{line}");
         }

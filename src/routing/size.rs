@@ -25,25 +25,25 @@ fn is_memcached(request: &Forwarded) -> bool {
     request.parts.first().is_some_and(|part| part.form == Form::Memcached)
 }
 
-/// What keeps the answer to `part` out of a full node. While one node is slow, the answers of the others pile up for all clients, and
-/// each of them is within its request's limit.
+/// The check that drops the answer to a read if this node has no memory for it. While one node is slow, the answers of the
+/// others pile up for all clients, although each is within its request's limit.
 #[inline]
 pub(super) fn veto(part: &Part) -> Option<Veto> {
     // A question to a node, as for a script's source, is not a client's read.
     let is_read = part.is_repeatable && !matches!(part.target, Target::Node(_));
-    // An answer is copied once more.
+    // Only half of the room counts, as the answer is copied once more.
     is_read.then_some(|bytes| refuse_beyond(bytes, || memory::room_before(bytes) / 2))
 }
 
-/// [`veto`] for a part whose answer will wait for those of others. What a pop has taken is only in its answer, so that is dropped
-/// only if the node would end otherwise.
+/// [`veto`] for a part whose answer will wait for those of others. The answer to a write may have the only copy of a popped
+/// element, so it is dropped only if the node would otherwise run out of memory.
 #[inline]
 pub(super) fn veto_in_batch(part: &Part) -> Option<Veto> {
     if part.is_repeatable { veto(part) } else { Some(|bytes| refuse_beyond(bytes, memory::room_for_replay)) }
 }
 
 fn refuse_beyond(bytes: usize, room: impl FnOnce() -> usize) -> Option<CallError> {
-    // A node that is full of data alone goes on answering.
+    // A node that is full of keys, and not of waiting answers, goes on answering.
     let adds_to_pile = bytes > MAX_SHORT_BYTES && memory::bytes_aside() > memory::ALWAYS_ALLOWED;
     (adds_to_pile && bytes > room()).then(|| CallError::Refused(NO_ROOM.into()))
 }
@@ -57,7 +57,7 @@ pub(super) fn keep(
     answer: Bytes,
     held: &mut usize,
 ) -> Bytes {
-    // A read can be asked for again, but what a pop has taken is only here.
+    // A write gets more room: a read can be repeated, but a popped element exists only in this answer.
     let is_distributed = request.parts.is_empty();
     let may_write = || is_distributed || request.parts.iter().any(|part| !part.is_repeatable);
     let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));

@@ -60,7 +60,7 @@ pub struct State {
     /// The certificates in use.
     pub(crate) certificates: certificates::Certificates,
     /// What the task that looks after regions is asked for, and the prefixes that may become regions.
-    pub(crate) regions: regions::Wishes,
+    pub(crate) regions: regions::RegionState,
     /// The definitions of the search indexes.
     pub(crate) search: search::Catalog,
     pub(crate) cursors: cursors::Cursors,
@@ -197,7 +197,7 @@ impl State {
             housekeeping_paused_by: AtomicU64::new(0),
             tracking: pubsub::tracking::Tracking::default(),
             pubsub: pubsub::PubSub::default(),
-            regions: regions::Wishes::default(),
+            regions: regions::RegionState::default(),
             search: search::Catalog::default(),
             cursors: cursors::Cursors::default(),
             clients: clients::Clients::default(),

@@ -1,7 +1,7 @@
-//! What the task that looks after regions (`regions/`) is asked for, and which prefixes distributed transactions keep using.
+//! The orders for the task that manages regions (`regions/`), and counts of the prefixes that distributed transactions use.
 //!
 //! A job queue names the same few keys in most of its transactions, beside those of one job. A cache names other keys each
-//! time. So a prefix is a *candidate* once it has had many transactions, and most of their keys have come before.
+//! time. So a prefix is a *candidate* for a region once it has had many transactions, and most of their keys recur.
 
 pub(crate) mod flushes;
 
@@ -15,32 +15,35 @@ use flushes::Flushes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-/// How many transactions of one node make a prefix a candidate, and after how long those so far count half, in ns.
+/// Transactions at one node that make a prefix a candidate.
 const MIN_TRANSACTIONS: u64 = 500;
+/// The interval at which the counts of a prefix are halved.
 const HALF_LIFE_NS: u64 = 600_000_000_000;
-/// How many prefixes are counted. To make room, those with fewer transactions than the second number are dropped.
+/// Maximum number of prefixes that are counted.
 const MAX_TALLIES: usize = 256;
+/// To make room for another prefix, those with fewer transactions than this are dropped.
 const FEW_TRANSACTIONS: u64 = 8;
 /// How many keys a tally remembers.
 const RECENT_KEYS: usize = 64;
-/// How long a prefix rests after its first trial, in ns. Each further one doubles that, so many times at most.
-const FIRST_REST_NS: u64 = 5_000_000_000;
+/// The time after its first trial before a prefix can be a candidate again.
+const FIRST_BACKOFF_NS: u64 = 5_000_000_000;
+/// Each further trial doubles the backoff, at most this many times.
 const MAX_DOUBLINGS: u32 = 8;
-/// The greatest default of `region-max-size`, and the part of the smallest node's memory, or of a quota, that it is
-/// otherwise.
+/// The upper limit for the default of `region-max-size`.
 const MAX_DEFAULT_BYTES: u64 = 64 << 20;
+/// The default of `region-max-size` is the smallest node's memory, or the cache's quota, divided by this.
 const DEFAULT_SHARE: u64 = 16;
-/// A scan that has not been continued for so long counts as ended, in ns.
+/// A scan counts as ended after this time without a request.
 const SCAN_PAUSE_NS: u64 = 10_000_000_000;
 
-/// What is called with the outcome of an order; the error is a part of a sentence.
+/// The callback for the outcome of an order. The error is a clause that the caller puts into its message.
 pub(crate) type Done<T> = Box<dyn FnOnce(Result<T, String>) + Send>;
 
-/// Something to do about regions.
+/// A request to the task that manages regions.
 pub(crate) enum Order {
-    /// Make the region with this database and prefix, by hand.
+    /// Create a manual region with this database and prefix.
     Add(usize, Vec<u8>, Done<()>),
-    /// Dissolve it.
+    /// Dissolve the region with this database and prefix.
     Remove(usize, Vec<u8>, Done<()>),
     /// Describe all regions.
     List(Done<Vec<Listed>>),
@@ -50,7 +53,7 @@ pub(crate) enum Order {
     ReleaseFlushes(u64),
 }
 
-/// A region, as an administrator is told of it.
+/// A region as CLUSTER REGION LIST shows it.
 pub(crate) struct Listed {
     pub(crate) db: usize,
     pub(crate) prefix: Vec<u8>,
@@ -62,35 +65,39 @@ pub(crate) struct Listed {
     pub(crate) state: &'static str,
 }
 
-/// The orders, what moves have to wait for, and the tallies by prefix, each of which begins with its database.
+/// A node's state for managing regions: queued orders, what moves have to wait for, and the tallies of prefixes.
 #[derive(Default)]
-pub(crate) struct Wishes {
+pub(crate) struct RegionState {
     pub(crate) orders: Mailbox<Order>,
     pub(crate) flushes: Flushes,
     /// The tasks of this process that have the turn for a change of databases, or ask for it (`regions/turn.rs`).
     pub(crate) tasks: Mutex<Vec<u64>>,
-    /// The settings that end that turn, and the client whose running command has to propose them with its directives.
+    /// A client's id, and the settings that release the turn. Its running command proposes them together with its directives.
     ending: Mutex<Option<(u64, Settings)>>,
-    /// For each database, when a scan that had to begin again was last continued here.
+    /// For each database, the time of the latest request here of a scan that a move has restarted.
     rescanned_ns: Mutex<HashMap<usize, u64>>,
+    /// Keyed by the database's number followed by the prefix.
     tallies: Mutex<HashMap<Box<[u8]>, Tally>>,
 }
 
 /// The distributed transactions of one prefix.
 struct Tally {
     transactions: u64,
-    /// Their keys, and how many of these were `recent` ones.
+    /// The number of keys that the transactions have named.
     keys: u64,
+    /// The number of named keys that were in `recent`.
     recurring: u64,
+    /// A ring of the hashes of the latest new keys.
     recent: [u32; RECENT_KEYS],
     halved_ns: u64,
     totals: Totals,
-    /// How often it has been a candidate, and from when on it may be one again.
+    /// How often the prefix has been a candidate.
     trials: u32,
-    rests_until_ns: u64,
+    /// The earliest time at which the prefix can be a candidate again.
+    backoff_until_ns: u64,
 }
 
-/// How many keys the transactions of a prefix have named in all, and how many of these had not come lately.
+/// How many keys the transactions of a prefix have named in all, and how many of these were not among the recent ones.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) keys: u64,
@@ -103,40 +110,42 @@ fn name(db: usize, prefix: &[u8]) -> smallvec::SmallVec<[u8; 64]> {
 
 impl Tally {
     fn new(now_ns: u64) -> Tally {
-        let (transactions, keys, recurring, totals, trials, rests_until_ns) = Default::default();
         Tally {
-            transactions,
-            keys,
-            recurring,
+            transactions: 0,
+            keys: 0,
+            recurring: 0,
             recent: [0; _],
             halved_ns: now_ns,
-            totals,
-            trials,
-            rests_until_ns,
+            totals: Totals::default(),
+            trials: 0,
+            backoff_until_ns: 0,
         }
     }
 
     fn count(&mut self, hashes: &[u32], now_ns: u64) {
         let halvings = now_ns.saturating_sub(self.halved_ns) / HALF_LIFE_NS;
         if halvings > 0 {
-            [&mut self.transactions, &mut self.keys, &mut self.recurring]
-                .into_iter()
-                .for_each(|count| *count >>= halvings.min(63));
+            let shift = halvings.min(63);
+            self.transactions >>= shift;
+            self.keys >>= shift;
+            self.recurring >>= shift;
             self.halved_ns = now_ns;
         }
         self.transactions += 1;
-        for h in hashes.iter().copied() {
-            let is_recurring = self.recent.contains(&h);
-            if !is_recurring {
-                self.recent[self.totals.fresh as usize % RECENT_KEYS] = h;
+        for hash in hashes.iter().copied() {
+            self.keys += 1;
+            self.totals.keys += 1;
+            if self.recent.contains(&hash) {
+                self.recurring += 1;
+            } else {
+                self.recent[self.totals.fresh as usize % RECENT_KEYS] = hash;
+                self.totals.fresh += 1;
             }
-            (self.keys, self.totals.keys) = (self.keys + 1, self.totals.keys + 1);
-            *if is_recurring { &mut self.recurring } else { &mut self.totals.fresh } += 1;
         }
     }
 }
 
-impl Wishes {
+impl RegionState {
     /// Runs a `command` of the `client`. If it changes directives, the cluster takes them together with `ending`, or not at all.
     pub(crate) fn with_ending(&self, client: u64, ending: Settings, command: impl FnOnce()) {
         if !ending.is_empty() {
@@ -148,7 +157,11 @@ impl Wishes {
 
     /// Takes the settings that have to go with the directives of this `client`.
     pub(crate) fn take_ending(&self, client: u64) -> Settings {
-        self.ending.lock().take_if(|(own, _)| *own == client).map(|(_, ending)| ending).unwrap_or_default()
+        self.ending
+            .lock()
+            .take_if(|(owner, _)| *owner == client)
+            .map(|(_, ending)| ending)
+            .unwrap_or_default()
     }
 
     /// Holds new flushes back until the table with this `revision` is replaced. Returns whether a step may follow.
@@ -159,24 +172,25 @@ impl Wishes {
         self.flushes.allow_step(revision)
     }
 
-    /// Notes a request of a scan that a move in database `db` has made begin again.
+    /// Notes a request of a scan that a move in database `db` has restarted.
     pub(crate) fn note_rescan(&self, db: usize, now_ns: u64) {
         self.rescanned_ns.lock().insert(db, now_ns);
     }
 
-    /// Whether such a scan may still go on.
+    /// Whether a restarted scan of database `db` may still be running.
     pub(crate) fn is_rescanned(&self, db: usize, now_ns: u64) -> bool {
         self.rescanned_ns.lock().get(&db).is_some_and(|at_ns| now_ns < at_ns + SCAN_PAUSE_NS)
     }
 
     /// Counts a distributed transaction whose keys have this `prefix` and these `hashes`.
     pub(crate) fn count(&self, db: usize, prefix: &[u8], hashes: &[u32], now_ns: u64) {
-        let (name, mut tallies) = (name(db, prefix), self.tallies.lock());
+        let name = name(db, prefix);
+        let mut tallies = self.tallies.lock();
         if !tallies.contains_key(&*name) {
             if tallies.len() >= MAX_TALLIES {
                 tallies.retain(|_, tally| {
                     tally.transactions = tally.transactions.saturating_sub(1);
-                    tally.transactions >= FEW_TRANSACTIONS || tally.rests_until_ns > now_ns
+                    tally.transactions >= FEW_TRANSACTIONS || tally.backoff_until_ns > now_ns
                 });
                 return;
             }
@@ -186,10 +200,13 @@ impl Wishes {
         tally.count(hashes, now_ns);
         if tally.transactions >= MIN_TRANSACTIONS
             && 2 * tally.recurring > tally.keys
-            && now_ns >= tally.rests_until_ns
+            && now_ns >= tally.backoff_until_ns
         {
-            tally.rests_until_ns = now_ns + (FIRST_REST_NS << tally.trials.min(MAX_DOUBLINGS));
-            (tally.transactions, tally.keys, tally.recurring, tally.trials) = (0, 0, 0, tally.trials + 1);
+            tally.backoff_until_ns = now_ns + (FIRST_BACKOFF_NS << tally.trials.min(MAX_DOUBLINGS));
+            tally.transactions = 0;
+            tally.keys = 0;
+            tally.recurring = 0;
+            tally.trials += 1;
             self.orders.send(Order::Try(db, prefix.into()));
         }
     }
@@ -199,11 +216,11 @@ impl Wishes {
         self.tallies.lock().get(&*name(db, prefix)).map(|tally| tally.totals).unwrap_or_default()
     }
 
-    /// Keeps a `prefix` whose region has been dissolved from being a candidate, for the longest time.
-    pub(crate) fn rest(&self, db: usize, prefix: &[u8], now_ns: u64) {
-        let resting =
-            Tally { rests_until_ns: now_ns + (FIRST_REST_NS << MAX_DOUBLINGS), ..Tally::new(now_ns) };
-        self.tallies.lock().insert(name(db, prefix)[..].into(), resting);
+    /// Gives the maximum backoff to a `prefix` whose region is dissolved, so that it is not created again soon.
+    pub(crate) fn back_off(&self, db: usize, prefix: &[u8], now_ns: u64) {
+        let tally =
+            Tally { backoff_until_ns: now_ns + (FIRST_BACKOFF_NS << MAX_DOUBLINGS), ..Tally::new(now_ns) };
+        self.tallies.lock().insert(name(db, prefix)[..].into(), tally);
     }
 }
 
@@ -233,9 +250,9 @@ mod tests {
 
     /// How often `transactions`, one in each millisecond, make their prefix a candidate.
     fn trials(transactions: impl Iterator<Item = Vec<u32>>) -> usize {
-        let wishes = Wishes::default();
-        (0..).zip(transactions).for_each(|(ms, hashes)| wishes.count(0, b"app:", &hashes, ms * 1_000_000));
-        match std::pin::pin!(wishes.orders.receive()).poll(&mut Context::from_waker(Waker::noop())) {
+        let regions = RegionState::default();
+        (0..).zip(transactions).for_each(|(ms, hashes)| regions.count(0, b"app:", &hashes, ms * 1_000_000));
+        match std::pin::pin!(regions.orders.receive()).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(orders) => orders.len(),
             Poll::Pending => 0,
         }

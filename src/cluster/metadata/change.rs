@@ -585,7 +585,7 @@ impl Metadata {
     }
 
     fn set(&mut self, settings: Settings) -> Outcome {
-        if settings.iter().any(|(setting, value)| regions::is_outdated(self, setting, value.as_deref()))
+        if settings.iter().any(|(setting, value)| regions::is_stale_table(self, setting, value.as_deref()))
             || settings.iter().any(|change| search::is_outdated(&self.settings, change))
         {
             return Outcome::Refused(Refusal::OldEpoch);

@@ -18,19 +18,23 @@ fn place(table: &Regions, db: usize, key: &[u8], by_slot: u8, has_tag: bool) -> 
 #[test]
 fn a_step_names_all_partitions_that_keys_leave_and_reach() {
     let mut random = fastrand::Rng::with_seed(1);
-    let (mut table, mut moves) = (Regions::default(), 0);
+    let mut table = Regions::default();
+    let mut moves = 0;
     for _ in 0..1500 {
-        let (db, prefix) = (random.usize(..2), word(&mut random, 3));
+        let db = random.usize(..2);
+        let prefix = word(&mut random, 3);
         match table.get_mut(db, &prefix) {
             Some(region) => region.is_ending = !region.is_ending,
             None => table.add(Region::new(db, &prefix, random.u8(..), false)),
         }
-        let region = random.choice(table.iter().filter(|it| it.is_moving()).collect::<Vec<_>>());
+        let region = random.choice(table.iter().filter(|region| region.is_moving()).collect::<Vec<_>>());
         let Some(region) = region.cloned() else { continue };
         let step = table.step(&region, random.u16(1..300), random.u64(..));
         for _ in 0..100 {
-            let (db, key, by_slot, has_tag) =
-                (random.usize(..2), word(&mut random, 5), random.u8(..), random.bool());
+            let db = random.usize(..2);
+            let key = word(&mut random, 5);
+            let by_slot = random.u8(..);
+            let has_tag = random.bool();
             let [from, to] = [&table, &step.after].map(|table| place(table, db, &key, by_slot, has_tag));
             assert_eq!(table.home_of(db, &key, by_slot, || has_tag).unwrap_or(by_slot), from);
             if from != to {
@@ -54,7 +58,8 @@ fn a_region_that_has_dissolved_is_gone() {
     table.add(Region::new(0, b"jobs:", 7, false));
     let mut steps = 0;
     while let Some(region) = table.next_moving(|_| true).cloned() {
-        (table, steps) = (table.step(&region, 100, 0).after, steps + 1);
+        table = table.step(&region, 100, 0).after;
+        steps += 1;
         if let Some(region) = table.get_mut(0, b"jobs:").filter(|region| region.is_complete()) {
             region.is_ending = true;
         }

@@ -21,8 +21,9 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// How many streams are read at once at first, and at most while their answers are short.
+/// How many streams are read at once at first, and once the answers are long.
 const FIRST_STREAMS: usize = 16;
+/// How many streams are read at once while the answers are short.
 const MAX_STREAMS: usize = 256;
 
 struct Attempts<'a, 'p> {
@@ -32,17 +33,21 @@ struct Attempts<'a, 'p> {
 }
 
 impl PendingRequest<'_> {
-    /// The reply to a request that may block, which is this `part`.
+    /// Runs the blocking request in `part` until it ends, and returns its reply.
     pub(in crate::routing) async fn block(&mut self, part: &Part) -> Vec<u8> {
-        let (args, db) = (part.requests[0].as_args(), self.request.db);
+        let args = part.requests[0].as_args();
+        let db = self.request.db;
         let row = table::find(args).expect("it has been placed");
-        let (net, shared) = (network::of(self.worker), Arc::clone(&self.client.shared));
+        let net = network::of(self.worker);
+        let shared = Arc::clone(&self.client.shared);
         let mut attempts = Attempts { pending: self, row, args };
         let mut out = Output::new(attempts.pending.request.proto);
         match super::run(&net, &mut attempts, &shared, db, row.command, args.into()).await {
             Ended::Answered(reply) => {
-                // The entries of other streams may have taken the place of an error.
-                self.failure.take_if(|_| !reply.starts_with(b"-"));
+                // One stream may have failed while the reply has the entries of others.
+                if !reply.starts_with(b"-") {
+                    *self.failure = None;
+                }
                 return reply;
             }
             Ended::Unblocked(how) => {
@@ -61,7 +66,8 @@ impl PendingRequest<'_> {
         out.take_bytes()
     }
 
-    /// The answer to an attempt that its client no longer wants, and that would have to be sent again.
+    /// Ends an attempt instead of retrying it, as its client has stopped waiting. If it has run, this returns its recorded
+    /// answer.
     pub(in crate::routing) async fn withdraw(&mut self, part: &Part, run: Run) -> Vec<u8> {
         let args = part.requests[0].as_args();
         let first_key =
@@ -69,7 +75,8 @@ impl PendingRequest<'_> {
         if run.attempt.before > 0
             && let Some(awaited) = first_key
         {
-            // Its record is asked for with a request that takes nothing. No blocking command replies with a status, as that does.
+            // Send a harmless TYPE under the attempt's number. If there is a record, that is returned instead. A status reply
+            // comes from TYPE itself, as no blocking command gives one.
             let requests = [OwnedArgs::from_iter([&b"TYPE"[..], &*awaited.key])].into();
             let answer = self.resolve_run(&Part { requests, places: Vec::new(), ..*part }, run, None).await;
             if !answer.starts_with(b"+") {
@@ -88,18 +95,18 @@ impl Asker for Attempts<'_, '_> {
             }
             loop {
                 let client = &mut *self.pending.client;
-                // Only the last attempt counts.
+                // Only the last attempt is counted in the statistics.
                 client.report = Report::default();
-                let (earlier, lease) =
-                    (std::mem::take(&mut client.conditions.waits), client.conditions.lease);
-                // Even a client that wants no reply has to wait if the attempt is in vain.
+                let earlier = std::mem::take(&mut client.conditions.waits);
+                let lease = client.conditions.lease;
+                // Even with CLIENT REPLY OFF, the answer is needed to tell whether the client has to wait.
                 let replies = std::mem::replace(&mut client.replies, ReplyMode::On);
                 client.shared.set_flag(client_flag::ATTEMPTS, true);
                 let answers = self.forward_all(&requests, has_waited).await;
                 let client = &mut *self.pending.client;
                 client.replies = replies;
                 let waits = std::mem::replace(&mut client.conditions.waits, earlier);
-                // Nobody is told of these answers, so a later failover must not put the reply in doubt.
+                // The client never sees these empty answers, so a later failover must not make its reply UNKNOWN.
                 if answers.iter().all(|answer| Vain::is(answer)) {
                     client.conditions.lease = lease;
                     client.report.is_counted = false;
@@ -109,7 +116,7 @@ impl Asker for Attempts<'_, '_> {
                     client.conditions.waits.append(waits);
                     return answers;
                 }
-                // The connection would repeat the read as the client has sent it, with `$`.
+                // Confirm the read here. If the connection had to repeat it, it would use `$` again, and miss entries.
                 if are_confirmed(waits).await {
                     return answers;
                 }
@@ -132,9 +139,11 @@ impl Attempts<'_, '_> {
         Some(why.to_reply())
     }
 
-    /// Each node limits its own answers, but those for many streams add up.
+    /// Forwards `requests` in chunks, and checks the memory in between. Each node limits its own answers, but these add up.
     async fn forward_all(&mut self, requests: &[OwnedArgs], has_waited: bool) -> Vec<Vec<u8>> {
-        let (mut answers, mut bytes, mut at_once) = (Vec::new(), 0, FIRST_STREAMS);
+        let mut answers = Vec::new();
+        let mut bytes = 0;
+        let mut at_once = FIRST_STREAMS;
         while answers.len() < requests.len() {
             if !crate::memory::may_copy(bytes) {
                 answers.push(size::too_large(self.pending.request));
@@ -150,8 +159,10 @@ impl Attempts<'_, '_> {
     }
 
     async fn forward(&mut self, requests: &[OwnedArgs], has_waited: bool) -> Vec<Vec<u8>> {
-        let (worker, command) = (self.pending.worker, self.row.command);
-        let (state, mut all) = (&*worker.state, self.pending.request_of(Parts::new()));
+        let worker = self.pending.worker;
+        let command = self.row.command;
+        let state = &*worker.state;
+        let mut all = self.pending.request_of(Parts::new());
         // The deadline limits only the time during which no node serves the keys.
         self.pending.until = Instant::now() + REQUEST_TIMEOUT;
         for args in requests.iter().map(OwnedArgs::as_args) {
@@ -175,7 +186,8 @@ impl Attempts<'_, '_> {
             });
         }
         let (asked, mut numbers) = ask_all(worker, std::slice::from_ref(&all), state.cluster.version());
-        let (mut pending, mut answers) = (self.pending.with(&all), Vec::new());
+        let mut pending = self.pending.with(&all);
+        let mut answers = Vec::new();
         for (part, asked) in all.parts.iter().zip(asked) {
             let answer = pending.resolve(part, asked).await;
             numbers.note_answer(&answer);

@@ -1,6 +1,6 @@
 //! Attempts at a node of link protocol 7. `server/peer/protocol7.rs` has the other direction.
 //!
-//! Such a node would block the request, so it is unblocked with the next frame. It also refuses to keep guests, so attempts are repeated.
+//! Such a node would block the request, so an UNBLOCK frame follows it at once. The node also keeps no guests, so it is polled.
 
 use crate::cluster::link::{CallError, Reply, Sender};
 use crate::engine::error;
@@ -11,7 +11,7 @@ use shoal_protocol::resp::Args;
 
 /// First byte of an answer to [`kind::BLOCKING`]: the reply follows.
 pub(crate) const ANSWERED: u8 = 0;
-/// First byte of such an answer if the node has stopped waiting: the request to send from now on follows.
+/// First byte of an answer to [`kind::BLOCKING`] if the node has stopped waiting: the request for later attempts follows.
 pub(crate) const SENT_ON: u8 = 1;
 
 /// Sends an attempt of about `size` bytes, which `write` appends with its header.
@@ -31,7 +31,7 @@ pub(in crate::routing) fn send(
     Ok(reply)
 }
 
-/// The `answer` to an attempt as a node of this release gives it.
+/// Converts the `answer` to an attempt from protocol 7 to the present form. Other answers pass unchanged.
 pub(super) fn translate(args: Args, answer: Vec<u8>) -> Vec<u8> {
     match answer.split_first() {
         Some((&ANSWERED, [b'-', text @ ..])) if text.starts_with(error::UNBLOCKED.text()) => {
@@ -39,7 +39,7 @@ pub(super) fn translate(args: Args, answer: Vec<u8>) -> Vec<u8> {
         }
         Some((&ANSWERED, reply)) => reply.to_vec(),
         Some((&SENT_ON, pinned)) => {
-            Vain::answer(read_request(pinned).as_ref().map_or(args, |it| it.as_args()), None)
+            Vain::answer(read_request(pinned).as_ref().map_or(args, |request| request.as_args()), None)
         }
         _ => answer,
     }

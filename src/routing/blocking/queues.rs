@@ -1,6 +1,8 @@
-//! The places of a request in the queues of its keys, as its client's node sees them. `transaction/participant/guests.rs` is the other side.
+//! Enters a blocking request into the wait queues at the primaries of its keys. `transaction/participant/guests.rs` is their
+//! side.
 //!
-//! If a node cannot tell, its keys count as ready. The attempt then waits for their next node, with the deadline of any request.
+//! If a node gives no usable answer, its keys count as ready. The next attempt then waits for their new primary, with the
+//! deadline of any request.
 
 use crate::cluster::metadata::NodeId;
 use crate::state::transaction::{Answer, Ask, Awaited, Question, Queued, Queueing, WaitId};
@@ -10,14 +12,14 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Delay before an attempt at keys whose node cannot tell: at first, and at most.
+/// Delay before an attempt at keys whose node has given no usable answer. It doubles up to `MAX_DELAY`.
 const FIRST_DELAY: Duration = Duration::from_millis(10);
 const MAX_DELAY: Duration = Duration::from_millis(200);
 
 /// Keys by their primary, if they have one.
-type Shares = BTreeMap<Option<NodeId>, Vec<Awaited>>;
+type KeysByNode = BTreeMap<Option<NodeId>, Vec<Awaited>>;
 
-/// The request leaves all queues when this is dropped.
+/// The wait queues that one request is in. It leaves them all when this is dropped.
 pub(super) struct Queues<'a> {
     net: &'a Net,
     id: WaitId,
@@ -25,11 +27,13 @@ pub(super) struct Queues<'a> {
     pub(super) is_prompt: bool,
     visited: BTreeSet<NodeId>,
     /// The [`Question::Next`] that each node has yet to answer.
-    open: BTreeMap<Option<NodeId>, Open<'a>>,
+    open: BTreeMap<Option<NodeId>, OpenQuestion<'a>>,
     delay: Duration,
 }
 
-struct Open<'a> {
+/// A question that a node has yet to answer.
+struct OpenQuestion<'a> {
+    /// The indexes of the keys that the node was asked about.
     places: Vec<usize>,
     answer: Task<'a, Option<Queued>>,
 }
@@ -56,7 +60,8 @@ impl<'a> Queues<'a> {
 
     /// Asks the nodes of `keys` a `question` that they answer at once.
     pub(super) async fn look(&mut self, keys: &[Awaited], question: Question) -> Queued {
-        let (shares, mut all) = (self.shares(keys), Queued::default());
+        let shares = self.shares(keys);
+        let mut all = Queued::default();
         let places = Vec::from_iter(shares.values().map(|keys| places(keys)));
         let answers = join_all(shares.into_iter().map(|(node, keys)| self.ask(node, keys, question))).await;
         for (answer, ready) in answers.into_iter().zip(places) {
@@ -67,17 +72,19 @@ impl<'a> Queues<'a> {
         all
     }
 
-    /// Waits until some of `keys` are worth an attempt, and returns their places.
+    /// Waits until some of `keys` are worth an attempt, and returns their indexes in the request.
     pub(super) async fn woken(&mut self, keys: &[Awaited]) -> Vec<usize> {
         let net = self.net;
         let cluster = &net.worker().state.cluster;
         loop {
-            let (seen, mut shares) = (cluster.version(), self.shares(keys));
+            let seen = cluster.version();
+            let mut shares = self.shares(keys);
             self.open.retain(|node, open| shares.get(node).is_some_and(|keys| places(keys) == open.places));
             shares.retain(|node, _| !self.open.contains_key(node));
             for (node, keys) in shares {
-                let (places, asked, delay) =
-                    (places(&keys), self.ask(node, keys, Question::Next), self.delay);
+                let places = places(&keys);
+                let asked = self.ask(node, keys, Question::Next);
+                let delay = self.delay;
                 let answer = Box::pin(async move {
                     let answer = asked.await;
                     if answer.is_none() {
@@ -85,7 +92,7 @@ impl<'a> Queues<'a> {
                     }
                     answer
                 });
-                self.open.insert(node, Open { places, answer });
+                self.open.insert(node, OpenQuestion { places, answer });
             }
             tokio::select! {
                 biased;
@@ -98,7 +105,8 @@ impl<'a> Queues<'a> {
     }
 
     fn poll_open(&mut self, task: &mut Context<'_>) -> Poll<Vec<usize>> {
-        let (mut ready, before) = (Vec::new(), self.open.len());
+        let mut ready = Vec::new();
+        let before = self.open.len();
         self.open.retain(|_, open| {
             let Poll::Ready(answer) = open.answer.as_mut().poll(task) else { return true };
             if answer.is_none() {
@@ -110,14 +118,15 @@ impl<'a> Queues<'a> {
         if self.open.len() < before { Poll::Ready(ready) } else { Poll::Pending }
     }
 
-    fn shares(&self, keys: &[Awaited]) -> Shares {
-        let mut shares = Shares::new();
-        keys.iter()
-            .for_each(|awaited| shares.entry(self.node_of(awaited)).or_default().push(awaited.clone()));
+    fn shares(&self, keys: &[Awaited]) -> KeysByNode {
+        let mut shares = KeysByNode::new();
+        for awaited in keys {
+            shares.entry(self.node_of(awaited)).or_default().push(awaited.clone());
+        }
         shares
     }
 
-    /// The answer of `node`; `None` if it cannot tell.
+    /// Asks `node` about `keys`; `None` if there is no node, or it gives no usable answer.
     fn ask(
         &mut self,
         node: Option<NodeId>,
@@ -125,7 +134,9 @@ impl<'a> Queues<'a> {
         question: Question,
     ) -> Task<'a, Option<Queued>> {
         let Queues { net, id, db, is_prompt, .. } = *self;
-        self.visited.extend(node);
+        if let Some(node) = node {
+            self.visited.insert(node);
+        }
         Box::pin(async move {
             match ask(net, node?, Ask::Queue(Queueing { id, db, keys, question, is_prompt })).await {
                 Answer::Queued(queued) => Some(queued),

@@ -17,7 +17,7 @@ pub(super) enum Shape {
     Read,
     /// As a distributed transaction, once its source has an element.
     Move,
-    /// As a distributed transaction, which also words the error of an invalid request.
+    /// As a distributed transaction. Invalid requests go this way too, so that the command itself reports the error.
     Whole,
 }
 
@@ -29,17 +29,17 @@ pub(super) fn of(command: &Command, args: Args) -> Option<(Shape, Vec<Awaited>)>
         (Shape::Pop, by_queue(command, args)?)
     } else {
         let is_move = command.group == Group::List && is_valid_move(args);
-        (
-            if is_move { Shape::Move } else { Shape::Whole },
-            collect(args.get(1).map(|key| (key, OwnedArgs::from(args))))?,
-        )
+        let shape = if is_move { Shape::Move } else { Shape::Whole };
+        (shape, collect(args.get(1).map(|key| (key, OwnedArgs::from(args))))?)
     };
     Some((if keys.is_empty() { Shape::Whole } else { shape }, keys))
 }
 
-/// Each of the `cuts` repeats the options, so together they may be far larger than their request.
+/// Collects the requests for single keys; `None` if memory is short. Each repeats the options, so together they may be far
+/// larger than the original.
 fn collect<'a>(cuts: impl IntoIterator<Item = (&'a [u8], OwnedArgs)>) -> Option<Vec<Awaited>> {
-    let (mut keys, mut bytes) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
     for (key, request) in cuts {
         bytes += request.memory() + key.len() + size_of::<Awaited>();
         if !crate::memory::may_copy(bytes) {
@@ -50,14 +50,21 @@ fn collect<'a>(cuts: impl IntoIterator<Item = (&'a [u8], OwnedArgs)>) -> Option<
     Some(keys)
 }
 
+/// Splits a pop from several keys into one pop per key. The list is empty if the request is invalid.
 fn by_queue(command: &Command, args: Args) -> Option<Vec<Awaited>> {
-    let (spec, mut places) = (&command.keys[0], Vec::new());
+    let spec = &command.keys[0];
+    let mut places = Vec::new();
     let is_valid = spec.visit(args, &mut |at| places.push(at));
-    let (true, Some(first), Some(last)) = (is_valid, places.first(), places.last()) else {
+    if !is_valid {
+        return Some(Vec::new());
+    }
+    let (Some(first), Some(last)) = (places.first(), places.last()) else {
         return Some(Vec::new());
     };
+    // A command such as BLMPOP has the number of keys before them, which becomes 1.
     let count = matches!(spec.find, Find::Count { .. }).then_some(&b"1"[..]);
-    let (head, tail) = (args.first(first - count.iter().len()), args.from(last + 1));
+    let head = args.first(first - usize::from(count.is_some()));
+    let tail = args.from(last + 1);
     let keys = args.first(last + 1).from(*first).iter();
     collect(keys.map(|key| (key, head.iter().chain(count).chain([key]).chain(tail).collect::<OwnedArgs>())))
 }
@@ -69,7 +76,8 @@ fn is_valid_move(args: Args) -> bool {
 
 /// Whether the keys of a request lie in several partitions.
 pub(super) fn is_split(state: &State, db: usize, command: &Command, args: Args) -> bool {
-    let (mut first, mut is_split) = (None, false);
+    let mut first = None;
+    let mut is_split = false;
     spec::visit(command, args, &mut |at, _| {
         let partition = state.keyspace.partition_of(db, &args[at]);
         is_split |= *first.get_or_insert(partition) != partition;
@@ -77,8 +85,9 @@ pub(super) fn is_split(state: &State, db: usize, command: &Command, args: Args) 
     is_split
 }
 
-/// Makes one reply of those for single streams, unless there are none.
+/// Joins the `replies` for single streams into one; `None` if there are no replies.
 pub(super) fn join(command: &Command, mut replies: Vec<Vec<u8>>) -> Option<Vec<u8>> {
+    // A reply with entries is an array or a map of length 1. Keep its contents and its type byte.
     let found = Vec::from_iter(
         replies.iter().filter_map(|reply| Some((reply.get(1..)?.strip_prefix(b"1\r\n")?, reply[0]))),
     );

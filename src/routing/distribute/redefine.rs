@@ -35,14 +35,15 @@ use std::time::Duration;
 const TAKE_OVER_INTERVAL: Duration = Duration::from_millis(100);
 
 impl PendingRequest<'_> {
-    /// Runs a command that makes such a change.
+    /// Runs a command that changes the sharding, the caches or the upstream mode.
     pub(super) async fn redefine_databases(
         &mut self,
         row: &'static Row,
         args: Args<'_>,
         how: Redefinition,
     ) -> Vec<u8> {
-        let (net, proto) = (network::of(self.worker), self.request.proto);
+        let net = network::of(self.worker);
+        let proto = self.request.proto;
         let change = Redefining { net: &net, client: &mut *self.client, proto, row, args, how, turn: None };
         let outcome = change.run().await;
         self.reply_of(outcome)
@@ -51,7 +52,8 @@ impl PendingRequest<'_> {
 
 /// Finishes the changes whose nodes or connections are gone, as long as this node runs.
 pub(crate) async fn finish_abandoned(worker: Rc<Worker>) {
-    let (net, cluster) = (network::of(&worker), &worker.state.cluster);
+    let net = network::of(&worker);
+    let cluster = &worker.state.cluster;
     let mut sighting = Sighting::default();
     loop {
         let map = cluster.map();
@@ -70,7 +72,7 @@ pub(crate) async fn finish_abandoned(worker: Rc<Worker>) {
     }
 }
 
-/// Runs the `request` that the node with this `name` has left, and logs what its client would have been told. A cache is
+/// Runs the `request` that node `name` has left unfinished, and logs what its client would have been told. A cache is
 /// dropped only if the request `is_recent`.
 async fn resume(net: &Net, turn: Turn, request: &[Vec<u8>], name: &str, is_recent: bool) {
     let words = OwnedArgs::from_iter(request);
@@ -106,7 +108,7 @@ async fn resume(net: &Net, turn: Turn, request: &[Vec<u8>], name: &str, is_recen
     }
 }
 
-/// One such change.
+/// A change of the sharding, the caches or the upstream mode that is in progress.
 struct Redefining<'a> {
     net: &'a Net,
     client: &'a mut Client,
@@ -118,7 +120,7 @@ struct Redefining<'a> {
     turn: Option<Turn>,
 }
 
-/// All partitions, locked at a moment at which the change moves no key.
+/// A lock on all partitions, taken when the change can be made without moving a key.
 struct Frozen {
     /// `None` if the request changes nothing.
     _reservation: Option<Box<dyn Any>>,
@@ -178,7 +180,8 @@ impl Redefining<'_> {
         Ok(())
     }
 
-    /// The words that another node would have to run; none if it may not. The metadata must not hold a password in clear.
+    /// The command to record, so that another node can finish the change. It is empty if the command is specific to this node,
+    /// or has a password, which the metadata must not hold in clear.
     fn request_for_others(&self) -> Vec<Vec<u8>> {
         let has_secret = (0..self.args.len()).any(|at| (self.row.command.inspect.is_secret)(self.args, at));
         if has_secret || !(self.how.is_same_everywhere)(self.args) {
@@ -196,8 +199,10 @@ impl Redefining<'_> {
 
     /// Gathers the keys that would move, and locks all partitions. `None` if that needs the turn after all.
     async fn freeze(&mut self) -> Result<Option<Frozen>, Halt> {
-        let (net, state) = (self.net, &*self.net.worker().state);
-        let (mut gathered, mut is_saved) = (Vec::new(), false);
+        let net = self.net;
+        let state = &*self.net.worker().state;
+        let mut gathered = Vec::new();
+        let mut is_saved = false;
         loop {
             let Some(dbs) = self.concerned() else {
                 return Ok(Some(Frozen { _reservation: None, resharded: Vec::new() }));
@@ -240,10 +245,12 @@ impl Redefining<'_> {
         }
     }
 
-    /// Runs the command, and waits until the keys are where they belong. `None` if the cluster has not taken the change, as the
-    /// table of regions was no longer the same.
+    /// Runs the command, and waits until the keys are where they belong. Returns `None` if the cluster has rejected the change
+    /// because the table of regions has changed meanwhile.
     async fn apply(&mut self, frozen: Frozen) -> Result<Option<Outcome>, Halt> {
-        let (worker, row, args) = (self.net.worker(), self.row, self.args);
+        let worker = self.net.worker();
+        let row = self.row;
+        let args = self.args;
         let conclusion = self.turn.as_ref().map(|turn| turn.conclusion(&frozen.resharded)).transpose()?;
         let (ending, dissolved) = conclusion.unwrap_or_default();
         let mut out = Output::new(self.proto);
@@ -253,8 +260,10 @@ impl Redefining<'_> {
             });
         });
         let asked = std::mem::take(&mut self.client.conditions.asked);
-        let ending =
-            asked.iter().find(|it| it.settings.iter().any(|(setting, _)| is_table(setting))).cloned();
+        let ending = asked
+            .iter()
+            .find(|proposal| proposal.settings.iter().any(|(setting, _)| is_table(setting)))
+            .cloned();
         if !settings::agreed(worker, asked).await {
             return Err(Halt::Unknown);
         }

@@ -1,4 +1,4 @@
-//! WATCH of keys that other nodes serve: remembers the present version of each, which EXEC has checked there.
+//! WATCH of keys that other nodes serve: remembers the present version of each. At EXEC, those nodes compare it.
 
 use crate::engine::error::PROCESS_IS_FULL;
 use crate::engine::place::distributed::Distributed;
@@ -11,13 +11,15 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
 /// Keys of a partition per [`Ask::Look`].
-const LOOKED_AT: usize = 1000;
+const KEYS_PER_LOOK: usize = 1000;
 /// Delay before another attempt to reach a partition's primary.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl PendingRequest<'_> {
     pub(super) async fn watch(&mut self, distributed: &mut Distributed) -> Vec<u8> {
-        let (worker, db, net) = (self.worker, self.request.db, network::of(self.worker));
+        let worker = self.worker;
+        let db = self.request.db;
+        let net = network::of(self.worker);
         let watching = &self.client.watching;
         let mut new: HashSet<Vec<u8>> =
             distributed.watching.elsewhere.iter().map(|watched| watched.key.clone()).collect();
@@ -45,7 +47,7 @@ impl PendingRequest<'_> {
     }
 }
 
-/// Finds out the state of the `wanted` keys of database `db`. The error is their `partition`, if no node has served it `until` then.
+/// Reads the versions of the `wanted` keys of database `db`. Fails with their `partition` if no node serves it before `until`.
 async fn look(
     net: &Net,
     partition: u8,
@@ -53,18 +55,19 @@ async fn look(
     wanted: &mut [WatchedKey],
     mut until: Instant,
 ) -> Result<(), u8> {
-    for some in wanted.chunks_mut(LOOKED_AT) {
+    for chunk in wanted.chunks_mut(KEYS_PER_LOOK) {
         let seen = loop {
-            let (keys, asked) = (some.iter().map(|watched| watched.key.clone()).collect(), Instant::now());
+            let keys = chunk.iter().map(|watched| watched.key.clone()).collect();
+            let asked = Instant::now();
             match ask_primary(net, partition, Ask::Look { partition, db, keys }).await {
-                Answer::Seen(seen) if seen.len() == some.len() => break seen,
-                // A transaction holds a key, for as long as it needs.
+                Answer::Seen(seen) if seen.len() == chunk.len() => break seen,
+                // A transaction holds one of the keys. That wait does not count against the deadline.
                 Answer::Busy => until += asked.elapsed(),
                 _ if is_overdue(net.worker(), until) => return Err(partition),
                 _ => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
-        for (watched, seen) in some.iter_mut().zip(seen) {
+        for (watched, seen) in chunk.iter_mut().zip(seen) {
             watched.db = db;
             watched.seen = seen;
         }

@@ -1,6 +1,6 @@
 //! The flushes of this node's clients, and whether new ones are held back for a step of a region (`regions/flushes.rs`).
 //!
-//! Invariant: no flush begins while they are held.
+//! Invariant: no flush begins while `held_for` is set.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) struct Flush(Arc<()>);
 pub(crate) struct Flushes {
     /// The revision of the table of regions that a step is about to replace.
     held_for: Mutex<Option<u64>>,
-    /// Each flush has a clone of this.
+    /// Each running flush holds a clone of this, so its reference count tells whether any is running.
     original: Flush,
 }
 
@@ -26,8 +26,8 @@ impl Flushes {
         held_for.is_none().then(|| self.original.clone())
     }
 
-    /// Holds new flushes back for the step that follows `revision`, unless they are held already: they get a chance between
-    /// two steps. If the result is true, the caller must have them released.
+    /// Holds new flushes back for the step that follows `revision`. An earlier hold is not extended, so that flushes can run
+    /// between two steps. Returns true for a new hold, which the caller must have released.
     pub(super) fn hold(&self, revision: u64) -> bool {
         let mut held_for = self.held_for.lock();
         let is_new = held_for.is_none();
@@ -35,12 +35,12 @@ impl Flushes {
         is_new
     }
 
-    /// Ends that.
+    /// Lets new flushes begin again.
     pub(crate) fn release(&self) {
         *self.held_for.lock() = None;
     }
 
-    /// Whether they are held for the step that follows `revision`, and all that have begun have ended.
+    /// Whether flushes are held for the step that follows `revision`, and none is running.
     pub(super) fn allow_step(&self, revision: u64) -> bool {
         let is_allowed = *self.held_for.lock() == Some(revision) && Arc::strong_count(&self.original.0) == 1;
         // The count is read without ordering, and the step must see all that the flushes have done.

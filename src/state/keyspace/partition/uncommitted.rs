@@ -68,7 +68,7 @@ pub(crate) struct Uncommitted {
     pub(crate) timed: Timed,
     /// The stamp that the partition was filed under, if that has changed.
     pub(super) filed: Option<u64>,
-    /// The keys whose changes upstream is yet to hear of.
+    /// In warm mode, the keys whose changes become pending writes at the commit.
     pub(super) warm_keys: Vec<DbKey>,
     /// The databases and hashes of the keys that earlier commands have removed, and that watches are yet to count.
     removed: Vec<(usize, u32)>,
