@@ -35,7 +35,7 @@ const REST_FACTOR: u32 = 100;
 const CACHE_CHECKS: u32 = 5;
 /// Single commands per second that never count as cache traffic.
 const BASE_COMMANDS_PER_S: u64 = 1000;
-/// Further single commands that are tolerated for each transaction or script.
+/// Further single commands that are tolerated for each request that would be distributed without the region.
 const COMMANDS_PER_ATOMIC: u64 = 32;
 /// A region is dissolved after this time without requests.
 const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;

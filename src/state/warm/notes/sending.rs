@@ -3,7 +3,7 @@
 //! If too many fail at a memcached, that server is *abandoned*: it is no longer read, so its pending writes can be dropped. A
 //! Redis is abandoned only for a failed flush, as it may hold the only copy of its other keys.
 
-use super::{Doubt, Emit, Flushing, Notes, PendingWrite, SyncState, Synced, is_abandoned};
+use super::{Doubt, Emit, Flushing, Notes, SyncState, Synced, is_abandoned};
 use crate::cluster::metadata::NodeId;
 use crate::ordered::{CollectTree, VecSet};
 use crate::state::warm::ALL_SERVERS;
