@@ -3,9 +3,9 @@
 //! Every change to a partition is an *effect*: what a replica must do to reach the same state. The effects of
 //! one command (or transaction, or script) form one *entry*, numbered in the partition's order. The primary
 //! appends each entry, under the partition's lock, to the [`ReplicationStream`] of every node that keeps a
-//! copy. Two nodes share one stream for all their partitions, with a lane for each worker (`link.rs`), so a few numbers
-//! say how much has been applied. A reply that was read from or written to a partition waits until the earlier entries that it rests on have been
-//! acknowledged ([`Waits`]): nothing a client was told can be lost with the primary.
+//! copy. Two nodes share one stream for all their partitions, with a lane for each worker (`link.rs`), so one position
+//! per lane says how much has been applied. A reply, even to a read, waits until the entries that it depends on have
+//! been acknowledged ([`Waits`]). So nothing that a client was told can be lost with the primary.
 //!
 //! Sockets are unknown here; `replication/sender.rs` sends what a stream holds and reports what was
 //! acknowledged.
@@ -54,7 +54,7 @@ use std::sync::Arc;
 /// acknowledged at once.
 const FAR_BEHIND: u64 = 16 * 1024;
 
-/// For how many changed keys a partition keeps room between two commands.
+/// The capacity that the list of changed keys keeps between two commands.
 const MAX_KEPT_CHANGES: usize = 4;
 
 /// A node's role for a partition.
@@ -82,15 +82,15 @@ pub struct Replication {
     /// At the primary: whether the partition is about to be handed over, and accepts no further
     /// distributed transactions.
     pub is_closing: bool,
-    /// At a replica: whether the copy is complete up to that entry.
+    /// Whether the copy is complete up to its [last entry](Replication::last_entry). False during a full sync.
     pub is_whole: bool,
     /// Whether effects are written even if there is no replica.
     pub(crate) is_recording: bool,
-    /// Whether any effect has had the whole value of a key. Only the owner of a scratch copy asks.
+    /// Whether any effect has contained the whole value of a key. Read only for scratch copies.
     pub(crate) has_put: bool,
     /// Whether the effects lie in the buffer of a large value, which the log can take over.
     has_encoded: bool,
-    /// The version of the map from which this node learned of that epoch.
+    /// The version of the map from which this node learned of the current `epoch`.
     pub since: u64,
     /// At the primary: the replicas that entries are sent to.
     pub replicas: Vec<ReplicaLink>,
@@ -100,27 +100,28 @@ pub struct Replication {
     effects: Vec<u8>,
     /// Keys changed since the last effect was written, by database.
     changed: Vec<DbKey>,
-    /// Its messages and invalidations, while any are on their way.
+    /// The partition's pub/sub messages and invalidations, while any are in flight.
     notices: Option<Box<notices::Notices>>,
-    /// Its end of the append-only log, while that is on.
+    /// The partition's positions in the append-only log, while the log is on.
     logged: Option<logged::Logged>,
-    /// Its latest entries, while there are followers.
+    /// The partition's latest entries, while there are followers.
     pub(crate) tail: Option<Box<tail::Tail>>,
     /// The epoch of the partition's primary; it grows with every change of primary.
     pub epoch: u64,
     /// The number of the last entry written or applied.
     pub sequence: u64,
-    /// The epoch of the primary that wrote that entry: two primaries may have written different entries with
-    /// the same number.
+    /// The epoch in which the last entry was written. Two primaries may have written different entries with the same
+    /// number.
     pub made_in: u64,
     /// At a replica: the number of the stream that it follows or is synced from; 0 if there is none.
     pub stream: u64,
-    /// The staged arguments that these effects refer to.
+    /// The staged arguments that `effects` refer to.
     pub(super) referred: Vec<Arc<Argument>>,
-    /// All keys changed so far, if the owner of a scratch copy needs them.
+    /// In a scratch copy: all keys changed so far. `None` in any other copy.
     touched: Option<Vec<(usize, Vec<u8>)>>,
-    /// The databases without replicas, and whether their keys are sent for a hand-over: see `unreplicated.rs`.
+    /// The databases without replicas, one bit each.
     pub(crate) unreplicated: u64,
+    /// Set while the keys of unreplicated databases are sent for a hand-over: see `unreplicated.rs`.
     pub(crate) moving: Option<unreplicated::Move>,
     /// Set until a copy from disk is known to be up to date, or replaced.
     pub(crate) restored: Option<restored::Restored>,
@@ -128,7 +129,7 @@ pub struct Replication {
     pub recent: Recent,
     /// At a replica: large values that are on their way.
     pub(crate) staged: Staged,
-    /// What was changed for clients of other nodes.
+    /// The answers to requests from other nodes, kept so that a retry does not run twice.
     pub completions: Completions,
 }
 
@@ -167,34 +168,37 @@ impl Replication {
 
     /// The state of a scratch copy: nothing is sent, but changes are recorded.
     pub fn scratch() -> Replication {
-        let mut own = Replication::new(Role::Primary, 0);
-        own.is_recording = true;
-        own.touched = Some(Vec::new());
-        own
+        let mut replication = Replication::new(Role::Primary, 0);
+        replication.is_recording = true;
+        replication.touched = Some(Vec::new());
+        replication
     }
 
-    /// Whether it is that of a [scratch copy](Replication::scratch).
+    /// Whether this is the state of a [scratch copy](Replication::scratch).
     pub(crate) fn is_scratch(&self) -> bool {
         self.touched.is_some()
     }
 
     /// Consumes a scratch copy; returns the effects of everything done to it, and the keys that changed.
     pub fn into_effects(self) -> (Vec<u8>, Vec<(usize, Vec<u8>)>) {
-        (self.effects, each_once(self.touched.unwrap_or_default()))
+        (self.effects, sorted_unique(self.touched.unwrap_or_default()))
     }
 
-    /// Prefetches the fields that a request needs, which `changes` the partition or does not.
+    /// Prefetches the fields that a request needs: all of them if it `changes` the partition, otherwise those for a
+    /// read.
     #[inline]
     pub(crate) fn prefetch(&self, changes: bool) {
         let bytes = if changes { size_of::<Replication>() } else { offset_of!(Replication, epoch) };
         prefetch_lines(std::ptr::from_ref(self).cast(), bytes.div_ceil(64));
     }
 
-    /// Prefetches what those fields point to.
+    /// Prefetches the heap memory behind the fields that [`Replication::prefetch`] has loaded.
     #[inline]
     pub(crate) fn prefetch_buffers(&self, changes: bool) {
         self.replicas.iter().for_each(|replica| prefetch(std::ptr::from_ref(replica).cast()));
-        self.read_lease.iter().for_each(|lease| prefetch_lines(std::ptr::from_ref(&**lease).cast(), 2));
+        if let Some(lease) = &self.read_lease {
+            prefetch_lines(std::ptr::from_ref(&**lease).cast(), 2);
+        }
         if changes {
             self.completions.prefetch();
             prefetch(self.changed.as_ptr().cast());
@@ -210,9 +214,11 @@ impl Replication {
     /// Whether there are replicas to send changes to, or changes are recorded, logged or followed anyway.
     #[inline]
     pub fn is_copied(&self) -> bool {
-        !self.replicas.is_empty()
-            || self.is_recording
-            || (self.logged.is_some() || self.tail.is_some()) && self.role == Role::Primary
+        if !self.replicas.is_empty() || self.is_recording {
+            return true;
+        }
+        let is_logged_or_followed = self.logged.is_some() || self.tail.is_some();
+        is_logged_or_followed && self.role == Role::Primary
     }
 
     /// Records that `key` changed.
@@ -230,21 +236,24 @@ impl Replication {
 
     /// Takes the keys that changed since the last call.
     pub fn take_changed(&mut self) -> Vec<DbKey> {
-        each_once(std::mem::take(&mut self.changed))
+        sorted_unique(std::mem::take(&mut self.changed))
     }
 
-    /// Forgets the keys that changed, as the replicas are told of them otherwise.
+    /// Forgets the keys that changed. Call it when an effect already covers them.
     pub(crate) fn forget_changed(&mut self) {
         self.changed.clear();
         self.changed.shrink_to(MAX_KEPT_CHANGES);
     }
 
-    /// Calls `tell` with each key that changed, and forgets them.
+    /// Calls `visit` with each key that changed, and forgets them.
     #[inline]
-    pub(crate) fn drain_changed(&mut self, mut tell: impl FnMut(&mut Replication, usize, &[u8])) {
+    pub(crate) fn drain_changed(&mut self, mut visit: impl FnMut(&mut Replication, usize, &[u8])) {
         let changed = self.take_changed();
-        changed.iter().for_each(|(db, key)| tell(self, *db, key));
+        for (db, key) in &changed {
+            visit(self, *db, key);
+        }
         debug_assert!(self.changed.is_empty(), "telling of a change changes nothing");
+        // Put the vector back to reuse its allocation.
         self.changed = changed;
         self.forget_changed();
     }
@@ -283,7 +292,7 @@ impl Replication {
         }
     }
 
-    /// Drops the records that nobody waits for, if they have become many.
+    /// Drops the completion records that nobody waits for, if enough have accumulated.
     #[inline]
     pub fn tidy_completions(&mut self, cluster: &Cluster) {
         if self.completions.has_grown() {
@@ -309,13 +318,13 @@ impl Replication {
         }
     }
 
-    /// Has replicas forward all reads, until they are told that this empty entry is committed.
+    /// Sends an empty entry, which makes replicas with read leases forward all reads until it is committed.
     pub(crate) fn make_all_dirty(&mut self, partition: u8) {
         debug_assert!(self.effects.is_empty(), "no command is running");
         self.send(partition, None, Haste::Beside);
     }
 
-    /// Makes all replies wait for all entries so far, whatever their haste.
+    /// Makes later replies wait for all entries so far, including those not sent with [`Haste::Now`].
     pub(crate) fn await_all(&mut self) {
         self.replicas.iter_mut().for_each(|replica| replica.awaited = replica.last);
     }
@@ -349,11 +358,11 @@ impl Replication {
                 stream: replica.stream.number,
                 origin: 0,
             };
-            // A move is paced by positions in one lane.
+            // The pace of a move is measured by positions in one lane, so the partition must stay in it.
             if self.moving.is_none() {
                 replica.follow_worker();
             }
-            replica.append_for(haste, &Record::Entry(head), &self.effects);
+            replica.append_with(haste, &Record::Entry(head), &self.effects);
             if needs_disks {
                 // Hint holders keep entries only in memory.
                 replica.lane().require(replica.last);
@@ -373,7 +382,7 @@ impl Replication {
         self.add_waits_of(waits, at_once, true);
     }
 
-    /// [`Replication::add_waits`] for a reply that is known to tell of a change, or not to.
+    /// Like [`Replication::add_waits`]. Unless `is_change`, the reply does not wait for notices or for a failing log.
     #[inline]
     pub(crate) fn add_waits_of(&self, waits: &mut Waits, at_once: bool, is_change: bool) {
         self.add_log_wait(waits, is_change);
@@ -395,9 +404,11 @@ impl Replication {
         self.add_unsafe_entries(waits);
     }
 
-    /// Adds the entries that would not yet outlive this node.
+    /// Adds waits for the entries that would be lost if this node failed now.
     pub(crate) fn add_unsafe_entries(&self, waits: &mut Waits) {
-        for replica in self.replicas.iter().filter(|it| it.in_sync && !it.lane().is_safe(it.last)) {
+        for replica in
+            self.replicas.iter().filter(|replica| replica.in_sync && !replica.lane().is_safe(replica.last))
+        {
             waits.add(replica.lane(), replica.last);
         }
     }
@@ -418,27 +429,28 @@ impl Replication {
         begun: u64,
         last: EntryId,
     ) -> bool {
-        let (epoch, number) = (self.epoch, stream.number);
-        let Some(lacking) = self.recent.between(last, self.last_entry()) else { return false };
-        let mut last = 0;
-        for entry in lacking {
+        let Some(missing) = self.recent.between(last, self.last_entry()) else { return false };
+        let mut position = 0;
+        for entry in missing {
             let EntryId { epoch: origin, sequence } = entry.id;
-            let head = Head { partition, epoch, sequence, stream: number, origin };
-            last = stream.append(&Record::Entry(head), &entry.effects);
+            let head = Head { partition, epoch: self.epoch, sequence, stream: stream.number, origin };
+            position = stream.append(&Record::Entry(head), &entry.effects);
         }
         self.attach(Arc::clone(stream), begun);
-        self.replicas
-            .iter_mut()
-            .filter(|replica| replica.stream.number == number)
-            .for_each(|replica| (replica.last, replica.awaited) = (last, last));
+        for replica in &mut self.replicas {
+            if replica.stream.number == stream.number {
+                replica.last = position;
+                replica.awaited = position;
+            }
+        }
         true
     }
 
-    /// Ends a promotion. The first entry of an epoch is an empty one, as in Raft: changes that are made while there is no
-    /// replica are no entries, and an entry that an earlier primary left with a hint holder must not fit after them.
+    /// Ends a promotion. As in Raft, the epoch begins with an empty entry. Changes made without replicas produce no
+    /// entries, so an entry that an earlier primary left with a hint holder could otherwise pass for the next one.
     ///
-    /// Nothing is answered before all replicas have this entry themselves. So whatever a replica lacks of what clients
-    /// were told belongs to the epoch in which its copy ends.
+    /// No reply is sent until all replicas have acknowledged the empty entry; hint holders cannot stand in for that. So
+    /// if a replica lacks a confirmed write, that write is from the same epoch as the replica's last entry.
     pub fn begin_to_serve(&mut self, partition: u8) {
         debug_assert!(!self.is_syncing(), "a replica in a full sync would count as in sync");
         self.role = Role::Primary;
@@ -454,8 +466,10 @@ impl Replication {
 
     /// Starts the present epoch with an empty copy. A copy elsewhere with the same entry number has other entries; the
     /// epoch tells them apart.
-    pub(crate) fn begin_anew(&mut self, partition: u8, now_ns: u64) {
-        (self.made_in, self.sequence, self.is_whole) = (self.epoch, 0, true);
+    pub(crate) fn begin_empty(&mut self, partition: u8, now_ns: u64) {
+        self.made_in = self.epoch;
+        self.sequence = 0;
+        self.is_whole = true;
         self.completions.restart(now_ns);
         self.forget_notices();
         self.completions.count_from(self.since);
@@ -532,17 +546,19 @@ impl Replication {
             .collect()
     }
 
-    /// Whether every replica that is not in a full sync has acknowledged every entry. One that is begins again under the
-    /// next primary, and refuses what reaches it late.
+    /// Whether all replicas have acknowledged every entry. Replicas in a full sync are ignored: they start over under
+    /// the next primary, and refuse entries that arrive late.
     pub fn has_all_arrived(&self) -> bool {
-        // Nothing rests on the disk of a joining node yet, so a hand-over does not wait for its sync.
-        let has_all = |it: &ReplicaLink| if it.in_sync { it.has_caught_up() } else { it.lane().has(it.last) };
+        // Nothing depends on a joining node's disk yet, so a hand-over does not wait for its fsync.
+        let has_all = |replica: &ReplicaLink| {
+            if replica.in_sync { replica.has_caught_up() } else { replica.lane().has(replica.last) }
+        };
         self.replicas.iter().all(|replica| replica.full_sync.is_some() || has_all(replica))
     }
 }
 
 /// Sorts the keys and removes duplicates.
-fn each_once<K: Ord>(mut keys: Vec<K>) -> Vec<K> {
+fn sorted_unique<K: Ord>(mut keys: Vec<K>) -> Vec<K> {
     if keys.len() > 1 {
         keys.sort_unstable();
         keys.dedup();
@@ -598,24 +614,26 @@ mod tests {
 
     /// A new primary that has an entry which its replica lacks, and the stream to that replica.
     fn promoted() -> (Replication, Arc<ReplicationStream>) {
-        let (mut own, stream) = (Replication::new(Role::Promoting, 2), ReplicationStream::new(2, 1));
+        let mut replication = Replication::new(Role::Promoting, 2);
+        let stream = ReplicationStream::new(2, 1);
         let [theirs, id] = [10, 11].map(|sequence| EntryId { epoch: 1, sequence });
-        own.recent.push(theirs, LogEntry { id, effects: vec![1] });
-        (own.made_in, own.sequence) = (id.epoch, id.sequence);
-        assert!(own.attach_behind(0, &stream, 0, theirs));
-        own.begin_to_serve(0);
-        (own, stream)
+        replication.recent.push(theirs, LogEntry { id, effects: vec![1] });
+        replication.made_in = id.epoch;
+        replication.sequence = id.sequence;
+        assert!(replication.attach_behind(0, &stream, 0, theirs));
+        replication.begin_to_serve(0);
+        (replication, stream)
     }
 
     /// Otherwise the replica, if it took over in turn, might get another entry of the earlier primary from one hint holder,
     /// after which those of this one would not fit.
     #[test]
     fn hint_holders_stand_in_only_for_a_replica_that_knows_the_epoch() {
-        let (mut own, stream) = promoted();
-        own.effects().extend(b"one");
-        own.commit(0);
+        let (mut replication, stream) = promoted();
+        replication.effects().extend(b"one");
+        replication.commit(0);
         let mut waits = Waits::default();
-        own.add_waits(&mut waits, false);
+        replication.add_waits(&mut waits, false);
         stream.keep(3);
         stream.ack(1);
         assert_eq!(poll(&mut waits), Poll::Pending);

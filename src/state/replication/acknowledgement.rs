@@ -1,12 +1,12 @@
 //! A replica's answer to a frame of a replication stream, and its layout on links.
 //!
-//! A refusal concerns one partition. The replica goes on with all others, and the primary counts the frame as arrived
-//! once nothing rests on the refused records any more (`replication/reconciler/refused.rs`).
+//! A refusal concerns one partition. The replica goes on with all others, and the primary counts the frame as
+//! acknowledged once no reply depends on the refused records (`replication/reconciler/refused.rs`).
 
 use crate::state::State;
 use crate::state::keyspace::evict::copies;
 
-/// The first version of the link protocol whose primaries read refusals. An earlier one would take the frame for applied.
+/// The first version of the link protocol whose primaries read refusals. Older ones would treat the frame as applied.
 pub(crate) const REFUSALS_SINCE: u16 = 8;
 
 /// The room of a node that has no limit.
@@ -17,16 +17,17 @@ const UNLIMITED: [u64; 2] = [u64::MAX; 2];
 pub struct Refused {
     /// The partition.
     pub partition: u8,
-    /// The epoch of these records.
+    /// The epoch of the refused records.
     pub epoch: u64,
 }
 
 /// What a replica says once it is done with a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acknowledgement {
-    /// How many bytes it has left: for the copies that it is being given, and for a partition's last one.
+    /// The replica's free bytes: first for an ordinary new copy, then for a copy that is about to be its partition's
+    /// only one.
     pub(super) room: [u64; 2],
-    /// What it has not applied.
+    /// The partitions whose records the replica has not applied.
     pub refused: Vec<Refused>,
 }
 
@@ -72,7 +73,8 @@ mod tests {
     fn an_acknowledgement_is_read_as_it_was_written_and_never_without_its_refusals() {
         let some = vec![Refused { partition: 0, epoch: 1 }, Refused { partition: 255, epoch: 1 << 40 }];
         for (room, refused, len) in [(UNLIMITED, vec![], 0), ([7, 9], vec![], 16), (UNLIMITED, some, 34)] {
-            let (answer, mut bytes) = (Acknowledgement { room, refused }, Vec::new());
+            let answer = Acknowledgement { room, refused };
+            let mut bytes = Vec::new();
             answer.write(&mut bytes);
             assert_eq!((bytes.len(), Acknowledgement::read(&bytes)), (len, Some(answer)));
             bytes.push(0);

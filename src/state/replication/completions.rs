@@ -9,8 +9,10 @@
 //! until the client's node has said that it no longer waits (`state/cluster/awaited.rs`). So no clock decides whether a
 //! request may run.
 //!
-//! Nobody says that of *foreign* records: those of processes that have ended, and of transactions
-//! in link protocol 7. They are kept for some seconds, and their senders tell how old a request is.
+//! No such report comes for *foreign* records: those of processes that have ended, and of transactions in link protocol
+//! 7. They are kept for some seconds, and a retry states the age of its request.
+//!
+//! Requests that may block have odd numbers, and all others even ones.
 
 use super::effect::{self, first_completion};
 use super::quotes::Quoted;
@@ -18,18 +20,18 @@ use crate::state::cluster::awaited::{Senders, Status};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
-/// By how much records may grow before the needless ones are dropped, in bytes, besides as much again as was kept.
+/// Records are tidied once they take twice the bytes that the last tidying kept, plus this many.
 const SLACK_BYTES: usize = 4 << 10;
 /// How long foreign records are kept at least, in ns, unless there are many.
 const FOREIGN_NS: u64 = 10_000_000_000;
 /// How many bytes of the latest foreign records are kept at least.
 pub const FOREIGN_BYTES: usize = 256 << 10;
-/// How long a foreign request that was sent again may still arrive for the first time, in ns.
+/// How long after a retry of a foreign request its first attempt may still arrive, in ns.
 const LATE_NS: u64 = 60_000_000_000;
 /// Added to the age of a request, which is rounded, in ns.
 const MARGIN_NS: u64 = 10_000_000;
 /// In a full sync, the record with this number has [`Completions::complete_since`] as its answer.
-const SINCE: u64 = 0;
+const COMPLETE_SINCE_RECORD: u64 = 0;
 
 /// A number for a foreign record of a request that does not block.
 pub(crate) fn foreign_number() -> u64 {
@@ -43,14 +45,15 @@ pub struct Attempt {
     pub request: u64,
     /// How often it was sent before.
     pub before: u8,
-    /// Whether it is recorded even if it changes nothing. If it ran again, it would run after later requests of its pipeline.
+    /// Whether later requests of its pipeline follow it. It is then recorded even if it changes nothing, because a
+    /// retry would run after them.
     pub is_followed: bool,
 }
 
 /// When a request was first sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Began {
-    /// The version of the sender's map by then; `None` if the request is foreign.
+    /// The version of the sender's map at that time; `None` if the request is foreign.
     pub version: Option<u64>,
     /// How long ago, in ns.
     pub age_ns: u64,
@@ -67,19 +70,21 @@ pub enum Found {
     Unknown,
 }
 
-/// Records in one block of memory and in the form of effects, as they are written with each change and hardly ever read.
+/// Records, encoded as effects in one buffer. That is cheap to append to, which matters because each change writes a
+/// record and few are ever read.
 #[derive(Default)]
 struct Records {
     bytes: Vec<u8>,
-    /// Where those of the first `indexed` bytes begin. After a failover, thousands may be looked for.
+    /// The offset of each record, by request. It is built on demand, as a failover may bring thousands of lookups.
     index: HashMap<u64, usize>,
+    /// The length of the prefix of `bytes` that `index` covers.
     indexed: usize,
 }
 
 impl Records {
     #[inline]
     fn push(&mut self, request: u64, answer: Option<&[u8]>) {
-        // Evicting keys would free none of it.
+        // Records do not count against `maxmemory`, because evicting keys would not free them.
         crate::memory::aside(|| effect::write_complete(&mut self.bytes, request, answer));
     }
 
@@ -93,7 +98,8 @@ impl Records {
     }
 
     fn retain(&mut self, mut keeps: impl FnMut(u64, Option<&[u8]>) -> bool) {
-        let (mut at, mut kept) = (0, 0);
+        let mut at = 0;
+        let mut kept = 0;
         while let Some((request, answer, len)) = first_completion(&self.bytes[at..]) {
             if keeps(request, answer) {
                 if at > kept {
@@ -104,7 +110,8 @@ impl Records {
             at += len;
         }
         self.bytes.truncate(kept);
-        (self.index, self.indexed) = Default::default();
+        self.index = HashMap::new();
+        self.indexed = 0;
     }
 }
 
@@ -112,23 +119,25 @@ impl Records {
 #[derive(Default)]
 pub struct Completions {
     records: Records,
-    /// The records that share long values with the keys, and the length of their answers.
+    /// The records that share long values with the keys.
     quoted: BTreeMap<u64, Quoted>,
+    /// The total length of the answers in `quoted`.
     quoted_bytes: usize,
-    /// The length that both kinds had after the last [`Completions::tidy`].
+    /// The bytes in `records` and `quoted` after the last [`Completions::tidy`].
     kept_bytes: usize,
-    /// No record is missing of a request that was first sent under this version of the map or a later one. `None` while the
-    /// copy is not in sync, if it has come without its records.
+    /// The copy has the records of all requests first sent under this version of the map or a later one. `None` if the
+    /// copy was made without its records and is not in sync yet.
     complete_since: Option<u64>,
-    /// The foreign records from before and since `turned_ns`.
+    /// Two generations of foreign records: from before `rotated_ns`, and since then. A rotation drops the older one.
     foreign: [Records; 2],
-    turned_ns: u64,
-    /// Foreign records from before this time may be missing: those with even numbers, and those of requests that may block,
-    /// which wait for longer.
+    rotated_ns: u64,
+    /// Foreign records from before this time may have been dropped. Indexed by the request's lowest bit: blocking
+    /// requests can be much older, so they have a time of their own.
     foreign_since_ns: [u64; 2],
     /// The latest attempt of each request that was sent again, and when it came.
     repeated: HashMap<u64, (u8, u64)>,
-    /// What was known when requests were last taken out of `repeated`. An earlier attempt of these may yet arrive.
+    /// The senders' reports when `repeated` was last pruned. They expose late attempts of the requests that were
+    /// removed.
     settled: Option<Senders>,
 }
 
@@ -137,16 +146,16 @@ impl Completions {
     #[inline]
     pub fn add(&mut self, request: u64, answer: Option<&[u8]>) {
         match answer {
-            Some(version) if request == SINCE => {
+            Some(version) if request == COMPLETE_SINCE_RECORD => {
                 self.complete_since = version.try_into().ok().map(u64::from_le_bytes);
             }
-            // The logs of 0.1.0 have this for a request that has made a consumer, and waits.
+            // Logs of 0.1.0 record an empty answer for a request that has created a consumer and is still blocked.
             Some([]) if request & 1 == 1 => {}
             _ => self.records.push(request, answer),
         }
     }
 
-    /// [`Completions::add`] for an answer with quotes.
+    /// [`Completions::add`] for an answer with quotes. With `None`, a retry learns only that the request may have run.
     pub(crate) fn add_quoted(&mut self, request: u64, answer: Option<Quoted>) {
         let Some(answer) = answer else { return self.add(request, None) };
         self.quoted_bytes += answer.bytes();
@@ -155,7 +164,7 @@ impl Completions {
 
     /// Removes all records, as the copy they belong to is replaced.
     pub fn restart(&mut self, now_ns: u64) {
-        *self = Completions { turned_ns: now_ns, foreign_since_ns: [now_ns; 2], ..Completions::default() };
+        *self = Completions { rotated_ns: now_ns, foreign_since_ns: [now_ns; 2], ..Completions::default() };
     }
 
     /// Notes that the copy gets all entries that are written under the map of `version`, and from then on.
@@ -166,8 +175,8 @@ impl Completions {
     /// Appends the effects that give another copy these records.
     pub(crate) fn write_all(&self, effects: &mut Vec<u8>) {
         if let Some(version) = self.complete_since {
-            effect::write_complete(effects, SINCE, Some(&version.to_le_bytes()));
-            // A foreign one may turn out to be of a process that the map does not name yet.
+            effect::write_complete(effects, COMPLETE_SINCE_RECORD, Some(&version.to_le_bytes()));
+            // Foreign records are included: one may belong to a new process that the map does not name yet.
             for records in self.foreign.iter().chain([&self.records]) {
                 effects.extend_from_slice(&records.bytes);
             }
@@ -181,7 +190,7 @@ impl Completions {
     pub(crate) fn is_empty(&self) -> bool {
         self.repeated.is_empty()
             && self.quoted.is_empty()
-            && self.foreign.iter().chain([&self.records]).all(|all| all.bytes.is_empty())
+            && self.foreign.iter().chain([&self.records]).all(|records| records.bytes.is_empty())
     }
 
     /// Whether the records have grown enough for [`Completions::tidy`] to be worth its time.
@@ -208,16 +217,16 @@ impl Completions {
             status == Status::Awaited
         });
         self.quoted_bytes = self.quoted.values().map(Quoted::bytes).sum();
-        if now_ns.saturating_sub(self.turned_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
+        if now_ns.saturating_sub(self.rotated_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
             std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
                 match senders.status(request) {
                     Status::Awaited => records.push(request, answer),
-                    Status::Foreign => foreign_since_ns[(request & 1) as usize] = self.turned_ns,
+                    Status::Foreign => foreign_since_ns[(request & 1) as usize] = self.rotated_ns,
                     Status::Done => {}
                 }
                 false
             });
-            self.turned_ns = now_ns;
+            self.rotated_ns = now_ns;
         }
         self.kept_bytes = records.bytes.len() + self.quoted_bytes;
         crate::memory::aside(|| records.bytes.shrink_to(4 * (records.bytes.len() + SLACK_BYTES)));
@@ -231,10 +240,11 @@ impl Completions {
         }
     }
 
-    /// Makes the attempts before this one [late](Completions::is_late).
+    /// Marks all earlier attempts of the same request as [late](Completions::is_late), so that they never run.
     pub(crate) fn bar_earlier(&mut self, attempt: Attempt, now_ns: u64) {
-        let latest = self.repeated.entry(attempt.request).or_default();
-        *latest = (latest.0.max(attempt.before), now_ns);
+        let (latest, arrived_ns) = self.repeated.entry(attempt.request).or_default();
+        *latest = attempt.before.max(*latest);
+        *arrived_ns = now_ns;
     }
 
     /// Looks for the record of a request that `began` earlier. From now on, its earlier attempts are
@@ -245,7 +255,8 @@ impl Completions {
             return Found::Answer(answer.join());
         }
         let [older, newer] = &mut self.foreign;
-        let found = [&mut self.records, newer, older].into_iter().find_map(|all| all.find(attempt.request));
+        let found =
+            [&mut self.records, newer, older].into_iter().find_map(|records| records.find(attempt.request));
         let is_complete = match began.version {
             Some(version) => self.complete_since.is_some_and(|since| since <= version),
             None => {
@@ -263,12 +274,16 @@ impl Completions {
         crate::store::prefetch::prefetch(self.records.bytes.as_ptr_range().end);
     }
 
-    /// Whether a later attempt has arrived before this one, which must not run any more.
+    /// Whether `attempt` must not run, because a later attempt has overtaken it or its sender no longer waits.
     #[inline]
     pub fn is_late(&self, attempt: Attempt) -> bool {
-        attempt.request != 0
-            && (self.repeated.get(&attempt.request).is_some_and(|(latest, _)| *latest > attempt.before)
-                || self.settled.as_ref().is_some_and(|all| all.status(attempt.request) == Status::Done))
+        if attempt.request == 0 {
+            return false;
+        }
+        let is_overtaken =
+            self.repeated.get(&attempt.request).is_some_and(|(latest, _)| *latest > attempt.before);
+        is_overtaken
+            || self.settled.as_ref().is_some_and(|senders| senders.status(attempt.request) == Status::Done)
     }
 }
 

@@ -72,21 +72,21 @@ pub mod kind {
     pub(super) const LIFETIME: u8 = 20;
     /// Remove a key, and keep its value as a stale one.
     pub(super) const KEEP_STALE: u8 = 21;
-    /// Remove a key, and give it the remains that the next effect would set as an entry.
+    /// Remove a key, and keep a tombstone or stale value for it, which follows in the layout of a put.
     pub(super) const REMAINS: u8 = 22;
     /// Remove the remains of a key.
     pub(super) const DROP_REMAINS: u8 = 23;
-    /// Begin or end to keep the keys of caches without replicas: see `unreplicated.rs`.
+    /// Start or stop keeping the keys of unreplicated caches: see `unreplicated.rs`.
     pub(super) const MOVE: u8 = 24;
     /// Record that something is outdated upstream: see `state/warm/record.rs`.
     pub(super) const UPSTREAM_OWED: u8 = 25;
-    /// Drop such a record.
+    /// Record that something is up to date upstream again.
     pub(super) const UPSTREAM_PAID: u8 = 26;
     /// [`COMPLETE`] with an answer that names its long values: see `quotes.rs`.
     pub(super) const QUOTING: u8 = 27;
-    /// Add bytes to a string, and set all else of its entry but the attachment.
+    /// Add bytes to a string, and set its expiry, flags, version and marks.
     pub(super) const AMEND: u8 = 28;
-    /// Nothing, for a replica: see `exported.rs`.
+    /// Inform followers. Replicas skip it: see `exported.rs`.
     pub(super) const EXPORTED: u8 = 16;
     /// Set the version, the tags and the lock of a key, if it is there.
     pub(super) const ATTACH: u8 = 13;
@@ -96,7 +96,7 @@ use kind::{
     REMOVE, SWAP,
 };
 
-/// Room for the short effects that follow a long one, for which the whole buffer would be copied again.
+/// Spare capacity after a long effect. Without it, the next short effect would reallocate the whole buffer.
 const LATER_EFFECTS_BYTES: usize = 1024;
 
 /// Writes the effect of a command that ran at `now_ms` on database `db`.
@@ -128,13 +128,14 @@ pub(crate) fn write_encoded_put(out: &mut Vec<u8>, db: usize, entry: &Entry, enc
     write_put_by(out, db, entry, |out| append_large(out, encoded));
 }
 
-/// A buffer in which to encode a large value of about so many `bytes`. It has room for what will surround the value in an
-/// entry, and in the queue of the log.
+/// A buffer in which to encode a large value whose estimated size is `bytes`. It has spare capacity for the headers
+/// that the entry and the log's queue add.
 pub(crate) fn buffer_for(bytes: usize) -> Vec<u8> {
     crate::memory::aside(|| Vec::with_capacity(bytes + bytes / 16 + LATER_EFFECTS_BYTES))
 }
 
-/// [`bytes`] for a `value` whose buffer may replace `out`. Shifting it there is many times faster than filling new pages.
+/// Like [`bytes`], but reuses the buffer of `value` as `out` if both fit into it. Shifting the value within its buffer
+/// is many times faster than copying it to new pages.
 pub(crate) fn append_large(out: &mut Vec<u8>, mut value: Vec<u8>) {
     let len = value.len();
     number(out, len as u64);
@@ -173,11 +174,11 @@ fn write_put_by(out: &mut Vec<u8>, db: usize, entry: &Entry, write_value: impl F
 /// Writes the length and the bytes of `object`. It is encoded in place, as each copy of a large one holds up its worker.
 fn write_object(out: &mut Vec<u8>, object: &Object) {
     let start = out.len();
-    // The weight mostly has as many digits as the length, and then nothing has to move.
+    // Reserve space for the length. The weight usually encodes to as many bytes, so the value need not be shifted.
     number(out, object.weight() as u64);
     let value_at = out.len();
     crate::memory::aside(|| {
-        // Other types take far less than their weight, or make their own room.
+        // Other types encode to far less than their weight, or reserve space themselves.
         if matches!(object, Object::List(_) | Object::Stream(_)) {
             out.reserve(object.weight());
         }
@@ -302,7 +303,8 @@ pub(crate) fn write_partners(out: &mut Vec<u8>, partners: &[u8]) {
     partners.iter().for_each(|partner| number(out, (*partner).into()));
 }
 
-/// Writes the effect that says under which `stamp` the partition is filed.
+/// Writes the effect that records the version (`stamp`) of the table of regions by which the partition's keys are
+/// placed.
 pub(crate) fn write_filed(out: &mut Vec<u8>, stamp: u64) {
     out.push(kind::FILED);
     number(out, stamp);
@@ -343,7 +345,7 @@ pub(crate) fn write_quoting(out: &mut Vec<u8>, request: u64, answer: &impl Seria
     encoded(out, answer);
 }
 
-/// Writes the effect that turns a string into that of `entry`, which has got the bytes `added` `in_front` or at its end.
+/// Writes the effect that appends `added` to a string, or prepends it if `in_front`. `entry` is the result.
 pub(crate) fn write_amend(out: &mut Vec<u8>, db: usize, entry: &Entry, added: &[u8], in_front: bool) {
     out.extend([kind::AMEND, in_front.into()]);
     write_put_by(out, db, entry, |out| bytes(out, added));
@@ -362,6 +364,7 @@ pub(super) fn begin_exported(out: &mut Vec<u8>) {
 /// A record about upstream. `state/warm/record.rs` says what its tag and its name mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct UpstreamRecord<'a> {
+    /// True if upstream has become outdated, false if it is up to date again.
     pub(crate) is_owed: bool,
     pub(crate) tag: u8,
     pub(crate) name: &'a [u8],
@@ -389,19 +392,20 @@ pub(crate) fn number(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
+/// Writes the length of `value`, and then its bytes.
 pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     number(out, value.len() as u64);
     if out.capacity() - out.len() < value.len() {
-        return grow_by(out, value);
+        return grow_and_append(out, value);
     }
     out.extend_from_slice(value);
 }
 
 /// Appends a `value` for which `out` has no room yet.
 #[cold]
-fn grow_by(out: &mut Vec<u8>, value: &[u8]) {
+fn grow_and_append(out: &mut Vec<u8>, value: &[u8]) {
     crate::memory::extend_capacity(out, value.len());
-    // A large value begins a page, and its copy begins a few bytes into one. On AMD's Zen 3, the instruction that glibc uses for
-    // more than 2 KB takes ten times as long then.
+    // A large value is page-aligned, and its copy starts a few bytes into a page. With that offset, the instruction
+    // that glibc uses to copy more than 2 KB is ten times slower on AMD's Zen 3.
     value.chunks(2 << 10).for_each(|chunk| out.extend_from_slice(chunk));
 }

@@ -1,8 +1,9 @@
-//! The effects that only other servers need, and that are written only while some follow (`state/export.rs`).
+//! The effects that only followers need: other servers that replicate from the cluster (`state/export.rs`). They are
+//! written only while there are followers.
 //!
-//! A replica runs a command with its primary's clock and code. A Redis has neither, so the primary says of each such command
-//! who else may run it, and adds commands with the same result for the others. Replicas skip all that, but keep it in their
-//! tails.
+//! A replica runs a command with its primary's clock and code. A Redis has neither, so the primary marks each command
+//! with the followers that may run it, and adds equivalent commands for the others. Replicas do not apply these
+//! effects, but keep them in their tails.
 
 use super::effect::{self, Reader};
 use crate::state::State;
@@ -15,9 +16,9 @@ use crate::store::extra::Extra;
 pub(crate) enum Audience {
     Nobody,
     All,
-    /// Those that can hold this. For the others it counts as left out.
+    /// The followers that support this feature. For the others, the command is counted as left out.
     With(Extra),
-    /// Those that cannot.
+    /// The followers that do not support this feature.
     Without(Extra),
 }
 
@@ -51,7 +52,7 @@ pub(crate) enum Whole {
 }
 
 impl Whole {
-    /// The partitions that may have keys of its databases. It need not visit others.
+    /// The partitions that may have keys of the affected databases. The change can skip all others.
     pub(crate) fn partitions(self, state: &State) -> PartitionSet {
         let sharding = state.keyspace.sharding();
         let homes: Option<PartitionSet> = match self {
@@ -63,14 +64,14 @@ impl Whole {
     }
 }
 
-/// One of these effects.
+/// An effect for followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exported<'a> {
-    /// Who runs the command that the replicas run next.
+    /// Names the followers that are to run the next command effect.
     Next(Audience),
     /// A command in a database. Its arguments lie one after the other, each as [`effect::bytes`].
     Command(Audience, usize, &'a [u8]),
-    /// The entry is one of a request, with this number, that has changed these partitions.
+    /// Marks the entry as part of a request that changed all these partitions. The number identifies the request.
     Together(u64, PartitionSet),
     /// Begins a full sync, and tells the new copy to keep a tail.
     Followed,
@@ -79,7 +80,7 @@ pub(crate) enum Exported<'a> {
 }
 
 impl<'a> Exported<'a> {
-    /// Appends it to `out`.
+    /// Appends the encoded effect to `out`.
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         effect::begin_exported(out);
         match self {
@@ -131,35 +132,42 @@ impl Partition {
         }
     }
 
-    /// Has the followers in `audience`, if there are any, run a command in database `db`.
+    /// Writes a command in database `db` for the followers in `audience`. Does nothing if there are no followers.
     pub(crate) fn export<A: AsRef<[u8]>>(
         &mut self,
         audience: Audience,
         db: usize,
         args: impl IntoIterator<Item = A>,
     ) {
-        if let Some(own) = self.replication.as_mut().filter(|own| own.is_followed() && own.copies(db)) {
+        if let Some(replication) = &mut self.replication
+            && replication.is_followed()
+            && replication.copies(db)
+        {
             let mut encoded = Vec::with_capacity(64);
-            args.into_iter().for_each(|arg| effect::bytes(&mut encoded, arg.as_ref()));
-            Exported::Command(audience, db, &encoded).write(own.effects());
+            for arg in args {
+                effect::bytes(&mut encoded, arg.as_ref());
+            }
+            Exported::Command(audience, db, &encoded).write(replication.effects());
         }
     }
 }
 
-/// Marks the entries that one request is about to write in the `held` partitions, so that followers get them at once.
+/// Marks the entries that one request is about to write in the `held` partitions, so that followers get them together.
 ///
-/// Where there are replicas, a request that must be atomic is a distributed transaction instead. The entries of the others
-/// may be lost separately, so none must wait for another.
+/// Does nothing if a partition has replicas. Atomic requests are distributed transactions then, and a failover may lose
+/// one entry of any other request, for which the remaining entries must not wait.
 #[cold]
 pub(crate) fn tie_together(held: &mut Held) {
     let mut changed: Vec<_> = held
         .iter_mut()
         .filter_map(|(number, partition)| Some((*number, partition.replication.as_deref_mut()?)))
-        .filter(|(_, own)| own.is_followed() && !own.effects.is_empty())
+        .filter(|(_, replication)| replication.is_followed() && !replication.effects.is_empty())
         .collect();
-    if changed.len() > 1 && changed.iter().all(|(_, own)| own.replicas.is_empty()) {
+    if changed.len() > 1 && changed.iter().all(|(_, replication)| replication.replicas.is_empty()) {
         let together =
             Exported::Together(fastrand::u64(..), changed.iter().map(|(number, _)| *number).collect());
-        changed.iter_mut().for_each(|(_, own)| together.write(&mut own.effects));
+        for (_, replication) in &mut changed {
+            together.write(&mut replication.effects);
+        }
     }
 }

@@ -5,10 +5,10 @@
 //! [`Db::scan_until`](crate::store::db::Db::scan_until), as they are at that moment. Large values are put off, and take
 //! many parts each (`full_sync/large.rs`).
 //!
-//! Between parts, changes are sent as to any replica. A command gives the right result there only if the replica has all
-//! its keys ([`FullSync::has`]). Otherwise the replica is sent the resulting state of the keys, and keys sent this way are
-//! skipped later. If some of them are large, it gets the command all the same, as other replicas need that, and those keys
-//! are put off.
+//! Between parts, changes are sent as to any replica. A command gives the right result there only if the replica has
+//! all its keys ([`FullSync::has`]). Otherwise the replica is sent the resulting state of the keys, which the scan then
+//! skips. If a changed key is large, its state is too much to send to all replicas. They get the command instead, and
+//! the full sync sends the large keys at its end.
 //!
 //! Invariant: for every key that the copy has, it holds what the partition holds.
 
@@ -40,9 +40,9 @@ pub struct FullSync {
     large: LargeValues,
     /// The size of the last part that was asked for, which determines what is large.
     size: Option<usize>,
-    /// The databases that have no replicas.
+    /// The databases that have no replicas, one bit each.
     pub(crate) skipped: u64,
-    /// Once the keys of the present database are sent: the position reached in its remains.
+    /// The scan cursor in the current database's remains (tombstones and stale values). `None` until its keys are sent.
     remains_cursor: Option<u64>,
 }
 
@@ -54,12 +54,15 @@ impl FullSync {
 
     /// Whether the copy has the current state of `key`.
     pub fn has(&self, db: usize, key: &[u8]) -> bool {
-        (self.has_passed(db, key) || self.is_ahead(db, key)) && !self.large.contains(db, key)
+        let was_reached = self.has_passed(db, key) || self.is_ahead(db, key);
+        was_reached && !self.large.contains(db, key)
     }
 
+    /// Whether the scan has gone past the position of `key`.
     fn has_passed(&self, db: usize, key: &[u8]) -> bool {
-        let is_behind = || self.remains_cursor.is_some() || u64::from(hash(key).reverse_bits()) < self.cursor;
-        db < self.db || (db == self.db && is_behind())
+        let is_scanned =
+            || self.remains_cursor.is_some() || u64::from(hash(key).reverse_bits()) < self.cursor;
+        db < self.db || (db == self.db && is_scanned())
     }
 
     /// Whether the state of `key` was sent ahead of its turn.
@@ -96,7 +99,9 @@ impl FullSync {
                 return false;
             }
             if self.skipped & bit(self.db) != 0 {
-                (self.db, self.cursor, self.remains_cursor) = (self.db + 1, 0, None);
+                self.db += 1;
+                self.cursor = 0;
+                self.remains_cursor = None;
                 continue;
             }
             if let Some(cursor) = self.remains_cursor {
@@ -104,11 +109,14 @@ impl FullSync {
                 continue;
             }
             self.cursor = db.scan_until(self.cursor, |entry| {
-                if self.is_ahead(self.db, entry.key()) || self.large.contains(self.db, entry.key()) {
-                } else if is_large(entry, size) {
-                    self.large.insert(self.db, entry.key());
-                } else {
-                    effect::write_put(part, self.db, entry);
+                let is_handled =
+                    self.is_ahead(self.db, entry.key()) || self.large.contains(self.db, entry.key());
+                if !is_handled {
+                    if is_large(entry, size) {
+                        self.large.insert(self.db, entry.key());
+                    } else {
+                        effect::write_put(part, self.db, entry);
+                    }
                 }
                 part.len() >= size
             });
@@ -118,15 +126,15 @@ impl FullSync {
                 self.db += 1;
             }
         }
-        let is_all = self.large.is_empty();
-        if is_all {
+        let is_done = self.large.is_empty();
+        if is_done {
             self.large.finish(dbs, part);
         }
-        is_all
+        is_done
     }
 
-    /// Writes `remains` of the present database from `cursor` on, until `part` has about `size` bytes. A replica goes
-    /// without stale values that would hold up others, and those with tags.
+    /// Writes the `remains` of the current database from `cursor` on, until `part` has about `size` bytes. Stale values
+    /// are left out if they have tags, or are large enough to delay other records.
     fn send_remains(&mut self, remains: Option<&Db>, cursor: u64, size: usize, part: &mut Vec<u8>) {
         let cursor = remains.map_or(0, |remains| {
             remains.scan_until(cursor, |entry| {
@@ -136,8 +144,12 @@ impl FullSync {
                 part.len() >= size
             })
         });
-        self.remains_cursor = Some(cursor).filter(|cursor| *cursor != 0);
-        self.db += usize::from(cursor == 0);
+        if cursor == 0 {
+            self.remains_cursor = None;
+            self.db += 1;
+        } else {
+            self.remains_cursor = Some(cursor);
+        }
     }
 }
 
@@ -152,61 +164,78 @@ impl Partition {
         args: impl ExactSizeIterator<Item = &'a [u8]>,
         keys: impl FnOnce() -> Option<Vec<DbKey>>,
     ) {
-        let Some(own) = self.replication.as_mut().filter(|own| own.has_changed()) else { return };
-        if own.is_moving(db) {
+        let Some(replication) = self.replication.as_mut().filter(|replication| replication.has_changed())
+        else {
+            return;
+        };
+        if replication.is_moving(db) {
             return self.note_states();
         }
-        if own.is_syncing() || own.has_staged() {
-            return self.note_command_with_care(db, now_ms, args, keys());
+        if replication.is_syncing() || replication.has_staged() {
+            return self.note_command_during_transfer(db, now_ms, args, keys());
         }
-        own.forget_changed();
-        effect::write_command(own.effects(), db, now_ms, args);
+        replication.forget_changed();
+        effect::write_command(replication.effects(), db, now_ms, args);
     }
 
+    /// The slow path of [`Partition::note_command`], taken during a full sync or while an argument is staged.
     #[cold]
-    fn note_command_with_care<'a>(
+    fn note_command_during_transfer<'a>(
         &mut self,
         db: usize,
         now_ms: i64,
         args: impl ExactSizeIterator<Item = &'a [u8]>,
         keys: Option<Vec<DbKey>>,
     ) {
-        let (Some(own), Some(mut keys)) = (&mut self.replication, keys) else { return self.note_states() };
-        let mut entries = own.changed().iter().filter_map(|(db, key)| self.dbs[*db].find(hash(key), key));
-        // A replica need not copy a staged string to make it a value.
-        if entries.any(|entry| own.may_refer_to(entry)) {
+        let (Some(replication), Some(mut keys)) = (&mut self.replication, keys) else {
+            return self.note_states();
+        };
+        let mut entries =
+            replication.changed().iter().filter_map(|(db, key)| self.dbs[*db].find(hash(key), key));
+        // Sent as a state, a staged string becomes the key's value at the replica without being copied.
+        if entries.any(|entry| replication.may_refer_to(entry)) {
             return self.note_states();
         }
-        // The command may also have looked at a key of another database, if it has changed that.
-        let changed = own.changed().to_vec();
+        // `keys` covers only the command's database. A key that it changed in another one may have been read as well.
+        let changed = replication.changed().to_vec();
         keys.extend_from_slice(&changed);
-        let is_lacking = keys.iter().any(|(db, key)| own.lacks(*db, key));
+        let is_lacking = keys.iter().any(|(db, key)| replication.lacks(*db, key));
         if is_lacking && !changed.iter().any(|(db, key)| self.is_sent_last(*db, key)) {
             return self.note_states();
         }
-        // Without some keys, the command may change others than it has changed here.
-        keys.retain(|(db, key)| is_lacking && !self.put_off(*db, key));
-        let Some(own) = &mut self.replication else { return };
-        own.take_changed();
-        own.write_command(db, now_ms, args);
-        keys.iter().for_each(|(db, key)| own.note(*db, key));
+        if is_lacking {
+            // A replica that lacks some of the keys may get any of them wrong. So all are sent again: the large ones at the
+            // end of the sync, the others right after the command.
+            keys.retain(|(db, key)| !self.put_off(*db, key));
+        } else {
+            keys.clear();
+        }
+        let Some(replication) = &mut self.replication else { return };
+        replication.take_changed();
+        replication.write_command(db, now_ms, args);
+        for (db, key) in &keys {
+            replication.note(*db, key);
+        }
         self.note_states();
     }
 
     /// Whether the value of `key` is large for some full sync.
     fn is_sent_last(&self, db: usize, key: &[u8]) -> bool {
-        let replicas = self.replication.iter().flat_map(|own| &own.replicas);
+        let replicas = self.replication.iter().flat_map(|replication| &replication.replicas);
         let size = replicas.filter_map(|replica| replica.full_sync.as_ref()?.size).min();
-        let size = size.unwrap_or(super::full_sync::PART_BYTES);
+        let size = size.unwrap_or(PART_BYTES);
         self.dbs[db].find(hash(key), key).is_some_and(|entry| is_large(entry, size))
     }
 
-    /// If the value of `key` is large, has all full syncs send it last, and returns true. Effects may then do anything to
-    /// that key in their copies.
+    /// If the value of `key` is large, makes all full syncs send it last, and returns true. Until then it does not
+    /// matter what effects do to that key in the unfinished copies.
     pub(crate) fn put_off(&mut self, db: usize, key: &[u8]) -> bool {
         let is_large = self.is_sent_last(db, key);
-        let replicas = self.replication.iter_mut().flat_map(|own| &mut own.replicas).filter(|_| is_large);
-        replicas.filter_map(|replica| replica.full_sync.as_mut()).for_each(|sync| sync.large.insert(db, key));
+        if is_large && let Some(replication) = &mut self.replication {
+            for sync in replication.replicas.iter_mut().filter_map(|replica| replica.full_sync.as_mut()) {
+                sync.large.insert(db, key);
+            }
+        }
         is_large
     }
 }

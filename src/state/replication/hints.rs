@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 const MAX_BYTES: usize = 16 << 20;
 /// How long entries are kept after the last one of their period, in ns. By then, a replica that could not take over
 /// has been given up.
-const KEPT_NS: u64 = 60_000_000_000;
+const RETENTION_NS: u64 = 60_000_000_000;
 
 /// The entries that this node keeps for others.
 #[derive(Default)]
@@ -38,20 +38,21 @@ pub struct Hints(Mutex<Inner>);
 struct Inner {
     periods: BTreeMap<PeriodId, Kept>,
     /// By partition, the highest epoch whose primary has asked what is kept. Entries of earlier ones are refused.
-    promised: VecMap<u8, u64>,
+    min_epochs: VecMap<u8, u64>,
 }
 
 /// A time in which a replica did not answer: the node that sends the stream, the number of the stream there, and the
 /// number of the period. Messages may overtake one another, so the end of one period must not affect the next.
 type PeriodId = (NodeId, u64, u64);
 
+/// The entries of one period.
 #[derive(Default)]
 struct Kept {
     /// Effects, by partition and entry.
     entries: BTreeMap<(u8, EntryId), Vec<u8>>,
     /// The total length of the effects.
     size: usize,
-    since_ns: u64,
+    last_added_ns: u64,
 }
 
 impl Hints {
@@ -69,9 +70,9 @@ impl Hints {
         if inner.periods.get(&period).map_or(0, |kept| kept.size) + records.len() > MAX_BYTES {
             return false;
         }
-        // A process that has restarted since it was asked learns of the new primary before it becomes a member again.
+        // A restart loses `min_epochs`, but the new process learns the epoch from the map before it is a member again.
         let is_current = |(partition, entry): &(u8, LogEntry)| {
-            let asked = inner.promised.get(partition).copied().unwrap_or_default();
+            let asked = inner.min_epochs.get(partition).copied().unwrap_or_default();
             entry.id.epoch >= asked.max(map.partitions[usize::from(*partition)].epoch)
         };
         let entries: Vec<_> = entries(records).collect();
@@ -96,17 +97,17 @@ impl Hints {
         sizes
     }
 
-    /// Drops what nobody can need any more.
+    /// Drops the periods that have had no new entry for so long that no successor can need them.
     pub fn expire(&self, now_ns: u64) {
-        self.0.lock().periods.retain(|_, kept| now_ns.saturating_sub(kept.since_ns) < KEPT_NS);
+        self.0.lock().periods.retain(|_, kept| now_ns.saturating_sub(kept.last_added_ns) < RETENTION_NS);
     }
 
     /// The entries of a partition that follow `last` without a gap, for its primary of `epoch`. Only those of the same
     /// epoch count: see [`begin_to_serve`](super::Replication::begin_to_serve).
     pub fn recall(&self, partition: u8, epoch: u64, last: EntryId) -> Vec<LogEntry> {
         let mut inner = self.0.lock();
-        let promised = inner.promised.entry(partition).or_default();
-        *promised = epoch.max(*promised);
+        let min_epoch = inner.min_epochs.entry(partition).or_default();
+        *min_epoch = epoch.max(*min_epoch);
         let kept = |sequence| {
             let id = EntryId { sequence, ..last };
             let effects = inner.periods.values().find_map(|kept| kept.entries.get(&(partition, id)))?;
@@ -119,7 +120,7 @@ impl Hints {
 impl Inner {
     fn add(&mut self, period: PeriodId, entries: Vec<(u8, LogEntry)>, now_ns: u64) {
         let kept = self.periods.entry(period).or_default();
-        kept.since_ns = now_ns;
+        kept.last_added_ns = now_ns;
         for (partition, entry) in entries {
             kept.size += entry.effects.len();
             let before = kept.entries.insert((partition, entry.id), entry.effects);
@@ -156,7 +157,8 @@ mod tests {
 
     #[test]
     fn deposed_primary_is_refused_once_its_successor_has_asked() {
-        let (hints, mut map) = (Hints::default(), Metadata::default());
+        let hints = Hints::default();
+        let mut map = Metadata::default();
         map.cluster = 1;
         assert!(hints.take(1, &message(4), &map, 0));
         assert_eq!(found(&hints, 4, 7), [(4, 8)]);
@@ -188,7 +190,7 @@ mod tests {
         assert_eq!(found(&hints, 5, 8), [(5, 9)]);
         assert!(hints.take(2, &end(0), &Metadata::default(), 0));
         assert_eq!(found(&hints, 5, 8), []);
-        hints.expire(KEPT_NS);
+        hints.expire(RETENTION_NS);
         assert_eq!(found(&hints, 4, 7), []);
     }
 }

@@ -1,4 +1,4 @@
-//! A replica as the primary of a partition sees it, and the lane in which it is sent the partition's records.
+//! A primary's view of one replica of a partition, and the choice of the lane that carries the partition's records.
 //!
 //! A stream has a lane for each worker. A worker that appends to its own lane shares no memory with others, and the
 //! record leaves and is acknowledged with the rest of its traffic. But lanes overtake each other. So a partition changes
@@ -12,8 +12,8 @@ use super::{Haste, Record, ReplicationStream};
 use crate::state::sync::worker::present_worker;
 use std::sync::{Arc, Weak};
 
-/// A lane takes no partition from another one if it is behind by this many records more than twice as far. A slow lane
-/// keeps its partitions for longer, and would otherwise collect them all.
+/// A partition does not switch to a lane whose backlog exceeds twice that of its present lane plus this many records.
+/// Partitions leave a slow lane less often, so it would otherwise collect them all.
 const LANE_SLACK: u64 = 256;
 
 /// A replica, as its primary sees it. What each request needs comes first, in one cache line.
@@ -28,13 +28,15 @@ pub struct ReplicaLink {
     pub begun: u64,
     /// The lane of the stream that the partition is in. All positions are in that lane.
     lane: usize,
-    /// The position of this partition's last record, and of the last one that replies wait for.
+    /// The position of this partition's last record.
     pub(crate) last: u64,
+    /// The position of the last record that all replies wait for: see [`Haste`].
     pub(super) awaited: u64,
     /// The progress of the full sync, while there is one.
     pub(crate) full_sync: Option<FullSync>,
-    /// The position at which the full sync began, and the most room that the node has had since.
+    /// The position at which the full sync began.
     pub(crate) first: u64,
+    /// The most free bytes that the node has reported since the full sync began.
     pub(crate) most_room: u64,
     /// The position at which the full sync ended.
     pub(crate) sync_end: u64,
@@ -59,8 +61,8 @@ impl ReplicaLink {
         }
     }
 
-    /// The link to a replica that needs `full_sync` of `partition`. Records for its previous copy may be on their way, and
-    /// must not arrive in the new one.
+    /// The link to a replica that needs a full sync of `partition`. If records for its previous copy are still in
+    /// flight, the sync uses their lane, so that they cannot arrive after it has begun.
     pub(super) fn empty(
         partition: u8,
         stream: Arc<ReplicationStream>,
@@ -77,32 +79,39 @@ impl ReplicaLink {
         self.stream.lane(self.lane)
     }
 
-    /// Sends a record.
+    /// Sends a record that replies wait for.
     #[inline]
     pub(crate) fn append(&mut self, record: &Record, effects: &[u8]) {
-        self.append_for(Haste::Now, record, effects);
+        self.append_with(Haste::Now, record, effects);
     }
 
-    /// Sends a record that may be in no hurry.
+    /// Sends a record. Replies wait for it only with [`Haste::Now`].
     #[inline]
-    pub(super) fn append_for(&mut self, haste: Haste, record: &Record, effects: &[u8]) {
-        self.last = self.lane().append_for(haste, record, effects);
+    pub(super) fn append_with(&mut self, haste: Haste, record: &Record, effects: &[u8]) {
+        self.last = self.lane().append_with(haste, record, effects);
         if haste == Haste::Now {
             self.awaited = self.last;
         }
     }
 
-    /// Moves the partition into the lane of the present worker, if it may leave its own.
+    /// Switches the partition to the current worker's lane, if that cannot reorder its records and the lane keeps up.
     #[inline]
     pub(super) fn follow_worker(&mut self) {
-        let Some(own) = present_worker().map(|worker| self.stream.lane_of(worker)) else { return };
-        if own == self.lane || !self.in_sync || !self.has_caught_up() {
+        let Some(worker) = present_worker() else { return };
+        let worker_lane = self.stream.lane_of(worker);
+        if worker_lane == self.lane || !self.in_sync || !self.has_caught_up() {
             return;
         }
-        let (next, is_staging) = (self.stream.lane(own), self.staged.iter().any(|it| it.strong_count() > 0));
+        let next = self.stream.lane(worker_lane);
+        let is_staging = self.staged.iter().any(|argument| argument.strong_count() > 0);
         let keeps_up = |behind| behind <= LANE_SLACK || behind <= 2 * self.lane().behind() + LANE_SLACK;
         if next.is_connected() && !is_staging && keeps_up(next.behind()) {
-            (self.lane, self.last, self.awaited, self.first, self.sync_end) = (own, 0, 0, 0, 0);
+            self.lane = worker_lane;
+            // The old lane's positions are all acknowledged, and mean nothing in the new one.
+            self.last = 0;
+            self.awaited = 0;
+            self.first = 0;
+            self.sync_end = 0;
         }
     }
 
@@ -132,34 +141,34 @@ mod tests {
     use crate::state::sync::worker::become_worker;
 
     /// A primary whose stream has the lanes of workers 0 and 1.
-    fn copied() -> (Replication, Arc<ReplicationStream>) {
-        let (mut own, stream) =
-            (Replication::new(Role::Primary, 1), ReplicationStream::for_workers(2, 1, 0, 2));
+    fn primary_with_two_lanes() -> (Replication, Arc<ReplicationStream>) {
+        let mut primary = Replication::new(Role::Primary, 1);
+        let stream = ReplicationStream::for_workers(2, 1, 0, 2);
         stream.lanes().for_each(|lane| lane.note_connected());
-        own.attach(Arc::clone(&stream), 0);
-        (own, stream)
+        primary.attach(Arc::clone(&stream), 0);
+        (primary, stream)
     }
 
     /// Has `worker` write an entry of partition 3; returns the ends of the lanes.
-    fn write(own: &mut Replication, worker: usize) -> Vec<u64> {
+    fn write(primary: &mut Replication, worker: usize) -> Vec<u64> {
         become_worker(worker);
-        own.effects().push(0);
-        own.commit(3);
-        own.replicas[0].stream.lanes().map(|lane| lane.end()).collect()
+        primary.effects().push(0);
+        primary.commit(3);
+        primary.replicas[0].stream.lanes().map(|lane| lane.end()).collect()
     }
 
     #[test]
     fn a_partition_changes_its_lane_only_when_all_its_records_have_arrived() {
-        let (mut own, stream) = copied();
-        assert_eq!(write(&mut own, 1), [0, 1]);
-        assert_eq!(write(&mut own, 0), [0, 2]);
+        let (mut primary, stream) = primary_with_two_lanes();
+        assert_eq!(write(&mut primary, 1), [0, 1]);
+        assert_eq!(write(&mut primary, 0), [0, 2]);
         stream.lane(1).keep(2);
         stream.lane(1).ack(1);
-        assert_eq!(write(&mut own, 0), [0, 3]);
+        assert_eq!(write(&mut primary, 0), [0, 3]);
         stream.lane(1).ack(3);
-        assert_eq!(write(&mut own, 0), [1, 3]);
+        assert_eq!(write(&mut primary, 0), [1, 3]);
         let mut waits = Waits::default();
-        own.add_waits(&mut waits, false);
+        primary.add_waits(&mut waits, false);
         assert!(waits.is_pending());
         stream.ack(1);
         assert!(!waits.is_pending());
@@ -167,25 +176,26 @@ mod tests {
 
     #[test]
     fn a_lane_that_is_far_behind_gets_no_further_partition() {
-        let ((mut own, stream), mut other) = (copied(), Replication::new(Role::Primary, 1));
+        let (mut primary, stream) = primary_with_two_lanes();
+        let mut other = Replication::new(Role::Primary, 1);
         other.attach(Arc::clone(&stream), 0);
         (0..=LANE_SLACK).for_each(|_| drop(write(&mut other, 1)));
-        assert_eq!(write(&mut own, 1), [1, LANE_SLACK + 1]);
+        assert_eq!(write(&mut primary, 1), [1, LANE_SLACK + 1]);
     }
 
     #[test]
     fn a_new_copy_follows_the_records_for_the_last_one() {
-        let (mut own, stream) = copied();
-        assert_eq!(write(&mut own, 1), [0, 1]);
-        own.detach(2);
-        own.attach_empty(3, Arc::clone(&stream), 1, &[], 1);
+        let (mut primary, stream) = primary_with_two_lanes();
+        assert_eq!(write(&mut primary, 1), [0, 1]);
+        primary.detach(2);
+        primary.attach_empty(3, Arc::clone(&stream), 1, &[], 1);
         stream.lane(1).ack(2);
-        assert_eq!(write(&mut own, 0), [0, 3]);
+        assert_eq!(write(&mut primary, 0), [0, 3]);
     }
 
     #[test]
     fn all_lanes_end_together() {
-        let (_, stream) = copied();
+        let (_, stream) = primary_with_two_lanes();
         stream.lane(1).break_off();
         assert!(stream.is_broken() && !stream.is_over());
         stream.lose();

@@ -1,4 +1,4 @@
-//! A partition's end of the append-only log (`state/log.rs`).
+//! How a partition writes to the append-only log (`state/log.rs`).
 //!
 //! A primary logs the entries that it sends, and a replica what it applies. An entry that refers to staged arguments is
 //! logged together with them, so that it needs no record before it.
@@ -14,8 +14,9 @@ use std::sync::Arc;
 /// The log, and the positions of a partition's records in it.
 pub(crate) struct Logged {
     pub(crate) log: Arc<Log>,
-    /// The position and the stamp of the last record.
+    /// The position of the partition's last record.
     last: u64,
+    /// The stamp of the partition's last record. Its next record is ordered after that.
     stamp: u64,
     /// The last record that other disks rely on: see [`Replication::make_durable`].
     durable: u64,
@@ -24,20 +25,22 @@ pub(crate) struct Logged {
 impl Partition {
     /// Logs all changes from now on. Outside a cluster, the partition's entries are those of epoch 0.
     pub(crate) fn start_logging(&mut self, log: &Arc<Log>) {
-        let own = self.replication.get_or_insert_with(|| Box::new(Replication::alone()));
-        if own.logged.is_none() {
-            if !own.is_copied() {
+        let replication = self.replication.get_or_insert_with(|| Box::new(Replication::alone()));
+        if replication.logged.is_none() {
+            if !replication.is_copied() {
                 // A script that was paused when the log was last turned off has left these.
-                own.take_changed();
-                own.effects.clear();
+                replication.take_changed();
+                replication.effects.clear();
             }
-            own.logged = Some(Logged { log: Arc::clone(log), last: 0, stamp: 0, durable: 0 });
+            replication.logged = Some(Logged { log: Arc::clone(log), last: 0, stamp: 0, durable: 0 });
         }
     }
 
     /// Logs no more changes.
     pub(crate) fn stop_logging(&mut self) {
-        self.replication.iter_mut().for_each(|own| own.logged = None);
+        if let Some(replication) = &mut self.replication {
+            replication.logged = None;
+        }
     }
 }
 
@@ -52,7 +55,8 @@ impl Replication {
         if let Some(logged) = &mut self.logged {
             let mut record = logged.log.record(logged.stamp);
             record.add(item);
-            (logged.last, logged.stamp) = (record.position(), record.stamp());
+            logged.last = record.position();
+            logged.stamp = record.stamp();
         }
     }
 
@@ -63,20 +67,22 @@ impl Replication {
         let mut record = logged.log.record(logged.stamp);
         let staged = refers(effects).then(|| self.staged.texts());
         add_entry(&mut record, partition, entry, staged.into_iter().flatten());
-        (logged.last, logged.stamp) = (record.position(), record.stamp());
+        logged.last = record.position();
+        logged.stamp = record.stamp();
     }
 
-    /// At the primary: logs the entry that is being sent, in `record` if there is one. It may take effects that nobody else needs.
+    /// At the primary: logs the entry that is being sent, as part of `record` if there is one. If the effects hold a
+    /// large value and only the log needs them, it takes their buffer instead of copying it.
     #[inline]
     pub(super) fn log_sent(&mut self, partition: u8, record: Option<&mut Record>) {
         let id = self.last_entry();
-        let hands_over = std::mem::take(&mut self.has_encoded)
+        let log_takes_buffer = std::mem::take(&mut self.has_encoded)
             && self.replicas.is_empty()
             && self.tail.is_none()
             && self.referred.is_empty();
         let Some(logged) = &mut self.logged else { return };
         let mut add = |record: &mut Record| {
-            if hands_over {
+            if log_takes_buffer {
                 record.add_large_entry(partition, id, std::mem::take(&mut self.effects));
             } else {
                 let entry = Item::Entry(partition, id, &self.effects);
@@ -84,16 +90,20 @@ impl Replication {
             }
             (record.position(), record.stamp())
         };
-        (logged.last, logged.stamp) = match record {
+        let (position, stamp) = match record {
             Some(record) => add(record),
             None => add(&mut logged.log.record(logged.stamp)),
         };
+        logged.last = position;
+        logged.stamp = stamp;
     }
 
     /// Makes the answers of distributed transactions wait until all entries so far are on disk, whatever `appendfsync`
     /// says. Each step of a commit relies on the one before, which another disk may have.
     pub(crate) fn make_durable(&mut self) {
-        self.logged.iter_mut().for_each(|logged| logged.durable = logged.last);
+        if let Some(logged) = &mut self.logged {
+            logged.durable = logged.last;
+        }
     }
 
     /// Adds the wait that [`Replication::make_durable`] has asked for.
@@ -106,9 +116,9 @@ impl Replication {
     /// Adds what a reply has to wait for in the log. While the log cannot be written, only replies to changes fail.
     #[inline]
     pub(super) fn add_log_wait(&self, waits: &mut Waits, is_change: bool) {
-        if let Some(Logged { log, last, .. }) = &self.logged
-            && (is_change || log.confirms() && !log.is_failing())
-        {
+        let Some(Logged { log, last, .. }) = &self.logged else { return };
+        let reads_wait = || log.confirms() && !log.is_failing();
+        if is_change || reads_wait() {
             waits.add_logged(log, log.usual_goal(*last));
         }
     }
@@ -118,18 +128,19 @@ impl Replication {
 #[inline(never)]
 pub(crate) fn commit_together(log: &Log, held: &mut Held) {
     let logged = held.iter().filter_map(|(_, partition)| partition.replication.as_ref()?.logged.as_ref());
-    let (after, mut record) = (logged.map(|logged| logged.stamp).max().unwrap_or(0), None);
+    let after = logged.map(|logged| logged.stamp).max().unwrap_or(0);
+    let mut record = None;
     for (number, partition) in held {
-        if let Some(own) = &mut partition.replication
-            && own.logged.is_some()
-            && !own.effects.is_empty()
+        if let Some(replication) = &mut partition.replication
+            && replication.logged.is_some()
+            && !replication.effects.is_empty()
         {
-            own.send(*number, Some(record.get_or_insert_with(|| log.record(after))), Haste::Now);
+            replication.send(*number, Some(record.get_or_insert_with(|| log.record(after))), Haste::Now);
         }
     }
 }
 
-/// Adds `entry`, between effects that stage the strings which it may refer to and effects that drop them.
+/// Adds `entry` to `record`. The `staged` strings that it may refer to are written before it, and released after it.
 #[inline]
 fn add_entry<'t>(
     record: &mut Record,

@@ -1,7 +1,8 @@
-//! The messages and keyspace events of a partition's writes, from their command until all subscribers' nodes have them.
+//! Notices: the pub/sub messages and keyspace events that a write causes, kept until all subscribers' nodes have them.
 //!
-//! They are a part of their write's entry, and leave once the replicas have that. Every copy keeps them until the primary says that
-//! they have arrived, and a new primary sends those that are left. Receivers know them by their entries, and drop what comes twice.
+//! A notice is part of its write's entry, and is sent once the replicas have that entry. Every copy keeps it until the
+//! primary says that it has arrived, and a new primary sends the remaining ones again. Receivers identify a notice by
+//! its entry, and drop duplicates.
 //!
 //! The reply to a write waits for its notices and invalidations, so whatever a client does next comes after them.
 
@@ -17,21 +18,24 @@ use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How often a recorded notice is copied besides for each replica: as an effect, for the log, and for a link.
-const COPIES: usize = 3;
+/// How often a recorded notice is copied in memory, in addition to once per replica: into the effect, the log and a
+/// link.
+const EXTRA_COPIES: usize = 3;
 
 /// The notices of a partition that has had any lately.
 #[derive(Default)]
 pub(super) struct Notices {
-    /// What the command that holds the partition has caused.
+    /// The notice of the command that holds the partition's lock.
     draft: Option<Draft>,
+    /// The trackers for which the current command has caused invalidations.
     invalidated: Vec<Arc<Tracker>>,
-    /// The last items that were sent.
+    /// The latest notices and invalidations that were sent. Replies to writes wait for their arrival.
     arrivals: Arrivals,
+    /// The recorded notices that may not have arrived, the oldest first.
     kept: VecDeque<Kept>,
     /// At the primary: the last entry whose notice has arrived, if the replicas have yet to hear of that.
     arrived: Option<EntryId>,
-    /// This node, which other nodes do not know as 0.
+    /// This node's id. Its local outbox goes by 0, which would mean nothing to a replica.
     me: NodeId,
 }
 
@@ -40,7 +44,7 @@ pub(super) struct Notices {
 pub(crate) struct Draft {
     pub notice: Notice,
     pub targets: Targets,
-    /// Whether the replicas can read it.
+    /// Whether the replicas understand the effect that records a notice.
     may_record: bool,
 }
 
@@ -48,23 +52,24 @@ pub(crate) struct Draft {
 struct Kept {
     entry: EntryId,
     parcel: Arc<Parcel>,
-    /// Its nodes with their processes. The subscribers of a later process have come after it.
+    /// The outbox of each target node, with that node's process at the time. After a restart the node is skipped, as
+    /// its subscribers are newer than the notice.
     targets: SmallVec<[(Arc<Outbox>, u64); 3]>,
-    /// At the primary: what it waits for before it leaves, and afterwards.
+    /// At the primary, once the notice is queued: the acknowledgements that it waits for, and its deliveries.
     sent: Option<(Waits, Arrivals)>,
 }
 
-/// The effect that tells a replica of notices. It means nothing in the log, which is read without it.
+/// The effect that tells a replica of notices. It is ignored when the log is loaded.
 #[derive(Serialize, Deserialize)]
 struct Recorded<I> {
     /// The notices up to this entry need no longer be kept.
     arrived: Option<EntryId>,
-    /// A further one, with its nodes and their processes.
+    /// A new notice to keep, with its target nodes and their processes.
     notice: Option<(I, Vec<(NodeId, u64)>)>,
 }
 
 impl Kept {
-    /// Whether the outboxes pass it over, as its write may be lost.
+    /// Whether a stream that the notice waits for is lost. The outboxes then skip it, as its write may be lost too.
     fn is_lost(&self) -> bool {
         self.sent.as_ref().is_some_and(|(waits, _)| waits.is_lost())
     }
@@ -82,21 +87,24 @@ impl Notices {
         }
     }
 
-    /// Queues the recorded notices that have not been, behind these `waits`.
+    /// Queues the recorded notices that are not queued yet. They are sent once `waits` are over.
     fn send_kept(&mut self, mut waits: Waits) {
-        let mut sent = self.kept.iter().rposition(|kept| kept.sent.is_some()).map_or(0, |last| last + 1);
-        if let Some(last) = self.kept.range(..sent).next_back() {
-            if (last.is_lost() || self.kept[0].is_lost()) && !waits.is_lost() {
-                // The partition has not needed that replica any more, and so was not promoted again.
-                sent = 0;
+        let mut first_unsent =
+            self.kept.iter().rposition(|kept| kept.sent.is_some()).map_or(0, |last| last + 1);
+        if let Some(last) = self.kept.range(..first_unsent).next_back() {
+            let were_skipped = last.is_lost() || self.kept[0].is_lost();
+            if were_skipped && !waits.is_lost() {
+                // The partition no longer uses the lost stream, so no promotion will send them again.
+                first_unsent = 0;
             } else if let Some((earlier, _)) = &last.sent
                 && !last.has_arrived()
             {
-                // If that one is passed over, so are these. Otherwise receivers would drop it when it comes again.
+                // If the earlier notice is skipped, the new ones must be too. Otherwise receivers would take it for a
+                // duplicate when it is sent again.
                 waits.append(earlier.of_replicas());
             }
         }
-        for kept in self.kept.range_mut(sent..) {
+        for kept in self.kept.range_mut(first_unsent..) {
             let living = kept.targets.iter().filter(|(outbox, process)| outbox.process() == *process);
             let arrivals = queue(&kept.parcel, living.map(|(outbox, _)| outbox), &waits);
             self.arrivals.extend(&arrivals);
@@ -138,7 +146,7 @@ impl Replication {
         }
     }
 
-    /// Has the reply to the current command wait until the invalidations of `tracker` have reached their node.
+    /// Makes the reply to the current command wait until the invalidations of `tracker` have reached their node.
     pub(crate) fn note_invalidated(&mut self, tracker: &Arc<Tracker>) {
         let invalidated = &mut self.notices.get_or_insert_default().invalidated;
         if !invalidated.iter().any(|other| Arc::ptr_eq(other, tracker)) {
@@ -149,10 +157,12 @@ impl Replication {
     /// Makes the notice of the current command a part of its effects, which are about to become the last entry.
     #[cold]
     pub(super) fn record_notice(&mut self, partition: u8) {
-        let (entry, replicas) = (self.last_entry(), self.replicas.len());
+        let entry = self.last_entry();
+        let replicas = self.replicas.len();
         let Some(notices) = &mut self.notices else { return };
-        let fits =
-            |draft: &Draft| crate::memory::has_room(bytes_of(&draft.notice.messages) * (COPIES + replicas));
+        let fits = |draft: &Draft| {
+            crate::memory::has_room(bytes_of(&draft.notice.messages) * (EXTRA_COPIES + replicas))
+        };
         let Some(mut draft) = notices.draft.take_if(|draft| replicas > 0 && draft.may_record && fits(draft))
         else {
             return;
@@ -166,13 +176,15 @@ impl Replication {
         notices.kept.push_back(kept);
     }
 
-    /// Queues the invalidations and notices that this node has not sent yet. The notices wait there until the last entry is safe.
+    /// Queues the unsent invalidations and notices. The notices wait in their outboxes until the last entry is safe.
     #[cold]
     pub(super) fn send_notices(&mut self) {
         let mut waits = Waits::default();
         self.add_unsafe_entries(&mut waits);
         let Some(notices) = &mut self.notices else { return };
-        notices.invalidated.drain(..).for_each(|tracker| tracker.flush(&mut notices.arrivals));
+        for tracker in notices.invalidated.drain(..) {
+            tracker.flush(&mut notices.arrivals);
+        }
         if self.role == Role::Primary {
             notices.send_kept(waits.of_replicas());
         }
@@ -181,7 +193,7 @@ impl Replication {
         }
     }
 
-    /// Has a new primary send all notices that may not have arrived.
+    /// At a new primary: sends all notices that may not have arrived.
     pub(super) fn send_notices_again(&mut self) {
         if let Some(notices) = &mut self.notices {
             notices.kept.iter_mut().for_each(|kept| kept.sent = None);
@@ -221,7 +233,7 @@ impl Replication {
         }
     }
 
-    /// Drops all notices, as their copy is replaced.
+    /// Drops all notices. Call it when the partition's copy is replaced.
     pub(crate) fn forget_notices(&mut self) {
         self.notices = None;
     }
@@ -242,18 +254,23 @@ impl Replication {
     }
 }
 
+/// Puts `parcel` into the outboxes of all `targets`, to be sent once the replicas in `waits` have acknowledged.
 fn queue<'o>(
     parcel: &Arc<Parcel>,
     targets: impl Iterator<Item = &'o Arc<Outbox>>,
     waits: &Waits,
 ) -> Arrivals {
     let mut arrivals = Arrivals::default();
-    targets.for_each(|outbox| arrivals.add(outbox, outbox.push(Arc::clone(parcel), waits.of_replicas())));
+    for outbox in targets {
+        let number = outbox.push(Arc::clone(parcel), waits.of_replicas());
+        arrivals.add(outbox, number);
+    }
     arrivals
 }
 
+/// Turns a finished notice into a parcel that outboxes can share.
 fn seal(mut notice: Notice) -> Arc<Parcel> {
-    notice.keys = super::each_once(notice.keys);
+    notice.keys = super::sorted_unique(notice.keys);
     notice.messages.shrink_to_fit();
     Parcel::new(Item::Notice(notice))
 }

@@ -1,11 +1,13 @@
 //! Read leases, under which a replica answers reads that are never stale (`read-from local`).
 //!
-//! A primary *pledges* to a replica that, for a short time, no reply will rest on an entry which that replica lacks (`pledges.rs`). So the
-//! replica has every write that a client may know of. It may have others, which are not committed yet. As in CRAQ (Terrace and Freedman, 2009), their
-//! keys are *dirty*, and reads of them are forwarded (`lease.rs`).
+//! A primary *pledges* to a replica that, for a short time, no reply will depend on an entry which that replica lacks
+//! (`pledges.rs`). So the replica has every write that a client may know of. It may also have writes that are not
+//! committed yet. As in CRAQ (Terrace and Freedman, 2009), their keys are *dirty*, and reads of them are forwarded to
+//! the primary (`lease.rs`).
 //!
-//! One exchange does all the rest. The replica's [`Renewal`] reports what was read, for eviction. The primary's [`Grant`] extends the leases,
-//! and says which entries are committed. `replication/read_leases.rs` sends the one, and `transaction/participant/read_leases.rs` the other.
+//! The protocol is one periodic exchange. The replica sends a [`Renewal`], which also reports its reads for eviction
+//! (`replication/read_leases.rs`). The primary answers with a [`Grant`], which extends the leases and says which
+//! entries are committed (`transaction/participant/read_leases.rs`).
 
 mod lease;
 mod pledges;
@@ -23,10 +25,10 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How often a script that has failed on copies gets another try.
-const UNFIT_PERIOD_NS: u64 = 10_000_000_000;
+/// How often a script that could not run on a replica is tried there again.
+const SCRIPT_RETRY_NS: u64 = 10_000_000_000;
 
-/// A replica's request for leases on all that it has of one primary.
+/// A replica's request for leases on all partitions that it replicates from one primary.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Renewal {
     pub(crate) replica: NodeId,
@@ -43,25 +45,26 @@ pub struct Grant {
     pub length_ns: u64,
     /// The databases that may be read, one bit each. They change only after all leases have ended.
     pub(crate) databases: u64,
-    /// The partitions whose leases go on, unless they have lapsed.
+    /// The partitions whose leases are extended. A lease that has lapsed also needs an entry in `committed`.
     pub(crate) partitions: PartitionSet,
-    /// For those that the replica was unsure of: the last entry when the pledge was made. It is committed, and the replica has it.
+    /// For the partitions with dirty keys or no lease: the last entry when the pledge was made. That entry is
+    /// committed, and the replica has it.
     pub committed: Vec<(u8, EntryId)>,
 }
 
-/// A node's part in read leases, beyond that of its partitions.
+/// The node-wide state of read leases. The leases themselves are kept in their partitions.
 #[derive(Default)]
 pub struct ReadLeases {
     /// The databases with `read-from local`, one bit each.
     databases: AtomicU64,
-    /// What it has pledged as a primary.
+    /// What this node has pledged as a primary.
     pub(crate) pledges: Arc<Pledges>,
-    /// Rung by a read of a copy whose lease nobody renews.
+    /// Rung by a read that finds no lease, to start the renewals.
     pub(crate) demand: Bell,
-    /// Rung by a request that the next renewal would have helped.
+    /// Rung by a request that a fresher lease would have helped, to bring the next renewal forward.
     pub(crate) haste: Bell,
-    /// Marks of the scripts that have lately needed more than copies can give.
-    unfit_scripts: [AtomicU64; 32],
+    /// Marks of the scripts that recently turned out to need the primary: see [`ReadLeases::mark_of`].
+    primary_only_scripts: [AtomicU64; 32],
 }
 
 impl ReadLeases {
@@ -88,7 +91,7 @@ impl ReadLeases {
         self.pledges.databases() != 0
     }
 
-    /// The same for database `db`.
+    /// Whether replicas may be reading database `db` in this node's partitions.
     #[inline]
     pub(crate) fn are_granted_in(&self, db: usize) -> bool {
         self.pledges.databases() & bit(db) != 0
@@ -100,27 +103,29 @@ impl ReadLeases {
         self.allows(db) || self.are_granted_in(db)
     }
 
-    /// Keeps the script with this `fingerprint` off copies for a while.
+    /// Records that the script with this `fingerprint` needs the primary, so that it is forwarded at once for a while.
     pub(crate) fn note_unfit(&self, fingerprint: u64, now_ns: u64) {
         let (slot, mark) = self.mark_of(fingerprint, now_ns);
         slot.store(mark, Ordering::Relaxed);
     }
 
+    /// Whether the script with this `fingerprint` recently turned out to need the primary.
     pub(crate) fn is_unfit(&self, fingerprint: u64, now_ns: u64) -> bool {
         let (slot, mark) = self.mark_of(fingerprint, now_ns);
         slot.load(Ordering::Relaxed) == mark
     }
 
-    /// Where the mark of a script goes, and what it is in the present period.
+    /// The slot for a script, and the value that marks it there. The value changes every [`SCRIPT_RETRY_NS`], so marks
+    /// expire without being removed.
     fn mark_of(&self, fingerprint: u64, now_ns: u64) -> (&AtomicU64, u64) {
-        (
-            &self.unfit_scripts[fingerprint as usize % self.unfit_scripts.len()],
-            fingerprint ^ (now_ns / UNFIT_PERIOD_NS),
-        )
+        let slot = &self.primary_only_scripts[fingerprint as usize % self.primary_only_scripts.len()];
+        let period = now_ns / SCRIPT_RETRY_NS;
+        (slot, fingerprint ^ period)
     }
 }
 
-/// Wakes tasks. Every request may ring it, as only the first one writes to shared memory.
+/// A signal that wakes waiting tasks. It is cheap enough for every request to ring, because only the first ring after a
+/// task began to wait writes to shared memory.
 #[derive(Default)]
 pub(crate) struct Bell {
     is_awaited: AtomicBool,

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
 /// The maximum size of the effects kept for a partition, in bytes.
-const KEPT: usize = 32 << 10;
+const MAX_BYTES: usize = 32 << 10;
 
 /// Identifies an entry. Copies whose last entries are the same are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EntryId {
     /// The epoch of the primary that wrote it.
     pub epoch: u64,
-    /// Its number.
+    /// The entry's number within its partition.
     pub sequence: u64,
 }
 
@@ -34,7 +34,7 @@ pub struct LogEntry {
     pub effects: Vec<u8>,
 }
 
-/// Consecutive entries.
+/// The latest consecutive entries of one partition.
 #[derive(Default)]
 pub struct Recent {
     /// The entry before the first one.
@@ -46,7 +46,7 @@ pub struct Recent {
 impl Recent {
     /// Whether an entry with these effects can be kept.
     pub(crate) fn keeps(effects: &[u8]) -> bool {
-        effects.len() <= KEPT && !super::effect::staged::refers(effects)
+        effects.len() <= MAX_BYTES && !super::effect::staged::refers(effects)
     }
 
     /// Adds the entry that was applied after `before`.
@@ -56,10 +56,11 @@ impl Recent {
         }
         self.bytes += entry.effects.len();
         self.entries.push_back(entry);
-        while self.bytes > KEPT
+        while self.bytes > MAX_BYTES
             && let Some(first) = self.entries.pop_front()
         {
-            (self.before, self.bytes) = (first.id, self.bytes - first.effects.len());
+            self.before = first.id;
+            self.bytes -= first.effects.len();
         }
     }
 
@@ -73,12 +74,12 @@ impl Recent {
     /// The entries that a copy ending at `from` lacks compared with one ending at `to`; `None` if they are
     /// not known.
     pub fn between(&self, from: EntryId, to: EntryId) -> Option<impl Iterator<Item = &LogEntry>> {
-        let passed = if from == self.before {
+        let skipped = if from == self.before {
             0
         } else {
             1 + self.entries.iter().position(|entry| entry.id == from)?
         };
-        (self.last() == to).then(|| self.entries.range(passed..))
+        (self.last() == to).then(|| self.entries.range(skipped..))
     }
 
     fn last(&self) -> EntryId {
@@ -111,7 +112,7 @@ mod tests {
         // The fifth entry of another primary is a different one.
         assert_eq!(between(&recent, id(2, 5), id(2, 6)), None);
         assert_eq!(between(&recent, id(1, 4), id(2, 7)), None);
-        recent.push(id(2, 6), entry(id(2, 7), KEPT));
+        recent.push(id(2, 6), entry(id(2, 7), MAX_BYTES));
         assert_eq!(between(&recent, id(1, 5), id(2, 7)), None);
         assert_eq!(between(&recent, id(2, 6), id(2, 7)), Some(vec![7]));
         // The replica was synced again in between.

@@ -14,8 +14,8 @@ pub struct Head {
     pub sequence: u64,
     /// The number of the stream that carries the record.
     pub stream: u64,
-    /// In a full sync: the version of the map by which it was started. In an entry that an earlier primary has written:
-    /// the epoch of that one. Otherwise 0.
+    /// In a full sync: the version of the map under which the sync began. In an entry that an earlier primary wrote:
+    /// that primary's epoch. Otherwise 0.
     pub origin: u64,
 }
 
@@ -37,7 +37,7 @@ pub enum Record {
 const RECORD_HEAD: usize = 1 + 1 + 8 + 8 + 8 + 8 + 8;
 
 impl Record {
-    /// Its header.
+    /// The record's header.
     pub(crate) fn head(self) -> Head {
         let (Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head)) = self;
         head
@@ -82,7 +82,8 @@ impl Record {
     }
 }
 
-/// The entries among `records` that others can keep, each with its partition.
+/// The entries among `records` that hint holders can keep, each with its partition. Entries that refer to staged values
+/// are left out.
 pub fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
     std::iter::from_fn(move || Record::read(&mut records)).filter_map(|(record, effects)| match record {
         Record::Entry(Head { partition, epoch, sequence, .. }) if !staged::refers(effects) => {
@@ -92,7 +93,7 @@ pub fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
     })
 }
 
-/// Appends those of the `records` to `out` that are entries which others can keep.
+/// Appends to `out`, still encoded, the `records` that [`entries`] would return.
 pub fn append_entries(mut records: &[u8], out: &mut Vec<u8>) {
     loop {
         let before = records;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the field of an RDB file that holds a [`Description`].
 pub(crate) const FIELD: &[u8] = b"shoal-copies";
-/// The version of that field.
+/// The version of the layout of [`FIELD`].
 const VERSION: u8 = 1;
 
 /// Where a node's data came from when it started.
@@ -42,21 +42,23 @@ pub(crate) struct Description {
     /// For each partition of which the file has a complete copy: its last entry, and the effects that restore its part in
     /// distributed transactions.
     pub(crate) copies: Vec<Option<(EntryId, Vec<u8>)>>,
-    /// The version of the table of regions. Where that of two files differs, keys have moved in between.
+    /// The version of the table of regions. If it differs between two files, keys have changed partitions in between.
     pub(crate) regions: u64,
 }
 
-/// Describes the copies in a snapshot whose cut is being made. `held` are all partitions.
+/// Encodes the [`Description`] for a snapshot, at the point in time that it captures. `held` must be all partitions.
 pub(crate) fn describe(state: &State, held: &mut Held) -> Vec<u8> {
     debug_assert_eq!(held.len(), PARTITIONS);
     let mut out = vec![VERSION];
     number(&mut out, state.cluster.identity().map_or(0, |identity| identity.cluster));
     number(&mut out, state.keyspace.sharding().unsharded.0);
     for (_, partition) in held {
-        partition.replication.iter_mut().for_each(|own| own.count_unnumbered());
+        if let Some(replication) = &mut partition.replication {
+            replication.count_unnumbered();
+        }
         let last = match &partition.replication {
             None => Some(EntryId::default()),
-            Some(own) => own.is_whole.then(|| own.last_entry()),
+            Some(replication) => replication.is_whole.then(|| replication.last_entry()),
         };
         out.push(last.is_some().into());
         if let Some(last) = last {
@@ -72,7 +74,7 @@ pub(crate) fn describe(state: &State, held: &mut Held) -> Vec<u8> {
 }
 
 impl Description {
-    /// That of a file which says nothing about copies: it has all partitions, as a node outside any cluster does.
+    /// The description of a file without [`FIELD`]. Such a file has all partitions, as a node outside any cluster does.
     pub(crate) fn of_all(sharding: Unsharded) -> Description {
         Description { cluster: 0, sharding, copies: vec![Some(Default::default()); PARTITIONS], regions: 0 }
     }
@@ -83,7 +85,8 @@ impl Description {
             return Err("its field shoal-copies is of a later version of Shoal".into());
         };
         let read = |mut reader: Reader| {
-            let (cluster, sharding) = (reader.number()?, Unsharded(reader.number()?));
+            let cluster = reader.number()?;
+            let sharding = Unsharded(reader.number()?);
             let mut copy = || {
                 if reader.byte()? == 0 {
                     return Some(None);
@@ -100,8 +103,8 @@ impl Description {
 }
 
 impl Replication {
-    /// Gives an entry's number to the changes that a primary may have made without replicas, log or followers. Copies
-    /// from before and after them would otherwise seem equal.
+    /// Advances the sequence number of a primary without replicas, log or followers. Such a primary writes no entries,
+    /// so copies from before and after its changes would otherwise seem equal.
     pub(super) fn count_unnumbered(&mut self) {
         if self.role == Role::Primary
             && self.replicas.is_empty()
@@ -112,9 +115,10 @@ impl Replication {
         }
     }
 
-    /// The last entry of the copy, if another one that ends there is known to be equal. Files that were written outside
-    /// the cluster have nothing to do with each other.
+    /// The last entry of the copy, if any other copy that ends with the same entry is known to be equal. That is not so
+    /// for incomplete copies, or for files written outside the cluster, which all use epoch 0.
     pub(crate) fn comparable_entry(&self) -> Option<EntryId> {
-        (self.is_whole && (self.restored.is_none() || self.made_in != 0)).then(|| self.last_entry())
+        let is_from_outside = self.restored.is_some() && self.made_in == 0;
+        (self.is_whole && !is_from_outside).then(|| self.last_entry())
     }
 }

@@ -1,12 +1,13 @@
-//! Staging: a large value reaches a replica in small records, and becomes a key's value with a last small one.
+//! Staging: a large value is sent to a replica in many small records, and a final small record assigns it to a key.
 //!
 //! A replica applies its stream in order, so a large record would delay all records behind it. Instead the replica
 //! builds the value beside its keys, under a number ([`Staged`]), from the effects of `effect/staged.rs`.
 //! Two things are staged: the large arguments of a request, before it runs ([`Argument`]), and the large values of a full
 //! sync (`full_sync/transfer.rs`).
 //!
-//! Invariant: an entry that refers to a staged value makes sense only to the replicas it was written for. It begins with
-//! a mark that says so; nobody keeps it for others, and hint holders stand in only for a replica that has it.
+//! Invariant: only the replicas that have a staged value can apply an entry which refers to it. Such an entry begins
+//! with a mark. It is never kept for other replicas, and hint holders stand in for a replica only after that replica
+//! has acknowledged it.
 
 mod argument;
 mod staged;

@@ -14,43 +14,46 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-/// When a record is sent.
+/// How soon a record is sent, and which replies wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Haste {
-    /// At the end of the worker's turn.
+    /// Sent at the end of the worker's turn. All replies from the partition wait for it.
     Now,
-    /// At the end of the turn, too, but only replies about the keys of its transaction wait for it.
+    /// Sent at the end of the worker's turn. Only replies about the keys of its transaction wait for it.
     Beside,
-    /// With the next record of its lane, or once somebody waits for it. No reply does.
+    /// Sent with the next record of its lane, or once a task waits for it. Ordinary replies do not wait for it.
     Along,
 }
 
-/// The stream of replication records to one node, which is also its first lane; or one of its further lanes. Each lane is
-/// sent by another worker: see [`ReplicaLink`](super::ReplicaLink).
+/// One lane of the stream of replication records to a node. The first lane owns the others, and so also stands for the
+/// whole stream. Each lane is sent by a different worker: see [`ReplicaLink`](super::ReplicaLink).
 ///
-/// Invariant: positions count the records ever appended to a lane; the node has applied the first `acked` of them, apart from
-/// those that it has refused and on which nothing rests any more.
+/// Invariant: positions count the records ever appended to a lane. The node has applied the first `acked` of them,
+/// except for refused records on which no reply depends any more.
 #[repr(C)]
 pub struct ReplicationStream {
     /// The node that receives the stream.
     pub node: NodeId,
     /// Distinguishes streams to the same node: a later stream has a greater number.
     pub number: u64,
-    /// The number of this lane, and the worker that sends it.
+    /// The index of this lane in its stream.
     index: usize,
+    /// The worker that sends this lane.
     pub(crate) worker: usize,
-    /// The further lanes, if this is the first.
-    others: Box<[Arc<ReplicationStream>]>,
+    /// The other lanes of the stream. Empty except in the first lane.
+    other_lanes: Box<[Arc<ReplicationStream>]>,
     common: Arc<Common>,
-    /// All workers read the fields above, so this keeps them out of the cache lines of those that change.
+    /// Padded so that the fields above, which all workers read, share no cache line with fields that change.
     queue: CachePadded<Mutex<Queue>>,
     /// The position of the last record.
     end: AtomicU64,
-    /// The position up to which records are to be sent now. Later ones wait for company.
+    /// The position up to which records are to be sent now. Later ones wait to be batched with an urgent record.
     due: AtomicU64,
+    /// The position up to which records count as acknowledged. It stops before the first open refusal.
     acked: AtomicU64,
-    /// The position of the last record that ends a full sync, and up to which the node has such records on its disk.
+    /// The position of the last record that ends a full sync.
     sync_end: AtomicU64,
+    /// The acknowledged full syncs that end up to this position are on the node's disk.
     stored: AtomicU64,
     /// The position up to which enough hint holders have all entries: see [`hints`](super::hints).
     kept: AtomicU64,
@@ -58,15 +61,18 @@ pub struct ReplicationStream {
     required: AtomicU64,
     /// Whether a link to the node has been opened.
     is_connected: AtomicBool,
+    /// How often the sending task has run its periodic check: see [`ReplicationStream::note_turn`].
     turns: AtomicU64,
     lost: AtomicBool,
+    /// The tasks that wait for an acknowledgement, each with the position that it needs.
     waiters: Mutex<Vec<(u64, Waker)>>,
     sender: AtomicWaker,
 }
 
-/// What holds for all lanes of a stream.
+/// The state that all lanes of a stream share.
 struct Common {
-    /// How many bytes the node had left when it last acknowledged anything: for any copy, and for a partition's last one.
+    /// The node's free bytes as of its last acknowledgement: first for an ordinary new copy, then for a copy that is
+    /// about to be its partition's only one.
     room: [AtomicU64; 2],
     broken: AtomicBool,
 }
@@ -76,7 +82,7 @@ struct Queue {
     /// Records that are in no frame yet.
     bytes: Vec<u8>,
     /// How many bytes were last put into frames at once. The next records are likely to take as many.
-    last_cut: usize,
+    last_framed_bytes: usize,
     /// Unacknowledged records, ready to be sent.
     frames: VecDeque<StreamFrame>,
     /// The position up to which records were put into frames.
@@ -84,16 +90,17 @@ struct Queue {
     /// The positions and sizes of unacknowledged records of more than [`LARGE_RECORD_BYTES`].
     large: VecDeque<(u64, usize)>,
     /// The size of the arguments that are being staged.
-    staging: usize,
-    /// The position up to which the node has answered, and what it has refused of that, the earliest first.
+    staging_bytes: usize,
+    /// The position up to which the node has applied or refused all records.
     answered: u64,
+    /// The refusals that have not been dismissed, the earliest first.
     refusals: Vec<Refusal>,
 }
 
 /// Records of one partition and epoch that the node has refused. They lie after position `after`, and up to `end`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Refusal {
-    pub(crate) of: Refused,
+    pub(crate) refused: Refused,
     after: u64,
     pub(crate) end: u64,
 }
@@ -110,10 +117,10 @@ pub struct StreamFrame {
 /// Approximate bytes of records per frame.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// The most room that is made for records before they are there, in bytes.
+/// The most buffer space that is reserved in advance for records, in bytes.
 const MAX_SPARE_BYTES: usize = 32 << 10;
 
-/// The room of a node is known to one part in so many.
+/// A node's free memory is updated only if it has changed by more than `1 / ROOM_PRECISION`.
 const ROOM_PRECISION: u64 = 256;
 
 /// The size above which a record may take noticeable time to send and apply.
@@ -133,7 +140,7 @@ impl Queue {
         if self.bytes.is_empty() {
             return;
         }
-        self.last_cut = self.bytes.len();
+        self.last_framed_bytes = self.bytes.len();
         let mut records = Bytes::from(std::mem::take(&mut self.bytes));
         while !records.is_empty() {
             let mut rest = &records[..];
@@ -152,7 +159,7 @@ impl ReplicationStream {
         ReplicationStream::for_workers(node, number, 0, 1)
     }
 
-    /// An empty stream with a lane for each of so many `workers`. The `first` one sends the first lane, and with it the
+    /// An empty stream with one lane for each worker. Worker `first` sends the first lane, which normally carries the
     /// full syncs.
     pub(crate) fn for_workers(
         node: NodeId,
@@ -163,8 +170,8 @@ impl ReplicationStream {
         let common =
             Arc::new(Common { room: [u64::MAX; 2].map(AtomicU64::new), broken: AtomicBool::new(false) });
         let lane = |index| ReplicationStream::empty(node, number, index, (first + index) % workers, &common);
-        let others = (1..workers).map(|index| Arc::new(lane(index))).collect();
-        Arc::new(ReplicationStream { others, ..lane(0) })
+        let other_lanes = (1..workers).map(|index| Arc::new(lane(index))).collect();
+        Arc::new(ReplicationStream { other_lanes, ..lane(0) })
     }
 
     fn empty(
@@ -179,7 +186,7 @@ impl ReplicationStream {
             number,
             index,
             worker,
-            others: Box::default(),
+            other_lanes: Box::default(),
             common: Arc::clone(common),
             queue: CachePadded::default(),
             end: AtomicU64::new(0),
@@ -199,21 +206,24 @@ impl ReplicationStream {
 
     /// All lanes of this stream.
     pub fn lanes(self: &Arc<Self>) -> impl Iterator<Item = &Arc<ReplicationStream>> {
-        std::iter::once(self).chain(&self.others)
+        std::iter::once(self).chain(&self.other_lanes)
     }
 
     /// The lane of this stream with this `index`.
     #[inline]
     pub(super) fn lane(self: &Arc<Self>, index: usize) -> &Arc<ReplicationStream> {
-        index.checked_sub(1).map_or(self, |other| &self.others[other])
+        match index {
+            0 => self,
+            _ => &self.other_lanes[index - 1],
+        }
     }
 
     /// The index of the lane of this stream that `worker` sends.
     #[inline]
     pub(super) fn lane_of(&self, worker: usize) -> usize {
-        let index =
-            worker.checked_sub(self.worker).unwrap_or_else(|| worker + self.others.len() + 1 - self.worker);
-        index.min(self.others.len())
+        let lanes = self.other_lanes.len() + 1;
+        let index = if worker >= self.worker { worker - self.worker } else { worker + lanes - self.worker };
+        index.min(self.other_lanes.len())
     }
 
     /// The index of this lane in its stream.
@@ -221,9 +231,9 @@ impl ReplicationStream {
         self.index
     }
 
-    /// The sum of a `figure` over all lanes of this stream.
-    pub(crate) fn in_all_lanes(&self, figure: impl Fn(&ReplicationStream) -> u64) -> u64 {
-        self.others.iter().fold(figure(self), |sum, lane| sum + figure(lane))
+    /// The sum of `measure` over all lanes of this stream.
+    pub(crate) fn in_all_lanes(&self, measure: impl Fn(&ReplicationStream) -> u64) -> u64 {
+        self.other_lanes.iter().fold(measure(self), |sum, lane| sum + measure(lane))
     }
 
     /// Records that a link to the node has been opened.
@@ -236,39 +246,40 @@ impl ReplicationStream {
         self.is_connected.load(Ordering::Acquire)
     }
 
-    /// Records how many bytes the node has left: for any copy, and for the last one of a partition.
+    /// Records the node's free bytes: see [`Common::room`].
     fn note_room(&self, rooms: [u64; 2]) {
         for (known, room) in self.common.room.iter().zip(rooms) {
-            // All workers share this, and it rarely changes by much.
+            // Small changes are skipped, because each store invalidates a cache line that all workers share.
             if known.load(Ordering::Acquire).abs_diff(room) > room / ROOM_PRECISION {
                 known.store(room, Ordering::Release);
             }
         }
     }
 
-    /// How many bytes the node has left for a copy that `is_last` or is not; the greatest number if it has no limit, or does
-    /// not tell.
+    /// The node's free bytes for a new copy. `is_last` says that the copy is about to be its partition's only one.
+    /// `u64::MAX` if the node has no limit, or has not reported one.
     pub(crate) fn room(&self, is_last: bool) -> u64 {
         self.common.room[usize::from(is_last)].load(Ordering::Acquire)
     }
 
     /// Appends a record and returns its position.
     pub fn append(&self, record: &Record, effects: &[u8]) -> u64 {
-        self.append_for(Haste::Now, record, effects)
+        self.append_with(Haste::Now, record, effects)
     }
 
-    /// [`ReplicationStream::append`] for a record that may be in no hurry.
-    pub(super) fn append_for(&self, haste: Haste, record: &Record, effects: &[u8]) -> u64 {
+    /// Appends a record and returns its position. With [`Haste::Along`], the sending task is not woken for it.
+    pub(super) fn append_with(&self, haste: Haste, record: &Record, effects: &[u8]) -> u64 {
         let mut queue = self.queue.lock();
         if queue.bytes.is_empty() {
-            let room = queue.last_cut.min(MAX_SPARE_BYTES);
+            let room = queue.last_framed_bytes.min(MAX_SPARE_BYTES);
             queue.bytes.reserve(room);
         }
         record.write(effects, &mut queue.bytes);
         let position = self.end() + 1;
         self.end.store(position, Ordering::Release);
         if staged::refers(effects) && matches!(record, Record::Entry(_)) {
-            // Under the lock, so that hint holders are sent nothing from behind this entry before.
+            // Hint holders cannot keep this entry. That is recorded under the lock, before they can be sent any later
+            // one.
             self.require(position);
         }
         if matches!(record, Record::Last(_)) {
@@ -277,6 +288,7 @@ impl ReplicationStream {
         if effects.len() > LARGE_RECORD_BYTES {
             queue.large.push_back((position, effects.len()));
         }
+        // If a due record is still unframed, the sending task has been woken already.
         let wakes = haste != Haste::Along && self.due.swap(position, Ordering::AcqRel) <= queue.framed;
         drop(queue);
         if wakes {
@@ -285,7 +297,7 @@ impl ReplicationStream {
         position
     }
 
-    /// Has the records up to `position` sent now.
+    /// Wakes the sending task for the records up to `position`, unless they are due already.
     #[inline]
     pub(crate) fn hurry(&self, position: u64) {
         if self.due.load(Ordering::Acquire) < position
@@ -303,8 +315,10 @@ impl ReplicationStream {
     /// The unacknowledged frame that follows `position`; ready once that is due. One task at a time may wait.
     pub fn poll_frame(&self, position: u64, task: &mut Context<'_>) -> Poll<StreamFrame> {
         self.sender.register(task.waker());
-        let frame = self.is_due_after(position).then(|| self.frame_after(position));
-        frame.flatten().map_or(Poll::Pending, Poll::Ready)
+        if !self.is_due_after(position) {
+            return Poll::Pending;
+        }
+        self.frame_after(position).map_or(Poll::Pending, Poll::Ready)
     }
 
     /// The unacknowledged frame that follows `position`, if there is one.
@@ -317,11 +331,11 @@ impl ReplicationStream {
         let mut queue = self.queue.lock();
         queue.cut_frames();
         let all = queue.frames.iter().flat_map(|frame| entries(&frame.records));
-        all.filter(|(of, _)| *of == partition).collect()
+        all.filter(|(number, _)| *number == partition).collect()
     }
 
-    /// Whether any record of `partition` has not been acknowledged, apart from the end of a staged argument. That may stay
-    /// behind in a lane that the partition has left, and does no harm whenever it arrives.
+    /// Whether this lane has an unacknowledged record of `partition`. Releases of staged arguments are ignored: they
+    /// may stay behind in a lane that the partition has left, and are harmless whenever they arrive.
     pub(super) fn carries(&self, partition: u8) -> bool {
         let mut queue = self.queue.lock();
         queue.cut_frames();
@@ -353,28 +367,31 @@ impl ReplicationStream {
         self.acked.load(Ordering::Acquire)
     }
 
-    /// The size of the next large record that the node has to acknowledge, and of staged arguments, in bytes; 0 if there is none.
+    /// The size of the next unacknowledged large record plus that of the arguments being staged, in bytes. The timeout
+    /// for acknowledgements grows with it.
     pub fn awaited_bytes(&self) -> usize {
         let mut queue = self.queue.lock();
         while queue.large.pop_front_if(|(position, _)| self.has(*position)).is_some() {}
-        queue.large.front().map_or(0, |(_, bytes)| *bytes) + queue.staging
+        queue.large.front().map_or(0, |(_, bytes)| *bytes) + queue.staging_bytes
     }
 
-    /// Records that an argument of so many `bytes` is being staged. An entry that refers to it takes as long as a large one.
+    /// Records that an argument of size `bytes` is being staged. An entry that refers to it takes as long to apply as a
+    /// large record.
     pub(crate) fn begin_staging(&self, bytes: usize) {
-        self.queue.lock().staging += bytes;
+        self.queue.lock().staging_bytes += bytes;
     }
 
-    /// Records that no further entries refer to that argument.
+    /// Records that no further entries will refer to a staged argument of size `bytes`. It counts as a large record
+    /// until the entries so far are acknowledged.
     pub(crate) fn end_staging(&self, bytes: usize) {
         let mut queue = self.queue.lock();
         let end = self.end();
-        queue.staging -= bytes;
+        queue.staging_bytes -= bytes;
         queue.large.push_back((end, bytes));
     }
 
-    /// Records that the task which sends the stream has had a turn. It does so regularly while records are unacknowledged, unless its
-    /// thread is held up.
+    /// Records that the sending task has run. It runs regularly while records are unacknowledged, so a count that
+    /// stands still shows that its worker is blocked, and not the replica.
     pub(crate) fn note_turn(&self) {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }
@@ -395,22 +412,25 @@ impl ReplicationStream {
         self.acked.load(Ordering::Acquire) >= position
     }
 
-    /// Takes the node's `answer` to the frame that ends at `position`.
+    /// Handles the node's `answer` to the frame that ends at `position`.
     pub fn take_answer(&self, position: u64, answer: &Acknowledgement) {
         self.note_room(answer.room);
-        answer.refused.iter().for_each(|refused| self.note_refused(position, *refused));
+        for refused in &answer.refused {
+            self.note_refused(position, *refused);
+        }
         self.ack(position);
     }
 
-    /// Keeps the frame that ends at `position`, and all later ones, from counting as arrived.
-    pub fn note_refused(&self, position: u64, of: Refused) {
-        // What hint holders keep would not fit that copy either.
+    /// Records a refusal in the frame that ends at `position`. Neither that frame nor later ones count as acknowledged
+    /// until the refusal is dismissed.
+    pub fn note_refused(&self, position: u64, refused: Refused) {
+        // The replica could not apply these entries if it got them from hint holders either.
         self.require(position);
         let mut queue = self.queue.lock();
         let after = queue.answered;
-        match queue.refusals.iter_mut().find(|refusal| refusal.of == of) {
+        match queue.refusals.iter_mut().find(|refusal| refusal.refused == refused) {
             Some(refusal) => refusal.end = position,
-            None => queue.refusals.push(Refusal { of, after, end: position }),
+            None => queue.refusals.push(Refusal { refused, after, end: position }),
         }
     }
 
@@ -419,7 +439,8 @@ impl ReplicationStream {
         self.queue.lock().refusals.clone()
     }
 
-    /// Records that nothing rests on the records of a `refusal` any more, unless further ones have been added to it.
+    /// Removes a `refusal` on whose records no reply depends any more. It stays if more records have been added to it
+    /// since the caller read it.
     pub(crate) fn dismiss(&self, refusal: Refusal) {
         let mut queue = self.queue.lock();
         queue.refusals.retain(|other| *other != refusal);
@@ -439,9 +460,13 @@ impl ReplicationStream {
         self.advance(queue);
     }
 
+    /// Raises `acked` as far as answers and refusals allow, frees the frames up to there, and wakes their waiters.
     fn advance(&self, mut queue: MutexGuard<'_, Queue>) {
-        let first = queue.refusals.first().filter(|_| queue.answered != u64::MAX);
-        let position = first.map_or(queue.answered, |refusal| refusal.after);
+        let is_released = queue.answered == u64::MAX;
+        let position = match queue.refusals.first() {
+            Some(refusal) if !is_released => refusal.after,
+            _ => queue.answered,
+        };
         self.acked.fetch_max(position, Ordering::AcqRel);
         while queue.frames.pop_front_if(|frame| frame.end <= position).is_some() {}
         drop(queue);
@@ -453,13 +478,13 @@ impl ReplicationStream {
         self.sync_end.load(Ordering::Acquire) > position
     }
 
-    /// Records that the node has the full syncs that end up to `position` on its disk, as far as it has
-    /// acknowledged them and has a log.
+    /// Records that the acknowledged full syncs which end up to `position` are on the node's disk, if it has a log.
     pub(crate) fn note_stored(&self, position: u64) {
         self.stored.store(position, Ordering::Release);
     }
 
-    /// Whether the node has the full sync that ends at `position` on its disk, once it has acknowledged that.
+    /// Whether the full sync that ends at `position` is on the node's disk. Only meaningful once that position has been
+    /// acknowledged.
     pub(super) fn has_stored(&self, position: u64) -> bool {
         self.stored.load(Ordering::Acquire) >= position || self.acked() == u64::MAX
     }
@@ -467,12 +492,18 @@ impl ReplicationStream {
     /// Whether the record at `position` outlives this node: the replica has applied it, or enough hint holders have it.
     #[inline]
     pub fn is_safe(&self, position: u64) -> bool {
-        self.has(position) || self.kept() >= position && self.has(self.required.load(Ordering::Acquire))
+        self.has(position) || (self.kept() >= position && self.has_required())
     }
 
-    /// Whether the replica has applied everything that was kept for it, under this primary or an earlier one.
+    /// Whether the replica has all records for which hint holders cannot stand in.
+    #[inline]
+    fn has_required(&self) -> bool {
+        self.has(self.required.load(Ordering::Acquire))
+    }
+
+    /// Whether the replica has applied everything that hint holders kept for it, under this primary or an earlier one.
     pub fn has_all_kept(&self) -> bool {
-        self.has(self.kept()) && self.has(self.required.load(Ordering::Acquire))
+        self.has(self.kept()) && self.has_required()
     }
 
     /// The position up to which enough hint holders have all entries.
@@ -486,7 +517,7 @@ impl ReplicationStream {
         self.wake(|at| at <= position);
     }
 
-    /// Makes what hint holders have count for nothing until the node itself has the record at `position`.
+    /// Keeps hint holders from standing in for the node until it has acknowledged the record at `position`.
     pub(super) fn require(&self, position: u64) {
         self.required.fetch_max(position, Ordering::AcqRel);
     }
@@ -495,7 +526,7 @@ impl ReplicationStream {
     pub fn release(&self) {
         self.ack(u64::MAX);
         self.sender.wake();
-        self.others.iter().for_each(|lane| lane.release());
+        self.other_lanes.iter().for_each(|lane| lane.release());
     }
 
     /// Marks the stream, with all its lanes, as lost: this node is no longer primary, and cannot know whether unacknowledged
@@ -504,7 +535,7 @@ impl ReplicationStream {
         self.lost.store(true, Ordering::Release);
         self.wake(|_| true);
         self.sender.wake();
-        self.others.iter().for_each(|lane| lane.lose());
+        self.other_lanes.iter().for_each(|lane| lane.lose());
     }
 
     /// Marks the stream of this lane as broken: its records do not arrive, and the receiving node must be cut off.
@@ -527,14 +558,15 @@ impl ReplicationStream {
         self.is_lost() || self.acked() == u64::MAX
     }
 
-    fn wake(&self, concerns: impl Fn(u64) -> bool) {
+    /// Wakes and removes the waiters whose positions satisfy `should_wake`.
+    fn wake(&self, should_wake: impl Fn(u64) -> bool) {
         let mut waiters = self.waiters.lock();
         waiters.retain(|(position, waker)| {
-            let concerned = concerns(*position);
-            if concerned {
+            let is_woken = should_wake(*position);
+            if is_woken {
                 waker.wake_by_ref();
             }
-            !concerned
+            !is_woken
         });
     }
 
@@ -549,26 +581,25 @@ impl ReplicationStream {
         self.poll_until(|| self.has(position), position, task)
     }
 
-    /// Ready once the record at `position` [is safe](ReplicationStream::is_safe), or like
-    /// [`ReplicationStream::poll_has`].
+    /// Ready once the record at `position` [is safe](ReplicationStream::is_safe); yields false if the stream is lost.
     pub(super) fn poll_safe(&self, position: u64, task: &mut Context<'_>) -> Poll<bool> {
         self.poll_until(|| self.is_safe(position), position, task)
     }
 
     fn poll_until(&self, done: impl Fn() -> bool, position: u64, task: &mut Context<'_>) -> Poll<bool> {
-        let look = || {
+        let outcome_now = || {
             if done() {
                 return Some(true);
             }
             self.lost.load(Ordering::Acquire).then_some(false)
         };
-        if let Some(outcome) = look() {
+        if let Some(outcome) = outcome_now() {
             return Poll::Ready(outcome);
         }
         self.hurry(position);
-        // A task that is polled again before that, which is rare, is woken twice.
+        // Duplicates are not looked for. A task rarely polls twice for one position, and is then just woken twice.
         self.waiters.lock().push((position, task.waker().clone()));
         // The acknowledgement may have come in between.
-        look().map_or(Poll::Pending, Poll::Ready)
+        outcome_now().map_or(Poll::Pending, Poll::Ready)
     }
 }

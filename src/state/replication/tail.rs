@@ -1,7 +1,8 @@
 //! The latest entries of a partition, kept while other servers follow the cluster (`state/export.rs`).
 //!
-//! Every copy keeps them until they have been pulled, so the next primary has what the last one did not hand out. A node
-//! that gives its copy up keeps them, too, as a copy that has come by a full sync lacks the entries before that.
+//! Every copy keeps entries until the followers' feeds have pulled them, so after a failover the new primary can supply
+//! those that the old one did not. A node that gives up its copy also keeps them, because a copy made by a full sync
+//! lacks the entries from before that sync.
 
 use super::effect::staged;
 use super::recent::EntryId;
@@ -10,23 +11,24 @@ use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use std::collections::VecDeque;
 
-/// How much room an empty tail keeps, in bytes.
-const KEPT_BYTES: usize = 4 << 10;
+/// The largest buffer that an empty tail keeps allocated, in bytes.
+const MAX_IDLE_CAPACITY: usize = 4 << 10;
 
-/// Consecutive entries.
+/// Consecutive entries of one partition that followers may still need.
 pub(crate) struct Tail {
     /// The entry before the first one.
     before: EntryId,
-    /// Each with the length of its effects.
+    /// The id of each entry, and the length of its effects.
     entries: VecDeque<(EntryId, usize)>,
+    /// The effects of all entries, one after the other.
     effects: Vec<u8>,
     /// How many bytes at the front of `effects` belong to entries that were dropped.
-    dropped: usize,
+    dropped_bytes: usize,
 }
 
 impl Tail {
     fn after(before: EntryId) -> Tail {
-        Tail { before, entries: VecDeque::new(), effects: Vec::new(), dropped: 0 }
+        Tail { before, entries: VecDeque::new(), effects: Vec::new(), dropped_bytes: 0 }
     }
 
     /// The entry before the first one.
@@ -40,17 +42,18 @@ impl Tail {
 
     /// The memory that its entries take.
     pub(crate) fn bytes(&self) -> usize {
-        self.effects.len() - self.dropped + self.entries.len() * size_of::<(EntryId, usize)>()
+        self.effects.len() - self.dropped_bytes + self.entries.len() * size_of::<(EntryId, usize)>()
     }
 
-    /// Starts over unless it ends with `last`: the copy has been replaced.
+    /// Empties the tail unless it ends with `last`. Any other end means that the copy has been replaced.
     pub(crate) fn end_with(&mut self, last: EntryId) {
         if self.last() != last {
             *self = Tail::after(last);
         }
     }
 
-    /// Adds the entry `id`, which follows `previous`. The `staged` strings that it may refer to become part of it.
+    /// Adds the entry `id`, which follows `previous`. The `staged` strings that the entry may refer to are copied in
+    /// front of its effects, so that it can be read alone.
     #[inline(never)]
     pub(super) fn push<'t>(
         &mut self,
@@ -73,28 +76,28 @@ impl Tail {
     /// Drops the entries up to `last`.
     pub(crate) fn trim(&mut self, last: EntryId) {
         while let Some((id, len)) = self.entries.pop_front_if(|(id, _)| *id <= last) {
-            (self.before, self.dropped) = (id, self.dropped + len);
+            self.before = id;
+            self.dropped_bytes += len;
         }
-        if 2 * self.dropped >= self.effects.len() {
-            self.effects.drain(..std::mem::take(&mut self.dropped));
+        if 2 * self.dropped_bytes >= self.effects.len() {
+            self.effects.drain(..std::mem::take(&mut self.dropped_bytes));
         }
-        if self.entries.is_empty() && self.effects.capacity() > KEPT_BYTES {
+        if self.entries.is_empty() && self.effects.capacity() > MAX_IDLE_CAPACITY {
             *self = Tail::after(self.before);
         }
     }
 
-    /// The entries after `from`, with their effects; `None` if that is not among them or right before them.
+    /// The entries after `from`, with their effects. `None` if `from` is neither in the tail nor directly before it.
     pub(crate) fn since(&self, from: EntryId) -> Option<impl Iterator<Item = (EntryId, &[u8])>> {
-        let passed = if from == self.before {
+        let skipped = if from == self.before {
             0
         } else {
             1 + self.entries.binary_search_by_key(&from, |(id, _)| *id).ok()?
         };
-        let all = self
-            .entries
-            .iter()
-            .scan(&self.effects[self.dropped..], |rest, (id, len)| Some((*id, rest.split_off(..*len)?)));
-        Some(all.skip(passed))
+        let all = self.entries.iter().scan(&self.effects[self.dropped_bytes..], |rest, (id, len)| {
+            Some((*id, rest.split_off(..*len)?))
+        });
+        Some(all.skip(skipped))
     }
 }
 
@@ -120,7 +123,7 @@ impl Partition {
     /// See [`Replication::is_followed`].
     #[inline]
     pub(crate) fn is_followed(&self) -> bool {
-        self.replication.as_ref().is_some_and(|own| own.is_followed())
+        self.replication.as_ref().is_some_and(|replication| replication.is_followed())
     }
 
     /// Whether no script or transaction has made changes that are not yet an entry. Only then may a tail begin.
@@ -128,18 +131,20 @@ impl Partition {
         !self.is_paused && !self.is_dirty()
     }
 
-    /// Keeps the entries from now on, unless it does already.
+    /// Starts to keep a tail, unless the partition has one already.
     pub(crate) fn begin_tail(&mut self, state: &State) {
         if !state.cluster.is_on() {
             self.replication.get_or_insert_with(|| Box::new(Replication::alone()));
         }
-        if let Some(own) = self.replication.as_mut().filter(|own| own.tail.is_none()) {
-            if !own.is_copied() {
-                own.take_changed();
-                own.effects.clear();
+        if let Some(replication) = &mut self.replication
+            && replication.tail.is_none()
+        {
+            if !replication.is_copied() {
+                replication.take_changed();
+                replication.effects.clear();
             }
-            own.count_unnumbered();
-            own.tail = Some(Box::new(Tail::after(own.last_entry())));
+            replication.count_unnumbered();
+            replication.tail = Some(Box::new(Tail::after(replication.last_entry())));
         }
     }
 }

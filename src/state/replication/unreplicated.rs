@@ -1,11 +1,12 @@
-//! Caches with `replicated=no`: their keys are at the primary alone, and end with it.
+//! Caches with `replicated=no`: only the primary has their keys, which are lost if it fails.
 //!
-//! Their changes are no effects, except in a distributed transaction, which needs effects to commit; replicas discard what they
-//! get that way. Before a partition is handed over, its primary sends these keys after all, while it serves them, and from then
-//! on their changes. So a node that stops or is drained takes nothing with it.
+//! Their changes produce no effects, except in a distributed transaction, which needs effects to commit; replicas
+//! discard what they get that way. Before a partition is handed over, its primary sends these keys to the replicas
+//! after all, while it still serves them, and from then on their changes. This is called a *move*. It lets a node stop
+//! or be drained without losing keys.
 //!
-//! Invariant: a replica has keys of such a cache only during a move. Each is then as the primary has it, so a move may be cut
-//! short at any time.
+//! Invariant: a replica has keys of such a cache only during a move. Each key that it has then equals the primary's, so
+//! a move may be cut short at any time.
 
 use super::Replication;
 use super::effect;
@@ -20,13 +21,14 @@ use crate::state::log::item::Item;
 /// The progress of a move, at the primary. A replica only needs to know that there is one.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Move {
-    /// The databases that are yet to be sent.
-    left: u64,
-    /// The position in the first of them.
+    /// The databases that are yet to be sent, one bit each.
+    unsent_databases: u64,
+    /// The scan cursor in the first unsent database.
     cursor: u64,
 }
 
-/// The databases without replicas according to `map`. A node's own settings may be older or newer than its roles.
+/// The databases without replicas according to `map`, one bit each. They are read from the map because the node's
+/// configuration may be older or newer than the map that gave the partitions their roles.
 pub(crate) fn databases(map: &Metadata) -> u64 {
     let value = map.settings.get(&Setting::Directive(id::CACHE.name().into())).and_then(Option::as_deref);
     let caches = value.and_then(|value| Caches::parse(std::str::from_utf8(value).ok()?).ok());
@@ -37,34 +39,43 @@ impl Replication {
     /// Whether changes of database `db` become effects.
     #[inline]
     pub(crate) fn copies(&self, db: usize) -> bool {
-        self.is_copied() && (self.unreplicated & bit(db) == 0 || self.is_recording || self.moving.is_some())
+        if !self.is_copied() {
+            return false;
+        }
+        let is_replicated = self.unreplicated & bit(db) == 0;
+        is_replicated || self.is_recording || self.moving.is_some()
     }
 
-    /// Takes the `databases` without replicas from a new map. One that gets replicas again is empty then, but the log may
-    /// have keys of it that were moved here, and has none of their deletions.
-    pub(crate) fn follow_unreplicated(&mut self, partition: u8, databases: u64) {
+    /// Sets the `databases` without replicas, from a new map.
+    ///
+    /// A database that becomes replicated again is empty at that point. But the log may hold keys that a move has
+    /// brought here, and holds none of their deletions, so the database is cleared in the log.
+    pub(crate) fn set_unreplicated(&mut self, partition: u8, databases: u64) {
         let mut effects = Vec::new();
         let before = std::mem::replace(&mut self.unreplicated, databases);
-        members(before & !databases).for_each(|db| effect::write_clear(&mut effects, db));
+        for db in members(before & !databases) {
+            effect::write_clear(&mut effects, db);
+        }
         if !effects.is_empty() {
             self.log(Item::Part(partition, &effects));
         }
     }
 
-    /// Whether replicas may lack keys of database `db` that they get changes of.
+    /// Whether database `db` is part of a move. Replicas then get changes to keys that they may not have yet.
     #[inline]
     pub(super) fn is_moving(&self, db: usize) -> bool {
         self.moving.is_some() && self.unreplicated & bit(db) != 0
     }
 
-    /// Ends the move of this `partition`, if there is one, as it stays here.
+    /// Cancels the move of `partition`, if there is one, because the hand-over was called off.
     pub(crate) fn cancel_move(&mut self, partition: u8) {
         if self.moving.take().is_some() {
-            self.tell_move(partition, false);
+            self.announce_move(partition, false);
         }
     }
 
-    fn tell_move(&mut self, partition: u8, begins: bool) {
+    /// Sends the replicas an entry which says that a move `begins` or ends.
+    fn announce_move(&mut self, partition: u8, begins: bool) {
         effect::write_move(&mut self.effects, begins);
         self.commit(partition);
     }
@@ -80,43 +91,46 @@ impl Partition {
         }
     }
 
-    /// Notes at a replica that a move `begins`, or ends.
+    /// At a replica: records that a move `begins` or ends, and drops the unreplicated keys in both cases.
     pub(crate) fn follow_move(&mut self, begins: bool, lazyfree: &Lazyfree) {
-        let Some(own) = &mut self.replication else { return };
-        own.moving = begins.then(Move::default);
-        let databases = own.unreplicated;
+        let Some(replication) = &mut self.replication else { return };
+        replication.moving = begins.then(Move::default);
+        let databases = replication.unreplicated;
         self.discard_unreplicated(databases, lazyfree);
     }
 
-    /// Whether it has keys without replicas that are yet to be sent before it is handed over.
+    /// Whether the partition has unreplicated keys that must still be sent before a hand-over.
     pub(crate) fn has_keys_to_move(&self) -> bool {
-        let Some(own) = self.replication.as_ref() else { return false };
+        let Some(replication) = self.replication.as_ref() else { return false };
         let has_keys = |db| self.dbs.get(db).is_some_and(|keys| !keys.is_empty());
-        own.moving.map_or_else(|| members(own.unreplicated).any(has_keys), |moving| moving.left != 0)
+        match replication.moving {
+            Some(moving) => moving.unsent_databases != 0,
+            None => members(replication.unreplicated).any(has_keys),
+        }
     }
 
-    /// Sends about `size` bytes of these keys; returns the part's end in its lane to `node`, and its length. `number`
-    /// is the partition's own, which must have no uncommitted changes.
+    /// Sends about `size` bytes of unreplicated keys. Returns the position of that entry in the lane to `node`, and its
+    /// length. `number` is the number of this partition, which must have no uncommitted changes.
     pub(crate) fn continue_move(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
-        let own = self.replication.as_mut()?;
-        if own.moving.is_none() {
-            // First, as the partition stays in its lane from here on.
-            own.moving = Some(Move { left: own.unreplicated, cursor: 0 });
-            own.tell_move(number, true);
+        let replication = self.replication.as_mut()?;
+        if replication.moving.is_none() {
+            // Set before the first entry is sent, because it keeps the partition in its present lane.
+            replication.moving = Some(Move { unsent_databases: replication.unreplicated, cursor: 0 });
+            replication.announce_move(number, true);
         }
-        let moving = own.moving.as_mut()?;
-        let db = members(moving.left).next()?;
+        let moving = replication.moving.as_mut()?;
+        let db = members(moving.unsent_databases).next()?;
         moving.cursor = self.dbs.get(db).map_or(0, |keys| {
             keys.scan_until(moving.cursor, |entry| {
-                effect::write_put(&mut own.effects, db, entry);
-                own.effects.len() >= size
+                effect::write_put(&mut replication.effects, db, entry);
+                replication.effects.len() >= size
             })
         });
         if moving.cursor == 0 {
-            moving.left &= !bit(db);
+            moving.unsent_databases &= !bit(db);
         }
-        let bytes = own.effects.len();
-        own.commit(number);
-        Some((own.replica(node)?.last, bytes))
+        let bytes = replication.effects.len();
+        replication.commit(number);
+        Some((replication.replica(node)?.last, bytes))
     }
 }

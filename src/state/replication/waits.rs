@@ -1,4 +1,4 @@
-//! What a reply waits for before it may leave.
+//! What a reply waits for before it may be sent.
 
 use super::ReplicationStream;
 use crate::state::log::{Goal, Log, LogHandle};
@@ -15,15 +15,15 @@ pub struct Waits {
     /// See [`Waits::additions`].
     additions: u32,
     log: Option<(LogHandle, Goal)>,
-    others: Option<Box<Others>>,
+    rare: Option<Box<RareWaits>>,
 }
 
-/// What few replies wait for.
+/// The waits that few replies have. They are boxed to keep [`Waits`] small.
 #[derive(Default)]
-struct Others {
-    /// Payments upstream, in warm mode.
+struct RareWaits {
+    /// Writes to upstream servers, in warm mode.
     receipts: Receipts,
-    /// Messages and invalidations.
+    /// Pub/sub messages and invalidations that must reach their nodes first.
     arrivals: Arrivals,
 }
 
@@ -31,7 +31,7 @@ impl Waits {
     /// Whether there is nothing to wait for.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.replicas.is_empty() && self.log.is_none() && self.others.is_none()
+        self.replicas.is_empty() && self.log.is_none() && self.rare.is_none()
     }
 
     /// A number that changes whenever a position is added, even one that is already awaited.
@@ -43,18 +43,18 @@ impl Waits {
     pub(super) fn add(&mut self, stream: &Arc<ReplicationStream>, position: u64) {
         self.additions = self.additions.wrapping_add(1);
         match self.replicas.iter_mut().find(|(other, _)| Arc::ptr_eq(other, stream)) {
-            Some((_, at)) => *at = position.max(*at),
+            Some((_, awaited)) => *awaited = position.max(*awaited),
             None => self.replicas.push((Arc::clone(stream), position)),
         }
     }
 
-    /// Whether a replica's acknowledgement is missing that may still come. The log does not count: it hurries only for
-    /// those who [poll](Waits::poll).
+    /// Whether a replica's acknowledgement is missing and may still come. The log is ignored, because it is flushed
+    /// promptly only for callers of [`Waits::poll`].
     pub(crate) fn is_pending(&self) -> bool {
         self.replicas.iter().any(|(stream, at)| !stream.is_safe(*at) && !stream.is_lost())
     }
 
-    /// Adds a `goal` of the log, unless it is reached.
+    /// Makes the reply wait until the log has reached `goal`.
     #[inline]
     pub(crate) fn add_logged(&mut self, log: &Arc<Log>, goal: Goal) {
         if !log.has_reached(goal) {
@@ -64,74 +64,85 @@ impl Waits {
         }
     }
 
-    /// Whether `other` waits for the same nodes, and for the log if this does. Upstream servers may all be different.
+    /// Whether both wait for the same nodes, and both or neither for the log. False if either waits for an upstream
+    /// server, since those are not compared.
     pub(crate) fn has_same_parties(&self, other: &Waits) -> bool {
         self.log.is_some() == other.log.is_some()
-            && match (&self.others, &other.others) {
+            && match (&self.rare, &other.rare) {
                 (None, None) => true,
-                (Some(own), Some(theirs)) => {
+                (Some(ours), Some(theirs)) => {
                     !self.has_receipts()
                         && !other.has_receipts()
-                        && own.arrivals.has_same_nodes(&theirs.arrivals)
+                        && ours.arrivals.has_same_nodes(&theirs.arrivals)
                 }
                 _ => false,
             }
             && self.replicas.len() == other.replicas.len()
-            && self.replicas.iter().zip(&other.replicas).all(|((own, _), (other, _))| Arc::ptr_eq(own, other))
+            && self
+                .replicas
+                .iter()
+                .zip(&other.replicas)
+                .all(|((ours, _), (theirs, _))| Arc::ptr_eq(ours, theirs))
     }
 
-    /// Whether it waits for upstream servers, as even a node without replicas and without a log may.
+    /// Whether the reply waits for an upstream server. That can happen even on a node without replicas or a log.
     #[inline]
     pub(crate) fn has_receipts(&self) -> bool {
-        self.others.as_ref().is_some_and(|others| !others.receipts.0.is_empty())
+        self.rare.as_ref().is_some_and(|rare| !rare.receipts.0.is_empty())
     }
 
-    /// Adds the receipt of a payment upstream, whose failure changes no reply.
+    /// Makes the reply wait for a write to an upstream server. If that write fails, the reply stays the same.
     pub(crate) fn add_receipt(&mut self, receipt: Arc<Receipt>) {
-        self.others.get_or_insert_default().receipts.0.push(receipt);
+        self.rare.get_or_insert_default().receipts.0.push(receipt);
     }
 
-    /// Adds messages or invalidations, unless they have arrived.
+    /// Makes the reply wait until these messages or invalidations have arrived.
     pub(crate) fn add_arrivals(&mut self, arrivals: &Arrivals) {
         if !arrivals.are_done() {
             self.additions = self.additions.wrapping_add(1);
-            self.others.get_or_insert_default().arrivals.extend(arrivals);
+            self.rare.get_or_insert_default().arrivals.extend(arrivals);
         }
     }
 
-    /// Adds the item of `outbox` with this `number`.
+    /// Makes the reply wait until item `number` of `outbox` has arrived.
     pub(crate) fn add_arrival(&mut self, outbox: &Arc<Outbox>, number: u64) {
-        self.others.get_or_insert_default().arrivals.add(outbox, number);
+        self.rare.get_or_insert_default().arrivals.add(outbox, number);
     }
 
-    /// Whether it waits for messages or invalidations.
+    /// Whether the reply waits for messages or invalidations.
     pub(crate) fn has_arrivals(&self) -> bool {
-        self.others.as_ref().is_some_and(|others| !others.arrivals.is_empty())
+        self.rare.as_ref().is_some_and(|rare| !rare.arrivals.is_empty())
     }
 
-    /// A copy of what it awaits of replicas.
+    /// A copy that waits only for the replicas.
     pub(crate) fn of_replicas(&self) -> Waits {
         Waits { replicas: self.replicas.clone(), ..Waits::default() }
     }
 
-    /// Whether this node has lost a stream that it waits for.
+    /// Whether any of the awaited streams is [lost](ReplicationStream::lose).
     pub(crate) fn is_lost(&self) -> bool {
         self.replicas.iter().any(|(stream, _)| stream.is_lost())
     }
 
     /// Adds everything that `other` waits for.
     pub fn append(&mut self, other: Waits) {
-        if let Some(others) = other.others {
-            self.add_arrivals(&others.arrivals);
-            others.receipts.0.into_iter().for_each(|receipt| self.add_receipt(receipt));
+        if let Some(rare) = other.rare {
+            self.add_arrivals(&rare.arrivals);
+            for receipt in rare.receipts.0 {
+                self.add_receipt(receipt);
+            }
         }
-        other.log.iter().for_each(|(handle, goal)| self.add_logged(handle.log(), *goal));
-        other.replicas.iter().for_each(|(stream, position)| self.add(stream, *position));
+        if let Some((handle, goal)) = &other.log {
+            self.add_logged(handle.log(), *goal);
+        }
+        for (stream, position) in &other.replicas {
+            self.add(stream, *position);
+        }
     }
 
     /// Ready once everything is acknowledged; yields false if that can no longer be known.
     pub fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
-        // First, so that the disk syncs while the replicas work.
+        // The log is polled first, so that the disk syncs while the replicas work.
         if let Some((handle, goal)) = &self.log {
             match handle.log().poll(*goal, task) {
                 Poll::Ready(true) => self.log = None,
@@ -144,10 +155,10 @@ impl Waits {
                 other => return other,
             }
         }
-        if let Some(others) = &mut self.others {
-            std::task::ready!(others.receipts.poll(task));
-            std::task::ready!(others.arrivals.poll(task));
-            self.others = None;
+        if let Some(rare) = &mut self.rare {
+            std::task::ready!(rare.receipts.poll(task));
+            std::task::ready!(rare.arrivals.poll(task));
+            self.rare = None;
         }
         Poll::Ready(true)
     }

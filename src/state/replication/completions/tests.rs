@@ -9,48 +9,53 @@ fn attempt(request: u64, before: u8) -> Attempt {
 }
 
 fn in_sync() -> Completions {
-    let mut all = Completions::default();
-    all.count_from(7);
-    all
+    let mut completions = Completions::default();
+    completions.count_from(7);
+    completions
 }
 
 #[test]
 fn a_record_of_any_size_is_kept_for_as_long_as_its_sender_waits() {
-    let (sender, mut all, long) = (Sender::new(), in_sync(), vec![b'x'; 1 << 20]);
+    let sender = Sender::new();
+    let mut completions = in_sync();
+    let long = vec![b'x'; 1 << 20];
     let late = sender.awaited.begin(0, 2);
-    all.add(late.number(0, false), Some(&long));
+    completions.add(late.number(0, false), Some(&long));
     for second in 0..1000 {
         let ticket = sender.awaited.begin(0, 100);
-        (0..100).for_each(|nth| all.add(ticket.number(nth, false), Some(b"+OK\r\n")));
+        (0..100).for_each(|nth| completions.add(ticket.number(nth, false), Some(b"+OK\r\n")));
         sender.awaited.end(&ticket, 0);
-        all.tidy(&sender.told(), second * SECOND);
+        completions.tidy(&sender.told(), second * SECOND);
     }
-    assert!(all.records.bytes.len() < long.len() + 20, "the others are gone");
-    let mut find = |nth| all.find(attempt(late.number(nth, false), 1), UNDER_7, 1000 * SECOND);
+    assert!(completions.records.bytes.len() < long.len() + 20, "the others are gone");
+    let mut find = |nth| completions.find(attempt(late.number(nth, false), 1), UNDER_7, 1000 * SECOND);
     assert_eq!((find(0), find(1)), (Found::Answer(long), Found::Nothing));
     sender.awaited.end(&late, 0);
-    all.tidy(&sender.told(), 1000 * SECOND);
-    assert!(all.records.bytes.capacity() <= 4 * SLACK_BYTES);
+    completions.tidy(&sender.told(), 1000 * SECOND);
+    assert!(completions.records.bytes.capacity() <= 4 * SLACK_BYTES);
 }
 
 #[test]
 fn an_attempt_that_was_overtaken_never_runs() {
-    let (sender, mut all) = (Sender::new(), in_sync());
+    let sender = Sender::new();
+    let mut completions = in_sync();
     let ticket = sender.awaited.begin(0, 1);
     let request = ticket.number(0, false);
-    assert!(!all.is_late(attempt(request, 0)));
-    assert_eq!(all.find(attempt(request, 2), UNDER_7, 0), Found::Nothing);
-    assert_eq!(all.find(attempt(request, 1), UNDER_7, 0), Found::Nothing);
-    assert_eq!([0, 1, 2].map(|before| all.is_late(attempt(request, before))), [true, true, false]);
+    assert!(!completions.is_late(attempt(request, 0)));
+    assert_eq!(completions.find(attempt(request, 2), UNDER_7, 0), Found::Nothing);
+    assert_eq!(completions.find(attempt(request, 1), UNDER_7, 0), Found::Nothing);
+    assert_eq!([0, 1, 2].map(|before| completions.is_late(attempt(request, before))), [true, true, false]);
     sender.awaited.end(&ticket, 0);
-    all.tidy(&sender.told(), 0);
-    assert!(all.repeated.is_empty() && all.is_late(attempt(request, 0)));
-    assert!(!all.is_late(attempt(sender.awaited.begin(0, 1).number(0, false), 0)));
+    completions.tidy(&sender.told(), 0);
+    assert!(completions.repeated.is_empty() && completions.is_late(attempt(request, 0)));
+    assert!(!completions.is_late(attempt(sender.awaited.begin(0, 1).number(0, false), 0)));
 }
 
 #[test]
 fn a_full_sync_brings_the_records_and_a_copy_without_them_claims_nothing() {
-    let (mut primary, mut replica, mut effects) = (in_sync(), Completions::default(), Vec::new());
+    let mut primary = in_sync();
+    let mut replica = Completions::default();
+    let mut effects = Vec::new();
     primary.add(8, Some(b":1\r\n"));
     primary.write_all(&mut effects);
     replica.restart(SECOND);
@@ -68,19 +73,21 @@ fn a_full_sync_brings_the_records_and_a_copy_without_them_claims_nothing() {
 
 #[test]
 fn foreign_records_are_kept_for_a_time_of_which_nothing_is_claimed_later() {
-    let (senders, mut all, foreign) = (Sender::new().told(), in_sync(), 1 << 60);
-    let find = |all: &mut Completions, request, sent_s: u64, now_s: u64| {
-        all.find(
+    let senders = Sender::new().told();
+    let mut completions = in_sync();
+    let foreign = 1 << 60;
+    let find = |completions: &mut Completions, request, sent_s: u64, now_s: u64| {
+        completions.find(
             attempt(request, 1),
             Began { version: None, age_ns: (now_s - sent_s) * SECOND },
             now_s * SECOND,
         )
     };
-    all.add(foreign, Some(b"x"));
-    all.tidy(&senders, 20 * SECOND);
-    assert_eq!(find(&mut all, foreign, 19, 24), Found::Answer(b"x".to_vec()));
-    all.tidy(&senders, 30 * SECOND);
-    assert_eq!(find(&mut all, foreign, 19, 30), Found::Unknown);
-    assert_eq!(find(&mut all, foreign + 2, 23, 30), Found::Nothing);
-    assert_eq!(find(&mut all, foreign + 1, 3, 30), Found::Nothing, "no blocked request was served");
+    completions.add(foreign, Some(b"x"));
+    completions.tidy(&senders, 20 * SECOND);
+    assert_eq!(find(&mut completions, foreign, 19, 24), Found::Answer(b"x".to_vec()));
+    completions.tidy(&senders, 30 * SECOND);
+    assert_eq!(find(&mut completions, foreign, 19, 30), Found::Unknown);
+    assert_eq!(find(&mut completions, foreign + 2, 23, 30), Found::Nothing);
+    assert_eq!(find(&mut completions, foreign + 1, 3, 30), Found::Nothing, "no blocked request was served");
 }

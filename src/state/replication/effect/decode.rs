@@ -34,7 +34,7 @@ pub(crate) enum Effect<'a, 'd> {
     Lifetime { db: usize, key: &'a [u8], until_ms: i64 },
     /// Remove a key, and keep its value as a stale one.
     KeepStale { db: usize, key: &'a [u8], until_ms: i64 },
-    /// Remove a key, and give it these remains.
+    /// Remove a key, and keep this tombstone or stale value for it.
     Remains(Put<'a>),
     /// Remove the remains of a key.
     DropRemains { db: usize, key: &'a [u8] },
@@ -62,11 +62,12 @@ pub(crate) enum Effect<'a, 'd> {
     Complete { request: u64, answer: Option<&'a [u8]> },
     /// Record that the entry answers a request. The encoded answer only names its long values.
     Quoting { request: u64, answer: &'a [u8] },
-    /// Add the value of `put` to a string, and give that its expiry, flags, version and marks.
+    /// Append or prepend the value of `put` to a string, which also takes the expiry, flags, version and marks of
+    /// `put`.
     Amend { in_front: bool, put: Put<'a> },
     /// Record under which table of regions the keys are filed.
     Filed { stamp: u64 },
-    /// Begin or end to keep the keys of caches without replicas.
+    /// Start or stop keeping the keys of unreplicated caches, for a hand-over.
     Move { begins: bool },
     /// Record that something is outdated upstream, or no longer is.
     Upstream { db: usize, record: UpstreamRecord<'a> },
@@ -82,7 +83,8 @@ pub(crate) struct Malformed;
 
 /// Decodes the effects in a buffer, one after the other.
 ///
-/// It is no `Iterator`, as an effect borrows from it. That way a command's arguments are parsed once and never moved.
+/// It is not an `Iterator`, because an effect borrows from it. That way a command's arguments are parsed once and never
+/// moved.
 pub(crate) struct Effects<'a> {
     pub(super) reader: Reader<'a>,
     /// An effect on a database beyond this one is malformed.
@@ -98,7 +100,7 @@ impl<'a> Effects<'a> {
         Effects { reader: Reader(bytes), last_db: usize::MAX, spans: SmallVec::new() }
     }
 
-    /// Decodes effects for a node that can hold this many `databases`, which are at least one.
+    /// Decodes effects for a node that can hold this many `databases`. The number must not be 0.
     #[inline]
     pub(crate) fn within(bytes: &'a [u8], databases: usize) -> Effects<'a> {
         Effects { reader: Reader(bytes), last_db: databases - 1, spans: SmallVec::new() }
@@ -114,12 +116,18 @@ impl<'a> Effects<'a> {
 
     /// The next effect if it is an [`Effect::Attach`], which may complete a [`Put`].
     pub(crate) fn next_if_attach(&mut self) -> Result<Option<Attach<'a>>, Malformed> {
-        self.skip(kind::ATTACH).then(|| self.attach().ok_or(Malformed)).transpose()
+        if !self.skip(kind::ATTACH) {
+            return Ok(None);
+        }
+        self.attach().map(Some).ok_or(Malformed)
     }
 
     /// The next effect if it is a [`StagedEffect::Adopt`], which may complete a [`Put`].
     pub(crate) fn next_if_adopt(&mut self) -> Result<Option<Adopt<'a>>, Malformed> {
-        self.skip(staged::ADOPT).then(|| Adopt::read(self).ok_or(Malformed)).transpose()
+        if !self.skip(staged::ADOPT) {
+            return Ok(None);
+        }
+        Adopt::read(self).map(Some).ok_or(Malformed)
     }
 
     /// Reads what follows the `kind`. Fields are read in the order in which they stand here.
@@ -150,7 +158,7 @@ impl<'a> Effects<'a> {
             }
             kind::DROP_REMAINS => {
                 let effect = Effect::DropRemains { db: self.db()?, key: self.reader.bytes()? };
-                // The layout has a time, which means nothing.
+                // The layout is shared with `LIFETIME`, but the time is unused.
                 self.time()?;
                 effect
             }
@@ -180,7 +188,8 @@ impl<'a> Effects<'a> {
             }
             kind::QUOTING => Effect::Quoting { request: self.reader.number()?, answer: self.reader.bytes()? },
             kind::AMEND => {
-                let (in_front, kind) = (self.reader.byte()? == 1, self.reader.byte()?);
+                let in_front = self.reader.byte()? == 1;
+                let kind = self.reader.byte()?;
                 Effect::Amend { in_front, put: self.put(kind)? }
             }
             kind::FILED => Effect::Filed { stamp: self.reader.number()? },
@@ -233,7 +242,7 @@ impl<'a> Effects<'a> {
         })
     }
 
-    /// Passes the first byte of the next effect if that is of this `kind`.
+    /// If the next effect is of this `kind`, consumes its first byte and returns true.
     fn skip(&mut self, kind: u8) -> bool {
         self.reader.0.first() == Some(&kind) && self.reader.byte().is_some()
     }
@@ -274,10 +283,13 @@ impl<'a> Put<'a> {
     /// Reads what follows the `kind`.
     #[inline]
     fn read(reader: &mut Reader<'a>, kind: u8) -> Option<Put<'a>> {
-        let (db, key) = (usize::try_from(reader.number()?).ok()?, reader.bytes()?);
+        let db = usize::try_from(reader.number()?).ok()?;
+        let key = reader.bytes()?;
         let expires_at = reader.number()?.checked_sub(1).map(|at_ms| at_ms as i64);
-        let (client_flags, cas) = (u32::try_from(reader.number()?).ok()?, reader.number()?);
-        let (clock, marks) = (u32::try_from(reader.number()?).ok()?, Marks::from_bits(reader.byte()?));
+        let client_flags = u32::try_from(reader.number()?).ok()?;
+        let cas = reader.number()?;
+        let clock = u32::try_from(reader.number()?).ok()?;
+        let marks = Marks::from_bits(reader.byte()?);
         let extras = Extras { expires_at, client_flags, cas };
         Some(Put { kind, db, key, extras, clock, marks, value: reader.bytes()? })
     }
@@ -335,13 +347,13 @@ impl<'a> EncodedChange<'a> {
         postcard::from_bytes(self.0).ok()
     }
 
-    /// Only its effects, which are its first field; `None` if they are cut off.
+    /// The change's effects, read without decoding its later fields; `None` if they are truncated.
     pub(crate) fn effects(self) -> Option<&'a [u8]> {
         Some(postcard::take_from_bytes(self.0).ok()?.0)
     }
 }
 
-/// The numbers of some partitions.
+/// The encoded numbers of the partitions that prepare the same transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Partners<'a>(&'a [u8]);
 
@@ -363,7 +375,8 @@ pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
         reader.0 = rest;
         Exported::read(&mut reader)?;
     }
-    let (kind, db) = (reader.byte()?, reader.number()?);
+    let kind = reader.byte()?;
+    let db = reader.number()?;
     match kind {
         // The time, the number of arguments and the command's name precede the key.
         kind::COMMAND => {
@@ -386,7 +399,7 @@ pub(crate) fn first_completion(effects: &[u8]) -> Option<(u64, Option<&[u8]>, us
     Some((request, answer, effects.len() - reader.0.len()))
 }
 
-/// Reads the parts of effects in the order in which they were written. Each is `None` if it is cut off.
+/// Reads the fields of effects in the order in which they were written. Each method returns `None` for truncated input.
 #[derive(Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
@@ -400,7 +413,8 @@ impl<'a> Reader<'a> {
 
     /// A number.
     pub fn number(&mut self) -> Option<u64> {
-        let (mut value, mut shift) = (0u64, 0);
+        let mut value = 0u64;
+        let mut shift = 0;
         loop {
             let byte = self.byte()?;
             value |= u64::from(byte & 0x7f).checked_shl(shift)?;
@@ -419,7 +433,7 @@ impl<'a> Reader<'a> {
         Some(value)
     }
 
-    /// Passes a count and that many items, and returns the bytes of the items.
+    /// Consumes a count and that many items, and returns the bytes of the items.
     pub(super) fn list<T>(&mut self, read_item: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<&'a [u8]> {
         let count = self.number()?;
         let items = self.0;

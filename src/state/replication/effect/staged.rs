@@ -16,7 +16,7 @@ const NODE: u8 = 37;
 pub(super) const ADOPT: u8 = 38;
 const RELEASE: u8 = 39;
 
-/// One of these effects. `staged` is the number of a staged value.
+/// An effect that builds or uses a staged value. `staged` is the number of that value.
 ///
 /// The layout of a `body` depends on the [`Shape`] of that value, and nothing else tells where it ends. So the caller
 /// must read all of it, or else stop decoding.
@@ -34,7 +34,7 @@ pub(crate) enum StagedEffect<'a, 'd> {
     Members { staged: u64, count: u64, body: &'d mut Reader<'a> },
     /// Add a node to those of a staged list, stream or document.
     Node { staged: u64, stamp: u64, body: &'d mut Reader<'a> },
-    /// Make a staged value that of a key.
+    /// Assign a staged value to a key.
     Adopt(Adopt<'a>),
     /// Drop a staged value.
     Release { staged: u64 },
@@ -77,7 +77,7 @@ impl<'a, 'd> StagedEffect<'a, 'd> {
     }
 }
 
-/// Gives a key, which the effect before has set, a staged value.
+/// Assigns a staged value to a key. The preceding effect has created the key with a dummy value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Adopt<'a> {
     pub(crate) staged: u64,
@@ -109,7 +109,7 @@ impl<'a> StagedArguments<'a> {
     }
 }
 
-/// One of those arguments.
+/// One of [`StagedArguments`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StagedArgument<'a> {
     Inline(&'a [u8]),
@@ -126,7 +126,7 @@ impl<'a> StagedArgument<'a> {
     }
 }
 
-/// Whether these effects make sense only to the replicas that they were written for.
+/// Whether `effects` are marked as referring to staged values. Only replicas that have those can apply them.
 pub(crate) fn refers(effects: &[u8]) -> bool {
     effects.first() == Some(&REFERS)
 }
@@ -174,7 +174,11 @@ pub(crate) fn write_text(out: &mut Vec<u8>, staged: u64, len: usize, offset: usi
 /// Begins the effect that stages a whole string of `len` bytes; these must follow.
 pub(crate) fn write_text_head(out: &mut Vec<u8>, staged: u64, len: usize) {
     write_head(out, TEXT, staged);
-    [len as u64, 0, len as u64].into_iter().for_each(|value| number(out, value));
+    let offset = 0;
+    number(out, len as u64);
+    number(out, offset);
+    // The length of this part, which is the whole string.
+    number(out, len as u64);
 }
 
 /// Writes the effect that begins to stage a collection.

@@ -22,11 +22,12 @@ use crate::store::value::Object;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-/// Strings are compared in blocks of this many bytes, and those that differ in smaller ones.
+/// Strings are compared in blocks of this many bytes.
 const BLOCK_BYTES: usize = 4096;
+/// Within a block that differs, changes are found and sent in pieces of this many bytes.
 const PATCH_BYTES: usize = 64;
 /// How many bytes of a string are compared for each byte that may be sent.
-const COMPARED: usize = 256;
+const COMPARED_PER_SENT_BYTE: usize = 256;
 /// How many pending entries are listed at a time.
 const PENDING_AT_ONCE: usize = 256;
 
@@ -45,11 +46,15 @@ impl Transfer {
     /// Begins to send the value of `entry`; `None` if that has a compact encoding.
     pub(super) fn begin(entry: &mut Entry, out: &mut Vec<u8>) -> Option<Transfer> {
         if let ValueRef::Shared(text) = entry.value() {
-            let (old, new) = (Arc::default(), Arc::clone(text));
-            return Some(Transfer::Text(Text { staged: unique_number(), old, new, at: 0 }));
+            let text = Text { staged: unique_number(), old: Arc::default(), new: Arc::clone(text), at: 0 };
+            return Some(Transfer::Text(text));
         }
         Some(match entry.object_mut()? {
-            Object::List(list) => list.stamp(0).map(|_| Transfer::List(Nodes::begin(Shape::List, out)))?,
+            Object::List(list) => {
+                // A list in its compact encoding has no stamps.
+                list.stamp(0)?;
+                Transfer::List(Nodes::begin(Shape::List, out))
+            }
             Object::Stream(_) => Transfer::Stream(Nodes::begin(Shape::Stream, out), BTreeMap::new()),
             Object::Json(document) => {
                 let mut pieces = PieceWriter::default();
@@ -63,7 +68,7 @@ impl Transfer {
         })
     }
 
-    /// Whether this can go on with the value of `entry`, which may have been replaced.
+    /// Whether the transfer can continue with the value of `entry`, which may have been replaced since it began.
     pub(super) fn fits(&self, entry: &mut Entry) -> bool {
         let is_text = matches!(entry.value(), ValueRef::Shared(_));
         match (self, entry.object_mut()) {
@@ -82,8 +87,9 @@ impl Transfer {
     pub(super) fn begin_pass(&mut self, entry: &Entry) {
         match self {
             Transfer::Text(text) => {
-                if let ValueRef::Shared(now) = entry.value() {
-                    (text.old, text.at) = (std::mem::replace(&mut text.new, Arc::clone(now)), 0);
+                if let ValueRef::Shared(current) = entry.value() {
+                    text.old = std::mem::replace(&mut text.new, Arc::clone(current));
+                    text.at = 0;
                 }
             }
             Transfer::Table(members) => members.begin_pass(),
@@ -126,8 +132,8 @@ impl Transfer {
             (Transfer::Table(members), Some(table)) => members.send(table, size, out),
             (Transfer::Document(staged, pieces), _) => {
                 while out.len() < size {
-                    let Some((own, piece)) = pieces.next() else { return true };
-                    write_node_head(out, *staged, own);
+                    let Some((stamp, piece)) = pieces.next() else { return true };
+                    write_node_head(out, *staged, stamp);
                     bytes(out, &piece);
                 }
                 false
@@ -168,6 +174,7 @@ impl Transfer {
         }
     }
 
+    /// The number under which the replica stages the value.
     fn staged(&self) -> u64 {
         match self {
             Transfer::Text(text) => text.staged,
@@ -185,7 +192,7 @@ fn write_begin(shape: Shape, out: &mut Vec<u8>) -> u64 {
     staged
 }
 
-/// The transfer of a string. Snapshots are shared with the entry until that changes.
+/// The transfer of a string. `old` and `new` are copy-on-write snapshots, which take no memory until the key changes.
 pub(super) struct Text {
     staged: u64,
     /// The replica has `new` up to `at`, and `old` from there on.
@@ -196,7 +203,8 @@ pub(super) struct Text {
 
 impl Text {
     fn send(&mut self, size: usize, out: &mut Vec<u8>) -> bool {
-        let (len, until) = (self.new.len(), self.at.saturating_add(size.saturating_mul(COMPARED)));
+        let len = self.new.len();
+        let until = self.at.saturating_add(size.saturating_mul(COMPARED_PER_SENT_BYTE));
         if Arc::ptr_eq(&self.old, &self.new) {
             return true;
         }
@@ -239,10 +247,13 @@ impl Nodes {
         Nodes { staged: write_begin(shape, out), sent: HashSet::new(), at: 0 }
     }
 
-    /// Passes the next node, which has `stamp`, unless `out` is full. If the replica lacks that node, begins the effect
-    /// that adds it, and returns true.
+    /// Advances past the next node, which has `stamp`, and returns whether the replica lacks it. If so, the head of its
+    /// effect is written, and the caller must add the contents. `None` if there is no node, or `out` is full.
     fn next(&mut self, stamp: Option<u64>, size: usize, out: &mut Vec<u8>) -> Option<bool> {
-        let stamp = stamp.filter(|_| out.len() < size)?;
+        let stamp = stamp?;
+        if out.len() >= size {
+            return None;
+        }
         self.at += 1;
         let is_new = self.sent.insert(stamp);
         if is_new {
@@ -291,11 +302,11 @@ pub(super) struct Members {
 
 /// A collection whose members have names.
 trait Named {
-    /// Adds some names from `cursor` on, and returns the next cursor; `None` at the end. Whatever is there all the time
-    /// is listed at least once.
+    /// Adds some names from `cursor` on, and returns the next cursor; `None` at the end. A member that exists
+    /// throughout the listing is listed at least once.
     fn list(&self, cursor: u128, names: &mut Vec<Name>) -> Option<u128>;
 
-    /// Writes whether there is a member `name`, and if so, what it is like.
+    /// Writes whether the member `name` exists, and if so, its contents.
     fn write(&self, name: &[u8], out: &mut Vec<u8>);
 }
 
@@ -314,7 +325,8 @@ impl Members {
     }
 
     fn send(&mut self, collection: &impl Named, size: usize, out: &mut Vec<u8>) -> bool {
-        let (mut count, mut members) = (0, Vec::new());
+        let mut count = 0;
+        let mut members = Vec::new();
         while out.len() + members.len() < size {
             if let Some(name) = self.names.pop() {
                 bytes(&mut members, &name);
@@ -346,7 +358,8 @@ fn journal_of(object: &mut Object) -> Option<(Shape, &mut Journal)> {
 }
 
 impl Named for Object {
-    // In the order of a scan, the first members would all go to one segment of a table with the same seed.
+    // Lists by segment. In scan order, the first members would all land in one segment of the replica's table, which
+    // has the same hash seed.
     fn list(&self, cursor: u128, names: &mut Vec<Name>) -> Option<u128> {
         let segment = cursor as usize;
         names.extend(match self {
@@ -369,7 +382,7 @@ impl Named for Object {
             }
             Object::ZSet(zset) if let Some(score) = zset.score(name) => {
                 out.push(1);
-                // The last bytes of most scores are 0, and take no room this way.
+                // The low bytes of most scores are 0. Swapped to the top, they take no space in LEB128.
                 number(out, score.to_bits().swap_bytes());
             }
             Object::Bloom(filter) if let Some(named) = filter.named(name) => {
@@ -396,7 +409,9 @@ impl Named for Group {
             number(out, pending.delivered_ms as u64);
             number(out, pending.deliveries);
             out.push(pending.consumer.is_some().into());
-            pending.consumer.iter().for_each(|consumer| bytes(out, consumer));
+            if let Some(consumer) = &pending.consumer {
+                bytes(out, consumer);
+            }
         }
     }
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 /// Sends what a replica does not acknowledge to the hint holders.
 ///
-/// The caller calls [`HintSender::tick`] at regular intervals. A record that was not acknowledged between two ticks
-/// starts this; it ends when the replica has caught up.
+/// The caller calls [`HintSender::tick`] at regular intervals. A *period* of hinting begins when a record stays
+/// unacknowledged from one tick to the next, and ends when the replica has caught up.
 pub struct HintSender {
     me: NodeId,
     stream: Arc<ReplicationStream>,
@@ -21,10 +21,10 @@ pub struct HintSender {
     end: u64,
     hint_holders: VecMap<NodeId, Progress>,
     /// The number of the last message.
-    last: u64,
-    /// How often this was started.
+    last_message: u64,
+    /// The number of the current or last period of hinting.
     period: u64,
-    /// Held while replies may rest on what hint holders have.
+    /// The token of [`Cluster::rely_on_keepers`], held during a period so that the hint holders are not replaced.
     relying: Option<Arc<()>>,
     /// The position up to which enough hint holders have all entries.
     kept: u64,
@@ -34,11 +34,13 @@ pub struct HintSender {
 
 /// What a hint holder was sent of the stream.
 struct Progress {
+    /// The position up to which it was sent all entries.
     sent: u64,
+    /// The position up to which it has confirmed all entries.
     kept: u64,
     /// The messages that it has not answered: their numbers, and where they end.
-    under_way: VecDeque<(u64, u64)>,
-    /// Whether it has refused any.
+    in_flight: VecDeque<(u64, u64)>,
+    /// Whether it has refused a message. It is then sent no more entries in this period.
     has_failed: bool,
 }
 
@@ -46,22 +48,22 @@ struct Progress {
 pub struct Hint {
     /// The hint holder.
     pub to: NodeId,
-    /// Tells its answer from those to other messages.
+    /// The number of the message, by which the answer is matched to it.
     pub number: u64,
-    /// The numbers of the stream and of the period in 8 bytes each, then records. Without any, the hint holder drops what it
-    /// has of that period.
+    /// The numbers of the stream and of the period in 8 bytes each, then records. A message without records ends the
+    /// period, and the hint holder drops that period's entries.
     pub message: Vec<u8>,
 }
 
 impl HintSender {
-    /// For a stream of node `me`.
+    /// A sender of hints for one lane of a stream from node `me`.
     pub fn new(me: NodeId, stream: Arc<ReplicationStream>) -> HintSender {
         HintSender {
             me,
             stream,
             end: 0,
             hint_holders: VecMap::new(),
-            last: 0,
+            last_message: 0,
             period: 0,
             relying: None,
             kept: 0,
@@ -71,7 +73,7 @@ impl HintSender {
 
     /// What each message of the present period begins with.
     fn head(&self) -> Vec<u8> {
-        // The lanes of a stream share its number.
+        // All lanes have the same stream number, so the lane's index keeps their periods apart.
         let period = (self.stream.index() as u64) << 48 | self.period;
         [self.stream.number, period].map(u64::to_le_bytes).concat()
     }
@@ -81,7 +83,8 @@ impl HintSender {
         self.relying.is_some()
     }
 
-    /// Finds out whether the replica answers. Returns messages that end this, if it does again.
+    /// Begins a period if the replica is late, or ends one if it has caught up. Returns the messages that tell the hint
+    /// holders of the end.
     pub fn tick(&mut self, cluster: &Cluster) -> Vec<Hint> {
         let acked = self.stream.acked();
         let is_late = acked < self.end;
@@ -89,20 +92,21 @@ impl HintSender {
         if is_late && !self.is_on() {
             self.relying = Some(cluster.rely_on_keepers());
             self.pledges = Arc::clone(&cluster.read_leases.pledges);
-            (self.period, self.kept) = (self.period + 1, 0);
+            self.period += 1;
+            self.kept = 0;
         } else if is_late {
             self.pledges.expire(cluster.now_ns());
             self.stand_in();
         } else if self.is_on() && self.stream.has_all_kept() {
             self.relying = None;
             let message = self.head();
-            let told = std::mem::take(&mut self.hint_holders).into_keys();
-            return told.map(|to| Hint { to, number: 0, message: message.clone() }).collect();
+            let hint_holders = std::mem::take(&mut self.hint_holders).into_keys();
+            return hint_holders.map(|to| Hint { to, number: 0, message: message.clone() }).collect();
         }
         Vec::new()
     }
 
-    /// The messages to send now, while this is on, to the hint holders that `reaches` says can be reached.
+    /// The messages to send now to the hint holders for which `reaches` is true. There are none outside a period.
     pub fn due(&mut self, map: &Metadata, reaches: impl Fn(NodeId) -> bool) -> Vec<Hint> {
         let mut due = Vec::new();
         if !self.is_on() || self.stream.unacked_bytes() > MAX_BYTES {
@@ -117,7 +121,7 @@ impl HintSender {
             let progress = self.hint_holders.entry(to).or_insert(Progress {
                 sent: acked,
                 kept: acked,
-                under_way: VecDeque::new(),
+                in_flight: VecDeque::new(),
                 has_failed: false,
             });
             if progress.has_failed {
@@ -129,10 +133,10 @@ impl HintSender {
                 progress.sent = frame.end;
             }
             if message.len() > head.len() {
-                self.last += 1;
-                progress.under_way.push_back((self.last, progress.sent));
-                due.push(Hint { to, number: self.last, message });
-            } else if progress.under_way.is_empty() {
+                self.last_message += 1;
+                progress.in_flight.push_back((self.last_message, progress.sent));
+                due.push(Hint { to, number: self.last_message, message });
+            } else if progress.in_flight.is_empty() {
                 progress.kept = progress.sent;
             }
         }
@@ -142,21 +146,21 @@ impl HintSender {
     /// Takes a hint holder's answer to message `number`. Answers come in the order of the messages.
     pub fn answered(&mut self, map: &Metadata, by: NodeId, number: u64, is_kept: bool) {
         let Some(progress) = self.hint_holders.get_mut(&by) else { return };
-        let Some((_, end)) = progress.under_way.pop_front_if(|(next, _)| *next == number) else { return };
+        let Some((_, end)) = progress.in_flight.pop_front_if(|(next, _)| *next == number) else { return };
         progress.has_failed |= !is_kept;
         if !progress.has_failed {
-            // What follows may have contained no entries, and was not sent.
-            progress.kept = if progress.under_way.is_empty() { progress.sent } else { end };
+            // Frames without entries advance `sent` without a message, so the last answer covers them too.
+            progress.kept = if progress.in_flight.is_empty() { progress.sent } else { end };
         }
         let living: VecSet<NodeId> = living_hint_holders(map).collect();
         let hint_holders = map.keepers.keys().copied().collect();
         let reached: VecSet<u64> = self.hint_holders.values().map(|progress| progress.kept).collect();
         let is_enough = |position: &&u64| {
-            let have = self
+            let keeping = self
                 .hint_holders
                 .iter()
-                .filter(|(node, own)| own.kept >= **position && living.contains(node));
-            let holders = have.map(|(node, _)| *node).chain([self.me]).collect();
+                .filter(|(node, progress)| progress.kept >= **position && living.contains(node));
+            let holders = keeping.map(|(node, _)| *node).chain([self.me]).collect();
             suffices(&hint_holders, &holders, map.copies)
         };
         if let Some(position) = reached.iter().rev().find(is_enough) {
@@ -165,7 +169,8 @@ impl HintSender {
         }
     }
 
-    /// Lets replies rest on what the hint holders have, unless the replica may be reading. A later lease begins only when it has these entries.
+    /// Releases the replies whose entries the hint holders have, unless the replica may hold a read lease. It gets a
+    /// new lease only once it has these entries.
     fn stand_in(&self) {
         if !self.pledges.has_any(self.stream.node) {
             self.stream.keep(self.kept);
@@ -185,7 +190,8 @@ mod tests {
 
     #[test]
     fn nothing_rests_on_a_hint_holder_that_has_refused() {
-        let (cluster, mut map) = (Cluster::default(), Metadata::default());
+        let cluster = Cluster::default();
+        let mut map = Metadata::default();
         map.members = (1..=3).map(|id| (id, member(id))).collect();
         map.keepers = (1..=3).map(|id| (id, 0)).collect();
         let stream = ReplicationStream::new(2, 7);
@@ -227,13 +233,13 @@ mod tests {
     #[test]
     fn nothing_rests_on_hint_holders_while_an_in_sync_replica_is_filled() {
         let stream = ReplicationStream::new(2, 7);
-        let mut own = Replication::new(Role::Primary, 1);
-        own.attach_empty(0, Arc::clone(&stream), 0, &[], 1);
+        let mut primary = Replication::new(Role::Primary, 1);
+        primary.attach_empty(0, Arc::clone(&stream), 0, &[], 1);
         stream.keep(1);
-        own.replicas[0].count_in_sync();
+        primary.replicas[0].count_in_sync();
         assert!(!stream.is_safe(1));
-        own.effects().extend(b"effect");
-        own.commit(0);
+        primary.effects().extend(b"effect");
+        primary.commit(0);
         stream.keep(2);
         assert!(!stream.is_safe(2));
         stream.ack(1);

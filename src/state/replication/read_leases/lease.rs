@@ -10,34 +10,37 @@ use crate::store::hasher::hash;
 use hashbrown::HashMap;
 use std::cell::Cell;
 
-/// Beyond so many dirty keys, all count as dirty.
+/// The most dirty keys that are tracked singly. Beyond that, all keys count as dirty.
 const MAX_DIRTY: usize = 4096;
-/// For how many it keeps room.
+/// The capacity to which the table of dirty keys shrinks at each renewal.
 const USUAL_DIRTY: usize = 28;
 
 /// A replica's right to answer reads of its copy. It ends with the epoch, and with a full sync.
 #[derive(Default)]
 pub(crate) struct ReadLease {
-    /// When it ends, by this node's clock.
+    /// When the lease ends, by this node's clock.
     until_ns: u64,
+    /// The databases that may be read, one bit each.
     databases: u64,
     /// The number of the last entry that is known to be committed.
     committed: u64,
-    /// The last entry that may have changed any key.
+    /// All keys count as dirty until the entry with this number is committed.
     all_dirty_at: u64,
     /// The last entry that has changed a key, by the key's hash, whatever its database.
     dirty: HashMap<u32, u64>,
-    /// Whether a read has asked for it since the last renewal.
+    /// Whether a read has needed the lease since the last renewal.
     pub(crate) is_used: Cell<bool>,
-    /// What the primary has yet to hear of.
+    /// The reads that have yet to be reported to the primary.
     pub(crate) reads: Reads,
 }
 
 impl ReadLease {
-    /// Call it before each renewal. If it is new or has lapsed, all keys count as dirty up to entry `sequence`, which takes no memory.
+    /// Call this before each renewal. If the lease is new or has lapsed, it marks all keys as dirty up to entry
+    /// `sequence`, and frees the table of dirty keys.
     pub(crate) fn prepare(&mut self, sequence: u64, now_ns: u64) {
         if now_ns >= self.until_ns {
-            (self.all_dirty_at, self.dirty) = (sequence, HashMap::new());
+            self.all_dirty_at = sequence;
+            self.dirty = HashMap::new();
         }
     }
 
@@ -47,18 +50,20 @@ impl ReadLease {
         now_ns < self.until_ns && self.databases & bit(db) != 0
     }
 
-    /// Whether the key with hash `h` may have a change that is not committed.
+    /// Whether the key with hash `key_hash` may have a change that is not committed.
     #[inline]
-    pub(crate) fn is_dirty(&self, h: u32) -> bool {
-        self.all_dirty_at > self.committed || (!self.dirty.is_empty() && self.dirty.contains_key(&h))
+    pub(crate) fn is_dirty(&self, key_hash: u32) -> bool {
+        self.all_dirty_at > self.committed || (!self.dirty.is_empty() && self.dirty.contains_key(&key_hash))
     }
 
-    /// Whether a grant that arrives at `at_ns` has to name an entry: to clean keys, or as the lease has lapsed by then.
-    pub(crate) fn is_unsure(&self, at_ns: u64) -> bool {
+    /// Whether a grant that arrives at `at_ns` must name the last committed entry. It must if keys are dirty, or if the
+    /// lease has lapsed by then.
+    pub(crate) fn needs_committed_entry(&self, at_ns: u64) -> bool {
         at_ns >= self.until_ns || self.all_dirty_at > self.committed || !self.dirty.is_empty()
     }
 
-    /// Takes a `grant` for its partition, which may name the `committed` entry.
+    /// Extends the lease by a `grant` that was requested at `asked_ns`. If the grant names the partition's last
+    /// `committed` entry, keys with no later change become clean.
     pub(crate) fn renew(&mut self, grant: &Grant, committed: Option<u64>, asked_ns: u64, now_ns: u64) {
         match committed {
             Some(committed) => {
@@ -70,13 +75,14 @@ impl ReadLease {
             None => {}
         }
         self.dirty.shrink_to(USUAL_DIRTY);
-        (self.until_ns, self.databases) = (asked_ns + grant.length_ns, grant.databases);
+        self.until_ns = asked_ns + grant.length_ns;
+        self.databases = grant.databases;
     }
 
     fn note_dirty(&mut self, key: Option<&[u8]>, sequence: u64) {
-        match key.filter(|_| self.dirty.len() < MAX_DIRTY) {
-            Some(key) => _ = self.dirty.insert(hash(key), sequence),
-            None => {
+        match key {
+            Some(key) if self.dirty.len() < MAX_DIRTY => _ = self.dirty.insert(hash(key), sequence),
+            _ => {
                 self.all_dirty_at = sequence;
                 self.dirty.clear();
             }
@@ -85,7 +91,7 @@ impl ReadLease {
 }
 
 impl Replication {
-    /// At a replica: notes that the last entry changes `key`, or any key.
+    /// At a replica: marks `key` as dirty until the last entry is committed. `None` marks all keys.
     pub(crate) fn note_dirty(&mut self, key: Option<&[u8]>) {
         if let Some(lease) = &mut self.read_lease {
             lease.note_dirty(key, self.sequence);
@@ -108,7 +114,7 @@ mod tests {
         lease.renew(&grant(), None, 50, 99);
         assert!(lease.covers(1, 149) && !lease.covers(1, 150) && !lease.covers(0, 149));
         lease.renew(&grant(), None, 100, 150);
-        assert!(!lease.covers(1, 150) && lease.is_unsure(150));
+        assert!(!lease.covers(1, 150) && lease.needs_committed_entry(150));
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! The reads that a replica has answered, on their way to the primary, which evicts by them.
+//! The reads that a replica has answered. It reports them to the primary, which needs them to choose keys for eviction.
 //!
-//! Only a read that changes its key's access bits is kept: under LRU, one a second.
+//! A read is kept only if it changes its key's access bits. Under LRU, that happens once a second for each key.
 
 use crate::cluster::metadata::raw;
 use crate::state::State;
@@ -12,10 +12,10 @@ use crate::store::table::Place;
 use arrayvec::ArrayVec;
 use serde::{Deserialize, Serialize};
 
-/// How many bytes a partition keeps. Further reads are forwarded.
+/// The most bytes of reads that a partition buffers. Further reads are forwarded to the primary.
 const MAX_BYTES: usize = 64 << 10;
 /// How many entries the primary prefetches at once.
-const AHEAD: usize = 16;
+const PREFETCH_BATCH: usize = 16;
 
 /// Reads of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +32,9 @@ pub(crate) struct Read<'k> {
 pub(crate) struct Reads {
     #[serde(serialize_with = "raw::write_bytes", deserialize_with = "raw::read_bytes")]
     bytes: Vec<u8>,
-    /// How many of them are on their way.
+    /// The length of the prefix of `bytes` that has been sent to the primary.
     #[serde(skip)]
-    sent: usize,
+    sent_bytes: usize,
 }
 
 impl Reads {
@@ -44,7 +44,8 @@ impl Reads {
     }
 
     pub(crate) fn add(&mut self, Read { db, key, count, is_fetched }: Read) {
-        let (head, mut buffer) = ((db, u32::from(count) << 1 | u32::from(is_fetched), key.len()), [0; 32]);
+        let head = (db, u32::from(count) << 1 | u32::from(is_fetched), key.len());
+        let mut buffer = [0; 32];
         self.bytes.extend_from_slice(postcard::to_slice(&head, &mut buffer).expect("three numbers fit"));
         self.bytes.extend_from_slice(key);
     }
@@ -58,37 +59,45 @@ impl Reads {
         })
     }
 
-    /// A copy of those that have not been sent, if there are any.
+    /// Returns a copy of the unsent reads, if there are any, and marks them as sent.
     pub(crate) fn send(&mut self) -> Option<Reads> {
         self.forget_sent();
-        self.sent = self.bytes.len();
-        if self.sent == 0 {
+        self.sent_bytes = self.bytes.len();
+        if self.sent_bytes == 0 {
             self.bytes = Vec::new();
+            return None;
         }
-        (self.sent > 0).then(|| Reads { bytes: self.bytes.clone(), sent: 0 })
+        Some(Reads { bytes: self.bytes.clone(), sent_bytes: 0 })
     }
 
-    /// Drops those that have been sent, whether or not they have arrived.
+    /// Drops the reads that have been sent, whether or not they have arrived.
     pub(crate) fn forget_sent(&mut self) {
-        self.bytes.drain(..std::mem::take(&mut self.sent));
+        self.bytes.drain(..std::mem::take(&mut self.sent_bytes));
     }
 
-    /// Records them in the primary's `partition`.
+    /// At the primary: updates the access bits of the keys in `partition` as if it had answered these reads.
     pub(crate) fn record(&self, state: &State, partition: &mut Partition, now_ms: i64) {
         let dbs = &mut partition.dbs;
-        let mut all = self.iter().filter(|read| read.db < state.keyspace.max_databases()).peekable();
-        while all.peek().is_some() {
-            let next = all.by_ref().take(AHEAD).map(|read| (read, hash(read.key), Place::NOWHERE));
-            let mut next: ArrayVec<_, AHEAD> = next.collect();
-            next.iter().for_each(|(read, h, _)| dbs[read.db].prefetch_table(*h));
-            next.iter_mut().for_each(|(read, h, seen)| *seen = dbs[read.db].prefetch(*h));
-            for (read, h, seen) in next {
-                let place = dbs[read.db].locate_near(h, read.key, seen);
+        let mut reads = self.iter().filter(|read| read.db < state.keyspace.max_databases()).peekable();
+        while reads.peek().is_some() {
+            let batch =
+                reads.by_ref().take(PREFETCH_BATCH).map(|read| (read, hash(read.key), Place::NOWHERE));
+            let mut batch: ArrayVec<_, PREFETCH_BATCH> = batch.collect();
+            for (read, key_hash, _) in &batch {
+                dbs[read.db].prefetch_table(*key_hash);
+            }
+            for (read, key_hash, likely_place) in &mut batch {
+                *likely_place = dbs[read.db].prefetch(*key_hash);
+            }
+            for (read, key_hash, likely_place) in batch {
+                let place = dbs[read.db].locate_near(key_hash, read.key, likely_place);
                 let Some(entry) = place.and_then(|place| dbs.entry_to_stamp(read.db, place)) else {
                     continue;
                 };
                 let recorder = Recorder::of(state, read.db);
-                (0..read.count).for_each(|_| recorder.read(entry, now_ms));
+                for _ in 0..read.count {
+                    recorder.read(entry, now_ms);
+                }
                 if read.is_fetched {
                     entry.mark(Mark::Fetched, true);
                 }
@@ -104,7 +113,8 @@ mod tests {
     #[test]
     fn reads_are_sent_once_and_kept_until_their_answer() {
         let first = Read { db: 300, key: &[7; 200], count: u16::MAX, is_fetched: true };
-        let (second, mut reads) = (Read { db: 0, key: b"", count: 1, is_fetched: false }, Reads::default());
+        let second = Read { db: 0, key: b"", count: 1, is_fetched: false };
+        let mut reads = Reads::default();
         reads.add(first);
         assert!(reads.send().unwrap().iter().eq([first]));
         reads.add(second);

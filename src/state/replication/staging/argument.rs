@@ -1,7 +1,7 @@
 //! Large arguments of a request, which the primary stages at its replicas before the request runs.
 //!
-//! Nothing waits for them meanwhile, not even requests for the same partition. Effects then refer to an argument that
-//! all replicas have instead of containing it. They find it by its contents, so commands know nothing of this.
+//! Other requests go on meanwhile, even those for the same partition. Once all replicas have an argument, effects refer
+//! to it instead of containing it. The argument is recognized by its contents, so commands need not know about staging.
 
 use crate::state::replication::effect;
 use crate::state::replication::effect::staged::{
@@ -12,8 +12,8 @@ use crate::store::entry::{Entry, ValueRef};
 use crate::store::journal::unique_number;
 use crate::store::long::Long;
 use crate::store::prepared::MIN_BYTES;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 /// The size of a part, in bytes.
 const PART_BYTES: usize = 256 << 10;
@@ -35,12 +35,13 @@ pub(crate) struct Argument {
 }
 
 impl Argument {
-    /// Its number and its bytes.
+    /// The number under which the argument is staged, and its bytes.
     pub(crate) fn text(&self) -> (u64, &[u8]) {
         (self.number, &self.bytes)
     }
 
-    /// Sends one part for each item, which is the position of that part in each stream.
+    /// Returns an iterator that sends one more part whenever it is advanced, and yields that part's position in each
+    /// stream.
     pub(crate) fn send(&self) -> impl Iterator<Item = Vec<(Arc<ReplicationStream>, u64)>> {
         let len = self.bytes.len();
         (0..len).step_by(PART_BYTES).map(move |offset| {
@@ -78,8 +79,12 @@ impl Replication {
         let head = |stream| Head { partition, epoch: self.epoch, sequence: 0, stream, origin: 0 };
         let streams =
             self.replicas.iter().map(|replica| (Arc::clone(replica.lane()), head(replica.stream.number)));
-        let (number, is_sent) = (unique_number(), AtomicBool::new(false));
-        let argument = Arc::new(Argument { number, bytes, streams: streams.collect(), is_sent });
+        let argument = Arc::new(Argument {
+            number: unique_number(),
+            bytes,
+            streams: streams.collect(),
+            is_sent: AtomicBool::new(false),
+        });
         for replica in &mut self.replicas {
             replica.lane().begin_staging(argument.bytes.len());
             replica.staged.retain(|earlier| earlier.strong_count() > 0);
@@ -88,25 +93,33 @@ impl Replication {
         Some(argument)
     }
 
-    /// The arguments of `len` bytes that all replicas have.
-    fn staged_of(&self, len: usize) -> impl Iterator<Item = Arc<Argument>> {
-        // The effects of a transaction are applied when the argument may be gone.
-        let first = self.replicas.first().filter(|_| is_worth_staging(len) && !self.is_recording);
-        let all = first.into_iter().flat_map(|replica| &replica.staged);
-        all.filter(|one| self.replicas.iter().all(|replica| replica.staged.iter().any(|own| own.ptr_eq(one))))
+    /// The arguments of `len` bytes that have been sent in full to all replicas.
+    fn find_staged(&self, len: usize) -> impl Iterator<Item = Arc<Argument>> {
+        // A transaction's recorded effects are applied later, when the argument may have been released.
+        let candidates: &[Weak<Argument>] = match self.replicas.first() {
+            Some(first) if is_worth_staging(len) && !self.is_recording => &first.staged,
+            _ => &[],
+        };
+        let is_at_all_replicas = |argument: &&Weak<Argument>| {
+            self.replicas.iter().all(|replica| replica.staged.iter().any(|staged| staged.ptr_eq(argument)))
+        };
+        candidates
+            .iter()
+            .filter(is_at_all_replicas)
             .filter_map(|argument| argument.upgrade())
             .filter(move |argument| argument.bytes.len() == len && argument.is_sent.load(Ordering::Acquire))
     }
 
     /// Whether `entry` is a string that is likely to be staged.
     pub(crate) fn may_refer_to(&self, entry: &Entry) -> bool {
-        matches!(entry.value(), ValueRef::Shared(text) if self.staged_of(text.len()).next().is_some())
+        matches!(entry.value(), ValueRef::Shared(text) if self.find_staged(text.len()).next().is_some())
     }
 
-    /// The number under which all replicas have `bytes`. They keep them until they have the present entry.
+    /// The number under which `bytes` are staged at all replicas, if they are. The argument then stays staged until the
+    /// current entry has been sent.
     fn refer_to(&mut self, bytes: &[u8]) -> Option<u64> {
         let argument = self
-            .staged_of(bytes.len())
+            .find_staged(bytes.len())
             .find(|argument| std::ptr::eq(&argument.bytes[..], bytes) || **argument.bytes == *bytes)?;
         let number = argument.number;
         self.referred.push(argument);
@@ -126,7 +139,8 @@ impl Replication {
 
     /// Writes the effect that sets `entry`, whose value is `encoded`.
     pub(crate) fn write_encoded_put(&mut self, db: usize, entry: &Entry, encoded: Vec<u8>) {
-        (self.has_put, self.has_encoded) = (true, true);
+        self.has_put = true;
+        self.has_encoded = true;
         effect::write_encoded_put(self.effects(), db, entry, encoded);
     }
 
@@ -154,6 +168,8 @@ impl Replication {
     /// Whether any argument is being staged.
     #[inline]
     pub(crate) fn has_staged(&self) -> bool {
-        self.replicas.first().is_some_and(|first| first.staged.iter().any(|one| one.strong_count() > 0))
+        self.replicas
+            .first()
+            .is_some_and(|first| first.staged.iter().any(|argument| argument.strong_count() > 0))
     }
 }

@@ -21,13 +21,14 @@ use shoal_protocol::resp::{Args, Span};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The room behind a staged string for the other arguments of a command, in bytes.
+/// Spare capacity after a staged string, in bytes, so that [`Staged::lend`] can append a command's other arguments
+/// without reallocating.
 const SPARE_BYTES: usize = 1024;
 
 /// The staged values of a partition.
 #[derive(Default)]
 pub(crate) struct Staged {
-    /// The number of the stream that they come from.
+    /// The number of the stream that the values came from.
     stream: u64,
     values: HashMap<u64, Value>,
 }
@@ -44,10 +45,12 @@ enum Value {
     Document(Pieces),
 }
 
-/// The arguments of a command. They lie in the memory of the first staged one, which is thereby not copied.
+/// The arguments of a command. They share the buffer of the first staged argument, which therefore is not copied.
 pub(crate) struct Arguments {
-    /// The number and the length of that one.
-    first: (u64, usize),
+    /// The number under which the first staged argument was kept.
+    first_number: u64,
+    /// The length of the first staged argument, with which `bytes` begins.
+    first_len: usize,
     bytes: Vec<u8>,
     spans: Vec<Span>,
 }
@@ -59,7 +62,7 @@ impl Arguments {
 }
 
 impl Staged {
-    /// Drops what has come from other streams than `stream`.
+    /// Switches to `stream`, and drops all values if they came from a different one.
     #[inline]
     pub(crate) fn follow(&mut self, stream: u64, lazyfree: &Lazyfree) {
         if std::mem::replace(&mut self.stream, stream) != stream {
@@ -90,7 +93,7 @@ impl Staged {
         self.values.insert(number, Value::new(shape, limits));
     }
 
-    /// Sets or removes the `count` members that come next in `body`; `None` if they make no sense.
+    /// Sets or removes the `count` members that come next in `body`; `None` if they are malformed.
     pub(crate) fn set_members(
         &mut self,
         number: u64,
@@ -102,7 +105,7 @@ impl Staged {
         (0..count).try_for_each(|_| value.set_member(body, limits))
     }
 
-    /// Adds the node that comes next in `body`; `None` if it makes no sense.
+    /// Adds the node that comes next in `body`; `None` if it is malformed.
     pub(crate) fn add_node(&mut self, number: u64, stamp: u64, body: &mut Reader<'_>) -> Option<()> {
         self.values.get_mut(&number)?.add_node(stamp, body)
     }
@@ -114,10 +117,11 @@ impl Staged {
         }
     }
 
-    /// Writes `bytes` at `offset` into a string, which is to have `len` bytes; `None` if they make no sense.
+    /// Writes `bytes` at `offset` into a staged string whose final length is `len`. `None` if the value is not a
+    /// string, the range is invalid, or there is no memory.
     pub(crate) fn write_text(&mut self, number: u64, len: usize, offset: usize, bytes: &[u8]) -> Option<()> {
         if offset > 0 && !self.values.contains_key(&number) {
-            // The copy has begun anew since the first part, so nothing will refer to this.
+            // A full sync has dropped the earlier parts, so no entry will refer to this string.
             return Some(());
         }
         let Value::Text(text) = self.values.entry(number).or_insert_with(|| Value::Text(Arc::default()))
@@ -129,10 +133,13 @@ impl Staged {
         if len > text.capacity() {
             text.try_reserve_exact((len - text.len()).checked_add(SPARE_BYTES)?).ok()?;
         }
-        let known = text.get_mut(offset..).filter(|_| offset + bytes.len() <= len)?;
-        let (over, behind) = bytes.split_at(bytes.len().min(known.len()));
-        known[..over.len()].copy_from_slice(over);
-        text.extend_from_slice(behind);
+        let existing = text.get_mut(offset..)?;
+        if offset + bytes.len() > len {
+            return None;
+        }
+        let (overwriting, appended) = bytes.split_at(bytes.len().min(existing.len()));
+        existing[..overwriting.len()].copy_from_slice(overwriting);
+        text.extend_from_slice(appended);
         Some(())
     }
 
@@ -172,7 +179,8 @@ impl Staged {
         })?;
         let Value::Text(text) = self.values.remove(&first)? else { return None };
         let mut bytes = std::mem::take(Arc::unwrap_or_clone(text).to_mut());
-        let (len, mut spans) = (bytes.len(), Vec::with_capacity(args.iter().count()));
+        let len = bytes.len();
+        let mut spans = Vec::with_capacity(args.iter().count());
         for arg in args.iter() {
             let arg: &[u8] = match arg {
                 StagedArgument::Inline(text) => text,
@@ -188,17 +196,18 @@ impl Staged {
             spans.push(Span { start: bytes.len(), len: arg.len() });
             bytes.extend_from_slice(arg);
         }
-        Some(Arguments { first: (first, len), bytes, spans })
+        Some(Arguments { first_number: first, first_len: len, bytes, spans })
     }
 
-    /// Takes back what [`Staged::lend`] has returned.
-    pub(crate) fn give_back(&mut self, Arguments { first: (number, len), mut bytes, .. }: Arguments) {
-        bytes.truncate(len);
-        self.values.insert(number, Value::Text(Arc::new(bytes.into())));
+    /// Restores the staged string whose buffer [`Staged::lend`] has used for `arguments`.
+    pub(crate) fn give_back(&mut self, arguments: Arguments) {
+        let Arguments { first_number, first_len, mut bytes, .. } = arguments;
+        bytes.truncate(first_len);
+        self.values.insert(first_number, Value::Text(Arc::new(bytes.into())));
     }
 }
 
-/// Those of the `nodes` whose stamps come next in `layout`.
+/// Reads a list of stamps from `layout`, and returns their `nodes` in that order. `None` if one is missing.
 fn in_order<N>(mut nodes: HashMap<u64, N>, layout: &mut Reader<'_>) -> Option<Vec<N>> {
     (0..layout.number()?).map(|_| nodes.remove(&layout.number()?)).collect()
 }
@@ -227,7 +236,8 @@ impl Value {
     }
 
     fn set_member(&mut self, reader: &mut Reader<'_>, limits: &Limits) -> Option<()> {
-        let (name, exists) = (reader.bytes()?, reader.byte()? == 1);
+        let name = reader.bytes()?;
+        let exists = reader.byte()? == 1;
         match self {
             Value::Table(Object::Set(set)) if exists => drop(set.add(name, limits.set)),
             Value::Table(Object::Set(set)) => drop(set.remove(name)),
@@ -239,11 +249,13 @@ impl Value {
             }
             Value::Table(Object::Hash(hash)) => drop(hash.remove(name)),
             Value::Table(Object::ZSet(zset)) => {
-                // An update would take 0 and -0 for the same score.
+                // Remove it first, because an update would treat the scores 0 and -0 as equal.
                 zset.remove(name);
                 if exists {
-                    let score = Some(f64::from_bits(reader.number()?.swap_bytes()))
-                        .filter(|score| !score.is_nan())?;
+                    let score = f64::from_bits(reader.number()?.swap_bytes());
+                    if score.is_nan() {
+                        return None;
+                    }
                     zset.add(name, score, AddOptions::default(), limits.zset);
                 }
             }
@@ -252,7 +264,8 @@ impl Value {
                 let id = StreamId::from_name(name)?;
                 pending.remove(id);
                 if exists {
-                    let (delivered_ms, deliveries) = (reader.number()? as i64, reader.number()?);
+                    let delivered_ms = reader.number()? as i64;
+                    let deliveries = reader.number()?;
                     let consumer = if reader.byte()? == 1 { Some(reader.bytes()?) } else { None };
                     pending.insert(id, consumer, delivered_ms, deliveries);
                 }
