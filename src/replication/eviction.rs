@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// How often primaries are asked, and the maximum time a primary spends on one request.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Sends such requests as long as the node runs.
+/// Periodically asks primaries to evict keys for this node, as long as it runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
         tokio::time::sleep(until_due(EVICTION_INTERVAL)).await;
@@ -38,9 +38,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 /// Evicts the bytes that `node` asked for in a `request` of [`run`], letting others run in between.
 pub(crate) async fn relieve(worker: Rc<Worker>, node: NodeId, request: Vec<u8>) {
     let Some((bytes, db)) = request.split_first_chunk() else { return };
-    let (mut bytes, scope) =
-        (u64::from_le_bytes(*bytes), db.first().map_or(Scope::Shared, |db| Scope::Cache((*db).into())));
-    let (state, began) = (&worker.state, Instant::now());
+    let mut bytes = u64::from_le_bytes(*bytes);
+    let scope = db.first().map_or(Scope::Shared, |db| Scope::Cache((*db).into()));
+    let state = &worker.state;
+    let began = Instant::now();
     while began.elapsed() < EVICTION_INTERVAL {
         let (freed, room) = evict::relieve(state, worker.stats(), unix_ms(), scope, node, bytes as usize);
         state.settle_tracking();

@@ -14,19 +14,23 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How often leases are renewed: usually, and while reads meet dirty keys.
+/// How often leases are usually renewed.
 const INTERVAL: Duration = Duration::from_millis(50);
-const HASTY_INTERVAL: Duration = Duration::from_millis(10);
-/// How long they last, besides twice the time that the last renewal took. Writes wait that long for a replica that dies.
+/// How often leases are renewed while reads meet dirty keys.
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
+/// The length of a lease, to which twice the last renewal's round trip is added. Writes wait that long for a replica
+/// that dies.
 const LENGTH_NS: u64 = 150_000_000;
-/// How long they are renewed after the last read.
+/// How long leases are still renewed after the last read.
 const LINGER_NS: u64 = 10_000_000_000;
-/// How often a node without readers looks whether it needs leases all the same.
+/// How often a node without reads checks [`is_always_leased`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps leases while the node runs. The primaries are shared out among so many `workers`, of which this is the one with `index`.
+/// Keeps leases while the node runs. The primaries are divided among the `workers`, and `index` is this worker's.
 pub async fn keep(net: Net, index: usize, workers: usize) {
-    let (state, running) = (&*net.worker().state, Rc::new(RefCell::new(VecSet::new())));
+    let state = &*net.worker().state;
+    // The primaries for which a task is renewing leases.
+    let running = Rc::new(RefCell::new(VecSet::new()));
     let cluster = &state.cluster;
     cluster.newer(0).await;
     loop {
@@ -38,9 +42,10 @@ pub async fn keep(net: Net, index: usize, workers: usize) {
         let others = map.serving_nodes().filter(|node| *node != cluster.me());
         for primary in others.filter(|node| *node % workers as u64 == index as u64) {
             if running.borrow_mut().insert(primary) {
-                let (own, running) = (Rc::clone(&net), Rc::clone(&running));
+                let task_net = Rc::clone(&net);
+                let running = Rc::clone(&running);
                 net.spawn(Box::pin(async move {
-                    renew(&own, primary).await;
+                    renew(&task_net, primary).await;
                     running.borrow_mut().remove(&primary);
                 }));
             }
@@ -49,7 +54,8 @@ pub async fn keep(net: Net, index: usize, workers: usize) {
     }
 }
 
-/// Whether leases are kept without reads. With a copy for each of three zones, not even the first read is to leave its zone.
+/// Whether leases are kept even without reads. Three copies allow one in each zone, and then not even the first read
+/// should have to cross zones.
 fn is_always_leased(state: &State, map: &Metadata) -> bool {
     map.copies >= 3 && !redirects(state)
 }
@@ -58,9 +64,12 @@ fn is_always_leased(state: &State, map: &Metadata) -> bool {
 async fn renew(net: &Net, primary: NodeId) {
     let state = &*net.worker().state;
     let cluster = &state.cluster;
-    let (mut used_ns, mut took_ns) = (cluster.now_ns(), 0);
+    let mut used_ns = cluster.now_ns();
+    let mut took_ns = 0;
     loop {
-        let (map, asked_ns, haste) = (cluster.map(), cluster.now_ns(), cluster.read_leases.haste.next());
+        let map = cluster.map();
+        let asked_ns = cluster.now_ns();
+        let early_renewal = cluster.read_leases.haste.next();
         let copies = Copies::of(state, &map, primary);
         let is_wanted = asked_ns - used_ns < LINGER_NS || is_always_leased(state, &map);
         let is_possible = cluster.read_leases.databases() != 0 && !cluster.may_have_old_nodes();
@@ -73,10 +82,12 @@ async fn renew(net: &Net, primary: NodeId) {
         }
         let answer = net.send(primary, Ask::Renew(Box::new(renewal))).await;
         took_ns = cluster.now_ns() - asked_ns;
-        copies.take(if let Answer::Granted(grant) = &answer { Some(grant) } else { None }, asked_ns);
-        let left = |of: Duration| of.saturating_sub(Duration::from_nanos(cluster.now_ns() - asked_ns));
-        if within(net, left(INTERVAL), haste).await.is_some() {
-            net.sleep(left(HASTY_INTERVAL)).await;
+        let grant: Option<&Grant> = if let Answer::Granted(grant) = &answer { Some(grant) } else { None };
+        copies.apply_grant(grant, asked_ns);
+        let rest_of =
+            |interval: Duration| interval.saturating_sub(Duration::from_nanos(cluster.now_ns() - asked_ns));
+        if within(net, rest_of(INTERVAL), early_renewal).await.is_some() {
+            net.sleep(rest_of(SHORT_INTERVAL)).await;
         }
     }
 }
@@ -84,65 +95,83 @@ async fn renew(net: &Net, primary: NodeId) {
 /// This node's in-sync copies of the partitions of one primary.
 struct Copies<'s> {
     state: &'s State,
+    /// The number and the epoch of each partition.
     epochs: Vec<(u8, u64)>,
 }
 
 impl Copies<'_> {
     fn of<'s>(state: &'s State, map: &Metadata, primary: NodeId) -> Copies<'s> {
         let me = state.cluster.me();
-        let own = map.numbered().filter(|(_, a)| a.primary() == Some(primary) && a.replicas().contains(&me));
-        Copies { state, epochs: own.map(|(number, a)| (number, a.epoch)).collect() }
+        let replicated = map.numbered().filter(|(_, assignment)| {
+            assignment.primary() == Some(primary) && assignment.replicas().contains(&me)
+        });
+        Copies { state, epochs: replicated.map(|(number, assignment)| (number, assignment.epoch)).collect() }
     }
 
-    /// Visits those that are still copies of their epochs. False if it has left out any that a slow command holds.
-    fn each(&self, mut visit: impl FnMut(u8, &mut Replication)) -> bool {
-        let mut are_all = true;
+    /// Visits the copies that are still complete replicas in the same epoch. Returns false if it skipped a partition
+    /// that a slow command holds.
+    fn visit_all(&self, mut visit: impl FnMut(u8, &mut Replication)) -> bool {
+        let mut has_visited_all = true;
         for (number, epoch) in &self.epochs {
             let mut partition = self.state.keyspace.try_enter(*number);
-            are_all &= partition.is_some();
-            if let Some(own) = partition.as_mut().and_then(|partition| partition.replication.as_deref_mut())
-                && (own.role, own.epoch, own.is_whole) == (Role::Replica, *epoch, true)
+            has_visited_all &= partition.is_some();
+            if let Some(replication) =
+                partition.as_mut().and_then(|partition| partition.replication.as_deref_mut())
+                && replication.role == Role::Replica
+                && replication.epoch == *epoch
+                && replication.is_whole
             {
-                visit(*number, own);
+                visit(*number, replication);
             }
         }
-        are_all
+        has_visited_all
     }
 
-    /// The request for their leases, if the last one `took_ns`; and whether any has been used since that.
+    /// Builds the next request for leases, given that the last one `took_ns`. Also returns whether any lease has been
+    /// used since then.
     fn renewal(&self, now_ns: u64, took_ns: u64) -> (Renewal, bool) {
-        let (replica, length_ns) = (self.state.cluster.me(), LENGTH_NS + 2 * took_ns);
-        let (mut renewal, mut is_used) = (Renewal { replica, length_ns, ..Renewal::default() }, false);
-        self.each(|number, own| {
-            let lease = own.read_lease.get_or_insert_default();
-            lease.prepare(own.sequence, now_ns);
+        let mut renewal = Renewal {
+            replica: self.state.cluster.me(),
+            length_ns: LENGTH_NS + 2 * took_ns,
+            ..Renewal::default()
+        };
+        let mut is_used = false;
+        self.visit_all(|number, replication| {
+            let lease = replication.read_lease.get_or_insert_default();
+            lease.prepare(replication.sequence, now_ns);
             is_used |= lease.is_used.take();
-            if lease.is_unsure(now_ns + 2 * took_ns) {
+            if lease.needs_committed_entry(now_ns + 2 * took_ns) {
                 renewal.unsure.insert(number);
             }
-            renewal.reads.extend(lease.reads.send().map(|reads| (number, reads)));
+            if let Some(reads) = lease.reads.send() {
+                renewal.reads.push((number, reads));
+            }
         });
         (renewal, is_used)
     }
 
-    /// Takes the answer to the request of `asked_ns`.
-    fn take(&self, grant: Option<&Grant>, asked_ns: u64) {
+    /// Applies the answer to the renewal that was sent at `asked_ns`. `grant` is `None` if it was refused or lost.
+    fn apply_grant(&self, grant: Option<&Grant>, asked_ns: u64) {
         let committed = VecMap::from_iter(grant.iter().flat_map(|grant| grant.committed.iter().copied()));
         let now_ns = self.state.cluster.now_ns();
-        self.each(|number, own| {
-            let (Some(lease), last) = (&mut own.read_lease, committed.get(&number)) else { return };
+        self.visit_all(|number, replication| {
+            let Some(lease) = &mut replication.read_lease else { return };
+            let last = committed.get(&number);
             lease.reads.forget_sent();
-            if let Some(grant) = grant.filter(|grant| grant.partitions.contains(number))
-                && last.is_none_or(|last| last.epoch == own.epoch && last.sequence <= own.sequence)
+            if let Some(grant) = grant
+                && grant.partitions.contains(number)
+                && last.is_none_or(|last| {
+                    last.epoch == replication.epoch && last.sequence <= replication.sequence
+                })
             {
                 lease.renew(grant, last.map(|last| last.sequence), asked_ns, now_ns);
             }
         });
     }
 
-    /// Drops all leases: only a read that finds none asks for them again.
+    /// Drops all leases. An expired lease must not stay, because only a read that finds none restarts the renewals.
     async fn end_leases(&self, net: &Net) {
-        while !self.each(|_, own| own.read_lease = None) {
+        while !self.visit_all(|_, replication| replication.read_lease = None) {
             net.sleep(INTERVAL).await;
         }
     }

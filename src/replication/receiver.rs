@@ -23,19 +23,23 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// How many bytes are queued for a log that cannot be written. Its writer drops them, unless the disk hangs.
+/// The most bytes to queue for a log that cannot be written. They pile up only if the disk hangs, as the log's writer
+/// drops them otherwise.
 const MAX_UNWRITTEN_BYTES: u64 = 256 << 20;
-/// How often a node whose log cannot be written checks whether it may go on, and how many times.
+/// How often a node whose log cannot be written checks whether it may go on.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// How many times a full log is checked before a frame is refused.
+const RETRIES: usize = 1000;
 /// How long a value that was decoded ahead waits for the entry that finishes its transaction.
 const OFFER_TIME: Duration = Duration::from_secs(10);
-const RETRIES: usize = 1000;
-/// For how long parts of a full sync are applied before clients have a turn: at least, and at most.
+/// The shortest time slice in which parts of a full sync are applied before the task yields to clients.
 const MIN_SLICE: Duration = Duration::from_micros(200);
+/// The longest time slice for parts of a full sync.
 const MAX_SLICE: Duration = Duration::from_millis(1);
 
-/// Waits until `log` can take more; false if it cannot for long. The primary has cut this node off by then.
-async fn has_room(log: &Log) -> bool {
+/// Waits until `log` can take more records. Returns false after [`RETRIES`] checks; the primary has cut this node off
+/// by then.
+async fn wait_for_log_room(log: &Log) -> bool {
     for _ in 0..RETRIES {
         if !log.is_failing() || log.backlog() <= MAX_UNWRITTEN_BYTES {
             return true;
@@ -57,16 +61,19 @@ struct Applied {
 pub(crate) struct Applier {
     worker: Rc<Worker>,
     node: u64,
+    /// The frames to apply. The first stays here while it is applied, so a task is running unless this is empty.
     queue: RefCell<VecDeque<(Sender, Frame)>>,
     /// Frames that are applied, and wait for the log.
     unlogged: RefCell<VecDeque<(Applied, Goal)>>,
-    /// The stream of the last frame that had records, and the latest one of which a whole frame was refused. Its later
-    /// records would leave a gap. A link outlasts its streams.
+    /// The number of the stream of the last frame that had records. One link may carry several streams in turn.
     stream: Cell<u64>,
-    broken: Cell<u64>,
-    /// What was left out of that frame. An empty frame that follows it is answered in its place.
+    /// The latest stream of which a whole frame was refused. Its later frames are refused too, as they would leave a
+    /// gap.
+    broken_stream: Cell<u64>,
+    /// The refusals in the last frame that had records. The answer to an empty frame repeats them, because the sender
+    /// takes it as the acknowledgement of the frame before.
     refused: RefCell<Vec<Refused>>,
-    /// When others have their next turn.
+    /// When the current time slice for parts of a full sync ends.
     slice_ends: Cell<Instant>,
     follower: RefCell<Follower>,
 }
@@ -74,20 +81,20 @@ pub(crate) struct Applier {
 impl Applier {
     pub(crate) fn new(worker: Rc<Worker>, node: u64) -> Applier {
         let follower = RefCell::new(Follower::new(&worker.state, node));
-        let (queue, unlogged, refused) = Default::default();
         Applier {
             worker,
             node,
-            queue,
-            unlogged,
+            queue: RefCell::default(),
+            unlogged: RefCell::default(),
             stream: Cell::new(0),
-            broken: Cell::new(0),
-            refused,
+            broken_stream: Cell::new(0),
+            refused: RefCell::default(),
             slice_ends: Cell::new(Instant::now()),
             follower,
         }
     }
 
+    /// Queues a `frame`, and starts the task that applies frames unless it is running.
     pub(crate) fn take(this: &Rc<Applier>, sender: &Sender, frame: Frame) {
         let mut queue = this.queue.borrow_mut();
         queue.push_back((sender.clone(), frame));
@@ -96,6 +103,7 @@ impl Applier {
         }
     }
 
+    /// Applies and answers the queued frames in order, until none is left.
     async fn work_off(this: Rc<Applier>) {
         let log = &this.worker.state.log;
         loop {
@@ -104,15 +112,16 @@ impl Applier {
                 this.stream.set(first.head().stream);
                 this.refused.borrow_mut().clear();
             }
-            if this.stream.get() > this.broken.get()
-                && has_room(log).await
+            // An older primary cannot read refusals of single partitions, so it is refused the whole frame.
+            if this.stream.get() > this.broken_stream.get()
+                && wait_for_log_room(log).await
                 && let Some(ends_sync) = this.apply(&frame.payload).await
                 && (this.refused.borrow().is_empty() || sender.peer().version >= REFUSALS_SINCE)
             {
                 let applied = Applied { sender, id: frame.id, refused: this.refused.borrow().clone() };
                 Applier::acknowledge_logged(&this, applied, ends_sync);
             } else {
-                this.broken.set(this.stream.get().max(this.broken.get()));
+                this.broken_stream.set(this.stream.get().max(this.broken_stream.get()));
                 sender.refuse(frame.id, "a record that does not follow what is here");
             }
             let mut queue = this.queue.borrow_mut();
@@ -127,8 +136,9 @@ impl Applier {
     fn acknowledge_logged(this: &Rc<Applier>, frame: Applied, ends_sync: bool) {
         let log = &this.worker.state.log;
         if log.is_on() && ends_sync {
-            // Other nodes may give up their copies, and with them all of the partition that is on any disk.
-            let (this, goal) = (Rc::clone(this), log.strict_goal(log.end()));
+            // Always sync: after this answer, other nodes may drop their copies, which may be the only ones on disk.
+            let this = Rc::clone(this);
+            let goal = log.strict_goal(log.end());
             spawn_local(async move { this.acknowledge_at(frame, goal).await });
             return;
         }
@@ -143,6 +153,7 @@ impl Applier {
         }
     }
 
+    /// Acknowledges the frames in `unlogged` in order, as the log stores them.
     async fn await_log(this: Rc<Applier>) {
         loop {
             let Some((frame, goal)) = this.unlogged.borrow().front().cloned() else { return };
@@ -153,7 +164,8 @@ impl Applier {
 
     /// Acknowledges a `frame` once the log has reached `goal`, or the cluster knows that it cannot.
     async fn acknowledge_at(&self, frame: Applied, goal: Goal) {
-        let (log, cluster) = (&self.worker.state.log, &self.worker.state.cluster);
+        let log = &self.worker.state.log;
+        let cluster = &self.worker.state.cluster;
         while !log.reach(goal).await && !disks::is_failing(&cluster.map(), cluster.me()) {
             if frame.sender.closed().is_some() {
                 return;
@@ -168,9 +180,10 @@ impl Applier {
         frame.sender.reply_with(frame.id, |out| answer.write(out));
     }
 
-    /// Notes that a record is left out.
+    /// Adds the partition of a record that was not applied to the frame's refusals, and logs that once per frame.
     fn refuse(&self, head: Head) {
-        let (state, Head { partition, epoch, .. }) = (&self.worker.state, head);
+        let state = &self.worker.state;
+        let Head { partition, epoch, .. } = head;
         let mut refused = self.refused.borrow_mut();
         if refused.contains(&Refused { partition, epoch }) {
             return;
@@ -197,14 +210,19 @@ impl Applier {
         }
     }
 
-    /// Applies all records that fit, and returns whether they end a full sync; `None` at one that cannot be read.
+    /// Applies the records of a frame, and notes those that are refused. Returns whether any of them ends a full sync;
+    /// `None` if a record is malformed.
     async fn apply(&self, payload: &Bytes) -> Option<bool> {
         let mut records = &payload[..];
         let mut ends_sync = false;
-        let (state, mut expected, mut rest) = (&self.worker.state, Expected::default(), records);
+        let state = &self.worker.state;
+        // A first pass collects the keys to prefetch.
+        let mut expected = Expected::default();
+        let mut rest = records;
         while let Some((record, effects)) = Record::read(&mut rest) {
             ends_sync |= matches!(record, Record::Last(_));
-            expected.add(state, effect::first_key(effects).filter(|_| matches!(record, Record::Entry(_))));
+            let key = if matches!(record, Record::Entry(_)) { effect::first_key(effects) } else { None };
+            expected.add(state, key);
         }
         while !records.is_empty() {
             expected.begin_next(state);
@@ -218,7 +236,8 @@ impl Applier {
                 });
             }
             if state.snapshots.concern_requests()
-                && let (Record::Entry(head), Some((db, key))) = (record, effect::first_key(effects))
+                && let Record::Entry(head) = record
+                && let Some((db, key)) = effect::first_key(effects)
             {
                 while let Some(delay) = saves_key(state, head.partition, db, hash(key)) {
                     if delay.is_zero() {

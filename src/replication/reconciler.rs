@@ -49,8 +49,8 @@ use std::task::{Context, Poll};
 
 /// A replica that acknowledges nothing for this long, while records are unacknowledged, is cut off; in ns.
 const ACK_TIMEOUT_NS: u64 = 1_500_000_000;
-/// How much longer it may take for each byte of a large record, in ns: 10 MB/s. A value of hundreds of megabytes
-/// is one record.
+/// Added to [`ACK_TIMEOUT_NS`] for each byte of a large record, which allows for 10 MB/s. One record may hold a value
+/// of hundreds of megabytes.
 const ACK_TIMEOUT_NS_PER_BYTE: u64 = 100;
 /// For this long after a client's call, the node counts as serving clients, in ns.
 const SERVING_TIMEOUT_NS: u64 = 10_000_000;
@@ -73,18 +73,18 @@ pub struct Position {
     pub last: Option<EntryId>,
     /// Entries that the asking primary's copy lacks, as far as the replica still knows them.
     pub further: Vec<LogEntry>,
-    /// Whether these are all entries that it keeps for other replicas.
+    /// Whether `further` includes all entries that the node was given as a hint holder.
     pub recall: Recall,
 }
 
-/// Whether a hint holder has told all entries that it keeps.
+/// How complete a hint holder's answer is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Recall {
-    /// It has.
+    /// The answer has all entries that the hint holder was given.
     All,
     /// There are more: ask again.
     Part,
-    /// Its process is too new: what its predecessor kept is lost.
+    /// The node cannot vouch for its hints, as when it has restarted since it became a hint holder.
     #[default]
     Lost,
 }
@@ -108,7 +108,7 @@ pub enum Action {
 /// Why a change is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The change is one of those proposed in sequence.
+    /// Routine maintenance. These changes are proposed one at a time, in order.
     Care,
     /// This node cannot serve a partition while the given replica does not say what it has.
     Promote(NodeId),
@@ -120,10 +120,11 @@ pub struct Reconciler {
     incarnation: u64,
     /// The initial pace of every full sync.
     pace: Pace,
-    /// The number of client calls answered as of the last look, and when a look last found that it had grown.
+    /// The number of commands processed as of the last [`Reconciler::look`].
     calls: u64,
+    /// When `calls` was last seen to grow.
     served_ns: Option<u64>,
-    /// When the records of requests were last looked through.
+    /// When completion records and notices were last tidied.
     tidied_ns: u64,
     streams: VecMap<NodeId, StreamProgress>,
     /// The partition that is being synced to each node: one at a time.
@@ -137,16 +138,16 @@ pub struct Reconciler {
     /// Replicas that have caught up, and so may count as in sync at any moment: replies wait for them even
     /// during another full sync.
     reported: VecSet<(u8, Period, NodeId)>,
-    /// Those of them whose report is yet to be proposed.
+    /// The replicas in `reported` whose [`Change::InSync`] is yet to be proposed.
     finished: Finished,
-    /// Partitions that this node continues to lead, for which the new map has not been applied yet.
+    /// Partitions to which the new map has not been applied yet, because of a script or a read lease.
     deferred: VecSet<u8>,
     /// Nodes that have been cut off, though the map does not say so yet.
-    cut: VecSet<NodeId>,
+    cut_off: VecSet<NodeId>,
     /// Changes to propose; the first of them is pending.
-    wishes: VecDeque<Change>,
-    /// Whether a map has arrived since that one was proposed, which may include it.
-    is_overtaken: bool,
+    proposals: VecDeque<Change>,
+    /// Whether a map has arrived since the pending change was proposed. That map may already include the change.
+    has_map_since_proposal: bool,
     /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
     is_leaving: bool,
     /// The bytes that full syncs and moves have sent, by which a node that stops sees its progress.
@@ -167,17 +168,19 @@ type Finished = VecMap<(u8, Period, NodeId), u64>;
 struct StreamProgress {
     stream: Arc<ReplicationStream>,
     lanes: Vec<LaneProgress>,
-    /// When the last acknowledgement came in any of them.
+    /// When the last acknowledgement came in any lane.
     heard_ns: Option<u64>,
 }
 
-/// When the last acknowledgement in a lane came.
+/// The progress of one lane, as of the last [`Reconciler::look`].
 struct LaneProgress {
-    /// Where the lane ended at the last look, and how much of it was acknowledged.
+    /// The position of the lane's last record.
     end: u64,
+    /// The position up to which the node had applied or refused all records.
     acked: u64,
+    /// When the lane last made progress, or had nothing unacknowledged.
     since_ns: u64,
-    /// How many [turns](ReplicationStream::turns) its sender had had by then.
+    /// The sending task's count of [turns](ReplicationStream::turns) at `since_ns`.
     turns: u64,
     /// The pace of full syncs in this lane.
     pace: Pace,
@@ -197,21 +200,21 @@ impl StreamProgress {
 pub struct Awaited(Vec<(Arc<ReplicationStream>, u64)>);
 
 impl Awaited {
-    /// Ready once any of them has been acknowledged.
+    /// Ready once any of the parts has been acknowledged.
     pub async fn any(&self) {
-        let has = |task: &mut Context<'_>| {
+        let is_any_acked = |task: &mut Context<'_>| {
             self.0.iter().any(|(stream, end)| {
-                // This task waits again and again for the same part.
+                // This task polls for the same part many times, and its wakers would pile up.
                 stream.stop_waking(task.waker());
                 stream.poll_has(*end, task).is_ready()
             })
         };
-        std::future::poll_fn(|task| if has(task) { Poll::Ready(()) } else { Poll::Pending }).await;
+        std::future::poll_fn(|task| if is_any_acked(task) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }
 
 impl Reconciler {
-    /// The copies of node `me`, running as process `incarnation`.
+    /// The reconciler of node `me`, running as process `incarnation`.
     pub fn new(me: NodeId, incarnation: u64, pace: Pace) -> Reconciler {
         Reconciler {
             me,
@@ -228,9 +231,9 @@ impl Reconciler {
             reported: VecSet::new(),
             finished: VecMap::new(),
             deferred: VecSet::new(),
-            cut: VecSet::new(),
-            wishes: VecDeque::new(),
-            is_overtaken: false,
+            cut_off: VecSet::new(),
+            proposals: VecDeque::new(),
+            has_map_since_proposal: false,
             is_leaving: false,
             copied_bytes: 0,
             unreplicated: 0,
@@ -244,8 +247,8 @@ impl Reconciler {
 
     /// Whether copies or partitions are in motion, so that [`Reconciler::look`] should be called often.
     pub fn is_busy(&self, map: &Metadata) -> bool {
-        let moves = |(number, a): (u8, &Assignment)| {
-            a.primary() == Some(self.me) && a.is_moving() && !self.restoring.has(number)
+        let moves = |(number, assignment): (u8, &Assignment)| {
+            assignment.primary() == Some(self.me) && assignment.is_moving() && !self.restoring.has(number)
         };
         !self.promoting.is_empty() || self.readers.are_awaited() || map.numbered().any(moves)
     }
@@ -261,12 +264,16 @@ impl Reconciler {
     /// Takes the outcome of a proposed change; `None` if it is unknown.
     pub fn proposed(&mut self, reason: Reason, change: &Change, outcome: Option<Outcome>) -> Vec<Action> {
         match reason {
-            Reason::Promote(node) => self.promoting.values_mut().for_each(|promotion| promotion.forget(node)),
+            Reason::Promote(node) => {
+                for promotion in self.promoting.values_mut() {
+                    promotion.ask_again(node);
+                }
+            }
             Reason::Care => {
                 if let Change::Cut { replica, .. } = change {
                     self.note_cut(*replica, outcome);
                 }
-                let pending = self.wishes.pop_front();
+                let pending = self.proposals.pop_front();
                 debug_assert!(
                     pending.is_none_or(|pending| pending == *change),
                     "one change is pending at a time"
@@ -279,20 +286,21 @@ impl Reconciler {
 
     /// Proposes the next change, if there is one.
     fn propose_next(&mut self) {
-        if let Some(change) = self.wishes.front() {
-            self.is_overtaken = false;
+        if let Some(change) = self.proposals.front() {
+            self.has_map_since_proposal = false;
             self.actions.push(Action::Propose(Reason::Care, change.clone()));
         }
     }
 
     /// The stream to `node`, which is created if there is none.
     fn stream(&mut self, state: &State, node: NodeId, now_ns: u64) -> Arc<ReplicationStream> {
-        let (actions, pace) = (&mut self.actions, &self.pace);
-        let progress = self.streams.entry(node).or_insert_with(|| {
+        let Reconciler { streams, actions, pace, .. } = self;
+        let progress = streams.entry(node).or_insert_with(|| {
             let stream = state.cluster.begin_stream(node, now_ns);
             actions.extend(stream.lanes().cloned().map(Action::Send));
-            let begun = |_| LaneProgress { end: 0, acked: 0, since_ns: now_ns, turns: 0, pace: pace.clone() };
-            StreamProgress { lanes: stream.lanes().map(begun).collect(), heard_ns: None, stream }
+            let new_lane =
+                |_| LaneProgress { end: 0, acked: 0, since_ns: now_ns, turns: 0, pace: pace.clone() };
+            StreamProgress { lanes: stream.lanes().map(new_lane).collect(), heard_ns: None, stream }
         });
         Arc::clone(&progress.stream)
     }

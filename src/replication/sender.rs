@@ -26,18 +26,18 @@ use std::time::Duration;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 /// Maximum frames in flight.
-const UNDER_WAY: usize = 64;
+const MAX_FRAMES_IN_FLIGHT: usize = 64;
 /// Delay between attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-const TRIES: usize = 10;
-/// How often to check that the node answers. After one to two intervals without an answer, hint holders are sent what it
-/// should have.
+const CONNECT_ATTEMPTS: usize = 10;
+/// How often to check that the node answers. After one to two intervals without an answer, the unacknowledged entries
+/// are sent to hint holders.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends `stream` until it ends or breaks.
 pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
     let mut opened = None;
-    for _ in 0..TRIES {
+    for _ in 0..CONNECT_ATTEMPTS {
         opened = link(&worker, stream.node).await;
         if opened.is_some() || stream.is_over() {
             break;
@@ -51,14 +51,14 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
     let mut sending = Sending {
         to: worker.state.cluster.map().name(stream.node),
         sender: sender.clone(),
-        under_way: VecDeque::new(),
+        in_flight: VecDeque::new(),
         unstored: VecDeque::new(),
         sent: 0,
-        in_parts: 0,
+        large_frame_end: 0,
         hints: HintSender::new(worker.state.cluster.me(), Arc::clone(&stream)),
-        hinted: Vec::new(),
+        hints_in_flight: Vec::new(),
         checks,
-        is_resting: false,
+        is_idle: false,
         stream: Arc::clone(&stream),
         worker: Rc::clone(&worker),
     };
@@ -78,6 +78,7 @@ fn break_off(worker: &Worker, stream: &ReplicationStream) {
     worker.state.cluster.note_broken();
 }
 
+/// The state of the task that sends one lane.
 struct Sending {
     worker: Rc<Worker>,
     stream: Arc<ReplicationStream>,
@@ -85,26 +86,28 @@ struct Sending {
     to: String,
     sender: Sender,
     /// Unacknowledged frames, each with the position after it.
-    under_way: VecDeque<(u64, Reply)>,
+    in_flight: VecDeque<(u64, Reply)>,
     /// Unanswered frames that may end a full sync, each with the position before it.
     unstored: VecDeque<(u64, Reply)>,
     /// The position up to which frames were sent.
     sent: u64,
-    /// The position after the last frame that was sent in parts. Later frames would overtake it.
-    in_parts: u64,
+    /// The end of the last frame that the link split into parts. Later frames would overtake it, so they wait for its
+    /// acknowledgement.
+    large_frame_end: u64,
     hints: HintSender,
     /// Unanswered messages to hint holders, with their numbers.
-    hinted: Vec<(NodeId, u64, Reply)>,
-    /// They rest while the node has all records.
+    hints_in_flight: Vec<(NodeId, u64, Reply)>,
+    /// The timer for [`Sending::check`].
     checks: Interval,
-    is_resting: bool,
+    /// Whether the timer is paused, because the node has acknowledged all records.
+    is_idle: bool,
 }
 
 impl Sending {
     /// Ready when the stream has ended or is broken.
     fn poll(&mut self, task: &mut Context<'_>) -> Poll<()> {
         loop {
-            while let Some((position, reply)) = self.under_way.front_mut() {
+            while let Some((position, reply)) = self.in_flight.front_mut() {
                 match Pin::new(reply).poll(task) {
                     Poll::Pending => break,
                     Poll::Ready(Ok(answer)) => {
@@ -122,7 +125,7 @@ impl Sending {
                         return Poll::Ready(());
                     }
                 }
-                self.under_way.pop_front();
+                self.in_flight.pop_front();
             }
             while let Some((_, reply)) = self.unstored.front_mut() {
                 match Pin::new(reply).poll(task) {
@@ -148,58 +151,63 @@ impl Sending {
                 }
             }
         }
-        self.hint(task);
+        self.poll_hints(task);
         Poll::Pending
     }
 
     /// Sends the next frame; returns false if there is none, or no room for it.
     fn send(&mut self, task: &mut Context<'_>) -> Result<bool, CallError> {
-        if self.under_way.len() >= UNDER_WAY || !self.stream.has(self.in_parts) || WorkerTurn::holds(task) {
+        if self.in_flight.len() >= MAX_FRAMES_IN_FLIGHT
+            || !self.stream.has(self.large_frame_end)
+            || WorkerTurn::holds(task)
+        {
             return Ok(false);
         }
         let Poll::Ready(frame) = self.stream.poll_frame(self.sent, task) else { return Ok(false) };
-        // Acknowledgements of earlier frames will make room. Without any, requests could keep the queue full for ever.
-        if !self.under_way.is_empty() && !self.sender.has_room(frame.records.len()) {
+        // If the link's queue is full, try again at the next acknowledgement. With no frame in flight, send anyway, or
+        // clients' requests could keep the queue full for ever.
+        if !self.in_flight.is_empty() && !self.sender.has_room(frame.records.len()) {
             return Ok(false);
         }
-        // Frames of small records end a little after `LARGE_BYTES`.
+        // A full frame of small records is a little longer than `LARGE_BYTES`, and should not count as large.
         let is_large = frame.records.len() > 4 * LARGE_BYTES;
         let mut reply = self.sender.force_request(kind::REPLICATION, frame.records, is_large)?;
         if is_large {
-            self.in_parts = frame.end;
+            self.large_frame_end = frame.end;
         } else if self.stream.ends_sync_after(self.sent) {
             let empty = self.sender.force_request(kind::REPLICATION, Bytes::new(), false)?;
             self.unstored.push_back((self.sent, std::mem::replace(&mut reply, empty)));
             self.note_stored();
         }
-        self.under_way.push_back((frame.end, reply));
+        self.in_flight.push_back((frame.end, reply));
         self.sent = frame.end;
         Ok(true)
     }
 
+    /// Publishes up to which position the full syncs are on the node's disk.
     fn note_stored(&self) {
         self.stream.note_stored(self.unstored.front().map_or(u64::MAX, |(before, _)| *before));
     }
 
-    /// Has hint holders keep what the node does not acknowledge.
-    fn hint(&mut self, task: &mut Context<'_>) {
-        if self.is_resting && self.stream.behind() > 0 {
+    /// Sends the hint holders what the node does not acknowledge, and handles their answers.
+    fn poll_hints(&mut self, task: &mut Context<'_>) {
+        if self.is_idle && self.stream.behind() > 0 {
             self.check();
             self.checks.reset_after(CHECK_INTERVAL * 3 / 2);
         }
-        while !self.is_resting && self.checks.poll_tick(task).is_ready() {
+        while !self.is_idle && self.checks.poll_tick(task).is_ready() {
             self.check();
         }
         if !self.hints.is_on() {
-            return self.hinted.clear();
+            return self.hints_in_flight.clear();
         }
-        // With many frames in flight, nothing has asked for the next one yet.
+        // Register to be woken by new records. `send` has not done so if too many frames are in flight.
         drop(self.stream.poll_frame(self.stream.end(), task));
         let map = self.worker.state.cluster.map();
         loop {
-            for (hint_holder, number, mut reply) in std::mem::take(&mut self.hinted) {
+            for (hint_holder, number, mut reply) in std::mem::take(&mut self.hints_in_flight) {
                 match Pin::new(&mut reply).poll(task) {
-                    Poll::Pending => self.hinted.push((hint_holder, number, reply)),
+                    Poll::Pending => self.hints_in_flight.push((hint_holder, number, reply)),
                     Poll::Ready(answer) => self.hints.answered(&map, hint_holder, number, answer.is_ok()),
                 }
             }
@@ -209,19 +217,20 @@ impl Sending {
             }
             for hint in due {
                 match self.send_hint(&hint) {
-                    Some(reply) => self.hinted.push((hint.to, hint.number, reply)),
+                    Some(reply) => self.hints_in_flight.push((hint.to, hint.number, reply)),
                     None => self.hints.answered(&map, hint.to, hint.number, false),
                 }
             }
         }
     }
 
-    /// Looks whether the node answers.
+    /// Checks whether the node answers, and starts or stops hinting accordingly.
     fn check(&mut self) {
         self.stream.note_turn();
-        let over = self.hints.tick(&self.worker.state.cluster);
-        over.iter().for_each(|hint| drop(self.send_hint(hint)));
-        self.is_resting = !self.hints.is_on() && self.stream.behind() == 0;
+        for end_of_period in self.hints.tick(&self.worker.state.cluster) {
+            drop(self.send_hint(&end_of_period));
+        }
+        self.is_idle = !self.hints.is_on() && self.stream.behind() == 0;
     }
 
     fn send_hint(&self, hint: &Hint) -> Option<Reply> {

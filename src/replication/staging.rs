@@ -18,30 +18,36 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 /// The number of parts in flight. Other clients' changes queue behind them.
-const UNDER_WAY: usize = 8;
+const MAX_PARTS_IN_FLIGHT: usize = 8;
 /// How long a replica may take to acknowledge a part. A silent one is cut off long before.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many bytes are copied before others get a turn.
+/// How many bytes are copied before the task yields.
 const COPIED_AT_ONCE: usize = 1 << 20;
 
-/// The large arguments of a request that may store them, each with the partition of its keys.
+/// The large arguments of a write or script, each with the partition of the request's keys. There are none unless all
+/// keys are in one partition.
 pub(crate) fn of_request<'a>(
     sharding: &Sharding,
     db: usize,
     args: Args<'a>,
 ) -> impl Iterator<Item = (u8, &'a [u8])> {
-    let row = table::find(args).ok().filter(|_| args.iter().any(|arg| is_worth_staging(arg.len())));
-    let row = row.filter(|row| row.command.flags.any(flag::WRITE.or(flag::SCRIPT)));
-    let partition = row.and_then(|row| {
-        let mut partitions = BTreeSet::new();
-        for spec in row.command.keys {
-            spec.visit(args, &mut |at| _ = partitions.insert(sharding.partition_of(db, &args[at])));
-        }
-        partitions.pop_first().filter(|_| partitions.is_empty())
-    });
-    partition.into_iter().flat_map(move |partition| {
+    staging_partition(sharding, db, args).into_iter().flat_map(move |partition| {
         args.iter().filter(|arg| is_worth_staging(arg.len())).map(move |arg| (partition, arg))
     })
+}
+
+/// The partition at whose replicas a request's large arguments are staged; `None` if nothing is to be staged.
+fn staging_partition(sharding: &Sharding, db: usize, args: Args<'_>) -> Option<u8> {
+    let row = table::find(args).ok()?;
+    let has_large_argument = args.iter().any(|arg| is_worth_staging(arg.len()));
+    if !has_large_argument || !row.command.flags.any(flag::WRITE.or(flag::SCRIPT)) {
+        return None;
+    }
+    let mut partitions = BTreeSet::new();
+    for spec in row.command.keys {
+        spec.visit(args, &mut |at| _ = partitions.insert(sharding.partition_of(db, &args[at])));
+    }
+    if partitions.len() == 1 { partitions.pop_first() } else { None }
 }
 
 /// The value of a memcached request, if it is large, and the partition of its key.
@@ -52,7 +58,11 @@ pub(crate) fn of_memcached<'r>(sharding: &Sharding, db: usize, raw: &'r [u8]) ->
             let key_len = usize::from(u16::from_be_bytes([key_high, key_low]));
             raw.get(HEADER + usize::from(extras)..)?.split_at_checked(key_len)?
         }
-        _ => (memcache::peek(raw)?.0, raw[memchr::memchr(b'\n', raw)? + 1..].strip_suffix(b"\r\n")?),
+        _ => {
+            let key = memcache::peek(raw)?.0;
+            let value_at = memchr::memchr(b'\n', raw)? + 1;
+            (key, raw[value_at..].strip_suffix(b"\r\n")?)
+        }
     };
     is_worth_staging(value.len()).then(|| (sharding.partition_of(db, key), value))
 }
@@ -69,7 +79,7 @@ impl Drop for Prepared {
     }
 }
 
-/// Prepares an argument of a request for `partition`.
+/// Copies a large argument into a string that can be shared, and stages it at the replicas of `partition`.
 pub(crate) async fn prepare(worker: &Worker, partition: u8, bytes: &[u8]) -> Prepared {
     let mut text = Vec::with_capacity(bytes.len());
     copy_slowly(bytes, &mut text).await;
@@ -86,11 +96,11 @@ async fn stage(worker: &Worker, partition: u8, bytes: Arc<Long>) -> Option<Arc<A
         }
         worker.give_way().await;
     };
-    let mut under_way = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     for positions in argument.send() {
-        under_way.push_back(positions);
-        if under_way.len() > UNDER_WAY {
-            for (stream, position) in under_way.pop_front()? {
+        in_flight.push_back(positions);
+        if in_flight.len() > MAX_PARTS_IN_FLIGHT {
+            for (stream, position) in in_flight.pop_front()? {
                 timeout(ACK_TIMEOUT, poll_fn(|task| stream.poll_has(position, task))).await.ok()?;
             }
         }

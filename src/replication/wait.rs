@@ -34,7 +34,8 @@ pub(crate) async fn answer(
     request: WaitRequest,
     written: PartitionSet,
 ) {
-    let (replicas, mut receipts) = (Cell::new(0), Receipts::ask(&worker.state));
+    let replicas = Cell::new(0);
+    let mut receipts = Receipts::ask(&worker.state);
     let followers_suffice = async {
         loop {
             let (confirmed, expected) = receipts.count();
@@ -54,24 +55,25 @@ pub(crate) async fn answer(
     }
 }
 
-/// Counts until the replicas suffice or the wait is over. It keeps the `most` so far: while a partition moves, its count is
-/// briefly unknown.
+/// Counts until enough replicas have the writes, or the wait is over. `best_count` keeps the highest count so far, because
+/// the count of a partition is briefly unknown while it moves.
 async fn count_replicas(
     worker: &Rc<Worker>,
     waiter: &Waiter,
     request: &WaitRequest,
     written: PartitionSet,
-    most: &Cell<usize>,
+    best_count: &Cell<usize>,
 ) {
     let cluster = &worker.state.cluster;
     loop {
-        let (seen, end_of_round) = (cluster.version(), Instant::now() + ROUND_TIMEOUT);
+        let seen = cluster.version();
+        let end_of_round = Instant::now() + ROUND_TIMEOUT;
         let until = request.deadline.map_or(end_of_round, |end| end.min(end_of_round));
         if cluster.is_on() {
-            most.set(most.get().max(count(worker, written, request.wanted, until).await));
+            best_count.set(best_count.get().max(count(worker, written, request.wanted, until).await));
         }
         let is_late = request.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if most.get() >= request.wanted || is_late || waiter.is_over() {
+        if best_count.get() >= request.wanted || is_late || waiter.is_over() {
             return;
         }
         // Only another copy, or a link that was down, can raise the count now.
@@ -80,7 +82,7 @@ async fn count_replicas(
     }
 }
 
-/// The number of replicas that have everything written, once that suffices or at `until`.
+/// The number of replicas that have everything written. Waits for `wanted` of them, but no longer than `until`.
 async fn count(worker: &Rc<Worker>, written: PartitionSet, wanted: usize, until: Instant) -> usize {
     let map = worker.state.cluster.map();
     if written.is_empty() {
@@ -92,16 +94,17 @@ async fn count(worker: &Rc<Worker>, written: PartitionSet, wanted: usize, until:
         let count = match node {
             None => 0,
             Some(node) if node == worker.state.cluster.me() => {
-                here(&worker.state, &partitions, wanted, until).await
+                count_local(&worker.state, &partitions, wanted, until).await
             }
-            Some(node) => there(worker, node, &partitions, wanted, until).await.unwrap_or(0),
+            Some(node) => count_remote(worker, node, &partitions, wanted, until).await.unwrap_or(0),
         };
         least = least.min(count);
     }
     least
 }
 
-async fn there(
+/// Runs [`count_local`] on `node`; `None` if it does not answer in time.
+async fn count_remote(
     worker: &Rc<Worker>,
     node: NodeId,
     partitions: &[u8],
@@ -119,19 +122,19 @@ async fn there(
     Some(u32::from_le_bytes(answer.first_chunk().copied()?) as usize)
 }
 
-/// Answers the question that another node sends in [`there`].
+/// Answers the question that another node sends in [`count_remote`].
 pub(crate) async fn asked(state: &State, question: &[u8]) -> Vec<u8> {
-    let head =
+    let number_at =
         |at: usize| question.get(at..at + 4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
-    let (Some(wanted), Some(left_ms)) = (head(0), head(4)) else { return Vec::new() };
+    let (Some(wanted), Some(left_ms)) = (number_at(0), number_at(4)) else { return Vec::new() };
     let until = Instant::now() + Duration::from_millis(left_ms.into()).min(ROUND_TIMEOUT);
-    let count = here(state, &question[8..], wanted as usize, until).await;
+    let count = count_local(state, &question[8..], wanted as usize, until).await;
     u32::try_from(count).unwrap_or(u32::MAX).to_le_bytes().to_vec()
 }
 
 /// The number of replicas that have everything `partitions` contained at the time of the call. This node must
 /// serve them.
-async fn here(state: &State, partitions: &[u8], wanted: usize, until: Instant) -> usize {
+async fn count_local(state: &State, partitions: &[u8], wanted: usize, until: Instant) -> usize {
     let mut goals: Vec<Vec<(Arc<ReplicationStream>, u64)>> = Vec::with_capacity(partitions.len());
     for number in partitions {
         let partition = loop {
@@ -142,18 +145,21 @@ async fn here(state: &State, partitions: &[u8], wanted: usize, until: Instant) -
                 None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
-        match partition.replication.as_ref().filter(|own| matches!(own.role, Role::Primary | Role::Demoting))
-        {
-            Some(own) => goals.push(own.goals()),
-            None => return 0,
+        match &partition.replication {
+            Some(replication) if matches!(replication.role, Role::Primary | Role::Demoting) => {
+                goals.push(replication.goals())
+            }
+            _ => return 0,
         }
     }
     // A copy that was given up does not count, whatever it acknowledged.
-    let has =
+    let has_acknowledged =
         |(stream, position): &&(Arc<ReplicationStream>, u64)| !stream.is_over() && stream.has(*position);
+    // Do not wait for more replicas than each partition has.
     let wanted = goals.iter().map(Vec::len).fold(wanted, usize::min);
     loop {
-        let count = goals.iter().map(|copies| copies.iter().filter(has).count()).min().unwrap_or(0);
+        let count =
+            goals.iter().map(|copies| copies.iter().filter(has_acknowledged).count()).min().unwrap_or(0);
         if count >= wanted || Instant::now() >= until {
             return count;
         }

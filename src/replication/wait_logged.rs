@@ -1,7 +1,8 @@
 //! WAITAOF: finds out which logs have synced everything that a connection wrote.
 //!
-//! The primary of each partition syncs its log, and says which replicas have applied the writes. Then those sync theirs.
-//! The primaries together stand for the local disk of Redis; the number of replicas is the lowest of all partitions.
+//! The primary of each partition syncs its log, and says which replicas have applied the writes. Those replicas are
+//! then asked to sync their logs. The reply's count of local syncs is 1 if all primaries have synced. Its count of
+//! replicas is the lowest of all partitions.
 
 use crate::cluster::metadata::NodeId;
 use crate::cluster::saved::Saved;
@@ -25,10 +26,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long a primary waits for its replicas' acknowledgements.
 const ACK_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Whether a node's log has synced, and for each partition that it was asked about, the replicas that have all of it.
+/// Whether a node's log has synced, and for each partition asked about, the replicas that have all its entries.
 type Answer = (bool, Vec<Vec<NodeId>>);
 
-/// Answers `waiter`, whose `request` concerns the partitions in `written`, and the primaries' logs if it `needs_local`.
+/// Answers the WAITAOF of `waiter`, who has written to the partitions in `written`. With `needs_local`, it also waits
+/// for the primaries' logs.
 pub(crate) async fn answer(
     worker: Rc<Worker>,
     waiter: Arc<Waiter>,
@@ -36,12 +38,14 @@ pub(crate) async fn answer(
     needs_local: bool,
     written: PartitionSet,
 ) {
-    let (mut is_local, mut most) = (false, 0);
+    let mut primaries_synced = false;
+    let mut best_count = 0;
     let count = async {
         loop {
-            let replicas = count(&worker, written, &mut is_local).await;
-            most = most.max(replicas);
-            if most >= request.wanted && (is_local || !needs_local) {
+            let replicas = count(&worker, written, &mut primaries_synced).await;
+            best_count = best_count.max(replicas);
+            let is_local_met = primaries_synced || !needs_local;
+            if best_count >= request.wanted && is_local_met {
                 return;
             }
             sleep(RETRY_DELAY).await;
@@ -60,20 +64,21 @@ pub(crate) async fn answer(
     }
     mail::answer(&worker, &waiter, Duration::ZERO, |out| {
         out.array(2);
-        out.int(is_local.into());
-        out.int(most as i64);
+        out.int(primaries_synced.into());
+        out.int(best_count as i64);
     });
 }
 
-/// The number of replicas whose logs have everything written. Sets `is_local` if those of the primaries have.
-async fn count(worker: &Rc<Worker>, written: PartitionSet, is_local: &mut bool) -> usize {
+/// The number of replicas whose logs have synced everything written. Sets `primaries_synced` if the primaries' logs have.
+async fn count(worker: &Rc<Worker>, written: PartitionSet, primaries_synced: &mut bool) -> usize {
     if !worker.state.cluster.is_on() {
-        *is_local |= sync(&worker.state).await;
+        *primaries_synced |= sync(&worker.state).await;
         return 0;
     }
-    let (map, written) =
-        (worker.state.cluster.map(), if written.is_empty() { PartitionSet::ALL } else { written });
-    let (mut are_synced, mut copies) = (true, Vec::new());
+    let map = worker.state.cluster.map();
+    let written = if written.is_empty() { PartitionSet::ALL } else { written };
+    let mut are_synced = true;
+    let mut copies = Vec::new();
     for (node, partitions) in by_primary(written, &map) {
         let Some(node) = node else { return 0 };
         let Some((is_synced, replicas)) = ask(worker, node, &partitions.iter().collect::<Vec<_>>()).await
@@ -83,7 +88,7 @@ async fn count(worker: &Rc<Worker>, written: PartitionSet, is_local: &mut bool) 
         are_synced &= is_synced;
         copies.extend(replicas);
     }
-    *is_local |= are_synced;
+    *primaries_synced |= are_synced;
     let mut synced: VecMap<NodeId, bool> = copies.iter().flatten().map(|node| (*node, false)).collect();
     for (node, is_synced) in &mut synced {
         *is_synced = ask(worker, *node, &[]).await.is_some_and(|(is_synced, _)| is_synced);
@@ -91,9 +96,10 @@ async fn count(worker: &Rc<Worker>, written: PartitionSet, is_local: &mut bool) 
     copies.iter().map(|nodes| nodes.iter().filter(|node| synced[*node]).count()).min().unwrap_or(0)
 }
 
-/// Has every serving node that would start from its log sync that; false if one cannot.
+/// Syncs the logs of all serving nodes that would restart from their log. Returns false if one cannot be synced.
 pub(crate) async fn sync_all(worker: &Rc<Worker>) -> bool {
-    let (state, map) = (&worker.state, worker.state.cluster.map());
+    let state = &worker.state;
+    let map = state.cluster.map();
     for node in map.serving_nodes().filter(|node| *node != state.cluster.me()) {
         if Saved::of(&map, node) == Some(Saved::Log)
             && !matches!(ask(worker, node, &[]).await, Some((true, _)))
@@ -101,7 +107,7 @@ pub(crate) async fn sync_all(worker: &Rc<Worker>) -> bool {
             return false;
         }
     }
-    // A log counts only once it has its first base.
+    // A log cannot be loaded until its base snapshot has been written.
     let log = &state.log;
     while log.is_on()
         && !log.is_complete()
@@ -113,9 +119,10 @@ pub(crate) async fn sync_all(worker: &Rc<Worker>) -> bool {
     !log.is_on() || sync(state).await
 }
 
+/// Runs [`sync_local`] on `node`; `None` also if it does not answer.
 async fn ask(worker: &Rc<Worker>, node: NodeId, partitions: &[u8]) -> Option<Answer> {
     if node == worker.state.cluster.me() {
-        return here(&worker.state, partitions).await;
+        return sync_local(&worker.state, partitions).await;
     }
     let sender = link(worker, node).await?;
     postcard::from_bytes(&sender.try_request(kind::SYNC_LOG, partitions).ok()?.await.ok()?).ok()?
@@ -123,11 +130,12 @@ async fn ask(worker: &Rc<Worker>, node: NodeId, partitions: &[u8]) -> Option<Ans
 
 /// Answers the question that another node sends in [`ask`].
 pub(crate) async fn asked(state: &State, partitions: &[u8]) -> Vec<u8> {
-    postcard::to_stdvec(&here(state, partitions).await).unwrap_or_default()
+    postcard::to_stdvec(&sync_local(state, partitions).await).unwrap_or_default()
 }
 
-/// `None` unless this node serves `partitions`.
-async fn here(state: &State, partitions: &[u8]) -> Option<Answer> {
+/// Syncs this node's log, and finds the replicas that have all entries of `partitions`. `None` unless this node is
+/// their primary.
+async fn sync_local(state: &State, partitions: &[u8]) -> Option<Answer> {
     let mut goals = Vec::with_capacity(partitions.len());
     for number in partitions {
         let partition = loop {
@@ -136,7 +144,9 @@ async fn here(state: &State, partitions: &[u8]) -> Option<Answer> {
                 None => sleep(RETRY_DELAY).await,
             }
         };
-        goals.push(partition.replication.as_ref().filter(|own| own.role == Role::Primary)?.goals());
+        goals.push(
+            partition.replication.as_ref().filter(|replication| replication.role == Role::Primary)?.goals(),
+        );
     }
     let is_synced = sync(state).await;
     let arrived = async {
@@ -154,7 +164,7 @@ async fn here(state: &State, partitions: &[u8]) -> Option<Answer> {
     Some((is_synced, replicas))
 }
 
-/// Syncs all that this node has logged; false if it has no log that holds it.
+/// Syncs all that this node has logged. Returns false if that fails, or if the node has no complete log.
 async fn sync(state: &State) -> bool {
     let log = &state.log;
     log.is_complete() && log.reach(Goal { synced: log.end(), ..Goal::default() }).await && log.is_complete()

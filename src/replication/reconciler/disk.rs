@@ -15,12 +15,13 @@ use crate::state::snapshots::Condition;
 const SECOND_NS: u64 = 1_000_000_000;
 /// A log that stores nothing for this long hangs. Requests that wait for it time out only after 10 s.
 const HANG_TIMEOUT_NS: u64 = 4 * SECOND_NS;
-/// Of a longer time between two looks, only this much counts: the whole process may have been paused.
+/// The most time that one interval between checks adds to a hang. In a longer one, the process may have been paused.
 const MAX_STEP_NS: u64 = SECOND_NS / 4;
 /// How long writes wait for another node to take over, before they are refused.
 const HAND_OVER_TIMEOUT_NS: u64 = 5 * SECOND_NS;
-/// The first probation, the factor for each relapse, and the longest one.
+/// The length of the first probation.
 const MIN_PROBATION_NS: u64 = 5 * SECOND_NS;
+/// Each relapse multiplies the length of the probation by this.
 const PROBATION_FACTOR: u64 = 3;
 const MAX_PROBATION_NS: u64 = 900 * SECOND_NS;
 /// A failure this soon after the end of a probation is a relapse.
@@ -29,12 +30,14 @@ const RELAPSE_NS: u64 = 3600 * SECOND_NS;
 /// What a node keeps track of about its disk.
 #[derive(Default)]
 pub(super) struct Watch {
-    looked_ns: u64,
-    /// A position that the log has to store, and for how long it has not.
+    checked_ns: u64,
+    /// The position in the log whose storing is being timed.
     awaited: u64,
-    awaited_ns: u64,
-    /// The partitions that this node led at the last look, and since when writes for them have been waiting.
+    /// How long the log has taken so far to store `awaited`.
+    waited_ns: u64,
+    /// How many partitions this node led at the last check.
     led: usize,
+    /// Since when writes have been waiting for a hand-over because the disk fails.
     waiting_since_ns: Option<u64>,
     /// About how much data the node held when its disk failed.
     held_bytes: u64,
@@ -52,7 +55,7 @@ struct Probation {
 }
 
 impl Probation {
-    /// Takes in whether the disk `fails` at present, and whether it `has_room` for the node's share.
+    /// Begins, extends or ends the probation, given whether the disk `fails` now and `has_room` for the node's share.
     fn note(&mut self, fails: bool, has_room: bool, now_ns: u64) {
         if fails && !self.is_on {
             let is_relapse = self.ended_ns.is_some_and(|ended_ns| now_ns - ended_ns < RELAPSE_NS);
@@ -62,9 +65,11 @@ impl Probation {
         // Files may be much smaller than the data in memory, so a disk with little room is tried in the end.
         let length_ns = if has_room { self.length_ns } else { MAX_PROBATION_NS };
         if fails {
-            (self.is_on, self.failed_ns) = (true, now_ns);
+            self.is_on = true;
+            self.failed_ns = now_ns;
         } else if self.is_on && now_ns - self.failed_ns >= length_ns {
-            (self.is_on, self.ended_ns) = (false, Some(now_ns));
+            self.is_on = false;
+            self.ended_ns = Some(now_ns);
         }
     }
 }
@@ -72,26 +77,31 @@ impl Probation {
 impl Watch {
     /// Whether the log has not stored what it was given [`HANG_TIMEOUT_NS`] ago.
     fn hangs(&mut self, state: &State, now_ns: u64) -> bool {
-        let step_ns = now_ns.saturating_sub(std::mem::replace(&mut self.looked_ns, now_ns)).min(MAX_STEP_NS);
+        let step_ns = now_ns.saturating_sub(self.checked_ns).min(MAX_STEP_NS);
+        self.checked_ns = now_ns;
         let log = &state.log;
-        let is_put_off =
+        let is_sync_suspended =
             state.config.flag(id::NO_APPENDFSYNC_ON_REWRITE) && state.snapshots.is(Condition::Walking);
-        let is_stored = if log.syncs() && log.is_complete() && !is_put_off {
+        let is_stored = if log.syncs() && log.is_complete() && !is_sync_suspended {
             log.has_synced(self.awaited)
         } else {
             log.has_written(self.awaited)
         };
         if is_stored || !log.is_on() {
-            (self.awaited, self.awaited_ns) = (log.end(), 0);
+            self.awaited = log.end();
+            self.waited_ns = 0;
         } else {
-            self.awaited_ns += step_ns;
+            self.waited_ns += step_ns;
         }
-        self.awaited_ns >= HANG_TIMEOUT_NS
+        self.waited_ns >= HANG_TIMEOUT_NS
     }
 
-    /// Limits how long writes wait for the `led` partitions to be handed over. More may come to this node by a failover.
+    /// Limits how long writes wait for the `led` partitions to be handed over. The time starts again if a failover
+    /// brings this node more partitions.
     fn time_hand_over(&mut self, state: &State, fails: bool, led: usize, now_ns: u64) {
-        if led > std::mem::replace(&mut self.led, led) || !fails {
+        let leads_more = led > self.led;
+        self.led = led;
+        if leads_more || !fails {
             self.waiting_since_ns = None;
         }
         let is_late = fails && now_ns - *self.waiting_since_ns.get_or_insert(now_ns) > HAND_OVER_TIMEOUT_NS;
@@ -99,29 +109,34 @@ impl Watch {
     }
 }
 
-/// Makes a log that `hangs` count as failing, which ends all waits for it, or takes that back. A failing log refuses
-/// writes and a slow one only delays them, so this waits until the node `is_relieved` of its partitions.
-fn give_up_waiting(state: &State, hangs: bool, is_relieved: bool) {
-    let is_given_up = state.log.is_failing() && state.log.status.lock().failure.as_deref() == Some(HANGS);
-    if hangs && is_relieved && !state.log.is_failing() || !hangs && is_given_up {
+/// Marks a log that `hangs` as failing, which ends all waits for it, and clears the mark when it recovers. A failing
+/// log refuses writes whereas a slow one only delays them, so it is marked only once the node `has_handed_over` its
+/// partitions.
+fn fail_hanging_log(state: &State, hangs: bool, has_handed_over: bool) {
+    let is_marked = state.log.is_failing() && state.log.status.lock().failure.as_deref() == Some(HANGS);
+    let must_mark = hangs && has_handed_over && !state.log.is_failing();
+    let must_clear = !hangs && is_marked;
+    if must_mark || must_clear {
         state.snapshots.set(Condition::Unlogged, hangs);
         state.log.note_failure(hangs.then(|| HANGS.into()));
     }
 }
 
 impl Reconciler {
-    /// Looks at the disk; returns the change that tells whether it is failing, if the map says otherwise.
+    /// Checks the disk. Returns the change that marks it as failing or working, if the map says otherwise.
     pub(super) fn watch_disk(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Option<Change> {
-        let (watch, is_told) = (&mut self.disk, disks::is_failing(map, self.me));
-        let led = map.partitions.iter().filter(|a| a.primary() == Some(self.me)).count();
+        let watch = &mut self.disk;
+        let is_reported = disks::is_failing(map, self.me);
+        let led = map.partitions.iter().filter(|assignment| assignment.primary() == Some(self.me)).count();
         let hangs = watch.hangs(state, now_ns);
         state.cluster.disk.note_hanging(hangs);
-        give_up_waiting(state, hangs, is_told && led == 0);
-        let (failure, was_failing) = (Storage::failure(state), watch.probation.is_on);
+        fail_hanging_log(state, hangs, is_reported && led == 0);
+        let failure = Storage::failure(state);
+        let was_failing = watch.probation.is_on;
         watch.time_hand_over(state, failure.is_some(), led, now_ns);
         let has_room = state.cluster.disk.free_bytes().is_none_or(|free| free >= watch.held_bytes);
         watch.probation.note(failure.is_some(), has_room, now_ns);
-        if let Some(failure) = failure.filter(|_| !was_failing) {
+        if !was_failing && let Some(failure) = failure {
             tracing::warn!(
                 "this node hands its partitions to nodes that can write, if there are any: {failure}"
             );
@@ -130,10 +145,14 @@ impl Reconciler {
         } else if was_failing && !watch.probation.is_on {
             tracing::info!("the disk works again: this node takes partitions again");
         }
-        // The log of an earlier process that could not write is not the last word: see `restoring.rs`.
-        let is_failing = watch.probation.is_on || is_told && !self.restoring.partitions.is_empty();
-        (is_failing != is_told && map.serves(self.me))
-            .then(|| Change::Set(vec![disks::setting(self.me, is_failing)]))
+        // A mark from before a restart stays while partitions are restored. It tells `restoring.rs` that this node's
+        // log may be incomplete.
+        let keeps_mark = is_reported && !self.restoring.partitions.is_empty();
+        let is_failing = watch.probation.is_on || keeps_mark;
+        if is_failing == is_reported || !map.serves(self.me) {
+            return None;
+        }
+        Some(Change::Set(vec![disks::setting(self.me, is_failing)]))
     }
 }
 

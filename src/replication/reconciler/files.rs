@@ -9,13 +9,14 @@ use crate::state::State;
 
 impl Reconciler {
     /// The change that brings up to date what the map says about this node's disk.
-    pub(super) fn tell_disk(&self, state: &State, map: &Metadata) -> Option<Change> {
+    pub(super) fn report_disk(&self, state: &State, map: &Metadata) -> Option<Change> {
         if !map.serves(self.me) {
             return None;
         }
         let timeout_s = state.keeps_data().then(|| state.config.int(id::CLUSTER_DISK_TIMEOUT) as u64);
-        let (saved, mut settings) = (state.saved(), Vec::new());
-        // It may have been taken for wiped while another node had its former address.
+        let saved = state.saved();
+        let mut settings = Vec::new();
+        // This node's disk may have been marked as wiped while another node had its former address.
         if returning::disk_timeout_s(map, self.me) != timeout_s || returning::is_wiped(map, self.me) {
             settings.push(returning::disk_setting(self.me, timeout_s));
         }
@@ -26,8 +27,8 @@ impl Reconciler {
         (!settings.is_empty()).then_some(Change::Set(settings))
     }
 
-    /// The change by which this node leaves. It can tell nothing of the snapshot that it saves afterwards, so it announces
-    /// that now: a restart then waits for the file.
+    /// The change by which this node leaves. It cannot report the snapshot that it saves after leaving, so it announces
+    /// that snapshot now. A restart of the cluster then waits for the file.
     pub fn goodbye(&self, state: &State) -> Change {
         let saves = state.snapshots.status().saves_at_exit;
         let files = match state.saved() {
@@ -37,7 +38,14 @@ impl Reconciler {
         };
         let last = |number| {
             let partition = state.keyspace.enter_unless_scripted(number)?;
-            Some(partition.replication.as_ref().filter(|own| own.is_whole)?.last_entry().into())
+            Some(
+                partition
+                    .replication
+                    .as_ref()
+                    .filter(|replication| replication.is_whole)?
+                    .last_entry()
+                    .into(),
+            )
         };
         let announced = Saved::Snapshots(saved::latest([&files, &(0..=u8::MAX).map(last).collect()]));
         Change::Several(vec![

@@ -1,4 +1,4 @@
-//! How many copies this node should hold, and what it may give for further ones.
+//! How many copies this node should hold, and how much memory further ones may take.
 //!
 //! | copies up to | are | and may |
 //! |---|---|---|
@@ -29,44 +29,50 @@ const UNEVEN_SIZE_DIVISOR: u64 = 16;
 /// What a node knows of its copies.
 #[derive(Default)]
 pub(super) struct Holding {
-    /// The version of the map that was last counted, and whether any memory had a limit then.
+    /// The version of the map from which the numbers below were computed, and whether any memory limit was set then.
     counted: Option<(u64, bool)>,
-    /// The copies that this process held when the cluster was last complete, and their number when it was last at rest
-    /// and awaited nobody.
+    /// The copies that this process held when all members were last present and no copy was missing.
     when_complete: Option<PartitionSet>,
+    /// The number of copies held when the plan last had nothing to do and no member was awaited.
     when_at_rest: Option<usize>,
-    /// Whether this process follows one that had no more memory, of this node or of one that has gone.
+    /// Whether this process may take over the copies of an ended one whose memory limit was no higher.
     has_predecessor: bool,
-    /// The sum of the members' incarnations: a quick restart shows in nothing else.
-    processes: u64,
+    /// The sum of the members' incarnations. A change reveals a restart that was too quick to show otherwise.
+    incarnation_sum: u64,
     /// Whether the plan has nothing to do. Only a node with a limit works that out.
     is_at_rest: bool,
-    /// Set from when a member goes away until it is back or written off, and the plan has nothing more to do.
-    is_sparing: bool,
-    /// Whether others serve the partitions of any member, which is away or on probation.
+    /// Whether copies beyond `due` may take only free memory. True from when a member goes away until it is back or
+    /// written off, and the plan has nothing more to do.
+    avoids_eviction: bool,
+    /// Whether some member is away or on probation, so that others serve its partitions.
     is_short_of_primaries: bool,
-    /// The members that are awaited, and since when.
+    /// The absent members that are expected back, each with the time when it was first missed.
     awaited: VecMap<NodeId, u64>,
     /// Since when `maxmemory` has been lower than the partitions are placed for.
     lowered_ns: Option<u64>,
-    /// Its copies in sync, and with the unfinished ones.
+    /// The number of this node's in-sync copies.
     pub(super) held: usize,
+    /// The number of this node's copies, including those still being synced.
     pub(super) involved: usize,
+    /// How many copies the node should hold when all members are there.
     share: usize,
     /// How many partitions it should serve when all members are there.
     served_share: usize,
+    /// `share`, or the number of copies in `when_complete` if that is greater.
     usual: usize,
+    /// How many copies the node should hold without the members that are written off.
     due: usize,
     /// By how many copies `due` may be too low.
-    doubt: usize,
-    /// Up to how many copies are [`Claim::Returned`].
+    due_margin: usize,
+    /// A new copy is [`Claim::Returned`] if the node has at most this many with it.
     returned: usize,
-    /// The partitions of which it may give up its copy.
-    pub(super) spare: Vec<u8>,
+    /// The partitions whose copies this node may give up to free memory.
+    pub(super) sheddable: Vec<u8>,
 }
 
 impl Holding {
-    /// Brings up to date what follows from `map` for the memory of node `me`. The `unreplicated` databases have no replicas.
+    /// Recomputes the numbers of node `me` from `map`, and publishes them for eviction. `unreplicated` has a bit for
+    /// each database without replicas.
     pub(super) fn follow(
         &mut self,
         state: &State,
@@ -86,18 +92,18 @@ impl Holding {
         self.follow_limit(state, map, me, now_ns);
         let copies = &state.eviction.copies;
         copies.claim.store(self.claim(self.involved));
-        copies.giving_way.store(self.giving_way().next().map(|(claim, _)| claim));
+        copies.giving_way.store(self.sheddable_counts().next().map(|(claim, _)| claim));
         copies.are_moving.store(is_limited && !self.is_at_rest, Relaxed);
         for db in members(state.caches.limited()) {
-            if let Some(bytes) = self.allowance(state, map, me, db, unreplicated & bit(db) == 0) {
+            if let Some(bytes) = self.extra_quota(state, map, me, db, unreplicated & bit(db) == 0) {
                 copies.allowances[db].store(usize::try_from(bytes).unwrap_or(usize::MAX), Relaxed);
             }
         }
     }
 
-    /// The claim of a new copy with which the node has `count`.
+    /// The claim to memory of a new copy that brings the node's number of copies to `count`.
     pub(super) fn claim(&self, count: usize) -> Claim {
-        if self.is_sparing && count > self.due + self.doubt {
+        if self.avoids_eviction && count > self.due + self.due_margin {
             Claim::Free
         } else if count > self.usual + UNEVEN_COPIES {
             Claim::Extra
@@ -109,10 +115,10 @@ impl Holding {
     }
 
     /// How many copies of each claim the node gives up when clients need the memory, the weakest claim first.
-    pub(super) fn giving_way(&self) -> impl Iterator<Item = (Claim, usize)> + use<> {
-        let beyond = |count: usize| self.held.saturating_sub(count).min(self.spare.len());
+    pub(super) fn sheddable_counts(&self) -> impl Iterator<Item = (Claim, usize)> + use<> {
+        let beyond = |count: usize| self.held.saturating_sub(count).min(self.sheddable.len());
         // Once the member is back, these copies move to it, and dropping them would leave their partitions with one.
-        let free = if self.awaited.is_empty() { 0 } else { beyond(self.due + self.doubt) };
+        let free = if self.awaited.is_empty() { 0 } else { beyond(self.due + self.due_margin) };
         [(Claim::Free, free), (Claim::Extra, beyond(self.usual))].into_iter().filter(|(_, count)| *count > 0)
     }
 
@@ -125,29 +131,38 @@ impl Holding {
         absence::outdated_marks(map).chain(members.map(absence::write_off)).collect()
     }
 
+    /// Updates which members are awaited, and whether the cluster has settled.
     fn note_members(&mut self, map: &Metadata, is_limited: bool, now_ns: u64) {
         let since = |node| (node, self.awaited.get(&node).copied().unwrap_or(now_ns));
         self.awaited = absence::awaited(map).into_iter().map(since).collect();
-        let processes = map.members.values().fold(0, |sum: u64, member| sum.wrapping_add(member.incarnation));
-        let has_restarted = std::mem::replace(&mut self.processes, processes) != processes;
+        let incarnation_sum =
+            map.members.values().fold(0, |sum: u64, member| sum.wrapping_add(member.incarnation));
+        let has_restarted = std::mem::replace(&mut self.incarnation_sum, incarnation_sum) != incarnation_sum;
         self.is_at_rest = is_limited && map.moving() == 0 && plan::plan(map, &VecSet::new()).is_empty();
-        self.is_sparing = is_limited
-            && (!self.awaited.is_empty() || (self.is_sparing || has_restarted) && !self.is_at_rest);
+        let is_recovering = self.avoids_eviction || has_restarted;
+        let is_still_recovering = is_recovering && !self.is_at_rest;
+        self.avoids_eviction = is_limited && (!self.awaited.is_empty() || is_still_recovering);
     }
 
+    /// Counts the copies that node `me` has and should have under `map`.
     fn count(&mut self, map: &Metadata, me: NodeId) {
         let holders = absence::holders(map);
         let writers: Vec<NodeId> = disks::writers(map).collect();
         self.is_short_of_primaries = writers != holders || !probation::current(map).is_empty();
-        let own: PartitionSet =
-            map.numbered().filter(|(_, a)| a.in_sync.contains(&me)).map(|(number, _)| number).collect();
-        self.held = own.iter().count();
-        self.involved = map.partitions.iter().filter(|a| a.involves(me)).count();
-        let is_complete = |a: &Assignment| !a.is_moving() && a.in_sync.len() == map.copies.min(holders.len());
+        let in_sync: PartitionSet = map
+            .numbered()
+            .filter(|(_, assignment)| assignment.in_sync.contains(&me))
+            .map(|(number, _)| number)
+            .collect();
+        self.held = in_sync.iter().count();
+        self.involved = map.partitions.iter().filter(|assignment| assignment.involves(me)).count();
+        let is_complete = |assignment: &Assignment| {
+            !assignment.is_moving() && assignment.in_sync.len() == map.copies.min(holders.len())
+        };
         if writers == holders && map.partitions.iter().all(is_complete) {
-            self.when_complete = Some(own);
+            self.when_complete = Some(in_sync);
         }
-        if self.is_at_rest && !self.is_sparing {
+        if self.is_at_rest && !self.avoids_eviction {
             self.when_at_rest = Some(self.held);
         }
         let share_among = |nodes: &[NodeId], copies: usize| {
@@ -157,28 +172,37 @@ impl Holding {
         };
         self.share = share_among(&holders, map.copies);
         self.served_share = share_among(&holders, 1);
-        // A node that has just come holds nothing, although no copy is missing.
+        // At least the share: a node that has just joined holds nothing, although no copy is missing.
         self.usual = self.held_when_complete().unwrap_or(0).max(self.share);
         let expected: Vec<NodeId> =
             holders.into_iter().filter(|node| !absence::is_written_off(map, *node)).collect();
-        // If its share is about what it was, even one more copy is another node's.
+        // If the share has hardly grown, the number held at rest is exact, and any further copy is another node's.
         let share = share_among(&expected, map.copies);
-        let before = self.when_at_rest.filter(|held| held + UNEVEN_COPIES >= share);
-        (self.due, self.doubt) = before.map_or((share, UNEVEN_COPIES), |held| (held, 0));
-        // The primary must have the partition, and be going to keep it.
-        let may_go = |(_, a): &(u8, &Assignment)| {
-            a.replicas().contains(&me) && a.hand_over.is_none() && writers.contains(&a.in_sync[0])
+        if let Some(held) = self.when_at_rest
+            && held + UNEVEN_COPIES >= share
+        {
+            self.due = held;
+            self.due_margin = 0;
+        } else {
+            self.due = share;
+            self.due_margin = UNEVEN_COPIES;
+        }
+        // A copy may be shed only if its primary can write, and is going to keep the partition.
+        let may_go = |(_, assignment): &(u8, &Assignment)| {
+            assignment.replicas().contains(&me)
+                && assignment.hand_over.is_none()
+                && writers.contains(&assignment.in_sync[0])
         };
-        self.spare = map.numbered().filter(may_go).map(|(number, _)| number).collect();
+        self.sheddable = map.numbered().filter(may_go).map(|(number, _)| number).collect();
     }
 
     /// Whether the node held its copy of `partition` before it stood in for another.
     pub(super) fn is_usual(&self, partition: u8) -> bool {
-        self.when_complete.is_some_and(|own| own.contains(partition))
+        self.when_complete.is_some_and(|in_sync| in_sync.contains(partition))
     }
 
     fn held_when_complete(&self) -> Option<usize> {
-        self.when_complete.map(|own| own.iter().count())
+        self.when_complete.map(|in_sync| in_sync.iter().count())
     }
 
     /// How many copies the node takes back although they exceed its limit. A new process does not know how many its
@@ -190,10 +214,12 @@ impl Holding {
         if is_new || self.held >= most || state.config.size(id::MAXMEMORY) == 0 {
             return 0;
         }
-        // The map is no measure, as finished copies are reported many at a time.
+        // Count the complete copies directly. The map lags behind, as finished copies are reported in batches.
         let is_whole = |number: &u8| {
             let partition = state.keyspace.try_enter(*number);
-            partition.is_none_or(|partition| partition.replication.as_ref().is_some_and(|own| own.is_whole))
+            partition.is_none_or(|partition| {
+                partition.replication.as_ref().is_some_and(|replication| replication.is_whole)
+            })
         };
         let whole = (0..=u8::MAX).filter(is_whole).count();
         if copies::would_fit(state, before.unwrap_or(self.share), whole) { most } else { 0 }
@@ -202,13 +228,18 @@ impl Holding {
     /// Keeps a lower `maxmemory` from evicting keys until the plan has moved to other nodes what it can.
     fn follow_limit(&mut self, state: &State, map: &Metadata, me: NodeId, now_ns: u64) {
         let copies = &state.eviction.copies;
-        let limit = Some(state.config.size(id::MAXMEMORY)).filter(|limit| *limit != 0).unwrap_or(usize::MAX);
+        let limit = match state.config.size(id::MAXMEMORY) {
+            0 => usize::MAX,
+            limit => limit,
+        };
         let can_move = disks::writers(map).count() > map.copies;
         if can_move && limit < copies.placed_for() {
             let since_ns = *self.lowered_ns.get_or_insert(now_ns);
-            let is_told = Capacity::of(map, me) == Some(Capacity { bytes: limit as u64, is_limit: true })
+            let is_published = Capacity::of(map, me)
+                == Some(Capacity { bytes: limit as u64, is_limit: true })
                 && map.serving_nodes().all(|node| Capacity::of(map, node).is_some());
-            if !(is_told && self.is_at_rest || is_overdue(state, since_ns, now_ns)) {
+            let is_rebalanced = is_published && self.is_at_rest;
+            if !is_rebalanced && !is_overdue(state, since_ns, now_ns) {
                 return;
             }
         }
@@ -216,8 +247,9 @@ impl Holding {
         copies.place_for(if can_move { limit } else { 0 });
     }
 
-    /// The bytes beyond its quota that the cache with database `db` may take here; `None` if that cannot be told now.
-    fn allowance(
+    /// How many bytes beyond its quota the cache with database `db` may take on this node. `None` if a script holds a
+    /// partition that has to be measured.
+    fn extra_quota(
         &self,
         state: &State,
         map: &Metadata,
@@ -225,31 +257,40 @@ impl Holding {
         db: usize,
         is_replicated: bool,
     ) -> Option<u64> {
-        let own_quota = state.caches.quota(db) as u64;
-        // A share that has just shrunk is still here.
+        let configured_quota = state.caches.quota(db) as u64;
+        // After its share has shrunk, the node still holds the old copies until the plan has moved them.
         let share = if self.is_at_rest { self.share } else { self.share.max(self.usual.min(self.involved)) };
-        let for_size = for_larger_share(map, own_quota, share, map.copies);
-        let quota = own_quota.saturating_add(for_size);
-        let (mut count, mut least) = (self.involved, for_size);
+        let for_size = for_larger_share(map, configured_quota, share, map.copies);
+        let quota = configured_quota.saturating_add(for_size);
+        let mut count = self.involved;
+        let mut least = for_size;
         if !is_replicated {
-            // Only primaries have its keys.
-            let led = map.partitions.iter().filter(|a| a.primary() == Some(me) || a.hand_over == Some(me));
+            // Only primaries have the keys of this cache, so count the partitions that are served here.
+            let led = map
+                .partitions
+                .iter()
+                .filter(|assignment| assignment.primary() == Some(me) || assignment.hand_over == Some(me));
             let stands_in = self.is_short_of_primaries || !self.is_at_rest;
             count = if stands_in { led.count() * map.copies } else { 0 };
-            // A node that has a copy of every partition still serves more of them for more memory.
-            least = least.max(for_larger_share(map, own_quota, self.served_share, 1));
+            // A node with more memory serves more partitions, even if its share of copies cannot grow because it has
+            // all.
+            least = least.max(for_larger_share(map, configured_quota, self.served_share, 1));
         }
         if count <= self.usual.min(self.due) {
             return Some(least);
         }
-        // A queue may be one key, so numbers of partitions say little. Another node has had one quota at most.
+        // Partitions can differ widely, as a whole queue may be one key, so the extra ones are also measured. That
+        // counts for at most one quota, which is all that they could take on another node.
         let mut measured = 0;
         if let Some(usual) = self.when_complete {
-            for (number, _) in map.numbered().filter(|(number, a)| a.involves(me) && !usual.contains(*number))
+            for (number, _) in map
+                .numbered()
+                .filter(|(number, assignment)| assignment.involves(me) && !usual.contains(*number))
             {
                 measured += state.keyspace.enter_unless_scripted(number)?.counted_bytes(db) as u64;
             }
         }
+        // The bytes to allow for the copies beyond the first `base`.
         let beyond = |base: usize| match count.saturating_sub(base) {
             0 => 0,
             more => {
@@ -263,16 +304,16 @@ impl Holding {
     }
 }
 
-/// By how many bytes a `quota` grows at a node that has more memory than others, and so more than an even `share` of a cache
-/// with so many `copies`.
+/// The bytes to add to `quota` on a node whose `share` of copies is above the average, because it has more memory than
+/// others. The cache has this many `copies` of each partition.
 fn for_larger_share(map: &Metadata, quota: u64, share: usize, copies: usize) -> u64 {
     let holders = absence::holders(map).len().max(1);
     let even = (map.partitions.len() * copies.min(holders)).div_ceil(holders).max(1);
     (u128::from(quota) * share.saturating_sub(even) as u128 / even as u128) as u64
 }
 
-/// Whether the map tells of a process that had no higher limit than node `me`, and whose copies it may get. In the first map that
-/// a process sees, its own node's limit is still that of the previous one.
+/// Whether the map names an ended process whose memory limit was no higher than that of node `me`, which may get its
+/// copies. That includes this node's previous process, whose limit is still in the first map that it sees.
 fn has_predecessor(state: &State, map: &Metadata, me: NodeId, is_first_map: bool) -> bool {
     let limit = state.config.size(id::MAXMEMORY) as u64;
     let has_ended = |node: &&NodeId| if **node == me { is_first_map } else { !map.is_up(**node) };
@@ -280,6 +321,7 @@ fn has_predecessor(state: &State, map: &Metadata, me: NodeId, is_first_map: bool
     capacities.any(|capacity| capacity.is_limit && capacity.bytes <= limit)
 }
 
+/// Whether `cluster-evict-delay` has passed since `since_ns`.
 fn is_overdue(state: &State, since_ns: u64, now_ns: u64) -> bool {
     now_ns.saturating_sub(since_ns) / 1_000_000_000 >= state.config.int(id::CLUSTER_EVICT_DELAY) as u64
 }

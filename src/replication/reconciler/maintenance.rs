@@ -10,30 +10,31 @@ use crate::ordered::{ColdSort, VecSet};
 use crate::state::State;
 use crate::state::replication::{ReplicationStream, Role};
 
-/// For how long at most a finished copy waits to be reported along with the next ones, in ns. Each change of the map
-/// makes every node write to its disk and look at all partitions; with one for each copy, these delayed clients more than
-/// the copying did.
+/// The longest time that a finished copy waits to be reported together with later ones, in ns. Each change of the map
+/// makes every node write to its disk and visit all partitions, so one change per copy would delay clients more than
+/// the copying does.
 const REPORT_DELAY_NS: u64 = 1_000_000_000;
-/// The same while copies are missing: the plan assigns further ones only when these are reported.
+/// The longest time that a finished copy waits to be reported while copies are missing, in ns. It is short because the
+/// plan assigns further copies only after the report.
 const URGENT_REPORT_DELAY_NS: u64 = 200_000_000;
-/// A promotion that takes longer than this waits for a node that is missing, in ns.
+/// A promotion that takes longer than this is shown as waiting for a missing node, in ns.
 const SLOW_PROMOTION_NS: u64 = 1_000_000_000;
 
-/// How often the records of requests are looked through, in ns.
+/// How often completion records and notices are tidied, in ns.
 const TIDY_INTERVAL_NS: u64 = 500_000_000;
 /// A node without commands and acknowledgements for this long is idle, in ns.
 const IDLE_AFTER_NS: u64 = 1_000_000_000;
 
-/// A sender that has had fewer turns while nothing was acknowledged was held up itself.
+/// If the sending task ran fewer times than this during a timeout, the warning blames this node and not the replica.
 const FEW_TURNS: u64 = 10;
 
-/// How many times as long a lane may go unacknowledged while others are. Its worker at either end may be running a script,
-/// which lets others have their turn after five seconds.
-const LANE_PATIENCE: u64 = 4;
+/// A lane's timeout is multiplied by this while the node acknowledges other lanes. The lane's worker at either end may
+/// be running a script, which yields only after five seconds.
+const LANE_TIMEOUT_FACTOR: u64 = 4;
 
 /// How long the node of `stream` may take to acknowledge anything.
 fn ack_timeout_ns(state: &State, stream: &ReplicationStream) -> u64 {
-    // Several lanes may end on the worker that applies a large record.
+    // All lanes count, because several may share the receiving worker that is busy with a large record.
     let bytes = stream.in_all_lanes(|lane| lane.awaited_bytes() as u64);
     state.cluster.stretched_ns(ACK_TIMEOUT_NS) + bytes * ACK_TIMEOUT_NS_PER_BYTE
 }
@@ -45,23 +46,29 @@ impl Reconciler {
         let map = state.cluster.map();
         state.hints.expire(now_ns);
         if map.is_founded() {
-            self.outlast_readers(state, &map, now_ns);
-            self.catch_up(state, &map, now_ns);
+            self.apply_after_leases(state, &map, now_ns);
+            self.assign_deferred(state, &map, now_ns);
             self.tidy_completions(state, now_ns);
             let calls = state.stats.commands_processed();
             if calls != self.calls {
-                (self.calls, self.served_ns) = (calls, Some(now_ns));
+                self.calls = calls;
+                self.served_ns = Some(now_ns);
             }
-            let mut wishes = if map.serves(self.me) { self.cut_down(&map) } else { Vec::new() };
-            let stuck = self.cut_stuck(state, &map, now_ns);
-            wishes.extend(stuck.into_iter().filter(|cut| !wishes.contains(cut)).collect::<Vec<_>>());
-            wishes.extend(self.drop_refused(state));
-            wishes.extend(self.restore(state, &map, now_ns));
-            let (mut handed_over, finished) = (Vec::new(), std::mem::take(&mut self.finished));
-            self.forget_refused();
+            let mut proposals = if map.serves(self.me) { self.cut_off_down(&map) } else { Vec::new() };
+            for cut in self.cut_off_stuck(state, &map, now_ns) {
+                if !proposals.contains(&cut) {
+                    proposals.push(cut);
+                }
+            }
+            proposals.extend(self.drop_refused(state));
+            proposals.extend(self.restore(state, &map, now_ns));
+            let mut handed_over = Vec::new();
+            let finished = std::mem::take(&mut self.finished);
+            self.clear_oversized();
             self.syncing.retain(|node, number| {
                 let Some(mut partition) = state.keyspace.enter_unless_scripted(*number) else { return true };
-                let replica = partition.replication.as_mut().and_then(|own| own.replica(*node));
+                let replica =
+                    partition.replication.as_mut().and_then(|replication| replication.replica(*node));
                 replica.is_some_and(|replica| replica.is_syncing())
             });
             self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
@@ -70,36 +77,37 @@ impl Reconciler {
             for (_, number) in led.iter().copied() {
                 let assignment = &map.partitions[usize::from(number)];
                 self.promote(state, &map, number, now_ns);
-                self.bring_in(state, &map, number, now_ns, &finished);
+                self.sync_joining(state, &map, number, now_ns, &finished);
                 // A partition is not served during its hand-over, so this starts only when the change can be
                 // proposed at once.
-                if self.wishes.is_empty() {
+                if self.proposals.is_empty() {
                     handed_over.extend(self.demote(state, number, assignment, now_ns));
                 }
             }
             if !handed_over.is_empty() {
-                wishes.push(Change::Several(handed_over));
+                proposals.push(Change::Several(handed_over));
             }
             self.note_waiting(state, now_ns);
-            wishes.extend(self.watch_disk(state, &map, now_ns));
-            if self.wishes.is_empty() {
+            proposals.extend(self.watch_disk(state, &map, now_ns));
+            if self.proposals.is_empty() {
                 let urgency = led.first().map_or(Urgency::Balancing, |(urgency, _)| *urgency);
-                wishes.extend(self.report(urgency, now_ns));
-                wishes.extend(self.mind_memory(state, &map, now_ns));
-                wishes.extend(self.tell_disk(state, &map));
+                proposals.extend(self.report(urgency, now_ns));
+                proposals.extend(self.review_memory(state, &map, now_ns));
+                proposals.extend(self.report_disk(state, &map));
             }
             let asked = std::mem::take(&mut self.questions).into_iter();
             self.actions.extend(asked.map(|(node, questions)| Action::AskPositions { node, questions }));
             // Changes found while others are pending are dropped here, and found again by a later call.
-            if self.wishes.is_empty() {
-                self.wishes.extend(wishes);
+            if self.proposals.is_empty() {
+                self.proposals.extend(proposals);
                 self.propose_next();
             }
         }
         std::mem::take(&mut self.actions)
     }
 
-    /// Whether nothing is pending, and clients have been silent for a while: the next look may then come later.
+    /// Whether nothing is pending and clients have been silent for a while, so that [`Reconciler::look`] may run less
+    /// often.
     pub(crate) fn is_idle(&self, state: &State) -> bool {
         let is_recent = |at_ns: u64| state.cluster.now_ns().saturating_sub(at_ns) < IDLE_AFTER_NS;
         let is_in_use = self.served_ns.is_some_and(is_recent)
@@ -108,12 +116,13 @@ impl Reconciler {
                     || progress.lanes.iter().any(|lane| lane.acked < lane.end)
             });
         !is_in_use
-            && self.wishes.is_empty()
+            && self.proposals.is_empty()
             && self.deferred.is_empty()
             && self.restoring.partitions.is_empty()
     }
 
-    /// Drops the records and notices that nobody waits for. A partition that is being changed also does so itself.
+    /// Drops the completion records and notices that nobody waits for. Busy partitions also do that as they are
+    /// written.
     fn tidy_completions(&mut self, state: &State, now_ns: u64) {
         if now_ns.saturating_sub(self.tidied_ns) < TIDY_INTERVAL_NS {
             return;
@@ -122,83 +131,99 @@ impl Reconciler {
         for number in 0..=u8::MAX {
             let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
             let is_in_use = partition.is_paused || partition.uncommitted.is_some();
-            let Some(own) = &mut partition.replication else { continue };
-            if !own.completions.is_empty() {
-                own.completions.tidy(&state.cluster.senders(), now_ns);
+            let Some(replication) = &mut partition.replication else { continue };
+            if !replication.completions.is_empty() {
+                replication.completions.tidy(&state.cluster.senders(), now_ns);
             }
             if !is_in_use {
-                own.tidy_notices(number);
+                replication.tidy_notices(number);
             }
         }
     }
 
-    /// The partitions to look after, the urgent ones first. Each stream gets the pace of the most urgent one that it moves.
+    /// The partitions that this node leads, the most urgent first. Also sets the pace of each stream by the most urgent
+    /// partition that is being moved through it.
     fn by_urgency(&mut self, state: &State, map: &Metadata) -> Vec<(Urgency, u8)> {
         let failing = disks::failing(map);
         let must_go = self.is_leaving || failing.contains(&self.me);
-        let urgency = |a: &Assignment| {
-            let copies = a.in_sync.iter().filter(|node| !failing.contains(node)).count();
-            let is_urgent = must_go || copies < map.copies || is_last_copy(map, a);
-            if a.is_moving() && is_urgent { Urgency::Missing } else { Urgency::Balancing }
+        let urgency = |assignment: &Assignment| {
+            let copies = assignment.in_sync.iter().filter(|node| !failing.contains(node)).count();
+            let is_urgent = must_go || copies < map.copies || is_last_copy(map, assignment);
+            if assignment.is_moving() && is_urgent { Urgency::Missing } else { Urgency::Balancing }
         };
         // The role of a deferred partition may not match the map yet.
-        let is_led = |(number, a): &(u8, &Assignment)| {
-            a.primary() == Some(self.me) && !self.deferred.contains(number) && !self.restoring.has(*number)
+        let is_led = |(number, assignment): &(u8, &Assignment)| {
+            assignment.primary() == Some(self.me)
+                && !self.deferred.contains(number)
+                && !self.restoring.has(*number)
         };
-        let mut led: Vec<_> = map.numbered().filter(is_led).map(|(number, a)| (urgency(a), number)).collect();
+        let mut led: Vec<_> =
+            map.numbered().filter(is_led).map(|(number, assignment)| (urgency(assignment), number)).collect();
         led.cold_sort();
         for (node, progress) in &mut self.streams {
             let all = led.iter().map(|(urgency, number)| (*urgency, &map.partitions[usize::from(*number)]));
-            let mut moving = all.filter(|(_, a)| a.joining.contains(node) || a.hand_over == Some(*node));
+            let mut moving = all.filter(|(_, assignment)| {
+                assignment.joining.contains(node) || assignment.hand_over == Some(*node)
+            });
             let urgency = moving.clone().next().map_or(Urgency::Balancing, |(urgency, _)| urgency);
-            let room = progress.stream.room(moving.any(|(_, a)| is_last_copy(map, a)));
-            progress.lanes.iter_mut().for_each(|lane| lane.pace.aim(urgency, affordable_bytes(state, room)));
+            let room = progress.stream.room(moving.any(|(_, assignment)| is_last_copy(map, assignment)));
+            for lane in &mut progress.lanes {
+                lane.pace.set_limits(urgency, affordable_bytes(state, room));
+            }
         }
         led
     }
 
     /// Publishes which partitions this node leads but cannot serve yet.
     fn note_waiting(&self, state: &State, now_ns: u64) {
-        let slow =
-            self.promoting.iter().filter(|(_, it)| now_ns.saturating_sub(it.since_ns) > SLOW_PROMOTION_NS);
+        let slow = self
+            .promoting
+            .iter()
+            .filter(|(_, promotion)| now_ns.saturating_sub(promotion.since_ns) > SLOW_PROMOTION_NS);
         let all = self.restoring.partitions.keys().chain(slow.map(|(number, _)| number));
         state.cluster.loads.note_waiting(all.copied().collect());
     }
 
-    /// The change that makes finished copies count as in sync, unless it can wait for one that is being made.
+    /// The change that makes finished copies count as in sync. `None` if there are none, or if the report can wait for
+    /// a full sync that is still running.
     fn report(&mut self, urgency: Urgency, now_ns: u64) -> Option<Change> {
         let first_ns = *self.finished.values().min()?;
         let delay_ns = if urgency == Urgency::Missing { URGENT_REPORT_DELAY_NS } else { REPORT_DELAY_NS };
-        (self.syncing.is_empty() || self.is_leaving || now_ns - first_ns >= delay_ns).then(|| {
-            Change::InSync {
-                primary: self.me,
-                caught_up: std::mem::take(&mut self.finished).into_keys().collect(),
-            }
-        })
+        let can_wait = !self.syncing.is_empty() && !self.is_leaving && now_ns - first_ns < delay_ns;
+        if can_wait {
+            return None;
+        }
+        let caught_up = std::mem::take(&mut self.finished).into_keys().collect();
+        Some(Change::InSync { primary: self.me, caught_up })
     }
 
     /// Marks streams that make no progress as broken; returns the changes that cut off their nodes.
-    fn cut_stuck(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<Change> {
-        let (me, incarnation) = (self.me, self.incarnation);
+    fn cut_off_stuck(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<Change> {
+        let me = self.me;
+        let incarnation = self.incarnation;
         let serves = !self.is_leaving
             && self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
         let mut cuts = Vec::new();
         for (node, progress) in &mut self.streams {
             let timeout_ns = ack_timeout_ns(state, &progress.stream);
             let is_heard = progress.heard_ns.is_some_and(|at_ns| now_ns - at_ns < timeout_ns);
-            let (timeout_ns, heard_ns) =
-                (timeout_ns * if is_heard { LANE_PATIENCE } else { 1 }, &mut progress.heard_ns);
+            let timeout_ns = if is_heard { timeout_ns * LANE_TIMEOUT_FACTOR } else { timeout_ns };
+            let heard_ns = &mut progress.heard_ns;
             for (lane, progress) in progress.stream.lanes().zip(&mut progress.lanes) {
                 // A node that refuses the records of one partition is not stuck.
                 let acked = lane.answered();
-                // Whoever was to wait for records in no hurry may be gone.
-                lane.hurry(std::mem::replace(&mut progress.end, lane.end()));
+                // Flush the records that have waited for a batch since the last call. No task may be left to ask for
+                // them.
+                let previous_end = std::mem::replace(&mut progress.end, lane.end());
+                lane.hurry(previous_end);
                 progress.pace.arrived(acked, now_ns, serves);
                 if acked != progress.acked {
                     *heard_ns = Some(now_ns);
                 }
                 if acked != progress.acked || acked >= lane.end() {
-                    (progress.acked, progress.since_ns, progress.turns) = (acked, now_ns, lane.turns());
+                    progress.acked = acked;
+                    progress.since_ns = now_ns;
+                    progress.turns = lane.turns();
                 } else if now_ns - progress.since_ns > timeout_ns && !lane.is_broken() {
                     let name = map.name(*node);
                     if lane.turns() - progress.turns < FEW_TURNS {
@@ -211,8 +236,11 @@ impl Reconciler {
                     lane.break_off();
                 }
             }
-            let involved = |a: &Assignment| a.primary() == Some(me) && a.involves(*node);
-            if progress.stream.is_broken() && !self.cut.contains(node) && map.partitions.iter().any(involved)
+            let involved =
+                |assignment: &Assignment| assignment.primary() == Some(me) && assignment.involves(*node);
+            if progress.stream.is_broken()
+                && !self.cut_off.contains(node)
+                && map.partitions.iter().any(involved)
             {
                 cuts.push(Change::Cut { primary: me, incarnation, replica: *node });
             }
@@ -220,13 +248,16 @@ impl Reconciler {
         cuts
     }
 
-    /// The changes that cut off replicas that are down. Only now that a living primary asks for it, they no longer
-    /// count as in sync. A partition that is being restored waits for them instead.
-    fn cut_down(&self, map: &Metadata) -> Vec<Change> {
-        let led =
-            map.numbered().filter(|(number, a)| a.primary() == Some(self.me) && !self.restoring.has(*number));
-        let replicas: VecSet<NodeId> = led.flat_map(|(_, a)| a.replicas()).copied().collect();
-        let is_down = |node: &NodeId| !map.serves(*node) && !self.cut.contains(node);
+    /// The changes that cut off replicas that are down. Such a replica counts as in sync until its primary asks for
+    /// this, which proves that the primary's copy is alive. A partition that is being restored waits for its replicas
+    /// instead.
+    fn cut_off_down(&self, map: &Metadata) -> Vec<Change> {
+        let led = map.numbered().filter(|(number, assignment)| {
+            assignment.primary() == Some(self.me) && !self.restoring.has(*number)
+        });
+        let replicas: VecSet<NodeId> =
+            led.flat_map(|(_, assignment)| assignment.replicas()).copied().collect();
+        let is_down = |node: &NodeId| !map.serves(*node) && !self.cut_off.contains(node);
         let cut = |replica| Change::Cut { primary: self.me, incarnation: self.incarnation, replica };
         replicas.into_iter().filter(is_down).map(cut).collect()
     }
@@ -238,36 +269,36 @@ impl Reconciler {
         match outcome {
             Some(Outcome::Refused(_)) | None => {}
             // The replica may have a new copy by now, which may have to be cut off as well.
-            Some(_) if self.is_overtaken => {}
-            Some(_) => drop(self.cut.insert(replica)),
+            Some(_) if self.has_map_since_proposal => {}
+            Some(_) => drop(self.cut_off.insert(replica)),
         }
     }
 
-    /// Syncs the copies of joining nodes, and records which of them have caught up: now, or as `finished` at the last
-    /// look and still attached.
-    fn bring_in(&mut self, state: &State, map: &Metadata, number: u8, now_ns: u64, finished: &Finished) {
-        let (assignment, version) = (&map.partitions[usize::from(number)], map.version);
+    /// Syncs the copies of joining nodes, and records those that have caught up. `finished` has the copies that had
+    /// caught up at the last call; they still count if they are still attached.
+    fn sync_joining(&mut self, state: &State, map: &Metadata, number: u8, now_ns: u64, finished: &Finished) {
+        let assignment = &map.partitions[usize::from(number)];
+        let version = map.version;
         for node in &assignment.joining {
             let copy = (number, assignment.period(), *node);
             if self.streams.get(node).is_some_and(|progress| progress.stream.is_broken()) {
                 continue;
             }
             let stream = self.stream(state, *node, now_ns);
-            // A script may hold the partition for long, and this thread must not wait: it also renews leases.
+            // A script may hold the partition for long, and waiting would hold up the work on all others.
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
             let is_last = is_last_copy(map, assignment);
-            if self.is_short(&mut partition, number, *node, is_last) {
+            if self.check_shortage(&mut partition, number, *node, is_last) {
                 continue;
             }
-            let Some(own) = &mut partition.replication else { continue };
-            if own.role != Role::Primary || own.epoch != assignment.epoch {
+            let Some(replication) = &mut partition.replication else { continue };
+            if replication.role != Role::Primary || replication.epoch != assignment.epoch {
                 continue;
             }
-            match own.replica(*node) {
+            let was_finished = finished.contains_key(&copy);
+            match replication.replica(*node) {
                 // From now on replies wait for this replica, so it may be counted as in sync.
-                Some(replica)
-                    if replica.has_caught_up() || replica.in_sync && finished.contains_key(&copy) =>
-                {
+                Some(replica) if replica.has_caught_up() || (replica.in_sync && was_finished) => {
                     replica.count_in_sync();
                     self.reported.insert(copy);
                     self.finished.insert(copy, finished.get(&copy).map_or(now_ns, |since_ns| *since_ns));
@@ -281,7 +312,7 @@ impl Reconciler {
                 }
                 None if self.syncing.contains_key(node) => continue,
                 None => {
-                    // No further votes are cast once such a node is known.
+                    // A node of an older release cannot read votes. They end soon, as none are cast once it is known.
                     let is_too_old = state.cluster.peers.is_old(*node)
                         && partition.ledger().is_some_and(|ledger| ledger.has_votes());
                     if is_too_old || !partition.ask_for_rest(state.cluster.now_ns()) {
@@ -310,10 +341,11 @@ impl Reconciler {
                 return;
             }
             let Some((end, bytes)) = partition.continue_full_sync(number, node, pace.part()) else {
-                // The next partition may be synced, if this was the one.
-                let replica = partition.replication.as_mut().and_then(|own| own.replica(node));
-                let waits = replica.is_some_and(|replica| replica.is_syncing());
-                if !waits && self.syncing.get(&node) == Some(&number) {
+                // If this sync is complete, the node is free for that of the next partition.
+                let replica =
+                    partition.replication.as_mut().and_then(|replication| replication.replica(node));
+                let is_syncing = replica.is_some_and(|replica| replica.is_syncing());
+                if !is_syncing && self.syncing.get(&node) == Some(&number) {
                     self.syncing.remove(&node);
                 }
                 return;
@@ -323,7 +355,8 @@ impl Reconciler {
         }
     }
 
-    /// Sends further keys of caches without replicas for a hand-over; `None` until all are sent.
+    /// Sends more keys of unreplicated caches before a hand-over. Returns `None` while the hand-over must wait for
+    /// that.
     fn move_unreplicated(
         &mut self,
         state: &State,
@@ -337,9 +370,10 @@ impl Reconciler {
         let to = assignment.hand_over?;
         loop {
             let mut partition = state.keyspace.enter_unless_scripted(number)?;
-            let own = partition.replication.as_mut().filter(|own| own.epoch == assignment.epoch)?;
-            let is_ready =
-                own.role == Role::Primary && own.replica(to).is_some_and(|replica| replica.in_sync);
+            let replication =
+                partition.replication.as_mut().filter(|replication| replication.epoch == assignment.epoch)?;
+            let is_ready = replication.role == Role::Primary
+                && replication.replica(to).is_some_and(|replica| replica.in_sync);
             if !is_ready || !partition.has_keys_to_move() {
                 return Some(());
             }
@@ -358,22 +392,23 @@ impl Reconciler {
     fn demote(&mut self, state: &State, number: u8, assignment: &Assignment, now_ns: u64) -> Option<Change> {
         let to = assignment.hand_over?;
         self.move_unreplicated(state, number, assignment, now_ns)?;
-        // The next primary would not know of the pledges.
+        // Wait for read leases to end, because the next primary would not know of them.
         if state.cluster.read_leases.pledges.is_read(number, now_ns) {
             return None;
         }
         let mut partition = state.keyspace.enter_unless_scripted(number)?;
         let is_in_use = partition.ledger().is_some_and(|ledger| ledger.is_in_use(now_ns));
-        let own = partition.replication.as_mut().filter(|own| own.epoch == assignment.epoch)?;
-        if own.role == Role::Primary
-            && own.replicas.iter().any(|replica| replica.stream.node == to && replica.in_sync)
+        let replication =
+            partition.replication.as_mut().filter(|replication| replication.epoch == assignment.epoch)?;
+        if replication.role == Role::Primary
+            && replication.replicas.iter().any(|replica| replica.stream.node == to && replica.in_sync)
         {
-            own.is_closing = true;
+            replication.is_closing = true;
             if !is_in_use {
-                own.role = Role::Demoting;
+                replication.role = Role::Demoting;
             }
         }
         let handed_over = Change::HandedOver { partition: number, period: assignment.period(), to };
-        (own.role == Role::Demoting && own.has_all_arrived()).then_some(handed_over)
+        (replication.role == Role::Demoting && replication.has_all_arrived()).then_some(handed_over)
     }
 }

@@ -19,7 +19,7 @@ const MIN_PARTS: usize = 2;
 const MAX_WINDOW_BYTES: usize = 16 << 20;
 /// Balancing leaves processor time to clients by sending at most 100 MB/s.
 const BALANCING_NS_PER_BYTE: u64 = 10;
-/// At least this much time that has passed unused is made up for, as timers are coarse.
+/// A sender that runs late may catch up on at least this much time in one burst, because timers are coarse.
 const MIN_BURST_NS: u64 = 4_000_000;
 /// The round trips between two probes.
 const ROUNDS_PER_PROBE: u32 = 16;
@@ -53,24 +53,26 @@ pub struct Pace {
     part: usize,
     /// No further part is sent while this many bytes are in flight.
     window: usize,
-    /// The largest window: in any case, and for the memory that both nodes have left.
+    /// The fixed upper limit of the window.
     max_window: usize,
+    /// The most bytes in flight that the free memory of both nodes allows.
     affordable: usize,
-    /// The parts in flight, and their bytes.
-    under_way: VecDeque<Part>,
-    in_flight: usize,
+    /// The unacknowledged parts, the oldest first.
+    parts_in_flight: VecDeque<Part>,
+    bytes_in_flight: usize,
     phase: Phase,
     /// The round trips of the last three probes, the latest first.
     probes_ns: Option<[u64; 3]>,
     /// Nothing is sent before this time.
-    rests_until_ns: u64,
+    next_send_ns: u64,
     last_sent_ns: u64,
-    /// When acknowledgements were last taken in, and the time before that in which the sender had no turn.
-    looked_ns: u64,
+    /// When [`Pace::arrived`] was last called.
+    polled_ns: u64,
+    /// How much unused time the sender may catch up on: the gap between its last two turns, or [`MIN_BURST_NS`].
     burst_ns: u64,
     urgency: Urgency,
     /// Whether this node is serving clients.
-    serves: bool,
+    serves_clients: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -79,18 +81,19 @@ enum Phase {
     Draining,
     /// The first part in flight is a probe.
     Probing,
+    /// Parts are sent until the window is full.
     Filling(Round),
 }
 
 /// One round trip, after which the window is adapted.
 #[derive(Clone, Copy, Default)]
 struct Round {
-    /// How many have ended since the probe.
+    /// How many rounds have ended since the last probe.
     number: u32,
-    /// It ends when a part after this position is acknowledged.
+    /// The round ends when a part after this position is acknowledged.
     after: u64,
-    /// The largest window that a part has shown to be possible.
-    possible: usize,
+    /// The largest window that would meet the allowed delay, by the best delivery rate of this round.
+    possible_window: usize,
     /// Whether a part took too long.
     is_late: bool,
 }
@@ -101,7 +104,7 @@ struct Part {
     end: u64,
     bytes: usize,
     /// The bytes that were in flight with it when it was sent.
-    in_flight: usize,
+    bytes_in_flight: usize,
     sent_ns: u64,
 }
 
@@ -119,16 +122,16 @@ impl Pace {
             window: MIN_PARTS * part,
             max_window: MIN_PARTS * part,
             affordable: usize::MAX,
-            under_way: VecDeque::new(),
-            in_flight: 0,
+            parts_in_flight: VecDeque::new(),
+            bytes_in_flight: 0,
             phase: Phase::Draining,
             probes_ns: None,
-            rests_until_ns: 0,
+            next_send_ns: 0,
             last_sent_ns: 0,
-            looked_ns: 0,
+            polled_ns: 0,
             burst_ns: MIN_BURST_NS,
             urgency: Urgency::Balancing,
-            serves: false,
+            serves_clients: false,
         }
     }
 
@@ -138,17 +141,20 @@ impl Pace {
     }
 
     /// Sets why copies are made, and how many bytes may be in flight for the memory that is left.
-    pub(crate) fn aim(&mut self, urgency: Urgency, affordable: usize) {
-        (self.urgency, self.affordable) = (urgency, affordable);
+    pub(crate) fn set_limits(&mut self, urgency: Urgency, affordable: usize) {
+        self.urgency = urgency;
+        self.affordable = affordable;
     }
 
     /// Whether another part may be sent.
     pub fn has_room(&self, now_ns: u64) -> bool {
-        now_ns >= self.rests_until_ns
+        now_ns >= self.next_send_ns
             && match self.phase {
-                Phase::Draining => self.under_way.is_empty(),
-                Phase::Probing => self.in_flight < self.min_window(),
-                Phase::Filling(_) => self.in_flight < self.window.min(self.affordable).max(self.min_window()),
+                Phase::Draining => self.parts_in_flight.is_empty(),
+                Phase::Probing => self.bytes_in_flight < self.min_window(),
+                Phase::Filling(_) => {
+                    self.bytes_in_flight < self.window.min(self.affordable).max(self.min_window())
+                }
             }
     }
 
@@ -157,38 +163,46 @@ impl Pace {
         if matches!(self.phase, Phase::Draining) {
             self.phase = Phase::Probing;
         }
-        self.in_flight += bytes;
-        self.under_way.push_back(Part { end, bytes, in_flight: self.in_flight, sent_ns: now_ns });
+        self.bytes_in_flight += bytes;
+        self.parts_in_flight.push_back(Part {
+            end,
+            bytes,
+            bytes_in_flight: self.bytes_in_flight,
+            sent_ns: now_ns,
+        });
         self.last_sent_ns = now_ns;
-        self.rests_until_ns =
-            self.rests_until_ns.max(now_ns.saturating_sub(self.burst_ns)) + self.spacing_ns(bytes);
+        self.next_send_ns =
+            self.next_send_ns.max(now_ns.saturating_sub(self.burst_ns)) + self.spacing_ns(bytes);
     }
 
     /// The position in the stream at which the first part in flight ends. [`Pace::arrived`] should be called as soon as
     /// that is acknowledged.
     pub fn awaited(&self) -> Option<u64> {
-        self.under_way.front().map(|part| part.end)
+        self.parts_in_flight.front().map(|part| part.end)
     }
 
-    /// Records that everything up to position `acked` has been acknowledged. `serves` says whether this node
+    /// Records that everything up to position `acked` has been acknowledged. `serves_clients` says whether this node
     /// is serving clients.
-    pub fn arrived(&mut self, acked: u64, now_ns: u64, serves: bool) {
-        self.serves = serves;
-        self.burst_ns =
-            now_ns.saturating_sub(std::mem::replace(&mut self.looked_ns, now_ns)).max(MIN_BURST_NS);
+    pub fn arrived(&mut self, acked: u64, now_ns: u64, serves_clients: bool) {
+        self.serves_clients = serves_clients;
+        self.burst_ns = now_ns.saturating_sub(self.polled_ns).max(MIN_BURST_NS);
+        self.polled_ns = now_ns;
         let mut last = None;
-        while let Some(part) = self.under_way.pop_front_if(|part| part.end <= acked) {
-            self.in_flight -= part.bytes;
+        while let Some(part) = self.parts_in_flight.pop_front_if(|part| part.end <= acked) {
+            self.bytes_in_flight -= part.bytes;
             self.measure(part, now_ns.saturating_sub(part.sent_ns));
             last = Some(part.end);
         }
-        if let (Phase::Filling(round), Some(last)) = (self.phase, last)
+        if let Phase::Filling(round) = self.phase
+            && let Some(last) = last
             && last > round.after
         {
-            self.end_round(round, self.under_way.back().map_or(last, |part| part.end));
+            self.end_round(round, self.parts_in_flight.back().map_or(last, |part| part.end));
         }
-        if self.under_way.is_empty() && now_ns.saturating_sub(self.last_sent_ns) > IDLE_TIMEOUT_NS {
-            (self.window, self.phase, self.probes_ns) = (self.min_window(), Phase::Draining, None);
+        if self.parts_in_flight.is_empty() && now_ns.saturating_sub(self.last_sent_ns) > IDLE_TIMEOUT_NS {
+            self.window = self.min_window();
+            self.phase = Phase::Draining;
+            self.probes_ns = None;
         }
     }
 
@@ -203,16 +217,16 @@ impl Pace {
         probes_ns[1]
     }
 
-    /// How long the next part waits after one of so many `bytes`.
+    /// The pause after sending a part of size `bytes`.
     fn spacing_ns(&self, bytes: usize) -> u64 {
         // A window that is sent at once would queue for a whole round trip, so it is spread over one.
         let share = if self.window > self.min_window() { bytes.min(self.window) } else { 0 };
         let spread_ns = self.base_ns().saturating_mul(share as u64) / self.window.max(1) as u64;
-        let is_capped = self.serves && self.urgency == Urgency::Balancing;
+        let is_capped = self.serves_clients && self.urgency == Urgency::Balancing;
         spread_ns.max(if is_capped { bytes as u64 * BALANCING_NS_PER_BYTE } else { 0 })
     }
 
-    /// Takes in that `part` was acknowledged after `took_ns`.
+    /// Updates the measurements with a `part` that was acknowledged after `took_ns`.
     fn measure(&mut self, part: Part, took_ns: u64) {
         if matches!(self.phase, Phase::Probing) {
             let [latest_ns, earlier_ns, _] = self.probes_ns.unwrap_or([took_ns; 3]);
@@ -221,8 +235,9 @@ impl Pace {
         }
         let target_ns = self.base_ns() + self.urgency.allowed_delay_ns(self.base_ns());
         if let Phase::Filling(round) = &mut self.phase {
-            let possible = (part.in_flight as u64).saturating_mul(target_ns) / took_ns.max(1);
-            round.possible = round.possible.max(usize::try_from(possible).unwrap_or(usize::MAX));
+            let possible_window = (part.bytes_in_flight as u64).saturating_mul(target_ns) / took_ns.max(1);
+            round.possible_window =
+                round.possible_window.max(usize::try_from(possible_window).unwrap_or(usize::MAX));
             round.is_late |= took_ns > target_ns;
         }
     }
@@ -231,7 +246,8 @@ impl Pace {
     fn end_round(&mut self, round: Round, after: u64) {
         // Without a late part, a low rate only means that there was little to send.
         let least = if round.is_late { self.window / 2 } else { self.window };
-        self.window = round.possible.clamp(least, 2 * self.window).clamp(self.min_window(), self.max_window);
+        self.window =
+            round.possible_window.clamp(least, 2 * self.window).clamp(self.min_window(), self.max_window);
         self.phase = match round.number + 1 {
             ROUNDS_PER_PROBE => Phase::Draining,
             number => Phase::Filling(Round { number, after, ..Round::default() }),

@@ -1,4 +1,4 @@
-//! Promotion: before a new primary serves a partition, it finds out what the replicas and [hint holders] have and makes
+//! Promotion: before a new primary serves a partition, it finds out what the replicas and hint holders have, and makes
 //! all copies equal.
 
 use super::{ACK_TIMEOUT_NS, Action, Position, Question, Reason, Recall, Reconciler};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 const MAX_ANSWER_BYTES: usize = 512 << 10;
 
 /// Bytes that may be queued for a replica that is synced before its partition is served. They are all written
-/// at once, on the thread that also renews leases.
+/// at once, and the reconciler does nothing else meanwhile.
 const MAX_UNSENT_BYTES: usize = 2 << 20;
 
 /// An attempt to become the primary of a partition.
@@ -27,18 +27,19 @@ pub(super) struct Promotion {
     pub(super) since_ns: u64,
     /// The hint holders when the partition lost its primary.
     hint_holders: VecSet<NodeId>,
-    /// The nodes asked so far, and their answers.
-    told: VecMap<NodeId, Option<Told>>,
+    /// The nodes asked so far, and their answers; `None` while an answer is outstanding.
+    answers: VecMap<NodeId, Option<Answer>>,
     /// Hint holders whose processes seem to have ended, as their ports refuse connections. A firewall may do that too.
     pub(super) ended: VecSet<NodeId>,
     /// Hint holders that [are gone](hint_holders::is_gone).
     pub(super) gone: VecSet<NodeId>,
-    /// Held so that the hint holders stay the same meanwhile.
-    pub(super) asking: Option<Arc<()>>,
+    /// The token of `Cluster::rely_on_keepers`, held so that the hint holders are not replaced during the promotion.
+    pub(super) relying: Option<Arc<()>>,
 }
 
+/// What a promotion keeps of a node's [`Position`].
 #[derive(Clone, Copy)]
-struct Told {
+struct Answer {
     /// Where the node's copy ends; `None` if it has no complete one.
     last: Option<EntryId>,
     recall: Recall,
@@ -46,33 +47,43 @@ struct Told {
 
 impl Promotion {
     pub(super) fn new(epoch: u64, last: EntryId, since_ns: u64, hint_holders: VecSet<NodeId>) -> Promotion {
-        let (told, ended, gone) = Default::default();
-        Promotion { epoch, last, since_ns, hint_holders, told, ended, gone, asking: None }
+        Promotion {
+            epoch,
+            last,
+            since_ns,
+            hint_holders,
+            answers: VecMap::new(),
+            ended: VecSet::new(),
+            gone: VecSet::new(),
+            relying: None,
+        }
     }
 
-    /// Whether clients may have been told of entries that are known only to hint holders that have yet to answer.
-    pub(super) fn may_lack(&self, me: NodeId, now_ns: u64) -> bool {
-        let recall = |node: &NodeId| self.told.get(node).copied().flatten().map(|told| told.recall);
-        let untold =
+    /// Whether the promotion must wait, because hint holders that have yet to answer may be the only ones with a
+    /// confirmed entry.
+    pub(super) fn awaits_hint_holders(&self, me: NodeId, now_ns: u64) -> bool {
+        let recall = |node: &NodeId| self.answers.get(node).copied().flatten().map(|answer| answer.recall);
+        let unheard =
             self.hint_holders.iter().copied().filter(|node| *node != me && recall(node) != Some(Recall::All));
-        let untold: VecSet<NodeId> = untold.collect();
-        let may_tell = |node: &NodeId| recall(node) != Some(Recall::Lost) && !self.gone.contains(node);
-        let open: VecSet<NodeId> = untold.iter().copied().filter(may_tell).collect();
-        // Those that seem to have ended are waited for in case the network is split. If entries can only be missing
-        // because others have died as well, that would be one failure too many to wait for.
-        let may_be_split = hint_holders::may_lack(&self.hint_holders, &open);
-        // What a hint holder has is given up when its copies would be.
+        let unheard: VecSet<NodeId> = unheard.collect();
+        let can_answer = |node: &NodeId| recall(node) != Some(Recall::Lost) && !self.gone.contains(node);
+        let may_answer: VecSet<NodeId> = unheard.iter().copied().filter(can_answer).collect();
+        // A hint holder that seems to have ended may only be behind a network split. It is waited for if a split alone
+        // could hide entries, but not if that would also take the loss of other hint holders.
+        let may_be_split = hint_holders::may_lack(&self.hint_holders, &may_answer);
+        // A hint holder is waited for as long as the leader would wait for a node's copies.
         let is_awaited = |node: &NodeId| {
             let has_ended = self.ended.contains(node);
-            (may_be_split || !has_ended) && now_ns - self.since_ns < patience_ns(has_ended)
+            let may_be_running = may_be_split || !has_ended;
+            may_be_running && now_ns - self.since_ns < patience_ns(has_ended)
         };
-        open.iter().any(is_awaited) && hint_holders::may_lack(&self.hint_holders, &untold)
+        may_answer.iter().any(is_awaited) && hint_holders::may_lack(&self.hint_holders, &unheard)
     }
 
-    /// Asks `node` again if it has not answered.
-    pub(super) fn forget(&mut self, node: NodeId) {
-        if self.told.get(&node).is_some_and(Option::is_none) {
-            self.told.remove(&node);
+    /// Makes the next [`Reconciler::promote`] ask `node` again, unless it has answered.
+    pub(super) fn ask_again(&mut self, node: NodeId) {
+        if self.answers.get(&node).is_some_and(Option::is_none) {
+            self.answers.remove(&node);
         }
     }
 }
@@ -92,14 +103,14 @@ impl Reconciler {
             others.partition(|node| hint_holders::is_gone(map, **node));
         promotion.gone = gone.into_iter().collect();
         for node in assignment.replicas().iter().chain(&members) {
-            promotion.told.entry(*node).or_insert_with(|| {
+            promotion.answers.entry(*node).or_insert_with(|| {
                 let question = Question { partition: number, epoch, last: promotion.last };
                 self.questions.entry(*node).or_default().push(question);
                 None
             });
         }
-        // A replica that had not answered may have been given up since.
-        self.begin(state, number, epoch, now_ns);
+        // Try even without a new answer: a replica that did not answer may have been dropped from the map since.
+        self.try_to_serve(state, number, epoch, now_ns);
     }
 
     /// Records that the process of `node`, which did not answer, has ended.
@@ -119,7 +130,8 @@ impl Reconciler {
         told: Option<&[Position]>,
         now_ns: u64,
     ) -> Vec<Action> {
-        let (mut is_silent, is_up) = (false, state.cluster.map().is_up(node));
+        let is_up = state.cluster.map().is_up(node);
+        let mut is_silent = false;
         for (at, Question { partition: number, epoch, .. }) in asked.iter().enumerate() {
             let Some(promotion) =
                 self.promoting.get_mut(number).filter(|promotion| promotion.epoch == *epoch)
@@ -127,16 +139,19 @@ impl Reconciler {
                 continue;
             };
             if let Some(position) = told.and_then(|told| told.get(at)) {
-                promotion.told.insert(node, Some(Told { last: position.last, recall: position.recall }));
-                if let Some(last) = position.further.last().filter(|_| position.recall == Recall::Part) {
+                promotion.answers.insert(node, Some(Answer { last: position.last, recall: position.recall }));
+                if position.recall == Recall::Part
+                    && let Some(last) = position.further.last()
+                {
+                    // The node has more entries, so ask again from here.
                     promotion.last = last.id;
-                    promotion.told.remove(&node);
+                    promotion.answers.remove(&node);
                 }
-                self.begin(state, *number, *epoch, now_ns);
+                self.try_to_serve(state, *number, *epoch, now_ns);
             } else if is_up && now_ns - promotion.since_ns > state.cluster.stretched_ns(ACK_TIMEOUT_NS) {
                 is_silent = true;
             } else {
-                promotion.forget(node);
+                promotion.ask_again(node);
             }
         }
         if is_silent {
@@ -149,43 +164,53 @@ impl Reconciler {
 
     /// Makes all copies equal once every replica has answered, and then starts serving. The caller repeats
     /// this until it succeeds.
-    fn begin(&mut self, state: &State, number: u8, epoch: u64, now_ns: u64) {
+    fn try_to_serve(&mut self, state: &State, number: u8, epoch: u64, now_ns: u64) {
         let map = state.cluster.map();
         let assignment = &map.partitions[usize::from(number)];
         let Some(promotion) = self.promoting.get(&number) else { return };
-        if promotion.may_lack(self.me, now_ns)
-            || self.readers.delay_promotion(number, assignment, now_ns)
+        if promotion.awaits_hint_holders(self.me, now_ns)
+            || self.readers.must_delay_promotion(number, assignment, now_ns)
             || self.readers.held_back.contains(&number)
         {
             return;
         }
-        let told = |node: &NodeId| Some((*node, (*promotion.told.get(node)?)?.last));
-        let Some(positions) = assignment.replicas().iter().map(told).collect::<Option<Vec<_>>>() else {
+        let position_of = |node: &NodeId| {
+            let answer = promotion.answers.get(node).copied().flatten()?;
+            Some((*node, answer.last))
+        };
+        let Some(positions) = assignment.replicas().iter().map(position_of).collect::<Option<Vec<_>>>()
+        else {
             return;
         };
         let begun = assignment.given_up;
         let mut partition = state.keyspace.enter(number);
-        let Some(own) = &partition.replication else { return };
-        if own.role != Role::Promoting || own.epoch != epoch {
+        let Some(replication) = &partition.replication else { return };
+        if replication.role != Role::Promoting || replication.epoch != epoch {
             return;
         }
-        let last = own.last_entry();
-        for (node, theirs) in &positions {
+        let last = replication.last_entry();
+        for (node, replica_last) in &positions {
             let stream = self.stream(state, *node, now_ns);
-            let Some(own) = &mut partition.replication else { return };
-            if own.is_copied_to(*node) {
-                // The replica is in a full sync.
-            } else if *theirs == Some(last) {
-                own.attach(stream, begun);
-            } else if !theirs.is_some_and(|theirs| own.attach_behind(number, &stream, begun, theirs)) {
+            let Some(replication) = &mut partition.replication else { return };
+            if replication.is_copied_to(*node) {
+                // An earlier call has attached this replica.
+                continue;
+            }
+            if *replica_last == Some(last) {
+                replication.attach(stream, begun);
+                continue;
+            }
+            let is_attached = replica_last
+                .is_some_and(|replica_last| replication.attach_behind(number, &stream, begun, replica_last));
+            if !is_attached {
                 partition.begin_full_sync(number, stream, begun, map.version);
             }
         }
         if !fill_replicas(&mut partition, number, self.pace.part()) {
             return;
         }
-        if let Some(own) = &mut partition.replication {
-            own.begin_to_serve(number);
+        if let Some(replication) = &mut partition.replication {
+            replication.begin_to_serve(number);
         }
         drop(partition);
         self.promoting.remove(&number);
@@ -194,17 +219,19 @@ impl Reconciler {
 
 /// Continues the full syncs of all replicas that need one; returns whether everything has been sent.
 fn fill_replicas(partition: &mut Partition, number: u8, part: usize) -> bool {
-    let Some(own) = &partition.replication else { return false };
-    let streams: Vec<_> = own
+    let Some(replication) = &partition.replication else { return false };
+    let streams: Vec<_> = replication
         .replicas
         .iter()
         .filter(|replica| replica.is_syncing())
         .map(|replica| Arc::clone(replica.lane()))
         .collect();
     for stream in streams {
-        while stream.unsent_bytes() < MAX_UNSENT_BYTES
-            && partition.continue_full_sync(number, stream.node, part).is_some()
-        {}
+        while stream.unsent_bytes() < MAX_UNSENT_BYTES {
+            if partition.continue_full_sync(number, stream.node, part).is_none() {
+                break;
+            }
+        }
     }
     !partition.is_syncing()
 }
@@ -213,12 +240,12 @@ fn fill_replicas(partition: &mut Partition, number: u8, part: usize) -> bool {
 /// for one of them yet.
 pub fn positions(state: &State, asked: &[Question]) -> Result<Vec<Position>, &'static str> {
     let mut bytes = 0;
-    let mut told = Vec::with_capacity(asked.len());
+    let mut positions = Vec::with_capacity(asked.len());
     for question in asked {
         let mut position = position(state, *question)?;
         let known = position.further.last().map_or(question.last, |entry| entry.id);
         position.further.extend(state.hints.recall(question.partition, question.epoch, known));
-        // Nobody else may know these entries, so all are told, if not at once.
+        // No other node may have these entries. If they do not all fit, the primary is told to ask for the rest.
         let all = position.further.len();
         let mut fitting = 0;
         for entry in &position.further {
@@ -232,30 +259,31 @@ pub fn positions(state: &State, asked: &[Question]) -> Result<Vec<Position>, &'s
             position.further.truncate(fitting);
             position.recall = Recall::Part;
         }
-        told.push(position);
+        positions.push(position);
     }
-    Ok(told)
+    Ok(positions)
 }
 
+/// What this node has of one partition as a replica, and whether its hints are complete.
 fn position(state: &State, question: Question) -> Result<Position, &'static str> {
     let partition = state.keyspace.enter(question.partition);
-    let own = partition.replication.as_ref().ok_or("not a member")?;
+    let replication = partition.replication.as_ref().ok_or("not a member")?;
     // The map with that epoch has not arrived yet.
-    if own.epoch < question.epoch {
+    if replication.epoch < question.epoch {
         return Err("not yet");
     }
-    if own.epoch > question.epoch {
+    if replication.epoch > question.epoch {
         return Ok(Position::default());
     }
-    // Other processes may lack what their predecessors kept.
+    // Hints are kept in memory, so only the very process that the map names as a hint holder has them all.
     let map = state.cluster.map();
     let me = map.members.get(&state.cluster.me());
     let has_all = me.is_some_and(|me| map.keepers.get(&me.id) == Some(&me.incarnation));
     let recall = if has_all { Recall::All } else { Recall::Lost };
-    if own.role != Role::Replica || !own.is_whole {
+    if replication.role != Role::Replica || !replication.is_whole {
         return Ok(Position { recall, ..Position::default() });
     }
-    let further = own.recent.between(question.last, own.last_entry());
+    let further = replication.recent.between(question.last, replication.last_entry());
     let further = further.into_iter().flatten().cloned().collect();
-    Ok(Position { last: own.comparable_entry(), further, recall })
+    Ok(Position { last: replication.comparable_entry(), further, recall })
 }

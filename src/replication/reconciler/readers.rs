@@ -1,4 +1,4 @@
-//! What the reconciler puts off for replicas that may be reading (`state/replication/read_leases/pledges.rs`).
+//! The steps that the reconciler delays while replicas hold read leases (`state/replication/read_leases/pledges.rs`).
 
 use super::Reconciler;
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
@@ -13,8 +13,9 @@ pub(super) struct Readers {
     pub(super) held_back: VecSet<u8>,
     /// The nodes whose streams have yet to end.
     pub(super) streams: VecSet<NodeId>,
-    /// For other nodes' partitions that have lost a running replica: when its lease has surely ended.
-    dropped_ns: VecMap<u8, u64>,
+    /// For partitions of other primaries from which a running replica was dropped: when its read lease has surely
+    /// ended.
+    lease_ends_ns: VecMap<u8, u64>,
 }
 
 impl Readers {
@@ -25,35 +26,39 @@ impl Readers {
 
     /// Notes the replicas that the `map` has dropped since the one `before`.
     pub(super) fn note_dropped(&mut self, state: &State, before: &Metadata, map: &Metadata, now_ns: u64) {
-        self.dropped_ns.retain(|_, until_ns| now_ns < *until_ns);
+        self.lease_ends_ns.retain(|_, until_ns| now_ns < *until_ns);
         if state.cluster.read_leases.databases() == 0 {
             return;
         }
         for ((number, new), old) in map.numbered().zip(&before.partitions) {
             let is_dropped = |node: &NodeId| {
                 let is_same_process =
-                    before.members.get(node).is_some_and(|it| map.runs(*node, it.incarnation));
+                    before.members.get(node).is_some_and(|member| map.runs(*node, member.incarnation));
                 !new.in_sync.contains(node) && map.is_up(*node) && is_same_process
             };
             if old.primary() != Some(state.cluster.me()) && old.replicas().iter().any(is_dropped) {
-                self.dropped_ns.insert(number, now_ns + with_margin(longest_ns(map)));
+                self.lease_ends_ns.insert(number, now_ns + with_margin(longest_ns(map)));
             }
         }
     }
 
-    /// Whether a new primary has to wait before it serves. If its predecessor has restarted or left, nobody has waited for that one's lease.
-    /// In-sync replicas learn of the new epoch when they are asked what they have, but one that was just dropped may still be reading.
-    pub(super) fn delay_promotion(&self, number: u8, assignment: &Assignment, now_ns: u64) -> bool {
-        !assignment.was_handed_over && self.dropped_ns.get(&number).is_some_and(|until_ns| now_ns < *until_ns)
+    /// Whether a new primary must wait for a read lease to end before it serves.
+    ///
+    /// If the old primary restarted or left, the failover did not wait for its leases. In-sync replicas stop reading
+    /// when they learn of the new epoch, which the promotion ensures, but a replica that was just dropped may still be
+    /// reading.
+    pub(super) fn must_delay_promotion(&self, number: u8, assignment: &Assignment, now_ns: u64) -> bool {
+        !assignment.was_handed_over
+            && self.lease_ends_ns.get(&number).is_some_and(|until_ns| now_ns < *until_ns)
     }
 }
 
 impl Reconciler {
-    /// Applies the `map` again if a pledge has ended that has held it back.
-    pub(super) fn outlast_readers(&mut self, state: &State, map: &Metadata, now_ns: u64) {
+    /// Applies `map` again if one of the pledges that delayed it has ended.
+    pub(super) fn apply_after_leases(&mut self, state: &State, map: &Metadata, now_ns: u64) {
         let pledges = &state.cluster.read_leases.pledges;
         pledges.expire(now_ns);
-        if self.readers.held_back.iter().any(|number| !pledges.hold_back(*number, now_ns))
+        if self.readers.held_back.iter().any(|number| !pledges.would_be_broken(*number, now_ns))
             || self.readers.streams.iter().any(|node| !pledges.has_any(*node))
         {
             self.assign_all(state, map, map, now_ns);

@@ -1,10 +1,10 @@
-//! What a primary does about records that a replica has refused. Their lane counts nothing further as arrived until no
-//! reply can rest on them.
+//! What a primary does about records that a replica has refused. Nothing later in their lane counts as acknowledged
+//! until no reply can depend on them.
 //!
-//! | the replica has refused them as | what ends the wait |
+//! | why the replica refused them | what ends the wait |
 //! |---|---|
 //! | this node has handed the partition over | the map that says so. The replica was in a full sync, and begins again |
-//! | this node has been deposed | the same map, under which all streams are lost, and what waits for them fails |
+//! | this node has been deposed | the map that says so. All streams are then lost, and replies that wait for them fail |
 //! | they do not fit its copy | the map without that copy. The plan then makes a new one |
 //!
 //! The primary need not know which it is: the change that gives up the copy names the epoch, and fails in the first two cases.
@@ -21,12 +21,12 @@ impl Reconciler {
         let mut drops = Vec::new();
         for lane in self.streams.values().flat_map(|progress| progress.stream.lanes()) {
             for refusal in lane.refusals() {
-                let Refused { partition, epoch } = refusal.of;
+                let Refused { partition, epoch } = refusal.refused;
                 let Some(mut guard) = state.keyspace.enter_unless_scripted(partition) else { continue };
-                let own = guard.replication.as_mut().filter(|own| own.epoch == epoch);
-                // A copy that was begun after these records is another one.
-                let is_counted = own
-                    .and_then(|own| own.replica(lane.node))
+                let replication = guard.replication.as_mut().filter(|replication| replication.epoch == epoch);
+                // The refusal does not concern a copy whose full sync began after these records.
+                let is_counted = replication
+                    .and_then(|replication| replication.replica(lane.node))
                     .is_some_and(|replica| Arc::ptr_eq(replica.lane(), lane) && replica.first <= refusal.end);
                 drop(guard);
                 if is_counted {

@@ -21,20 +21,23 @@ use crate::state::log::item::Item;
 use crate::state::replication::Replication;
 use crate::state::replication::restored::Source;
 
-/// How often a node is asked, and how often the log says who is missing, in ns.
+/// How often a node that is up is asked for its inventory, in ns.
 const ASK_INTERVAL_NS: u64 = 20_000_000;
+/// How often a node that is down is asked for its inventory, in ns.
 const ASK_MISSING_INTERVAL_NS: u64 = 500_000_000;
+/// How often the missing nodes are logged, in ns.
 const LOG_INTERVAL_NS: u64 = 10_000_000_000;
 
 /// The partitions that this node restores, and what it knows of other nodes.
 #[derive(Default)]
 pub(super) struct Restoring {
-    /// Each with the time when it began.
+    /// The partitions being restored, each with the time when that began.
     pub(super) partitions: VecMap<u8, u64>,
-    /// The partitions of which it has spare copies.
+    /// The partitions of which this node has loaded a copy that the map does not assign to it.
     pub(super) spares: VecSet<u8>,
-    told: VecMap<NodeId, Inventory>,
-    /// When each node was last asked; `None` while the answer is due.
+    /// The latest answer of each node.
+    inventories: VecMap<NodeId, Inventory>,
+    /// When the last request to each node ended; `None` while one is in flight.
     asked: VecMap<NodeId, Option<u64>>,
     to_ask: Vec<NodeId>,
     /// The partitions of which each node's files have a better copy than any that is known to be loaded.
@@ -46,9 +49,11 @@ pub(super) struct Restoring {
 
 /// What to do about a partition.
 enum Step {
-    /// For these nodes, each with whether its snapshots have a better copy.
+    /// Wait for these nodes. The flag says whether the node's snapshots have a better copy.
     Wait(Vec<(NodeId, bool)>),
+    /// Hand over to a better copy, or drop the replicas that did not come back.
     Propose(Vec<Change>),
+    /// Use this node's copy, as there is no better one.
     Serve,
 }
 
@@ -58,11 +63,14 @@ impl Restoring {
         self.partitions.contains_key(&number)
     }
 
-    /// The copy of `node`, once its present process has taken its role under `epoch`.
+    /// What `node` has of partition `number`. `None` until its current process has answered under `epoch`.
     fn copy(&self, map: &Metadata, node: NodeId, number: u8, epoch: u64) -> Option<Copy> {
-        let told = self.told.get(&node).filter(|_| map.serves(node))?;
-        let (known, copy) = *told.copies.get(usize::from(number))?;
-        (map.members[&node].incarnation == told.incarnation && known == epoch).then_some(copy)
+        if !map.serves(node) {
+            return None;
+        }
+        let inventory = self.inventories.get(&node)?;
+        let (known_epoch, copy) = *inventory.copies.get(usize::from(number))?;
+        (map.members[&node].incarnation == inventory.incarnation && known_epoch == epoch).then_some(copy)
     }
 
     /// How much longer `node` is waited for by a partition that began to wait at `since_ns`.
@@ -70,21 +78,26 @@ impl Restoring {
         returning::patience_for_ns(map, node, self.ended.contains(&node)).saturating_sub(now_ns - since_ns)
     }
 
+    /// Decides what to do next about partition `number`, from the inventories so far and the members' `files`.
     fn step(
         &self,
         map: &Metadata,
         files: &Survey,
         me: NodeId,
         number: u8,
-        own: &Replication,
+        replication: &Replication,
         now_ns: u64,
     ) -> Step {
-        let (assignment, mine) = (&map.partitions[usize::from(number)], Copy::of(own).last());
-        let (epoch, since_ns, replicas) = (assignment.epoch, self.partitions[&number], assignment.replicas());
+        let assignment = &map.partitions[usize::from(number)];
+        let epoch = assignment.epoch;
+        let replicas = assignment.replicas();
+        let local_last = Copy::of(replication).last();
+        let since_ns = self.partitions[&number];
         let copy = |node: &NodeId| self.copy(map, *node, number, epoch);
+        // The latest copy from disk among `nodes`, if it is later than this node's.
         let best = |nodes: &[NodeId]| {
             let on_disk = nodes.iter().filter_map(|node| Some((copy(node)?.last()?, *node)));
-            on_disk.max().filter(|(last, _)| Some(*last) > mine)
+            on_disk.max().filter(|(last, _)| Some(*last) > local_last)
         };
         if let Some(live) = replicas.iter().find(|node| copy(node) == Some(Copy::Live)) {
             let mut changes = hand_over(number, assignment, *live);
@@ -97,8 +110,8 @@ impl Restoring {
         let others = map.members.values().filter(|other| other.id != me && !other.witness);
         let others: Vec<NodeId> = others.map(|other| other.id).collect();
         let elsewhere = best(&others);
-        let found = elsewhere.map(|(last, _)| last).or(mine);
-        // The nodes that were down when the partition was given up have been waited for.
+        let found = elsewhere.map(|(last, _)| last).or(local_last);
+        // Ignore a down node's snapshot from before the partition last began empty: it was waited for back then.
         let has_saved_better = |node: &NodeId| {
             let last = files.get(*node).and_then(|saved| saved.last(number));
             last.filter(|(epoch, _)| map.is_up(*node) || *epoch >= assignment.empty_since)
@@ -107,8 +120,8 @@ impl Restoring {
         let may_have_better = |node: &NodeId| match files.get(*node) {
             _ if replicas.contains(node) => true,
             Some(Saved::Snapshots(_)) => false,
-            // Its log has been cut off, or it is of a version that does not tell what it has saved. A node whose disk has
-            // failed was in sync by its memory alone.
+            // The node's log ended when it lost its copy, or its release does not report what it has saved. It matters
+            // only if no copy was found, or if our own disk had failed, so that we were in sync only in memory.
             _ => {
                 let is_doubtful = found.is_none() || disks::is_failing(map, me);
                 is_doubtful
@@ -119,8 +132,11 @@ impl Restoring {
         let is_awaited = |node: &&NodeId| {
             let is_silent = **node != me && copy(node).is_none();
             let has_time = self.left_ns(map, **node, since_ns, now_ns) > 0;
-            is_silent && map.serves(**node)
-                || has_time && (has_saved_better(node) || is_silent && may_have_better(node))
+            if is_silent && map.serves(**node) {
+                return true;
+            }
+            let is_worth_waiting = || has_saved_better(node) || (is_silent && may_have_better(node));
+            has_time && is_worth_waiting()
         };
         let awaited = others.iter().chain([&me]).filter(is_awaited);
         let awaited: Vec<_> = awaited.map(|node| (*node, has_saved_better(node))).collect();
@@ -139,11 +155,15 @@ impl Restoring {
         Step::Propose(changes)
     }
 
-    /// Has `node` asked what it has, unless that was done lately.
+    /// Queues a request for the inventory of `node`, unless one is in flight or has just ended.
     fn ask(&mut self, node: NodeId, is_urgent: bool, now_ns: u64) {
         let interval_ns = if is_urgent { ASK_INTERVAL_NS } else { ASK_MISSING_INTERVAL_NS };
-        if self.asked.get(&node).is_none_or(|at_ns| at_ns.is_some_and(|at_ns| now_ns - at_ns >= interval_ns))
-        {
+        let is_due = match self.asked.get(&node) {
+            None => true,
+            Some(None) => false,
+            Some(Some(ended_ns)) => now_ns - ended_ns >= interval_ns,
+        };
+        if is_due {
             self.asked.insert(node, None);
             self.to_ask.push(node);
         }
@@ -159,7 +179,9 @@ impl Restoring {
             } else if let Some(mut partition) = state.keyspace.enter_unless_scripted(number) {
                 self.spares.remove(&number);
                 drop_copy(state, &mut partition, number);
-                partition.replication.iter_mut().for_each(|own| own.restored = None);
+                if let Some(replication) = &mut partition.replication {
+                    replication.restored = None;
+                }
             }
         }
     }
@@ -191,15 +213,23 @@ impl Reconciler {
         self.restoring.spares.extend(numbers.iter().filter(is_spare));
     }
 
-    /// Takes the answer of `node`, or notes that there is none, and whether its process `has_ended`.
-    pub fn told_inventory(&mut self, node: NodeId, told: Option<Inventory>, has_ended: bool, now_ns: u64) {
-        let this = &mut self.restoring;
-        this.asked.insert(node, Some(now_ns));
-        this.told.extend(told.map(|told| (node, told)));
+    /// Records the `inventory` of `node`, which is `None` if it did not answer, and whether its process `has_ended`.
+    pub fn told_inventory(
+        &mut self,
+        node: NodeId,
+        inventory: Option<Inventory>,
+        has_ended: bool,
+        now_ns: u64,
+    ) {
+        let restoring = &mut self.restoring;
+        restoring.asked.insert(node, Some(now_ns));
+        if let Some(inventory) = inventory {
+            restoring.inventories.insert(node, inventory);
+        }
         if has_ended {
-            this.ended.insert(node);
+            restoring.ended.insert(node);
         } else {
-            this.ended.remove(&node);
+            restoring.ended.remove(&node);
         }
     }
 
@@ -207,17 +237,20 @@ impl Reconciler {
     pub(super) fn restore(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Option<Change> {
         self.restoring.drop_spares(state, map, now_ns);
         self.restoring.wanted.clear();
-        // Keys are found by the cluster's sharding, which cannot change once they are served.
+        // The node must have learned the cluster's sharding first, because that cannot change once keys are served.
         if self.restoring.partitions.is_empty() || state.cluster.is_learning() {
             state.cluster.missing_disks.lock().clear();
             return None;
         }
-        let (mut changes, mut awaited) = (Vec::new(), VecMap::<NodeId, (usize, u64)>::new());
-        let (files, begun_empty) = (Survey::of(map), state.cluster.begun_empty());
+        let mut changes = Vec::new();
+        // For each awaited node: how many partitions wait for it, and the shortest time left.
+        let mut awaited = VecMap::<NodeId, (usize, u64)>::new();
+        let files = Survey::of(map);
+        let begun_empty = state.cluster.begun_empty();
         for (number, since_ns) in self.restoring.partitions.clone() {
             let mut partition = state.keyspace.enter(number);
-            let Some(own) = &partition.replication else { continue };
-            match self.restoring.step(map, &files, self.me, number, own, now_ns) {
+            let Some(replication) = &partition.replication else { continue };
+            match self.restoring.step(map, &files, self.me, number, replication, now_ns) {
                 Step::Wait(nodes) => {
                     for (node, has_saved_better) in nodes {
                         if has_saved_better {
@@ -225,24 +258,27 @@ impl Reconciler {
                         }
                         let left_ns = self.restoring.left_ns(map, node, since_ns, now_ns);
                         let (count, least_ns) = awaited.entry(node).or_insert((0, left_ns));
-                        (*count, *least_ns) = (*count + 1, left_ns.min(*least_ns));
+                        *count += 1;
+                        *least_ns = left_ns.min(*least_ns);
                     }
                 }
                 Step::Propose(more) => changes.extend(more),
                 Step::Serve => self.confirm(state, &mut partition, number, map, now_ns),
             }
         }
-        awaited.keys().for_each(|node| self.restoring.ask(*node, map.is_up(*node), now_ns));
+        for node in awaited.keys() {
+            self.restoring.ask(*node, map.is_up(*node), now_ns);
+        }
         awaited.retain(|node, _| !map.is_up(*node));
         if let count @ 1.. = state.cluster.begun_empty() - begun_empty {
             tracing::warn!("{count} partitions begin again, empty: no node has them in memory or in a file");
         }
-        self.tell_missing(state, map, &awaited, now_ns);
+        self.report_missing(state, map, &awaited, now_ns);
         (!changes.is_empty()).then_some(Change::Several(changes))
     }
 
     /// Says in the log and in CLUSTER STATUS which nodes are missing: for how many partitions, and for how long yet.
-    fn tell_missing(
+    fn report_missing(
         &mut self,
         state: &State,
         map: &Metadata,
@@ -266,57 +302,72 @@ impl Reconciler {
         *state.cluster.missing_disks.lock() = lines;
     }
 
-    /// Makes this node's copy the partition, and begins its promotion.
+    /// Accepts this node's copy as the partition's contents, and begins its promotion.
     fn confirm(&mut self, state: &State, partition: &mut Partition, number: u8, map: &Metadata, now_ns: u64) {
         self.restoring.partitions.remove(&number);
-        let Some(mut own) = partition.replication.take() else { return };
-        let is_from_snapshot = own.restored.is_some_and(|restored| restored.source == Source::Snapshot);
+        let Some(mut replication) = partition.replication.take() else { return };
+        let is_from_snapshot =
+            replication.restored.is_some_and(|restored| restored.source == Source::Snapshot);
         let sharding = state.keyspace.sharding();
-        let filed_by = own.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
-        if !own.is_whole {
+        let filed_by = replication.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
+        if !replication.is_whole {
             state.cluster.note_begun_empty(map.version);
-            own.begin_anew(number, now_ns);
+            replication.begin_empty(number, now_ns);
         }
-        // Keys may have moved when the sharding of a database changed, but only by steps of a region.
+        // The sharding has changed since the file was written. With regions, keys may now belong to other partitions.
         if filed_by != sharding.unsharded && sharding.version != 0 {
             partition.file_under(UNFILED);
-            partition.write_filing(own.effects());
-            own.commit(number);
+            partition.write_filing(replication.effects());
+            replication.commit(number);
         }
-        // Otherwise the database was empty then, so these keys were removed after the file was written.
-        let emptied = filed_by.differences(sharding.unsharded, state.keyspace.databases());
-        for db in emptied.filter(|_| sharding.version == 0) {
-            state.lazyfree.add(Garbage::Tables(vec![std::mem::take(&mut partition.dbs[db])]));
-            own.note_cleared(number, db);
+        // Without regions, only an empty database can change its sharding. So the file's keys have been deleted since.
+        if sharding.version == 0 {
+            for db in filed_by.differences(sharding.unsharded, state.keyspace.databases()) {
+                state.lazyfree.add(Garbage::Tables(vec![std::mem::take(&mut partition.dbs[db])]));
+                replication.note_cleared(number, db);
+            }
         }
         if is_from_snapshot {
-            partition.suspect_keys(state, own.effects());
-            own.commit(number);
+            partition.suspect_keys(state, replication.effects());
+            replication.commit(number);
         }
-        self.begin_rise(&mut own, number, &map.partitions[usize::from(number)], VecSet::new(), now_ns);
-        partition.replication = Some(own);
+        self.begin_promotion(
+            &mut replication,
+            number,
+            &map.partitions[usize::from(number)],
+            VecSet::new(),
+            now_ns,
+        );
+        partition.replication = Some(replication);
         if self.restoring.partitions.is_empty() && state.keeps_data() {
             tracing::info!("the partitions that this node leads are restored from disk");
         }
     }
 }
 
-/// Gives up a copy from a log that is older than the partition's last empty beginning. That log was cut off, and would bring
-/// back keys whose deletion a log has promised to keep.
-pub(super) fn drop_if_void(state: &State, partition: &mut Partition, number: u8, assignment: &Assignment) {
-    let is_void = |own: &Replication| {
-        own.restored.is_some_and(|restored| restored.source == Source::Log)
-            && own.made_in < assignment.empty_since
+/// Drops a copy that was loaded from a log, if the partition has begun empty since its last entry. The copy could bring
+/// back keys whose deletion was confirmed as durable.
+pub(super) fn drop_if_obsolete(
+    state: &State,
+    partition: &mut Partition,
+    number: u8,
+    assignment: &Assignment,
+) {
+    let is_obsolete = |replication: &Replication| {
+        replication.restored.is_some_and(|restored| restored.source == Source::Log)
+            && replication.made_in < assignment.empty_since
     };
-    if partition.replication.as_deref().is_some_and(is_void) {
+    if partition.replication.as_deref().is_some_and(is_obsolete) {
         drop_copy(state, partition, number);
     }
 }
 
 fn drop_copy(state: &State, partition: &mut Partition, number: u8) {
-    if let Some(own) = partition.replication.as_mut().filter(|own| own.is_whole) {
-        own.is_whole = false;
-        own.log(Item::Drop(number));
+    if let Some(replication) = &mut partition.replication
+        && replication.is_whole
+    {
+        replication.is_whole = false;
+        replication.log(Item::Drop(number));
         partition.empty(&state.lazyfree);
     }
 }

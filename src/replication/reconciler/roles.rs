@@ -20,8 +20,8 @@ impl Reconciler {
         state.cluster.read_leases.pledges.follow(&map, self.unreplicated);
         self.readers.note_dropped(state, &before, &map, now_ns);
         self.assign_all(state, &before, &map, now_ns);
-        self.cut.clear();
-        self.is_overtaken = true;
+        self.cut_off.clear();
+        self.has_map_since_proposal = true;
         self.reported
             .retain(|(partition, period, _)| map.partitions[usize::from(*partition)].period() == *period);
         // Parts of new copies are applied as soon as the map is published.
@@ -32,20 +32,23 @@ impl Reconciler {
 
     /// Gives all partitions their roles as far as that is possible now, and ends the streams that they no longer need.
     pub(super) fn assign_all(&mut self, state: &State, before: &Metadata, map: &Metadata, now_ns: u64) {
-        let (mut was_deposed, mut receivers) = (false, VecSet::new());
+        let mut was_deposed = false;
+        let mut receivers = VecSet::new();
         self.readers.held_back.clear();
         self.readers.streams.clear();
         for (number, assignment) in map.numbered() {
             let old = before.partitions.get(usize::from(number));
-            let leads = |a: &Assignment| a.primary() == Some(self.me) && a.epoch == assignment.epoch;
-            let stays = old.is_some_and(|old| old == assignment || leads(old) && leads(assignment));
-            let is_read =
-                stays && leads(assignment) && state.cluster.read_leases.pledges.hold_back(number, now_ns);
-            let entered = if is_read {
+            let leads =
+                |other: &Assignment| other.primary() == Some(self.me) && other.epoch == assignment.epoch;
+            let keeps_leading = old.is_some_and(leads) && leads(assignment);
+            let keeps_role = keeps_leading || old == Some(assignment);
+            let is_held_back =
+                keeps_leading && state.cluster.read_leases.pledges.would_be_broken(number, now_ns);
+            let entered = if is_held_back {
                 self.readers.held_back.insert(number);
                 None
-            } else if stays {
-                // A script may hold the partition for long, and this thread must not wait: it also renews leases.
+            } else if keeps_role {
+                // A script may hold the partition for long, and waiting would delay the map for all others.
                 state.keyspace.enter_unless_scripted(number)
             } else {
                 Some(state.keyspace.enter(number))
@@ -57,8 +60,8 @@ impl Reconciler {
             };
             self.deferred.remove(&number);
             was_deposed |= self.assign(state, &mut partition, number, map, now_ns);
-            if let Some(own) = &partition.replication {
-                receivers.extend(own.replicas.iter().map(|replica| replica.stream.node));
+            if let Some(replication) = &partition.replication {
+                receivers.extend(replication.replicas.iter().map(|replica| replica.stream.node));
             }
         }
         if was_deposed {
@@ -67,12 +70,12 @@ impl Reconciler {
             self.keep_streams(state, map, &receivers);
         }
         for promotion in self.promoting.values_mut() {
-            promotion.asking.get_or_insert_with(|| state.cluster.rely_on_keepers());
+            promotion.relying.get_or_insert_with(|| state.cluster.rely_on_keepers());
         }
     }
 
-    /// Applies the map to the partitions that [`Reconciler::adopt`] skipped because a script was using them.
-    pub(super) fn catch_up(&mut self, state: &State, map: &Metadata, now_ns: u64) {
+    /// Applies the map to the partitions that [`Reconciler::adopt`] skipped because of a script or a read lease.
+    pub(super) fn assign_deferred(&mut self, state: &State, map: &Metadata, now_ns: u64) {
         for number in std::mem::take(&mut self.deferred) {
             match self.enter_unless_deferred(state, number) {
                 Some(mut partition) => {
@@ -105,177 +108,181 @@ impl Reconciler {
         now_ns: u64,
     ) -> bool {
         let assignment = &map.partitions[usize::from(number)];
+        let is_primary = assignment.primary() == Some(self.me);
+        let is_in_sync = assignment.in_sync.contains(&self.me);
         state.versions.enter_epoch(number, assignment.epoch);
-        let is_same_epoch = partition.replication.as_ref().is_some_and(|own| own.epoch == assignment.epoch);
-        if assignment.primary() != Some(self.me) || !is_same_epoch {
+        let is_same_epoch =
+            partition.replication.as_ref().is_some_and(|replication| replication.epoch == assignment.epoch);
+        if !is_primary || !is_same_epoch {
             partition.roll_back();
         }
         if !assignment.involves(self.me) {
             partition.drop_fallback(&state.lazyfree);
         } else if !is_same_epoch && partition.has_fallback() {
             partition.fall_back(&state.lazyfree);
-            partition.replication.iter_mut().for_each(|own| own.log(Item::FallBack(number)));
+            if let Some(replication) = &mut partition.replication {
+                replication.log(Item::FallBack(number));
+            }
         }
-        restoring::drop_if_void(state, partition, number, assignment);
-        let mut own =
+        restoring::drop_if_obsolete(state, partition, number, assignment);
+        let mut replication =
             partition.replication.take().unwrap_or_else(|| Box::new(Replication::new(Role::None, 0)));
+        let is_new_epoch = replication.epoch != assignment.epoch;
         // No request waits for a partition that is no longer served and whose entries have all been
         // acknowledged.
-        let led = own.role == Role::Primary || (own.role == Role::Demoting && !own.has_all_arrived());
-        let was_deposed = led && (assignment.primary() != Some(self.me) || assignment.epoch != own.epoch);
+        let replies_may_wait = match replication.role {
+            Role::Primary => true,
+            Role::Demoting => !replication.has_all_arrived(),
+            Role::Promoting | Role::Replica | Role::None => false,
+        };
+        let keeps_leading = is_primary && !is_new_epoch;
+        let was_deposed = replies_may_wait && !keeps_leading;
         if was_deposed {
-            self.keep_unacked(state, &own, number, now_ns);
+            self.keep_unacked(state, &replication, number, now_ns);
         }
-        if assignment.primary() != Some(self.me) {
+        if !is_primary {
             self.promoting.remove(&number);
             self.restoring.partitions.remove(&number);
             partition.send_waiters_on();
         }
-        if own.epoch != assignment.epoch || !assignment.involves(self.me) {
-            own.staged.clear(&state.lazyfree);
+        if is_new_epoch || !assignment.involves(self.me) {
+            replication.staged.clear(&state.lazyfree);
         }
-        if own.epoch != assignment.epoch || !assignment.replicas().contains(&self.me) {
-            own.read_lease = None;
+        if is_new_epoch || !assignment.replicas().contains(&self.me) {
+            replication.read_lease = None;
         }
-        own.follow_unreplicated(number, self.unreplicated);
+        replication.set_unreplicated(number, self.unreplicated);
         self.restoring.spares.remove(&number);
-        if own.epoch != assignment.epoch {
-            debug_assert!(own.epoch < assignment.epoch, "maps are adopted in order");
-            let is_heir = assignment.primary() == Some(self.me) && assignment.was_handed_over;
-            let has_moved_here = own.moving.take().is_some() && is_heir;
-            if (own.epoch != 0 || own.restored.is_some()) && !has_moved_here {
+        if is_new_epoch {
+            debug_assert!(replication.epoch < assignment.epoch, "maps are adopted in order");
+            let was_handed_here = is_primary && assignment.was_handed_over;
+            let has_moved_here = replication.moving.take().is_some() && was_handed_here;
+            let is_first_live_epoch = replication.epoch == 0 && replication.restored.is_none();
+            if !is_first_live_epoch && !has_moved_here {
                 partition.discard_unreplicated(self.unreplicated, &state.lazyfree);
             }
-            own.since = map.version;
+            replication.since = map.version;
         }
-        if assignment.primary() == Some(self.me) {
-            if own.epoch != assignment.epoch {
-                // Changes that were made elsewhere meanwhile raised no flags here.
+        if is_primary {
+            if is_new_epoch {
+                // Watched keys may have changed under another primary, which this node could not notice.
                 partition.touch_all_watched();
             }
-            if self.lead(state, &mut own, number, map, now_ns) {
+            if self.lead(state, &mut replication, number, map, now_ns) {
                 partition.empty(&state.lazyfree);
             }
         } else if assignment.involves(self.me) {
-            if !assignment.in_sync.contains(&self.me) && own.role != Role::Replica && own.restored.is_none() {
-                own.is_whole = false;
-            }
-            own.replicas.clear();
-            if own.epoch != assignment.epoch {
-                own.stream = 0;
-                // A copy that was finished but not reported is later than this node's files, and competes in their place.
-                if own.is_whole && !assignment.in_sync.contains(&self.me) && state.keeps_data() {
-                    own.restored.get_or_insert(unconfirmed(state));
-                }
-            }
-            (own.role, own.epoch) = (Role::Replica, assignment.epoch);
-        } else if own.restored.is_some() && own.is_whole {
+            become_replica(state, &mut replication, assignment.epoch, is_in_sync);
+        } else if replication.restored.is_some() && replication.is_whole {
+            // The primary may yet need this copy from disk: see `restoring.rs`.
             self.restoring.spares.insert(number);
-            (own.role, own.epoch, own.stream) = (Role::None, assignment.epoch, 0);
+            replication.role = Role::None;
+            replication.epoch = assignment.epoch;
+            replication.stream = 0;
         } else {
-            own.replicas.clear();
-            if own.is_whole || own.role != Role::None {
-                own.log(Item::Drop(number));
-            }
-            (own.is_whole, own.stream, own.restored) = (false, 0, None);
-            (own.role, own.epoch) = (Role::None, assignment.epoch);
-            own.completions.restart(now_ns);
-            own.forget_notices();
+            forget_copy(&mut replication, number, assignment.epoch, now_ns);
             partition.empty(&state.lazyfree);
             // Quotas shrink with the number of copies.
             state.count_memory(partition);
         }
-        if assignment.in_sync.contains(&self.me) {
-            own.completions.count_from(map.version);
+        if is_in_sync {
+            replication.completions.count_from(map.version);
         }
-        partition.replication = Some(own);
+        partition.replication = Some(replication);
         was_deposed
     }
 
     /// Keeps the entries that replicas have not acknowledged. The next primary may lack them, and answers to clients may
-    /// rest on this node as one of their hint holders: see `state/replication/hints.rs`.
-    fn keep_unacked(&self, state: &State, own: &Replication, number: u8, now_ns: u64) {
-        for stream in own.replicas.iter().map(ReplicaLink::lane) {
+    /// depend on this node as one of their hint holders: see `state/replication/hints.rs`.
+    fn keep_unacked(&self, state: &State, replication: &Replication, number: u8, now_ns: u64) {
+        for stream in replication.replicas.iter().map(ReplicaLink::lane) {
             state.hints.add((self.me, stream.number), stream.unacked(number), now_ns);
         }
     }
 
-    /// Makes this node the primary, or keeps it so; returns whether what the partition holds is void.
+    /// Makes this node the primary, or keeps it so. Returns true if it has no valid copy, and the caller must empty the
+    /// partition.
     fn lead(
         &mut self,
         state: &State,
-        own: &mut Replication,
+        replication: &mut Replication,
         number: u8,
         map: &Metadata,
         now_ns: u64,
     ) -> bool {
         let assignment = &map.partitions[usize::from(number)];
-        let is_new = own.epoch != assignment.epoch || own.role == Role::None || own.role == Role::Replica;
+        let is_new =
+            replication.epoch != assignment.epoch || matches!(replication.role, Role::None | Role::Replica);
         // The founder brings its keys into the first epoch.
-        let is_founding = own.epoch == 0 && assignment.epoch == 1;
-        let lacks_copy = own.epoch == 0 || !own.is_whole || own.epoch < assignment.empty_since;
-        let is_void = is_new && lacks_copy && !is_founding && own.restored.is_none();
-        if is_void {
-            own.log(Item::Drop(number));
-            own.is_whole = false;
-            own.restored = Some(unconfirmed(state));
+        let is_founding = replication.epoch == 0 && assignment.epoch == 1;
+        let lacks_copy =
+            replication.epoch == 0 || !replication.is_whole || replication.epoch < assignment.empty_since;
+        let must_empty = is_new && lacks_copy && !is_founding && replication.restored.is_none();
+        if must_empty {
+            replication.log(Item::Drop(number));
+            replication.is_whole = false;
+            replication.restored = Some(unconfirmed(state));
         }
-        if own.restored.is_some() {
-            own.replicas.clear();
-            (own.role, own.epoch) = (Role::Promoting, assignment.epoch);
+        if replication.restored.is_some() {
+            replication.replicas.clear();
+            replication.role = Role::Promoting;
+            replication.epoch = assignment.epoch;
             self.promoting.remove(&number);
             self.restoring.partitions.entry(number).or_insert(now_ns);
-            return is_void;
+            return must_empty;
         }
         if is_new {
-            own.epoch = assignment.epoch;
-            own.is_whole = true;
-            // A primary that has never served, as its copy came from disk, has not passed on what hint holders keep.
-            let has_all = assignment.was_handed_over && own.made_in + 1 == assignment.epoch;
-            let hint_holders = map.keepers.keys().copied().filter(|_| !has_all).collect();
-            self.begin_rise(own, number, assignment, hint_holders, now_ns);
+            replication.epoch = assignment.epoch;
+            replication.is_whole = true;
+            // After a hand-over, hint holders need not be asked, unless the last primary never wrote an entry. Its copy
+            // came from disk then, and it has not passed on what they keep.
+            let has_all = assignment.was_handed_over && replication.made_in + 1 == assignment.epoch;
+            let hint_holders = if has_all { VecSet::new() } else { map.keepers.keys().copied().collect() };
+            self.begin_promotion(replication, number, assignment, hint_holders, now_ns);
         }
         if assignment.hand_over.is_none() {
-            own.is_closing = false;
-            if own.role == Role::Demoting {
-                own.role = Role::Primary;
+            replication.is_closing = false;
+            if replication.role == Role::Demoting {
+                replication.role = Role::Primary;
             }
-            if own.role == Role::Primary {
-                own.cancel_move(number);
+            if replication.role == Role::Primary {
+                replication.cancel_move(number);
             }
         }
-        self.rise_anew(state, own, number, map, now_ns);
+        self.restart_promotion_if_lost(state, replication, number, map, now_ns);
         // A copy that was given up and restarted since is a new copy, and has nothing yet.
         let stays = |node: NodeId, begun: u64| {
             let is_same = begun == assignment.given_up && assignment.joining.contains(&node);
             is_same || assignment.in_sync.contains(&node)
         };
-        own.replicas.retain(|replica| stays(replica.stream.node, replica.begun));
-        let counted =
-            own.replicas.iter_mut().filter(|replica| assignment.in_sync.contains(&replica.stream.node));
-        counted.for_each(ReplicaLink::count_in_sync);
+        replication.replicas.retain(|replica| stays(replica.stream.node, replica.begun));
+        for replica in &mut replication.replicas {
+            if assignment.in_sync.contains(&replica.stream.node) {
+                replica.count_in_sync();
+            }
+        }
         false
     }
 
     /// Starts a promotion: the partition is served once it is known what its replicas and the hint holders have.
-    pub(super) fn begin_rise(
+    pub(super) fn begin_promotion(
         &mut self,
-        own: &mut Replication,
+        replication: &mut Replication,
         number: u8,
         assignment: &Assignment,
         hint_holders: VecSet<NodeId>,
         now_ns: u64,
     ) {
-        own.replicas.clear();
-        let promotion = Promotion::new(own.epoch, own.last_entry(), now_ns, hint_holders);
+        replication.replicas.clear();
+        let promotion = Promotion::new(replication.epoch, replication.last_entry(), now_ns, hint_holders);
         if assignment.replicas().is_empty()
-            && !promotion.may_lack(self.me, now_ns)
-            && !self.readers.delay_promotion(number, assignment, now_ns)
+            && !promotion.awaits_hint_holders(self.me, now_ns)
+            && !self.readers.must_delay_promotion(number, assignment, now_ns)
         {
-            own.begin_to_serve(number);
+            replication.begin_to_serve(number);
             self.promoting.remove(&number);
         } else {
-            own.role = Role::Promoting;
+            replication.role = Role::Promoting;
             self.promoting.insert(number, promotion);
         }
     }
@@ -285,16 +292,21 @@ impl Reconciler {
     fn keep_streams(&mut self, state: &State, map: &Metadata, receivers: &VecSet<NodeId>) {
         let me = self.me;
         self.streams.retain(|node, progress| {
-            let involved = map.partitions.iter().any(|a| a.primary() == Some(me) && a.involves(*node));
-            let stays = involved && (receivers.contains(node) || !progress.stream.is_broken());
-            if !stays && state.cluster.read_leases.pledges.has_any(*node) {
+            let involved = map
+                .partitions
+                .iter()
+                .any(|assignment| assignment.primary() == Some(me) && assignment.involves(*node));
+            let is_defunct = !receivers.contains(node) && progress.stream.is_broken();
+            if involved && !is_defunct {
+                return true;
+            }
+            // Releasing the stream would confirm writes that a replica with a read lease lacks.
+            if state.cluster.read_leases.pledges.has_any(*node) {
                 self.readers.streams.insert(*node);
                 return true;
             }
-            if !stays {
-                progress.stream.release();
-            }
-            stays
+            progress.stream.release();
+            false
         });
     }
 
@@ -304,31 +316,71 @@ impl Reconciler {
         for progress in std::mem::take(&mut self.streams).into_values() {
             progress.stream.lose();
         }
-        // A replica that is to be reported as caught up may not be so any more.
-        self.wishes.truncate(1);
+        // Keep only the pending proposal: a queued one may report a replica that is no longer caught up.
+        self.proposals.truncate(1);
         self.finished.clear();
         for number in (0..=u8::MAX).take(map.partitions.len()) {
-            // Until then, the script's changes go to a lost stream and are not acknowledged.
+            // Until a deferred partition is assigned, its changes go to a lost stream and are not acknowledged.
             let Some(mut partition) = self.enter_unless_deferred(state, number) else {
                 self.deferred.insert(number);
                 continue;
             };
-            if let Some(own) = &mut partition.replication {
-                self.rise_anew(state, own, number, map, now_ns);
+            if let Some(replication) = &mut partition.replication {
+                self.restart_promotion_if_lost(state, replication, number, map, now_ns);
             }
         }
     }
 
     /// Restarts the promotion of a partition that is served here if the streams to its replicas are lost.
-    fn rise_anew(&mut self, state: &State, own: &mut Replication, number: u8, map: &Metadata, now_ns: u64) {
+    fn restart_promotion_if_lost(
+        &mut self,
+        state: &State,
+        replication: &mut Replication,
+        number: u8,
+        map: &Metadata,
+        now_ns: u64,
+    ) {
         // A partition that is ready to be handed over stays so: the control plane may have been told already.
-        let is_done = own.role == Role::Demoting && own.has_all_arrived();
-        if !is_done && own.replicas.iter().any(|replica| replica.stream.is_lost()) {
-            self.keep_unacked(state, own, number, now_ns);
+        let is_done = replication.role == Role::Demoting && replication.has_all_arrived();
+        if !is_done && replication.replicas.iter().any(|replica| replica.stream.is_lost()) {
+            self.keep_unacked(state, replication, number, now_ns);
             let assignment = &map.partitions[usize::from(number)];
-            self.begin_rise(own, number, assignment, VecSet::new(), now_ns);
+            self.begin_promotion(replication, number, assignment, VecSet::new(), now_ns);
         }
     }
+}
+
+/// Makes this node a replica of the partition in `epoch`. It is a joining one unless it `is_in_sync`.
+fn become_replica(state: &State, replication: &mut Replication, epoch: u64, is_in_sync: bool) {
+    if !is_in_sync && replication.role != Role::Replica && replication.restored.is_none() {
+        replication.is_whole = false;
+    }
+    replication.replicas.clear();
+    if replication.epoch != epoch {
+        replication.stream = 0;
+        // A copy that was finished but not reported is newer than this node's files. If the partition has to
+        // be restored, this copy is compared instead of them.
+        if replication.is_whole && !is_in_sync && state.keeps_data() {
+            replication.restored.get_or_insert(unconfirmed(state));
+        }
+    }
+    replication.role = Role::Replica;
+    replication.epoch = epoch;
+}
+
+/// Resets the state of partition `number`, of which this node has no copy in `epoch`. The caller removes the keys.
+fn forget_copy(replication: &mut Replication, number: u8, epoch: u64, now_ns: u64) {
+    replication.replicas.clear();
+    if replication.is_whole || replication.role != Role::None {
+        replication.log(Item::Drop(number));
+    }
+    replication.is_whole = false;
+    replication.stream = 0;
+    replication.restored = None;
+    replication.role = Role::None;
+    replication.epoch = epoch;
+    replication.completions.restart(now_ns);
+    replication.forget_notices();
 }
 
 /// Marks a partition in memory that has to be compared with the copies on disk.

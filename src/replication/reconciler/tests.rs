@@ -17,7 +17,7 @@ fn member(id: NodeId) -> Member {
 /// Node 1, which founded the cluster of nodes 1 and 2.
 struct Fixture {
     state: State,
-    copies: Reconciler,
+    reconciler: Reconciler,
     map: Metadata,
     now_ns: u64,
 }
@@ -28,12 +28,12 @@ impl Fixture {
         map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
         metadata::tests::admit(&mut map, member(2));
         let state = State::new(Config::default(), 1, Catalogue::default());
-        Fixture { state, copies: Reconciler::new(1, 10, Pace::default()), map, now_ns: MS }
+        Fixture { state, reconciler: Reconciler::new(1, 10, Pace::default()), map, now_ns: MS }
     }
 
     fn apply(&mut self, change: Change) -> Vec<Action> {
         self.map.apply(change);
-        self.copies.adopt(&self.state, Arc::new(self.map.clone()), self.now_ns)
+        self.reconciler.adopt(&self.state, Arc::new(self.map.clone()), self.now_ns)
     }
 
     /// Assigns a copy of a partition to node 2; returns the partition's epoch.
@@ -55,8 +55,13 @@ impl Fixture {
         self.begin_copy(3);
         self.begin_long_copy(4);
         let stream = self.look().0.remove(0);
-        let last =
-            self.state.keyspace.enter(3).replication.as_mut().and_then(|own| Some(own.replica(2)?.last));
+        let last = self
+            .state
+            .keyspace
+            .enter(3)
+            .replication
+            .as_mut()
+            .and_then(|replication| Some(replication.replica(2)?.last));
         stream.ack(last.expect("it has begun"));
         assert_eq!(self.look().1, []);
         stream
@@ -79,7 +84,7 @@ impl Fixture {
         streams.iter().for_each(|stream| stream.ack(2));
         let period = self.map.partitions[usize::from(partition)].period();
         let in_sync = Change::InSync { primary: 1, caught_up: vec![(partition, period, 2)] };
-        self.copies.proposed(Reason::Care, &in_sync, None);
+        self.reconciler.proposed(Reason::Care, &in_sync, None);
         self.apply(in_sync);
     }
 
@@ -90,13 +95,14 @@ impl Fixture {
         streams[0].ack(streams[0].end());
         let (_, changes) = self.look();
         self.apply(changes[0].clone());
-        assert!(self.copies.proposed(Reason::Care, &changes[0], Some(Outcome::Changed)).is_empty());
+        assert!(self.reconciler.proposed(Reason::Care, &changes[0], Some(Outcome::Changed)).is_empty());
         epoch
     }
 
     fn look(&mut self) -> (Vec<Arc<ReplicationStream>>, Vec<Change>) {
-        let (mut streams, mut changes) = (Vec::new(), Vec::new());
-        for action in self.copies.look(&self.state, self.now_ns) {
+        let mut streams = Vec::new();
+        let mut changes = Vec::new();
+        for action in self.reconciler.look(&self.state, self.now_ns) {
             match action {
                 Action::Send(stream) => streams.push(stream),
                 Action::Propose(_, change) => changes.push(change),
@@ -108,114 +114,119 @@ impl Fixture {
 
     /// Writes an entry; returns what a reply waits for.
     fn write(&self, number: u8) -> Waits {
-        let (mut partition, mut waits) = (self.state.keyspace.enter(number), Waits::default());
-        let own = partition.replication.as_mut().expect("it is a member");
-        own.effects().push(1);
-        own.commit(number);
-        own.add_waits(&mut waits, false);
+        let mut partition = self.state.keyspace.enter(number);
+        let mut waits = Waits::default();
+        let replication = partition.replication.as_mut().expect("it is a member");
+        replication.effects().push(1);
+        replication.commit(number);
+        replication.add_waits(&mut waits, false);
         waits
     }
 
-    /// Has node 2 apply all that it has been sent, but for the entries of one partition.
+    /// Lets node 2 acknowledge all that it was sent, but refuse the entries of `partition`.
     fn refuse(&mut self, partition: u8, epoch: u64) -> Arc<ReplicationStream> {
-        let stream = self.copies.stream(&self.state, 2, self.now_ns);
+        let stream = self.reconciler.stream(&self.state, 2, self.now_ns);
         stream
             .take_answer(stream.end(), &Acknowledgement::of(&self.state, vec![Refused { partition, epoch }]));
         stream
     }
 
     fn role(&self, number: u8) -> Option<Role> {
-        self.state.keyspace.enter(number).replication.as_ref().map(|own| own.role)
+        self.state.keyspace.enter(number).replication.as_ref().map(|replication| replication.role)
     }
 }
 
 #[test]
 fn a_copy_is_counted_once_it_has_arrived_and_handed_over_to() {
-    let mut one = Fixture::new();
-    let epoch = one.begin_copy(3);
-    assert_eq!(one.role(3), Some(Role::Primary));
-    let (streams, changes) = one.look();
+    let mut fixture = Fixture::new();
+    let epoch = fixture.begin_copy(3);
+    assert_eq!(fixture.role(3), Some(Role::Primary));
+    let (streams, changes) = fixture.look();
     assert_eq!((streams.len(), changes.len()), (1, 0));
     streams[0].ack(streams[0].end());
-    let (_, changes) = one.look();
-    let period = one.map.partitions[3].period();
+    let (_, changes) = fixture.look();
+    let period = fixture.map.partitions[3].period();
     let in_sync = Change::InSync { primary: 1, caught_up: vec![(3, period, 2)] };
     assert_eq!(changes, std::slice::from_ref(&in_sync));
     // No other change is proposed while that one is pending.
-    assert!(one.look().1.is_empty());
-    one.apply(in_sync.clone());
+    assert!(fixture.look().1.is_empty());
+    fixture.apply(in_sync.clone());
     let outcome = Some(Outcome::Changed);
-    assert!(one.copies.proposed(Reason::Care, &in_sync, outcome).is_empty());
-    one.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
-    let (_, changes) = one.look();
+    assert!(fixture.reconciler.proposed(Reason::Care, &in_sync, outcome).is_empty());
+    fixture.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
+    let (_, changes) = fixture.look();
     assert_eq!(changes, [Change::Several(vec![Change::HandedOver { partition: 3, period, to: 2 }])]);
-    assert_eq!(one.role(3), Some(Role::Demoting));
-    one.apply(changes[0].clone());
-    assert_eq!(one.role(3), Some(Role::Replica));
+    assert_eq!(fixture.role(3), Some(Role::Demoting));
+    fixture.apply(changes[0].clone());
+    assert_eq!(fixture.role(3), Some(Role::Replica));
 }
 
 #[test]
 fn a_finished_copy_is_reported_with_the_next_unless_that_takes_long_or_the_node_stops() {
-    let mut one = Fixture::new();
-    let stream = one.finish_one_of_two();
+    let mut fixture = Fixture::new();
+    let stream = fixture.finish_one_of_two();
     stream.ack(stream.end());
-    assert_eq!(one.reports(), [3]);
+    assert_eq!(fixture.reports(), [3]);
 
-    let mut one = Fixture::new();
-    one.finish_one_of_two();
-    one.now_ns += 199 * MS;
-    assert!(one.reports().is_empty());
-    one.now_ns += MS;
-    assert_eq!(one.reports(), [3]);
+    let mut fixture = Fixture::new();
+    fixture.finish_one_of_two();
+    fixture.now_ns += 199 * MS;
+    assert!(fixture.reports().is_empty());
+    fixture.now_ns += MS;
+    assert_eq!(fixture.reports(), [3]);
 
-    let mut one = Fixture::new();
-    one.finish_one_of_two();
-    one.copies.hand_over_all(&one.map);
-    assert_eq!(one.reports(), [3]);
+    let mut fixture = Fixture::new();
+    fixture.finish_one_of_two();
+    fixture.reconciler.hand_over_all(&fixture.map);
+    assert_eq!(fixture.reports(), [3]);
 }
 
 #[test]
 fn a_finished_copy_that_has_to_be_made_again_is_not_reported() {
-    let mut one = Fixture::new();
-    one.finish_one_of_two();
-    one.state.keyspace.enter(3).replication.as_mut().expect("it is a member").detach(2);
-    one.now_ns += 1000 * MS;
-    assert_eq!((one.reports(), one.reports()), (vec![], vec![]));
+    let mut fixture = Fixture::new();
+    fixture.finish_one_of_two();
+    fixture.state.keyspace.enter(3).replication.as_mut().expect("it is a member").detach(2);
+    fixture.now_ns += 1000 * MS;
+    assert_eq!((fixture.reports(), fixture.reports()), (vec![], vec![]));
 }
 
 /// All copies were synced at once: changes that clients waited for queued behind megabytes of them.
 #[test]
 fn copies_are_synced_one_after_the_other() {
-    let mut one = Fixture::new();
-    [3, 4].into_iter().for_each(|number| one.begin_long_copy(number));
-    let ends = |one: &Fixture| {
+    let mut fixture = Fixture::new();
+    [3, 4].into_iter().for_each(|number| fixture.begin_long_copy(number));
+    let ends = |fixture: &Fixture| {
         [3, 4].map(|number| {
-            let mut partition = one.state.keyspace.enter(number);
-            partition.replication.as_mut().and_then(|own| own.replica(2)).map(|replica| !replica.is_syncing())
+            let mut partition = fixture.state.keyspace.enter(number);
+            partition
+                .replication
+                .as_mut()
+                .and_then(|replication| replication.replica(2))
+                .map(|replica| !replica.is_syncing())
         })
     };
-    let (streams, _) = one.look();
-    assert_eq!(ends(&one), [Some(false), None]);
-    one.look();
-    assert_eq!(ends(&one), [Some(false), None]);
+    let (streams, _) = fixture.look();
+    assert_eq!(ends(&fixture), [Some(false), None]);
+    fixture.look();
+    assert_eq!(ends(&fixture), [Some(false), None]);
     streams[0].ack(streams[0].end());
-    one.look();
-    assert_eq!(ends(&one), [Some(true), Some(false)]);
+    fixture.look();
+    assert_eq!(ends(&fixture), [Some(true), Some(false)]);
 }
 
 #[test]
 fn replica_without_progress_is_cut_off() {
-    let mut one = Fixture::new();
-    one.begin_copy(3);
-    let (streams, _) = one.look();
-    one.now_ns += ACK_TIMEOUT_NS + MS;
-    let (_, changes) = one.look();
+    let mut fixture = Fixture::new();
+    fixture.begin_copy(3);
+    let (streams, _) = fixture.look();
+    fixture.now_ns += ACK_TIMEOUT_NS + MS;
+    let (_, changes) = fixture.look();
     let cut = Change::Cut { primary: 1, incarnation: 10, replica: 2 };
     assert_eq!(changes, std::slice::from_ref(&cut));
     assert!(streams[0].is_broken() && !streams[0].is_over());
-    drop(one.copies.proposed(Reason::Care, &cut, Some(Outcome::Changed)));
-    assert!(one.look().1.is_empty());
-    one.apply(cut);
+    drop(fixture.reconciler.proposed(Reason::Care, &cut, Some(Outcome::Changed)));
+    assert!(fixture.look().1.is_empty());
+    fixture.apply(cut);
     assert!(streams[0].is_over());
 }
 
@@ -223,69 +234,70 @@ fn replica_without_progress_is_cut_off() {
 /// replaced, until the map changed again.
 #[test]
 fn replica_is_cut_off_again_after_a_late_answer() {
-    let mut one = Fixture::new();
+    let mut fixture = Fixture::new();
     let cut = Change::Cut { primary: 1, incarnation: 10, replica: 2 };
-    one.begin_copy(3);
+    fixture.begin_copy(3);
     for _ in 0..2 {
-        let (streams, _) = one.look();
+        let (streams, _) = fixture.look();
         streams[0].break_off();
-        assert_eq!(one.look().1, std::slice::from_ref(&cut));
-        one.apply(cut.clone());
-        one.begin_copy(3);
-        drop(one.copies.proposed(Reason::Care, &cut, Some(Outcome::Changed)));
+        assert_eq!(fixture.look().1, std::slice::from_ref(&cut));
+        fixture.apply(cut.clone());
+        fixture.begin_copy(3);
+        drop(fixture.reconciler.proposed(Reason::Care, &cut, Some(Outcome::Changed)));
     }
 }
 
 /// One entry that did not fit had the replica cut off from all partitions of its primary.
 #[test]
 fn a_refused_entry_is_not_confirmed_and_costs_only_its_own_copy() {
-    let mut one = Fixture::new();
-    [3, 4].into_iter().for_each(|partition| one.copy(partition));
-    let epoch = one.map.partitions[3].epoch;
-    let (refused, other) = (one.write(3), one.write(4));
-    let stream = one.refuse(3, epoch);
+    let mut fixture = Fixture::new();
+    [3, 4].into_iter().for_each(|partition| fixture.copy(partition));
+    let epoch = fixture.map.partitions[3].epoch;
+    let refused = fixture.write(3);
+    let other = fixture.write(4);
+    let stream = fixture.refuse(3, epoch);
     // Hint holders are of no use to a copy that lacks an entry.
     stream.keep(stream.end());
-    one.now_ns += 10 * ACK_TIMEOUT_NS;
+    fixture.now_ns += 10 * ACK_TIMEOUT_NS;
     let drop = Change::Several(vec![Change::DropCopy { partition: 3, epoch, node: 2 }]);
-    assert_eq!(one.look().1, std::slice::from_ref(&drop));
-    one.copies.proposed(Reason::Care, &drop, Some(Outcome::Changed));
-    one.now_ns += 10 * ACK_TIMEOUT_NS;
-    one.look();
+    assert_eq!(fixture.look().1, std::slice::from_ref(&drop));
+    fixture.reconciler.proposed(Reason::Care, &drop, Some(Outcome::Changed));
+    fixture.now_ns += 10 * ACK_TIMEOUT_NS;
+    fixture.look();
     assert!(
         refused.is_pending() && !stream.is_broken(),
         "only the map tells that this node is still the primary"
     );
-    one.apply(drop);
-    one.look();
+    fixture.apply(drop);
+    fixture.look();
     assert!(!refused.is_pending() && !other.is_pending() && !stream.is_broken() && !stream.is_over());
-    assert_eq!(one.map.partitions[4].in_sync, [1, 2]);
+    assert_eq!(fixture.map.partitions[4].in_sync, [1, 2]);
 }
 
 #[test]
 fn an_entry_that_is_refused_as_its_primary_is_deposed_is_never_confirmed() {
-    let mut one = Fixture::new();
-    let epoch = one.copy_first(3);
-    let mut waits = one.write(3);
-    one.refuse(3, epoch);
-    one.apply(Change::Down(1));
-    one.look();
+    let mut fixture = Fixture::new();
+    let epoch = fixture.copy_first(3);
+    let mut waits = fixture.write(3);
+    fixture.refuse(3, epoch);
+    fixture.apply(Change::Down(1));
+    fixture.look();
     assert_eq!(waits.poll(&mut Context::from_waker(std::task::Waker::noop())), Poll::Ready(false));
 }
 
 #[test]
 fn stopping_node_hands_over_copied_partitions() {
-    let mut one = Fixture::new();
+    let mut fixture = Fixture::new();
     let drain = Change::Drain { node: 1, drain: true };
     // What only this node has is copied first.
-    assert_eq!(one.copies.hand_over_all(&one.map), Some(Change::Several(vec![drain.clone()])));
-    let epoch = one.begin_copy(3);
-    let period = one.map.partitions[3].period();
-    one.apply(Change::InSync { primary: 1, caught_up: vec![(3, period, 2)] });
+    assert_eq!(fixture.reconciler.hand_over_all(&fixture.map), Some(Change::Several(vec![drain.clone()])));
+    let epoch = fixture.begin_copy(3);
+    let period = fixture.map.partitions[3].period();
+    fixture.apply(Change::InSync { primary: 1, caught_up: vec![(3, period, 2)] });
     let hand_over = Change::HandOver { partition: 3, epoch, to: Some(2) };
-    assert_eq!(one.copies.hand_over_all(&one.map), Some(Change::Several(vec![drain, hand_over])));
-    one.apply(Change::Drain { node: 2, drain: true });
-    assert_eq!(one.copies.hand_over_all(&one.map), None);
+    assert_eq!(fixture.reconciler.hand_over_all(&fixture.map), Some(Change::Several(vec![drain, hand_over])));
+    fixture.apply(Change::Drain { node: 2, drain: true });
+    assert_eq!(fixture.reconciler.hand_over_all(&fixture.map), None);
 }
 
 /// A node was taken out and readmitted while it was paused. It had lost one of two partitions and kept the
@@ -293,22 +305,23 @@ fn stopping_node_hands_over_copied_partitions() {
 /// answered with an error from then on.
 #[test]
 fn losing_a_partition_leaves_the_others_served() {
-    let mut one = Fixture::new();
-    [3, 4].into_iter().for_each(|partition| one.copy(partition));
-    let period = one.map.partitions[3].period();
-    one.map.apply(Change::HandOver { partition: 3, epoch: period.epoch, to: Some(2) });
-    one.apply(Change::HandedOver { partition: 3, period, to: 2 });
-    assert_eq!((one.role(3), one.role(4)), (Some(Role::Replica), Some(Role::Promoting)));
-    let epoch = one.map.partitions[4].epoch;
-    let asked = one.copies.look(&one.state, one.now_ns);
+    let mut fixture = Fixture::new();
+    [3, 4].into_iter().for_each(|partition| fixture.copy(partition));
+    let period = fixture.map.partitions[3].period();
+    fixture.map.apply(Change::HandOver { partition: 3, epoch: period.epoch, to: Some(2) });
+    fixture.apply(Change::HandedOver { partition: 3, period, to: 2 });
+    assert_eq!((fixture.role(3), fixture.role(4)), (Some(Role::Replica), Some(Role::Promoting)));
+    let epoch = fixture.map.partitions[4].epoch;
+    let asked = fixture.reconciler.look(&fixture.state, fixture.now_ns);
     let [Action::AskPositions { node: 2, questions }] = &asked[..] else { panic!("it is asked") };
     // The epoch's first entry, and the one that stands for the changes before the copy.
     assert_eq!(questions[..], [Question { partition: 4, epoch, last: EntryId { epoch, sequence: 2 } }]);
     let alike =
         [Position { last: Some(EntryId { epoch, sequence: 2 }), further: vec![], recall: Recall::All }];
-    let actions = one.copies.told_positions(&one.state, 2, questions, Some(&alike), one.now_ns);
+    let actions =
+        fixture.reconciler.told_positions(&fixture.state, 2, questions, Some(&alike), fixture.now_ns);
     assert!(matches!(&actions[..], [Action::Send(stream)] if !stream.is_over()));
-    assert_eq!(one.role(4), Some(Role::Primary));
+    assert_eq!(fixture.role(4), Some(Role::Primary));
 }
 
 /// A successor served without what hint holders had acknowledged once a network had been cut for 30 s.
@@ -316,11 +329,17 @@ fn losing_a_partition_leaves_the_others_served() {
 fn hint_holders_that_may_run_are_waited_for() {
     let hint_holders = VecSet::from([1, 2, 3]);
     let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, hint_holders);
-    assert!(promotion.may_lack(2, CUT_OFF_TIMEOUT_NS - 1) && !promotion.may_lack(2, CUT_OFF_TIMEOUT_NS));
+    assert!(
+        promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS - 1)
+            && !promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS)
+    );
     promotion.ended.insert(1);
-    assert!(promotion.may_lack(2, LOST_TIMEOUT_NS));
+    assert!(promotion.awaits_hint_holders(2, LOST_TIMEOUT_NS));
     promotion.ended.insert(3);
-    assert!(promotion.may_lack(2, LOST_TIMEOUT_NS - 1) && !promotion.may_lack(2, LOST_TIMEOUT_NS));
+    assert!(
+        promotion.awaits_hint_holders(2, LOST_TIMEOUT_NS - 1)
+            && !promotion.awaits_hint_holders(2, LOST_TIMEOUT_NS)
+    );
 }
 
 /// After one hint holder had been replaced, the death of another stopped its partitions for 30 s.
@@ -328,84 +347,85 @@ fn hint_holders_that_may_run_are_waited_for() {
 fn hint_holders_that_can_never_answer_are_not_waited_for() {
     let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, VecSet::from([1, 2, 3]));
     promotion.gone.insert(3);
-    assert!(promotion.may_lack(2, 0), "the first may only be cut off");
+    assert!(promotion.awaits_hint_holders(2, 0), "the first may only be cut off");
     promotion.ended.insert(1);
-    assert!(!promotion.may_lack(2, 0));
+    assert!(!promotion.awaits_hint_holders(2, 0));
 }
 
 /// The member's thread freed the memory of partitions it gave up, and renewed no lease in the meantime: this
 /// took seconds for a large partition.
 #[test]
 fn given_up_partitions_are_freed_on_another_thread() {
-    let mut one = Fixture::new();
-    one.copy(3);
+    let mut fixture = Fixture::new();
+    fixture.copy(3);
     let extras = Extras { expires_at: None, client_flags: 0, cas: 0 };
-    one.state.keyspace.enter(3).dbs[0].insert(Entry::new(b"k", Payload::Inline(b"v"), extras), 0);
-    let period = one.map.partitions[3].period();
-    one.apply(Change::HandOver { partition: 3, epoch: period.epoch, to: Some(2) });
-    one.apply(Change::HandedOver { partition: 3, period, to: 2 });
-    assert_eq!(one.state.lazyfree.pending(), 0);
-    let epoch = one.map.partitions[3].epoch;
-    one.apply(Change::DropCopy { partition: 3, epoch, node: 1 });
-    assert_eq!((one.role(3), one.state.lazyfree.pending()), (Some(Role::None), 1));
-    assert!(one.state.keyspace.is_empty());
+    fixture.state.keyspace.enter(3).dbs[0].insert(Entry::new(b"k", Payload::Inline(b"v"), extras), 0);
+    let period = fixture.map.partitions[3].period();
+    fixture.apply(Change::HandOver { partition: 3, epoch: period.epoch, to: Some(2) });
+    fixture.apply(Change::HandedOver { partition: 3, period, to: 2 });
+    assert_eq!(fixture.state.lazyfree.pending(), 0);
+    let epoch = fixture.map.partitions[3].epoch;
+    fixture.apply(Change::DropCopy { partition: 3, epoch, node: 1 });
+    assert_eq!((fixture.role(3), fixture.state.lazyfree.pending()), (Some(Role::None), 1));
+    assert!(fixture.state.keyspace.is_empty());
 }
 
 /// A script was using one partition when its node lost another one. The thread that renews leases waited for
 /// the script, so the node lost all its partitions.
 #[test]
 fn losing_a_partition_does_not_wait_for_scripts_in_others() {
-    let mut one = Fixture::new();
-    [3, 4].into_iter().for_each(|partition| one.copy(partition));
-    let period = one.map.partitions[3].period();
-    one.map.apply(Change::HandOver { partition: 3, epoch: period.epoch, to: Some(2) });
-    one.map.apply(Change::HandedOver { partition: 3, period, to: 2 });
-    let script = one.state.keyspace.enter(4);
-    let map = Arc::new(one.map.clone());
-    drop(one.copies.adopt(&one.state, Arc::clone(&map), one.now_ns));
-    assert!(one.copies.look(&one.state, one.now_ns).is_empty());
-    assert_eq!(script.replication.as_ref().map(|own| own.role), Some(Role::Primary));
+    let mut fixture = Fixture::new();
+    [3, 4].into_iter().for_each(|partition| fixture.copy(partition));
+    let period = fixture.map.partitions[3].period();
+    fixture.map.apply(Change::HandOver { partition: 3, epoch: period.epoch, to: Some(2) });
+    fixture.map.apply(Change::HandedOver { partition: 3, period, to: 2 });
+    let script = fixture.state.keyspace.enter(4);
+    let map = Arc::new(fixture.map.clone());
+    drop(fixture.reconciler.adopt(&fixture.state, Arc::clone(&map), fixture.now_ns));
+    assert!(fixture.reconciler.look(&fixture.state, fixture.now_ns).is_empty());
+    assert_eq!(script.replication.as_ref().map(|replication| replication.role), Some(Role::Primary));
     drop(script);
-    let asked = one.copies.look(&one.state, one.now_ns);
+    let asked = fixture.reconciler.look(&fixture.state, fixture.now_ns);
     assert!(matches!(&asked[..], [Action::AskPositions { node: 2, questions }] if questions.len() == 1));
-    assert_eq!(one.role(4), Some(Role::Promoting));
+    assert_eq!(fixture.role(4), Some(Role::Promoting));
 }
 
 /// A long-running script pauses to let other requests run, and leaves its partitions for that moment. One of
 /// them was handed over then, and what the script wrote afterwards was acknowledged, and lost.
 #[test]
 fn partitions_of_a_paused_script_are_not_handed_over() {
-    let mut one = Fixture::new();
-    let epoch = one.copy_first(3);
-    one.state.keyspace.enter(3).is_paused = true;
-    one.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
-    assert!(one.look().1.is_empty());
-    assert_eq!(one.role(3), Some(Role::Primary));
-    one.state.keyspace.enter(3).is_paused = false;
-    let period = one.map.partitions[3].period();
-    assert_eq!(one.look().1, [Change::Several(vec![Change::HandedOver { partition: 3, period, to: 2 }])]);
-    assert_eq!(one.role(3), Some(Role::Demoting));
+    let mut fixture = Fixture::new();
+    let epoch = fixture.copy_first(3);
+    fixture.state.keyspace.enter(3).is_paused = true;
+    fixture.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
+    assert!(fixture.look().1.is_empty());
+    assert_eq!(fixture.role(3), Some(Role::Primary));
+    fixture.state.keyspace.enter(3).is_paused = false;
+    let period = fixture.map.partitions[3].period();
+    assert_eq!(fixture.look().1, [Change::Several(vec![Change::HandedOver { partition: 3, period, to: 2 }])]);
+    assert_eq!(fixture.role(3), Some(Role::Demoting));
 }
 
 /// A partition stopped being served in the middle of a distributed transaction, which could neither continue
 /// nor be undone: all requests waited until its reservation ran out.
 #[test]
 fn a_partition_is_handed_over_between_transactions() {
-    let mut one = Fixture::new();
-    let epoch = one.copy_first(3);
-    let period = one.map.partitions[3].period();
+    let mut fixture = Fixture::new();
+    let epoch = fixture.copy_first(3);
+    let period = fixture.map.partitions[3].period();
     let id = TransactionId { node: 2, number: 7 };
-    one.state.keyspace.enter(3).ledger_mut().lock(id, 1, KeyLocks::on(b"k", Mode::Write), one.now_ns);
-    one.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
-    assert!(one.look().1.is_empty());
-    let is_closing =
-        |one: &Fixture| one.state.keyspace.enter(3).replication.as_ref().is_some_and(|own| own.is_closing);
-    assert_eq!((one.role(3), is_closing(&one)), (Some(Role::Primary), true));
-    assert!(one.state.keyspace.enter(3).release(id));
-    assert_eq!(one.look().1, [Change::Several(vec![Change::HandedOver { partition: 3, period, to: 2 }])]);
-    assert_eq!(one.role(3), Some(Role::Demoting));
-    one.apply(Change::HandOver { partition: 3, epoch, to: None });
-    assert_eq!((one.role(3), is_closing(&one)), (Some(Role::Primary), false));
+    fixture.state.keyspace.enter(3).ledger_mut().lock(id, 1, KeyLocks::on(b"k", Mode::Write), fixture.now_ns);
+    fixture.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
+    assert!(fixture.look().1.is_empty());
+    let is_closing = |fixture: &Fixture| {
+        fixture.state.keyspace.enter(3).replication.as_ref().is_some_and(|replication| replication.is_closing)
+    };
+    assert_eq!((fixture.role(3), is_closing(&fixture)), (Some(Role::Primary), true));
+    assert!(fixture.state.keyspace.enter(3).release(id));
+    assert_eq!(fixture.look().1, [Change::Several(vec![Change::HandedOver { partition: 3, period, to: 2 }])]);
+    assert_eq!(fixture.role(3), Some(Role::Demoting));
+    fixture.apply(Change::HandOver { partition: 3, epoch, to: None });
+    assert_eq!((fixture.role(3), is_closing(&fixture)), (Some(Role::Primary), false));
 }
 
 /// Two successive primaries had each written an entry with the same number, and each died when only one
@@ -413,37 +433,38 @@ fn a_partition_is_handed_over_between_transactions() {
 /// stayed different for good.
 #[test]
 fn entries_of_one_number_may_differ() {
-    let mut one = Fixture::new();
+    let mut fixture = Fixture::new();
     let epoch = 5;
-    // The founder has a live copy, which a process that first hears of a later epoch has not.
-    one.copies.adopt(&one.state, Arc::new(one.map.clone()), one.now_ns);
-    one.map.partitions[3].epoch = epoch;
-    one.map.apply(Change::AddCopy { partition: 3, epoch, node: 2 });
-    let period = one.map.partitions[3].period();
-    one.apply(Change::InSync { primary: 1, caught_up: vec![(3, period, 2)] });
-    if let Some(own) = &mut one.state.keyspace.enter(3).replication {
-        (own.sequence, own.made_in) = (12, 3);
+    // Adopt the first epoch to get a live copy. A process that starts in a later epoch has none.
+    fixture.reconciler.adopt(&fixture.state, Arc::new(fixture.map.clone()), fixture.now_ns);
+    fixture.map.partitions[3].epoch = epoch;
+    fixture.map.apply(Change::AddCopy { partition: 3, epoch, node: 2 });
+    let period = fixture.map.partitions[3].period();
+    fixture.apply(Change::InSync { primary: 1, caught_up: vec![(3, period, 2)] });
+    if let Some(replication) = &mut fixture.state.keyspace.enter(3).replication {
+        replication.sequence = 12;
+        replication.made_in = 3;
     }
-    assert_eq!(one.role(3), Some(Role::Promoting));
+    assert_eq!(fixture.role(3), Some(Role::Promoting));
     let told =
         [Position { last: Some(EntryId { epoch: 4, sequence: 12 }), further: vec![], recall: Recall::All }];
     let asked = [Question { partition: 3, epoch, last: EntryId { epoch: 3, sequence: 12 } }];
-    let actions = one.copies.told_positions(&one.state, 2, &asked, Some(&told), one.now_ns);
+    let actions = fixture.reconciler.told_positions(&fixture.state, 2, &asked, Some(&told), fixture.now_ns);
     let [Action::Send(stream)] = &actions[..] else { panic!("a stream begins") };
     assert_eq!(stream.end(), 4, "all there is, is sent, and the first entry of the epoch");
 }
 
 #[test]
 fn a_hint_holder_tells_much_in_parts() {
-    let mut one = Fixture::new();
-    one.apply(Change::Keeper { node: 1, keeps: true });
-    let epoch = one.map.partitions[3].epoch;
+    let mut fixture = Fixture::new();
+    fixture.apply(Change::Keeper { node: 1, keeps: true });
+    let epoch = fixture.map.partitions[3].epoch;
     let entry = |sequence| LogEntry { id: EntryId { epoch, sequence }, effects: vec![0; 200 << 10] };
-    one.state.hints.add((2, 7), (1..=5).map(|sequence| (3, entry(sequence))).collect(), 0);
+    fixture.state.hints.add((2, 7), (1..=5).map(|sequence| (3, entry(sequence))).collect(), 0);
     let mut last = EntryId { epoch, sequence: 0 };
     for (end, is_part) in [(2, true), (4, true), (5, false)] {
         let told =
-            positions(&one.state, &[Question { partition: 3, epoch, last }]).expect("it knows its role");
+            positions(&fixture.state, &[Question { partition: 3, epoch, last }]).expect("it knows its role");
         last = told[0].further.last().expect("there are more").id;
         assert_eq!((last.sequence, told[0].recall == Recall::Part), (end, is_part));
     }
@@ -452,35 +473,41 @@ fn a_hint_holder_tells_much_in_parts() {
 /// A replica was sent the whole partition at once, on the thread that renews leases.
 #[test]
 fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
-    let mut one = Fixture::new();
-    one.copy(3);
+    let mut fixture = Fixture::new();
+    fixture.copy(3);
     for key in 0..40u8 {
         let value = Payload::Shared(Arc::new(vec![b'x'; 200_000].into()));
         let extras = Extras { expires_at: None, client_flags: 0, cas: 0 };
-        one.state.keyspace.enter(3).dbs[0].insert(Entry::new(&[key], value, extras), 0);
+        fixture.state.keyspace.enter(3).dbs[0].insert(Entry::new(&[key], value, extras), 0);
     }
-    let assignment = one.map.partitions[3].clone();
-    if let Some(own) = &mut one.state.keyspace.enter(3).replication {
-        (own.role, own.sequence) = (Role::Promoting, 12);
-        own.replicas.clear();
+    let assignment = fixture.map.partitions[3].clone();
+    if let Some(replication) = &mut fixture.state.keyspace.enter(3).replication {
+        replication.role = Role::Promoting;
+        replication.sequence = 12;
+        replication.replicas.clear();
     }
     let last = EntryId { epoch: 0, sequence: 12 };
-    one.copies.promoting.insert(3, Promotion::new(assignment.epoch, last, one.now_ns, VecSet::new()));
+    fixture
+        .reconciler
+        .promoting
+        .insert(3, Promotion::new(assignment.epoch, last, fixture.now_ns, VecSet::new()));
     let asked = [Question { partition: 3, epoch: assignment.epoch, last }];
     let told =
         [Position { last: Some(EntryId { epoch: 0, sequence: 11 }), further: vec![], recall: Recall::All }];
-    drop(one.copies.told_positions(&one.state, 2, &asked, Some(&told), one.now_ns));
-    let stream = one.copies.stream(&one.state, 2, one.now_ns);
+    drop(fixture.reconciler.told_positions(&fixture.state, 2, &asked, Some(&told), fixture.now_ns));
+    let stream = fixture.reconciler.stream(&fixture.state, 2, fixture.now_ns);
     let mut turns = 0;
-    while one.role(3) == Some(Role::Promoting) {
+    while fixture.role(3) == Some(Role::Promoting) {
         assert!(stream.unsent_bytes() < 3 << 20);
         assert!(stream.frame_after(stream.end() - 1).is_some());
-        drop(one.copies.look(&one.state, one.now_ns));
+        drop(fixture.reconciler.look(&fixture.state, fixture.now_ns));
         turns += 1;
     }
-    assert_eq!((one.role(3), turns), (Some(Role::Primary), 3));
+    assert_eq!((fixture.role(3), turns), (Some(Role::Primary), 3));
     let mut waits = Waits::default();
-    one.state.keyspace.enter(3).replication.iter().for_each(|own| own.add_waits(&mut waits, false));
+    if let Some(replication) = &fixture.state.keyspace.enter(3).replication {
+        replication.add_waits(&mut waits, false);
+    }
     assert!(!waits.is_empty(), "answers wait for the last part");
 }
 
@@ -489,12 +516,12 @@ fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
 /// that as permission to acknowledge writes the replica never received.
 #[test]
 fn a_replica_is_done_without_only_once_the_map_says_so() {
-    let mut one = Fixture::new();
-    one.begin_copy(3);
-    let (streams, _) = one.look();
+    let mut fixture = Fixture::new();
+    fixture.begin_copy(3);
+    let (streams, _) = fixture.look();
     streams[0].break_off();
-    let (_, cuts) = one.look();
-    drop(one.copies.proposed(Reason::Care, &cuts[0], Some(Outcome::Unchanged)));
+    let (_, cuts) = fixture.look();
+    drop(fixture.reconciler.proposed(Reason::Care, &cuts[0], Some(Outcome::Unchanged)));
     assert!(!streams[0].is_over(), "it is not known yet why nothing changed");
 }
 
@@ -503,19 +530,19 @@ fn a_replica_is_done_without_only_once_the_map_says_so() {
 /// with the primary.
 #[test]
 fn replies_wait_for_a_reported_replica_during_its_resync() {
-    let mut one = Fixture::new();
-    one.begin_copy(3);
-    let (streams, _) = one.look();
+    let mut fixture = Fixture::new();
+    fixture.begin_copy(3);
+    let (streams, _) = fixture.look();
     streams[0].ack(streams[0].end());
-    let (_, changes) = one.look();
+    let (_, changes) = fixture.look();
     assert!(matches!(changes[..], [Change::InSync { .. }]));
-    if let Some(own) = &mut one.state.keyspace.enter(3).replication {
-        own.detach(2);
+    if let Some(replication) = &mut fixture.state.keyspace.enter(3).replication {
+        replication.detach(2);
     }
-    drop(one.look());
+    drop(fixture.look());
     let mut waits = Waits::default();
-    if let Some(own) = &one.state.keyspace.enter(3).replication {
-        own.add_waits(&mut waits, false);
+    if let Some(replication) = &fixture.state.keyspace.enter(3).replication {
+        replication.add_waits(&mut waits, false);
     }
     assert!(!waits.is_empty());
 }
@@ -524,33 +551,34 @@ fn replies_wait_for_a_reported_replica_during_its_resync() {
 /// failover a hint holder had the predecessor's following entry, which was never acknowledged, and it was applied.
 #[test]
 fn what_an_earlier_primary_left_with_a_hint_holder_does_not_follow_changes_without_replicas() {
-    let mut one = Fixture::new();
-    one.apply(Change::Keeper { node: 1, keeps: true });
-    let epoch = one.map.partitions[3].epoch;
+    let mut fixture = Fixture::new();
+    fixture.apply(Change::Keeper { node: 1, keeps: true });
+    let epoch = fixture.map.partitions[3].epoch;
     let left = LogEntry { id: EntryId { epoch: epoch - 1, sequence: 1 }, effects: vec![1] };
-    one.state.hints.add((2, 7), vec![(3, left)], 0);
-    let follows = |last| one.state.hints.recall(3, epoch + 1, last).len();
+    fixture.state.hints.add((2, 7), vec![(3, left)], 0);
+    let follows = |last| fixture.state.hints.recall(3, epoch + 1, last).len();
     assert_eq!(follows(EntryId { epoch: epoch - 1, sequence: 0 }), 1);
-    let last = one.state.keyspace.enter(3).replication.as_ref().map(|own| own.last_entry());
-    assert_eq!((one.role(3), last.map(follows)), (Some(Role::Primary), Some(0)));
+    let last =
+        fixture.state.keyspace.enter(3).replication.as_ref().map(|replication| replication.last_entry());
+    assert_eq!((fixture.role(3), last.map(follows)), (Some(Role::Primary), Some(0)));
 }
 
 /// A client had been answered because hint holders, this primary among them, had an entry that the replica lacked. When this
 /// node lost another partition, it forgot the entry as a hint holder, and a later primary started without it.
 #[test]
 fn what_a_replica_lacks_is_kept_when_another_partition_is_lost() {
-    let mut one = Fixture::new();
-    [3, 4].into_iter().for_each(|partition| one.copy(partition));
-    let written = one.state.keyspace.enter(3).replication.as_mut().map(|own| {
-        own.effects().push(1);
-        own.commit(3);
-        own.last_entry()
+    let mut fixture = Fixture::new();
+    [3, 4].into_iter().for_each(|partition| fixture.copy(partition));
+    let written = fixture.state.keyspace.enter(3).replication.as_mut().map(|replication| {
+        replication.effects().push(1);
+        replication.commit(3);
+        replication.last_entry()
     });
     let written = written.expect("it is a member");
-    let period = one.map.partitions[4].period();
-    one.map.apply(Change::HandOver { partition: 4, epoch: period.epoch, to: Some(2) });
-    one.apply(Change::HandedOver { partition: 4, period, to: 2 });
+    let period = fixture.map.partitions[4].period();
+    fixture.map.apply(Change::HandOver { partition: 4, epoch: period.epoch, to: Some(2) });
+    fixture.apply(Change::HandedOver { partition: 4, period, to: 2 });
     let before = EntryId { sequence: written.sequence - 1, ..written };
-    let kept = one.state.hints.recall(3, written.epoch + 1, before);
+    let kept = fixture.state.hints.recall(3, written.epoch + 1, before);
     assert_eq!(kept.iter().map(|entry| entry.id).collect::<Vec<_>>(), [written]);
 }
