@@ -172,8 +172,8 @@ struct Rare {
     is_uncovered: bool,
     /// What the answer has to wait for in partitions that were visited and left.
     waits: Waits,
-    /// Whether it has left a debt to upstream. The log must have that before the reply, even if no key has changed.
-    has_debt: bool,
+    /// Whether it has left a pending write for upstream. The log must have that before the reply, even if no key has changed.
+    has_pending_write: bool,
     /// Whether it may have changed another database than `db`, which replicas may be reading.
     has_other_databases: bool,
     /// Whether its partitions have messages of it, which the reply waits for.

@@ -219,7 +219,9 @@ impl Replayer {
                     held[0].1.save_remains(put.db, put.key, None);
                     held[0].1.put_remains(put.db, remains, clock.unix_ms);
                 }
-                Effect::Upstream { db, record } => held[0].1.follow_debt(state, db, Record::read(record)?),
+                Effect::Upstream { db, record } => {
+                    held[0].1.apply_warm_record(state, db, Record::read(record)?)
+                }
                 Effect::Exported(exported) => {
                     if exported == Exported::Followed && !state.snapshots.is_loading() {
                         state.exports.taps.expect(state.cluster.now_ns());

@@ -86,7 +86,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Drain(dbs) => Answer::Lag(state.drain(dbs)),
         Ask::Flushed { db, node, has_failed } => Answer::Lag(state.note_flushed(db, node, has_failed)),
         Ask::ForgetPast(db) => Answer::Lag(state.forget_past(db)),
-        Ask::AwaitUpstream(id) => Box::pin(warm::await_payments(net, id)).await,
+        Ask::AwaitUpstream(id) => Box::pin(warm::await_write_backs(net, id)).await,
         Ask::Queue(asked) => guests::queue(net, asked).await,
         Ask::Leave(id) => {
             guests::leave(net.worker(), id);

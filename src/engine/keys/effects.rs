@@ -30,7 +30,7 @@ impl<'a> Keys<'a> {
         }
         self.apply_rules();
         if self.has_written() {
-            self.owe_written(Some((command, args)));
+            self.add_pending_writes(Some((command, args)));
         }
     }
 
@@ -65,7 +65,7 @@ impl<'a> Keys<'a> {
         }
         self.apply_rules();
         if self.has_written() {
-            self.owe_written(None);
+            self.add_pending_writes(None);
         }
     }
 
@@ -281,7 +281,7 @@ impl<'a> Keys<'a> {
             if let Some(replication) = &mut partition.replication {
                 replication.commit(*number);
                 let is_change = self.dirty > 0
-                    || self.rare.as_ref().is_some_and(|rare| rare.has_debt || rare.has_notices);
+                    || self.rare.as_ref().is_some_and(|rare| rare.has_pending_write || rare.has_notices);
                 replication.add_waits_of(waits, at_once, is_change);
             }
         }

@@ -246,7 +246,7 @@ impl Keys<'_> {
 
     /// Adds a pending write for each changed key. `request` is the command that changed them, if there is one.
     #[cold]
-    pub(super) fn owe_written(&mut self, request: Option<(&Command, Args)>) {
+    pub(super) fn add_pending_writes(&mut self, request: Option<(&Command, Args)>) {
         let state = self.state;
         // No reader waits for the servers, and PFCOUNT changes nothing that they need.
         let writes = request.map_or(self.dirty > 0, |(command, _)| command.flags.has(flag::WRITE));
@@ -280,7 +280,7 @@ impl Keys<'_> {
             let receipt = promise.as_ref().map(Promise::receipt);
             partition.add_pending(state, db, key, change, promise);
             let rare = self.rare();
-            rare.has_debt |= is_write;
+            rare.has_pending_write |= is_write;
             if let Some(receipt) = receipt {
                 rare.waits.add_receipt(receipt);
             }
@@ -315,7 +315,7 @@ impl Keys<'_> {
                 state.warm.plans.forget(db);
             }
             let promise = Promise::default();
-            self.rare().has_debt = true;
+            self.rare().has_pending_write = true;
             self.rare().waits.add_receipt(promise.receipt());
             let flush = Arc::new(Flush {
                 db,

@@ -309,7 +309,7 @@ impl Partition {
             ledger.decisions.iter().for_each(|(id, decision)| decision.write(&mut effects, *id));
         }
         self.write_filing(&mut effects);
-        self.write_debts(&mut effects);
+        self.write_warm_notes(&mut effects);
         effects
     }
 

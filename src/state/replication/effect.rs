@@ -79,9 +79,9 @@ pub mod kind {
     /// Start or stop keeping the keys of unreplicated caches: see `unreplicated.rs`.
     pub(super) const MOVE: u8 = 24;
     /// Record that something is outdated upstream: see `state/warm/record.rs`.
-    pub(super) const UPSTREAM_OWED: u8 = 25;
+    pub(super) const UPSTREAM_PENDING: u8 = 25;
     /// Record that something is up to date upstream again.
-    pub(super) const UPSTREAM_PAID: u8 = 26;
+    pub(super) const UPSTREAM_CLEARED: u8 = 26;
     /// [`COMPLETE`] with an answer that names its long values: see `quotes.rs`.
     pub(super) const QUOTING: u8 = 27;
     /// Add bytes to a string, and set its expiry, flags, version and marks.
@@ -365,14 +365,14 @@ pub(super) fn begin_exported(out: &mut Vec<u8>) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct UpstreamRecord<'a> {
     /// True if upstream has become outdated, false if it is up to date again.
-    pub(crate) is_owed: bool,
+    pub(crate) is_pending: bool,
     pub(crate) tag: u8,
     pub(crate) name: &'a [u8],
 }
 
 /// Writes the effect that holds a `record` about the upstream of database `db`.
 pub(crate) fn write_upstream(out: &mut Vec<u8>, db: usize, record: UpstreamRecord<'_>) {
-    out.push(if record.is_owed { kind::UPSTREAM_OWED } else { kind::UPSTREAM_PAID });
+    out.push(if record.is_pending { kind::UPSTREAM_PENDING } else { kind::UPSTREAM_CLEARED });
     number(out, db as u64);
     out.push(record.tag);
     bytes(out, record.name);

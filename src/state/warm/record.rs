@@ -62,7 +62,7 @@ pub(crate) enum Record<'a> {
 impl<'a> Record<'a> {
     /// Appends the record to `out`, as an effect for database `db`.
     pub(crate) fn write(&self, out: &mut Vec<u8>, db: usize) {
-        let (is_owed, outdated) = match self {
+        let (is_pending, outdated) = match self {
             Record::Pending(outdated) => (true, *outdated),
             Record::Cleared(outdated) => (false, *outdated),
             Record::Remark(remark) => {
@@ -80,7 +80,7 @@ impl<'a> Record<'a> {
             Outdated::Flush => (1, &[][..]),
             Outdated::Abandoned(server) => (2, server.as_bytes()),
         };
-        effect::write_upstream(out, db, UpstreamRecord { is_owed, tag, name });
+        effect::write_upstream(out, db, UpstreamRecord { is_pending, tag, name });
     }
 
     /// What a `stored` record means; `None` if it is damaged.
@@ -101,7 +101,7 @@ impl<'a> Record<'a> {
             Outdated::Abandoned(name) if let Some(text) = name.strip_prefix(SUSPECTS) => {
                 of_name(text).map(Record::Suspects)
             }
-            _ => Some(if stored.is_owed { Record::Pending(outdated) } else { Record::Cleared(outdated) }),
+            _ => Some(if stored.is_pending { Record::Pending(outdated) } else { Record::Cleared(outdated) }),
         }
     }
 }

@@ -266,7 +266,7 @@ impl<'n> Response<'n> {
             partition.note_states_of(&change.keys);
             let mut filing = Vec::new();
             partition.write_filing(&mut filing);
-            partition.write_debts(&mut filing);
+            partition.write_warm_notes(&mut filing);
             partition.effect(|out| out.extend(filing));
         }
         Some((partition, !sends_state))

@@ -63,7 +63,7 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
 
 /// The pending writes for a `change` that the coordinator has computed, and that the `partition` with this `number` has
 /// applied.
-pub(super) fn debts_of(
+pub(super) fn pending_writes_of(
     state: &State,
     number: u8,
     partition: &mut Partition,
@@ -93,7 +93,7 @@ pub(super) fn debts_of(
 }
 
 /// Adds a pending write to `partition`, and makes the reply to transaction `id` wait for its write-back.
-pub(super) fn owe(
+pub(super) fn add_pending(
     state: &State,
     id: TransactionId,
     partition: &mut Partition,
@@ -107,7 +107,7 @@ pub(super) fn owe(
 }
 
 /// Waits for the first write-back of each key that transaction `id` has changed.
-pub(super) async fn await_payments(net: &Net, id: TransactionId) -> Answer {
+pub(super) async fn await_write_backs(net: &Net, id: TransactionId) -> Answer {
     let mut waits = net.worker().state.warm.transactions.take(id);
     within(net, UPSTREAM_TIMEOUT, poll_fn(|task| waits.poll(task)))
         .await

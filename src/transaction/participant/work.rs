@@ -310,16 +310,16 @@ impl Runner {
         if let Some(uncommitted) = &mut partition.uncommitted {
             uncommitted.events.extend(events);
         }
-        let debts = if state.warm.is_on() {
-            super::warm::debts_of(state, number, &mut partition, &change)
+        let pending_writes = if state.warm.is_on() {
+            super::warm::pending_writes_of(state, number, &mut partition, &change)
         } else {
             Vec::new()
         };
         if !replayer.records {
             partition.effect(|out| *out = change.effects);
         }
-        for debt in debts {
-            super::warm::owe(state, self.id, &mut partition, debt);
+        for write in pending_writes {
+            super::warm::add_pending(state, self.id, &mut partition, write);
         }
         held.push((number, partition));
         serve_at_release(state, held, ready);

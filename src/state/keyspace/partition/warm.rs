@@ -313,7 +313,7 @@ impl Partition {
     }
 
     /// Applies a `record` about database `db`.
-    pub(crate) fn follow_debt(&mut self, state: &State, db: usize, record: Record) {
+    pub(crate) fn apply_warm_record(&mut self, state: &State, db: usize, record: Record) {
         // Notes need maintenance even if this process has no upstream servers.
         if !state.warm.is_on() && !self.warm.values().any(Notes::need_maintenance) {
             state.warm.wake();
@@ -321,13 +321,13 @@ impl Partition {
         self.warm.entry(db).or_default().follow(record);
     }
 
-    /// Whether [`Partition::write_debts`] has anything to write.
+    /// Whether [`Partition::write_warm_notes`] has anything to write.
     pub(crate) fn has_warm_notes(&self) -> bool {
         self.warm.values().any(Notes::has_records)
     }
 
     /// Writes the effects that give another copy the notes of this one.
-    pub(crate) fn write_debts(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write_warm_notes(&self, out: &mut Vec<u8>) {
         for (db, notes) in self.warm.iter().filter(|(_, notes)| notes.has_records()) {
             notes.emit_all(&mut |record| record.write(out, *db));
         }

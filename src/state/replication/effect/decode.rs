@@ -194,10 +194,10 @@ impl<'a> Effects<'a> {
             }
             kind::FILED => Effect::Filed { stamp: self.reader.number()? },
             kind::MOVE => Effect::Move { begins: self.reader.byte()? == 1 },
-            kind::UPSTREAM_OWED | kind::UPSTREAM_PAID => Effect::Upstream {
+            kind::UPSTREAM_PENDING | kind::UPSTREAM_CLEARED => Effect::Upstream {
                 db: self.db()?,
                 record: UpstreamRecord {
-                    is_owed: kind == kind::UPSTREAM_OWED,
+                    is_pending: kind == kind::UPSTREAM_PENDING,
                     tag: self.reader.byte()?,
                     name: self.reader.bytes()?,
                 },

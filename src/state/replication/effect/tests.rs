@@ -127,22 +127,28 @@ fn samples_of_keys() -> Vec<Sample> {
             |effect| matches!(effect, Effect::DropRemains { db: 2, key: b"k" }),
         ),
         sample(
-            |out| write_upstream(out, 2, UpstreamRecord { is_owed: true, tag: 0, name: b"k" }),
+            |out| write_upstream(out, 2, UpstreamRecord { is_pending: true, tag: 0, name: b"k" }),
             b"\x19\x02\x00\x01k",
             |effect| {
                 matches!(
                     effect,
-                    Effect::Upstream { db: 2, record: UpstreamRecord { is_owed: true, tag: 0, name: b"k" } }
+                    Effect::Upstream {
+                        db: 2,
+                        record: UpstreamRecord { is_pending: true, tag: 0, name: b"k" }
+                    }
                 )
             },
         ),
         sample(
-            |out| write_upstream(out, 2, UpstreamRecord { is_owed: false, tag: 1, name: b"" }),
+            |out| write_upstream(out, 2, UpstreamRecord { is_pending: false, tag: 1, name: b"" }),
             b"\x1a\x02\x01\x00",
             |effect| {
                 matches!(
                     effect,
-                    Effect::Upstream { db: 2, record: UpstreamRecord { is_owed: false, tag: 1, name: b"" } }
+                    Effect::Upstream {
+                        db: 2,
+                        record: UpstreamRecord { is_pending: false, tag: 1, name: b"" }
+                    }
                 )
             },
         ),
