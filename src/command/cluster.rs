@@ -509,7 +509,7 @@ fn links(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     for Follower { node, stream, .. } in followers {
         // The number of a replication stream is its creation time.
         let age_ms = cluster.now_ns().saturating_sub(stream.number) / 1_000_000;
-        let unsent = stream.in_all_lanes(|lane| lane.unsent_bytes() as u64) as i64;
+        let unsent = stream.sum_over_lanes(|lane| lane.unsent_bytes() as u64) as i64;
         cx.out.map(6);
         for (name, value) in [("direction", "to"), ("node", &name_of(node))] {
             cx.out.bulk(name.as_bytes());

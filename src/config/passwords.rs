@@ -1,7 +1,7 @@
 //! The passwords of upstream servers within the values of directives, and what stands for them in files.
 //!
 //! A node that cannot get a password back keeps the stand-in as the value. So the servers stay configured, warm mode keeps
-//! what it owes them, and only connections to them fail.
+//! its pending writes, and only connections to them fail.
 
 use super::cache::Cache;
 use super::id;

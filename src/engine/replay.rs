@@ -228,7 +228,7 @@ impl Replayer {
                         held[0].1.begin_tail(state);
                     }
                 }
-                Effect::Move { begins } => held[0].1.follow_move(begins, &state.lazyfree),
+                Effect::Move { begins } => held[0].1.apply_move(begins, &state.lazyfree),
                 Effect::Clear { db } => clear(state, &mut held[0].1, db),
                 Effect::Swap { a, b } => held[0].1.swap(a, b),
                 Effect::Prepare { id, decider, change } => {
@@ -286,7 +286,7 @@ impl Replayer {
                 Effect::Notices(_) if state.snapshots.is_loading() => {}
                 Effect::Notices(effect) => {
                     if let Some(own) = &mut held[0].1.replication {
-                        own.follow_notices(state, effect)?;
+                        own.apply_notices(state, effect)?;
                     }
                 }
                 Effect::Forget { id } => {

@@ -10,7 +10,7 @@ use crate::cluster::returning::Has;
 use crate::command::cluster::view::slots_text;
 use crate::config::id;
 use crate::ordered::VecMap;
-use crate::replication::reconciler::{Duties, LastCopies, has_heirs};
+use crate::replication::reconciler::{Duties, LastCopies, has_successors};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -56,7 +56,7 @@ impl Membership {
             () = self.hand_over() => {}
             () = self.state.stopped() => {}
         }
-        let is_last = !has_heirs(&self.state.cluster.map(), self.id());
+        let is_last = !has_successors(&self.state.cluster.map(), self.id());
         crate::export::leaving::await_followers(&self.state, is_last).await;
         // Otherwise its transactions keep their locks on other nodes until these miss it.
         let cluster = &self.state.cluster;
@@ -124,7 +124,7 @@ impl Membership {
                 is_agreed = matches!(timeout(AGREEMENT_TIMEOUT, self.propose(change)).await, Ok(Ok(_)));
             }
             let is_done = duties.partitions == 0 && map.draining.contains(&me);
-            if !has_heirs(&map, me) || is_done && self.are_served(&map, &duties.copies).await {
+            if !has_successors(&map, me) || is_done && self.are_served(&map, &duties.copies).await {
                 return;
             }
             progress.note(&duties, self.state.used_memory() as u64);

@@ -11,7 +11,7 @@ use crate::cluster::saved::Survey;
 use crate::command::cluster::health::Health;
 use crate::command::cluster::safety;
 use crate::ordered::{VecMap, VecSet};
-use crate::replication::reconciler::{Reconciler, has_heirs};
+use crate::replication::reconciler::{Reconciler, has_successors};
 use crate::state::keyspace::evict;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::{Purpose, SnapshotError, Stop, has_rules};
@@ -131,7 +131,7 @@ pub fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
 pub fn duties(state: &State, reconciler: &Reconciler) -> Option<(usize, VecMap<NodeId, Vec<u8>>)> {
     let map = state.cluster.map();
     let duties = reconciler.duties(state, &map);
-    has_heirs(&map, state.cluster.me()).then_some((duties.partitions, duties.copies))
+    has_successors(&map, state.cluster.me()).then_some((duties.partitions, duties.copies))
 }
 
 /// Does what SIGTERM does before the node hands over.

@@ -31,7 +31,7 @@ pub use Reconciler as Copies;
 mod tests;
 
 pub use inventory::Inventory;
-pub(crate) use leaving::{Duties, LastCopies, has_heirs};
+pub(crate) use leaving::{Duties, LastCopies, has_successors};
 pub use pace::Pace;
 pub use promoting::positions;
 

@@ -4,7 +4,7 @@ use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::transaction::{Answer, Ask, Question, encode};
 use crate::transaction::{Net, Network, Task, participant};
-use crate::transport::data::{is_down, kind, link, open_link};
+use crate::transport::data::{is_down, kind, link, link_soon, open_link};
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
@@ -45,7 +45,7 @@ impl Network for Links {
     }
 
     fn connect(&self, node: NodeId) -> Task<'_, bool> {
-        Box::pin(async move { link(&self.0, node).await.is_some() })
+        Box::pin(async move { link_soon(&self.0, node).await.is_some() })
     }
 
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer> {

@@ -29,7 +29,7 @@ use crate::state::State;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::transport::CONNECT_TIMEOUT;
-use crate::transport::data::{Refusal, link};
+use crate::transport::data::{Refusal, link_soon};
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
@@ -236,6 +236,7 @@ impl PendingRequest<'_> {
             let answer = match asked.take() {
                 // Its node may have been declared down while the answers to earlier requests were awaited.
                 Some(asked) => await_reply(worker, part, asked, run.version, &mut self.client.report).await,
+                None if self.client.shared.has_given_up() => Err(CallError::Full),
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
                         let _staged = if large::is_large(part) {
@@ -299,7 +300,7 @@ impl PendingRequest<'_> {
                 Recovery::Fail(error) => return self.fail(part, error),
                 Recovery::Unknown(cause) => return self.unknown(part, cause),
             }
-            if is_overdue(worker, self.until) {
+            if is_overdue(worker, self.until) || self.client.shared.has_given_up() {
                 if run.attempt.before > 0 {
                     return self.unknown(part, Cause::Unserved);
                 }
@@ -359,7 +360,7 @@ impl PendingRequest<'_> {
 
     /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
     async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
-        let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
+        let sender = link_soon(self.worker, node).await.ok_or(CallError::Full)?;
         let asked = if large::is_large(part) {
             debug_assert!(self.request.required().is_none(), "watches do not travel this way");
             let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;

@@ -274,6 +274,11 @@ impl ClientShared {
         }
     }
 
+    /// See [`client_flag::GAVE_UP`].
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.has_flag(client_flag::GAVE_UP)
+    }
+
     /// Whether any of these flags from [`client_flag`] is set.
     pub fn has_flag(&self, flag: u32) -> bool {
         self.flags.load(Ordering::Relaxed) & flag != 0

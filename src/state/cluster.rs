@@ -291,7 +291,7 @@ impl Cluster {
     pub(crate) fn lags(&self) -> VecMap<NodeId, u64> {
         let streams: Vec<_> = self.streams.lock().iter().filter_map(Weak::upgrade).collect();
         let open = streams.iter().filter(|stream| !stream.is_over() && !stream.is_broken());
-        open.map(|stream| (stream.node, stream.in_all_lanes(ReplicationStream::behind))).collect()
+        open.map(|stream| (stream.node, stream.sum_over_lanes(ReplicationStream::behind))).collect()
     }
 
     /// Records the current leader.
@@ -354,7 +354,7 @@ impl Cluster {
 
     /// How many records `node` has not acknowledged, if this node sends it any.
     pub(crate) fn unacknowledged_by(&self, node: NodeId) -> Option<u64> {
-        self.stream_to(node).map(|stream| stream.in_all_lanes(ReplicationStream::behind))
+        self.stream_to(node).map(|stream| stream.sum_over_lanes(ReplicationStream::behind))
     }
 
     /// The present stream to `node`, if there is one.

@@ -321,7 +321,7 @@ impl Replication {
     /// Sends an empty entry, which makes replicas with read leases forward all reads until it is committed.
     pub(crate) fn make_all_dirty(&mut self, partition: u8) {
         debug_assert!(self.effects.is_empty(), "no command is running");
-        self.send(partition, None, Haste::Beside);
+        self.send(partition, None, Haste::NowUnawaited);
     }
 
     /// Makes later replies wait for all entries so far, including those not sent with [`Haste::Now`].
@@ -517,9 +517,9 @@ impl Replication {
     }
 
     /// Records that the replicas are sent the state of `key`.
-    pub(super) fn note_told(&mut self, db: usize, key: &[u8]) {
+    pub(super) fn note_state_sent(&mut self, db: usize, key: &[u8]) {
         let syncs = self.replicas.iter_mut().filter_map(|replica| replica.full_sync.as_mut());
-        syncs.for_each(|full_sync| full_sync.note_told(db, key));
+        syncs.for_each(|full_sync| full_sync.note_state_sent(db, key));
     }
 
     /// Stops sending to `node`.

@@ -156,7 +156,7 @@ impl<'a> Coordinator<'a> {
         loop {
             let began_ns = cluster.now_ns();
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
-            let ended = if cluster.is_closing() {
+            let ended = if cluster.is_closing() || self.client.shared.has_given_up() {
                 Err(Abort::Unserved)
             } else {
                 self.attempt(&mut attempt, request, has_waited).await
@@ -217,7 +217,9 @@ impl<'a> Coordinator<'a> {
                 Abort::Unfetched(why) => return self.refuse(request, &why.into()),
                 Abort::Unsaved => return self.refuse(request, &UNSAVED),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
-                Abort::Unserved if self.is_overdue => return Outcome::Unserved(needed),
+                Abort::Unserved if self.is_overdue || self.client.shared.has_given_up() => {
+                    return Outcome::Unserved(needed);
+                }
                 Abort::Unserved => {
                     failures += 1;
                     self.has_lost_locks = true;

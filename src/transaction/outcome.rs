@@ -7,6 +7,9 @@
 //!
 //! Invariant: a partition remembers a commit until all others have made it, and the coordinator no longer needs the
 //! results.
+//!
+//! A silent node that has no copy of an ordered transaction's keys delays it by `BYSTANDER_DELAY` and at least a round
+//! trip. The transaction waits for that node's failover only if an earlier one in its partitions needs the node.
 
 use super::{Net, OUTCOME_TIMEOUT, RETRY_DELAY, ask, join_all};
 use crate::cluster::metadata::NodeId;

@@ -177,7 +177,7 @@ impl<'n> Response<'n> {
         if let Some(replication) = &mut partition.replication {
             // Do not delay the entry if the partition has an unreplicated cache: a replica must not keep keys of that
             // cache once they can change again.
-            let is_urgent = haste == Haste::Along && replication.unreplicated != 0;
+            let is_urgent = haste == Haste::WithNext && replication.unreplicated != 0;
             replication.commit_with(number, if is_urgent { Haste::Now } else { haste });
         }
         self.await_durable(partition);

@@ -149,6 +149,14 @@ pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
     spawn_local(async move { open(&worker, node, asked).await }).await.ok()?
 }
 
+/// [`link`] for a client's request, which is retried. It does not wait through an outage, during which the client may give up.
+pub(crate) async fn link_soon(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
+    match open_link(worker, node) {
+        Some(sender) => Some(sender),
+        None => Box::pin(timeout(super::CONNECT_TIMEOUT, link(worker, node))).await.ok()?,
+    }
+}
+
 /// Opens the link to `node` for a task that has `asked` for it.
 async fn open(worker: &Rc<Worker>, node: NodeId, asked: Instant) -> Option<Sender> {
     let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());

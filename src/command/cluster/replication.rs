@@ -147,14 +147,14 @@ pub fn replicas(cx: &mut Cx) -> Vec<Replica> {
     // Each follower receives a stream of its own, so only the number of missing records is comparable.
     let most = followers
         .iter()
-        .map(|follower| follower.stream.in_all_lanes(ReplicationStream::end))
+        .map(|follower| follower.stream.sum_over_lanes(ReplicationStream::end))
         .max()
         .unwrap_or(0);
     let map = cx.state.cluster.map();
     let known = followers.iter().filter_map(|follower| Some((follower, map.members.get(&follower.node)?)));
     let addresses = Addresses { state: cx.state, map: &map, approach: Approach::of(&cx.client.shared) };
     let replica = |(follower, member): (&Follower, &crate::cluster::metadata::Member)| {
-        let behind = follower.stream.in_all_lanes(ReplicationStream::behind);
+        let behind = follower.stream.sum_over_lanes(ReplicationStream::behind);
         let (host, port) = addresses.of(member);
         Replica {
             host,

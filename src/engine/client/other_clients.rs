@@ -4,6 +4,8 @@
 //! its share of the reply. Before the connection sends or runs anything more, it asks the other nodes
 //! (`broadcast/clients.rs`) and replaces both with the whole reply. So no partition is held while a node is awaited, and it
 //! does not matter where the reply ends up in that of a transaction.
+//!
+//! In a transaction, CLIENT KILL and UNBLOCK therefore reach other nodes after all its other commands.
 
 use super::Client;
 use crate::cluster::metadata::NodeId;

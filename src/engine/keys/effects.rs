@@ -272,7 +272,7 @@ impl<'a> Keys<'a> {
         let at_once = self.state.cluster.acknowledges_at_once(self.db)
             && !self.rare.as_ref().is_some_and(|rare| rare.has_other_databases);
         if self.held.len() > 1 && self.state.exports.taps.is_on() {
-            exported::tie_together(&mut self.held);
+            exported::mark_as_one_request(&mut self.held);
         }
         if self.held.len() > 1 && self.state.log.is_on() {
             logged::commit_together(&self.state.log, &mut self.held);

@@ -149,7 +149,10 @@ fn only_reads(state: &State, command: &Command, args: Args) -> bool {
     if runs_script(command) {
         return (command.flags.has(flag::READONLY) || script_run::promises_no_writes(state, command, args))
             && !script_run::may_keep_state(state, command, args)
-            && !state.cluster.read_leases.is_unfit(Scripts::fingerprint(&args[1]), state.cluster.now_ns());
+            && !state
+                .cluster
+                .read_leases
+                .needs_primary(Scripts::fingerprint(&args[1]), state.cluster.now_ns());
     }
     command.flags.has(flag::READONLY)
         && !command.may_change()

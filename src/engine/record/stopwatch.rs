@@ -3,6 +3,8 @@
 //! The requests of a pipeline arrive and are answered together, so a request only adds to a number, and a batch of connections
 //! shares its two readings of the clock. Whatever holds up a reply in between is included without knowing of this. Only the
 //! waits that a client has caused itself start the time again.
+//!
+//! The requests of `admin-port`, an import and the typed API are not timed.
 
 use crate::config::id;
 use crate::process::uptime_ns;

@@ -169,7 +169,10 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     drop(run);
     if cx.keys.looks_only && cx.keys.has_strayed() {
         cx.client.request.needs_primary = true;
-        state.cluster.read_leases.note_unfit(Scripts::fingerprint(&request[1]), state.cluster.now_ns());
+        state
+            .cluster
+            .read_leases
+            .note_needs_primary(Scripts::fingerprint(&request[1]), state.cluster.now_ns());
     }
     *cx.out = reply;
     cx.client.request.waiting = waiting;

@@ -45,7 +45,7 @@ impl Reconciler {
         self.is_leaving = true;
         let me = Some(self.me);
         let concerns_me = |assignment: &Assignment| assignment.primary() == me || assignment.hand_over == me;
-        if !map.partitions.iter().any(concerns_me) || !has_heirs(map, self.me) {
+        if !map.partitions.iter().any(concerns_me) || !has_successors(map, self.me) {
             return None;
         }
         let failing = disks::failing(map);
@@ -127,7 +127,7 @@ impl Reconciler {
 }
 
 /// Whether any node but `me` may be given partitions.
-pub(crate) fn has_heirs(map: &Metadata, me: NodeId) -> bool {
+pub(crate) fn has_successors(map: &Metadata, me: NodeId) -> bool {
     map.members.keys().any(|node| *node != me && map.takes_partitions(*node))
 }
 

@@ -35,7 +35,7 @@ const LANE_TIMEOUT_FACTOR: u64 = 4;
 /// How long the node of `stream` may take to acknowledge anything.
 fn ack_timeout_ns(state: &State, stream: &ReplicationStream) -> u64 {
     // All lanes count, because several may share the receiving worker that is busy with a large record.
-    let bytes = stream.in_all_lanes(|lane| lane.awaited_bytes() as u64);
+    let bytes = stream.sum_over_lanes(|lane| lane.awaited_bytes() as u64);
     state.cluster.stretched_ns(ACK_TIMEOUT_NS) + bytes * ACK_TIMEOUT_NS_PER_BYTE
 }
 

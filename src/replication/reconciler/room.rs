@@ -153,7 +153,7 @@ impl Reconciler {
     pub(super) fn set_backlog_aside(&self, state: &State) {
         let unacked = |lane: &ReplicationStream| lane.unacked_bytes() as u64;
         let stream_bytes: u64 =
-            self.streams.values().map(|progress| progress.stream.in_all_lanes(unacked)).sum();
+            self.streams.values().map(|progress| progress.stream.sum_over_lanes(unacked)).sum();
         let hint_bytes: usize = state.hints.sizes().values().sum();
         self.room.backlog.set(stream_bytes as usize + hint_bytes);
     }

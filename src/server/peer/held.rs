@@ -34,7 +34,7 @@ impl Held {
     /// Adds the `answer` to request `id`, which `waits`.
     pub(super) fn add(&mut self, id: u64, waits: Waits, answer: &[u8], report: &Report) {
         let at =
-            self.groups.iter().position(|group| group.waits.has_same_parties(&waits)).unwrap_or_else(|| {
+            self.groups.iter().position(|group| group.waits.awaits_same_nodes(&waits)).unwrap_or_else(|| {
                 self.groups.push(Group {
                     bytes: Vec::with_capacity(512),
                     ends: Vec::with_capacity(32),

@@ -171,7 +171,7 @@ impl Partition {
         let noted = self.replication.as_ref().map(|own| own.noted());
         change(self);
         let is_lacking =
-            self.replication.as_ref().is_some_and(|own| own.lacks(db, key)) && !self.put_off(db, key);
+            self.replication.as_ref().is_some_and(|own| own.lacks(db, key)) && !self.defer_if_large(db, key);
         if let Some(own) = &mut self.replication
             && own.is_copied()
             && !is_lacking
@@ -202,7 +202,7 @@ impl Partition {
     fn note_states_by(&mut self, mut put: impl FnMut(&mut Replication, usize, &Entry)) {
         let Some(replication) = &mut self.replication else { return };
         replication.drain_changed(|replication, db, key| {
-            replication.note_told(db, key);
+            replication.note_state_sent(db, key);
             match self.dbs[db].find(crate::store::hasher::hash(key), key) {
                 Some(entry) => put(replication, db, entry),
                 None => effect::write_remove(replication.effects(), db, key),

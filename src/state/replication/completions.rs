@@ -241,7 +241,7 @@ impl Completions {
     }
 
     /// Marks all earlier attempts of the same request as [late](Completions::is_late), so that they never run.
-    pub(crate) fn bar_earlier(&mut self, attempt: Attempt, now_ns: u64) {
+    pub(crate) fn reject_earlier_attempts(&mut self, attempt: Attempt, now_ns: u64) {
         let (latest, arrived_ns) = self.repeated.entry(attempt.request).or_default();
         *latest = attempt.before.max(*latest);
         *arrived_ns = now_ns;
@@ -250,7 +250,7 @@ impl Completions {
     /// Looks for the record of a request that `began` earlier. From now on, its earlier attempts are
     /// [late](Completions::is_late).
     pub fn find(&mut self, attempt: Attempt, began: Began, now_ns: u64) -> Found {
-        self.bar_earlier(attempt, now_ns);
+        self.reject_earlier_attempts(attempt, now_ns);
         if let Some(answer) = self.quoted.get(&attempt.request) {
             return Found::Answer(answer.join());
         }

@@ -157,7 +157,7 @@ impl Partition {
 /// Does nothing if a partition has replicas. Atomic requests are distributed transactions then, and a failover may lose
 /// one entry of any other request, for which the remaining entries must not wait.
 #[cold]
-pub(crate) fn tie_together(held: &mut Held) {
+pub(crate) fn mark_as_one_request(held: &mut Held) {
     let mut changed: Vec<_> = held
         .iter_mut()
         .filter_map(|(number, partition)| Some((*number, partition.replication.as_deref_mut()?)))

@@ -71,7 +71,7 @@ impl FullSync {
     }
 
     /// Records that the copy is sent the state of `key`.
-    pub(super) fn note_told(&mut self, db: usize, key: &[u8]) {
+    pub(super) fn note_state_sent(&mut self, db: usize, key: &[u8]) {
         self.large.remove(db, key);
         if !self.has_passed(db, key) {
             self.ahead.entry(db).or_default().insert(key.into());
@@ -206,7 +206,7 @@ impl Partition {
         if is_lacking {
             // A replica that lacks some of the keys may get any of them wrong. So all are sent again: the large ones at the
             // end of the sync, the others right after the command.
-            keys.retain(|(db, key)| !self.put_off(*db, key));
+            keys.retain(|(db, key)| !self.defer_if_large(*db, key));
         } else {
             keys.clear();
         }
@@ -229,7 +229,7 @@ impl Partition {
 
     /// If the value of `key` is large, makes all full syncs send it last, and returns true. Until then it does not
     /// matter what effects do to that key in the unfinished copies.
-    pub(crate) fn put_off(&mut self, db: usize, key: &[u8]) -> bool {
+    pub(crate) fn defer_if_large(&mut self, db: usize, key: &[u8]) -> bool {
         let is_large = self.is_sent_last(db, key);
         if is_large && let Some(replication) = &mut self.replication {
             for sync in replication.replicas.iter_mut().filter_map(|replica| replica.full_sync.as_mut()) {

@@ -210,7 +210,7 @@ impl Replication {
     }
 
     /// Applies an [effect](Recorded) at a replica; `None` if it cannot be read.
-    pub(crate) fn follow_notices(&mut self, state: &State, effect: &[u8]) -> Option<()> {
+    pub(crate) fn apply_notices(&mut self, state: &State, effect: &[u8]) -> Option<()> {
         let Recorded::<Item> { arrived, notice } = postcard::from_bytes(effect).ok()?;
         let notices = self.notices.get_or_insert_default();
         notices.me = state.cluster.me();
@@ -248,7 +248,7 @@ impl Replication {
             {
                 notices.write(&mut self.effects, Some(arrived), None);
             }
-            self.commit_with(partition, super::Haste::Beside);
+            self.commit_with(partition, super::Haste::NowUnawaited);
         }
         self.notices.take_if(|notices| notices.kept.is_empty() && notices.arrivals.are_done());
     }

@@ -104,13 +104,13 @@ impl ReadLeases {
     }
 
     /// Records that the script with this `fingerprint` needs the primary, so that it is forwarded at once for a while.
-    pub(crate) fn note_unfit(&self, fingerprint: u64, now_ns: u64) {
+    pub(crate) fn note_needs_primary(&self, fingerprint: u64, now_ns: u64) {
         let (slot, mark) = self.mark_of(fingerprint, now_ns);
         slot.store(mark, Ordering::Relaxed);
     }
 
     /// Whether the script with this `fingerprint` recently turned out to need the primary.
-    pub(crate) fn is_unfit(&self, fingerprint: u64, now_ns: u64) -> bool {
+    pub(crate) fn needs_primary(&self, fingerprint: u64, now_ns: u64) -> bool {
         let (slot, mark) = self.mark_of(fingerprint, now_ns);
         slot.load(Ordering::Relaxed) == mark
     }

@@ -20,9 +20,9 @@ pub(crate) enum Haste {
     /// Sent at the end of the worker's turn. All replies from the partition wait for it.
     Now,
     /// Sent at the end of the worker's turn. Only replies about the keys of its transaction wait for it.
-    Beside,
+    NowUnawaited,
     /// Sent with the next record of its lane, or once a task waits for it. Ordinary replies do not wait for it.
-    Along,
+    WithNext,
 }
 
 /// One lane of the stream of replication records to a node. The first lane owns the others, and so also stands for the
@@ -232,7 +232,7 @@ impl ReplicationStream {
     }
 
     /// The sum of `measure` over all lanes of this stream.
-    pub(crate) fn in_all_lanes(&self, measure: impl Fn(&ReplicationStream) -> u64) -> u64 {
+    pub(crate) fn sum_over_lanes(&self, measure: impl Fn(&ReplicationStream) -> u64) -> u64 {
         self.other_lanes.iter().fold(measure(self), |sum, lane| sum + measure(lane))
     }
 
@@ -267,7 +267,7 @@ impl ReplicationStream {
         self.append_with(Haste::Now, record, effects)
     }
 
-    /// Appends a record and returns its position. With [`Haste::Along`], the sending task is not woken for it.
+    /// Appends a record and returns its position. With [`Haste::WithNext`], the sending task is not woken for it.
     pub(super) fn append_with(&self, haste: Haste, record: &Record, effects: &[u8]) -> u64 {
         let mut queue = self.queue.lock();
         if queue.bytes.is_empty() {
@@ -289,7 +289,7 @@ impl ReplicationStream {
             queue.large.push_back((position, effects.len()));
         }
         // If a due record is still unframed, the sending task has been woken already.
-        let wakes = haste != Haste::Along && self.due.swap(position, Ordering::AcqRel) <= queue.framed;
+        let wakes = haste != Haste::WithNext && self.due.swap(position, Ordering::AcqRel) <= queue.framed;
         drop(queue);
         if wakes {
             self.sender.wake();

@@ -92,7 +92,7 @@ impl Partition {
     }
 
     /// At a replica: records that a move `begins` or ends, and drops the unreplicated keys in both cases.
-    pub(crate) fn follow_move(&mut self, begins: bool, lazyfree: &Lazyfree) {
+    pub(crate) fn apply_move(&mut self, begins: bool, lazyfree: &Lazyfree) {
         let Some(replication) = &mut self.replication else { return };
         replication.moving = begins.then(Move::default);
         let databases = replication.unreplicated;

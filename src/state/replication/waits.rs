@@ -66,7 +66,7 @@ impl Waits {
 
     /// Whether both wait for the same nodes, and both or neither for the log. False if either waits for an upstream
     /// server, since those are not compared.
-    pub(crate) fn has_same_parties(&self, other: &Waits) -> bool {
+    pub(crate) fn awaits_same_nodes(&self, other: &Waits) -> bool {
         self.log.is_some() == other.log.is_some()
             && match (&self.rare, &other.rare) {
                 (None, None) => true,

@@ -64,7 +64,7 @@ pub(super) async fn poll(
         if let (Status::Aborted, Some(replication)) = (&status, &mut partition.replication) {
             // The transaction's step may still be on its way, and must not vote after this answer.
             let attempt = Attempt { request: id.number, before: 1, is_followed: false };
-            replication.completions.bar_earlier(attempt, cluster.now_ns());
+            replication.completions.reject_earlier_attempts(attempt, cluster.now_ns());
         }
         statuses.push((number, status));
     }
@@ -199,7 +199,7 @@ impl<'n> Response<'n> {
             }
             // The entry is not urgent: a replica that takes over has the vote, and finds out that the transaction is
             // committed.
-            self.replicate((number, &mut partition), Haste::Along, |out| {
+            self.replicate((number, &mut partition), Haste::WithNext, |out| {
                 effect::write_finish(out, id, applies);
                 decision.write(out, id);
             });
@@ -295,7 +295,7 @@ impl<'n> Response<'n> {
         let results = if fits { record.results.clone() } else { Vec::new() };
         let kept = Record { results, changes: record.changes.clone(), ..*record };
         let decision = Decision { partitions, record: Some(kept), since_ns };
-        self.replicate((number, partition), Haste::Beside, |out| {
+        self.replicate((number, partition), Haste::NowUnawaited, |out| {
             out.extend(effects);
             decision.write(out, id);
         });
@@ -362,7 +362,7 @@ pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet
             answer = Answer::Elsewhere;
         } else if partition.claim(id).and_then(Claim::prepared).is_some() {
             partition.abort(id);
-            response.replicate((number, &mut partition), Haste::Beside, |out| {
+            response.replicate((number, &mut partition), Haste::NowUnawaited, |out| {
                 effect::write_finish(out, id, false)
             });
         }
@@ -393,7 +393,7 @@ pub(in crate::transaction) async fn forget(net: &Net, mut decisions: Vec<(Transa
             }
         }
         if let Some(replication) = &mut partition.replication {
-            replication.commit_with(number, Haste::Beside);
+            replication.commit_with(number, Haste::NowUnawaited);
         }
     }
     Answer::Done

@@ -152,7 +152,7 @@ impl Response<'_> {
         claim.since_ns = self.state().cluster.now_ns();
         claim.age = u64::MAX;
         claim.is_slow = false;
-        self.replicate((number, partition), Haste::Beside, |out| claim.write(out));
+        self.replicate((number, partition), Haste::NowUnawaited, |out| claim.write(out));
         partition.ledger_mut().claims.push(claim);
     }
 

@@ -129,7 +129,7 @@ fn a_removal_that_fails_outlasts_a_restart() {
 
 /// The removal of both keys has failed, and that of `paid` was made up.
 #[test]
-fn the_sample_of_a_log_with_debts_is_loaded() {
+fn the_sample_of_a_log_with_pending_writes_is_loaded() {
     let (old, relay) = old_with(&["owed", "paid"]);
     relay.set(Mode::KeepsKeys);
     let Some(mut host) =

@@ -9,7 +9,7 @@ use crate::harness::disk::says;
 use crate::harness::{self, eventually};
 use std::slice::from_ref;
 
-/// The replica had the debts but not the keys, and paid all of them with DEL.
+/// The replica had the pending writes but not the keys, and sent a DEL for each.
 #[test]
 fn a_failover_without_replicas_removes_only_deleted_and_expired_keys() {
     let (old, mut cluster) = (redis(), Cluster::start_with(3, &PATIENT));

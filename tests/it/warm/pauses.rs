@@ -6,7 +6,7 @@ use crate::harness::disk::says;
 use crate::harness::{self, eventually};
 
 #[test]
-fn the_servers_of_another_move_are_owed_nothing() {
+fn the_servers_of_another_move_get_no_pending_writes() {
     for nodes in [vec![harness::node(&PATIENT)], std::mem::take(&mut Cluster::start_with(3, &PATIENT).nodes)]
     {
         let (old, other, node) = (redis(), redis(), &nodes[0]);
@@ -39,7 +39,7 @@ fn a_key_that_expires_or_is_evicted_in_a_pause_does_not_return() {
         evict(std::slice::from_ref(&node), 0);
         set_upstream(&node, &upstream("redis", &[old.resp_addr()]));
         check(&mut client, &[("MGET expired set edited read", r#"[nil nil nil "old"]"#)]);
-        // This is paid after all that its partition has owed before.
+        // This is sent after all earlier pending writes of its partition.
         run(&node, &["SET {unfetched}later 1"]);
         check(&mut old.connect(), &[("LLEN unfetched", ":2")]);
         assert_eq!(figure(&node, "in_sync"), 0.0);

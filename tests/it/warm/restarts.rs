@@ -29,7 +29,7 @@ fn assert_no_start(host: &mut Host, directives: &str, why: &str) {
     assert!(log.contains(why), "{directives}: {log}");
 }
 
-/// A snapshot, such as that of FLUSHALL itself, had the flush as a debt, and the next process emptied the server again.
+/// A snapshot, such as that of FLUSHALL itself, had the flush as a pending write, and the next process emptied the server again.
 #[test]
 fn a_flush_is_not_repeated() {
     for (persistence, flush) in
@@ -79,7 +79,7 @@ fn a_flush_with_an_unknown_outcome_is_not_repeated() {
 }
 
 #[test]
-fn the_debts_of_a_snapshot_undo_no_later_writes() {
+fn the_pending_writes_of_a_snapshot_undo_no_later_writes() {
     let old = redis();
     let relay = Relay::to(old.resp_addr());
     let Some(mut host) = start(PERSISTENCE[0], relay.addr, "copy") else { return };

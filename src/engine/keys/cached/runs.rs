@@ -3,6 +3,9 @@
 //! Such a *run* may write a key that it has deleted or found missing, as its tombstone then has the run's number. And it does
 //! not see the lifetimes that the cache has given meanwhile. A distributed transaction has new [`Keys`] for each command, so
 //! its partitions remember both.
+//!
+//! A DEL or EXPIRE of a missing key does not count as finding it missing, because a framework may begin to save a session
+//! that way.
 
 use super::Keys;
 use crate::engine::table::command::{Command, Spread, flag};
