@@ -5,6 +5,9 @@
 //! restores that unless the run is kept.
 //!
 //! Invariant: only the holder of the loan locks the machine, so nobody waits for that lock while a run is suspended.
+//!
+//! A call normally runs at its keys' node. Once the function has used several partitions, it runs at the client's node,
+//! and sees that node's state.
 
 use super::Vm;
 use super::library::Libraries;

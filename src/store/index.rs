@@ -2,6 +2,8 @@
 //!
 //! A document is a key that the index covers. It keeps its number for as long as it exists, so a search can pause anywhere.
 //! `db/search.rs` decides when documents are put in.
+//!
+//! The first document in each of the 256 partitions also pays for that share: up to 200 bytes, and 50 for each field.
 
 pub(crate) mod census;
 pub(super) mod check;

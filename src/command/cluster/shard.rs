@@ -3,6 +3,9 @@
 //! Clients that read from the nearest replica can then choose among all nodes.
 //!
 //! Only the map differs. Every node still takes every request, so a client with an outdated map gets the right replies too.
+//!
+//! GLIDE's `AZ_AFFINITY` skips the primary, even if it is the only node in the client's zone. Lettuce's
+//! `ReadFrom.subnet` fails while the subnet has no node. The manual therefore recommends other settings.
 
 use super::view::{Range, View};
 use crate::cluster::metadata::NodeId;

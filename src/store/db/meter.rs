@@ -5,6 +5,8 @@
 //!
 //! Invariant: `bytes` is the sum of the entries' weights, except for changes of the entry that is lent. Whatever moves entries
 //! in the table calls [`Db::take_back`] first.
+//!
+//! A weight is exact for a string, and an estimate for a collection.
 
 use super::Db;
 use crate::store::entry::Entry;

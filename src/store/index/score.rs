@@ -2,6 +2,8 @@
 //!
 //! A score is a sum over the terms of the query that the document has. A rare term counts more, which takes the [`Statistics`] of
 //! the whole index. These are integers, and terms are added in the order of the query, so each node computes the same bits.
+//!
+//! Unlike in Redis, `$weight` also applies to the stems and completions of a single word.
 
 use super::Index;
 use super::census::Statistics;

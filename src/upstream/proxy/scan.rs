@@ -1,10 +1,10 @@
 //! SCAN, which walks one server after the other.
 //!
 //! A server's cursor means nothing to the server that replaces it. So the client's cursor has a stamp of the servers, and the
-//! walk begins again if that no longer fits: keys may come twice, as SCAN allows, but none is left out.
+//! walk begins again if that no longer fits: keys may come twice, as SCAN allows, but normally none is left out.
 //!
 //! A replacement goes unnoticed in one case of 2,047, with a cursor of 2^32 or more, or if the server restarts at the same
-//! address and refuses INFO.
+//! address and refuses INFO. The walk may then miss keys.
 
 use super::redis::{elements, string};
 use super::{Fault, reply};

@@ -2,6 +2,10 @@
 //!
 //! A cache with a quota is a scope of its own. All other databases share what `maxmemory` leaves beside the quotas, whether or
 //! not these are used. So a cache that fills up costs nobody else a key, and finds its memory free.
+//!
+//! If the quotas leave less than an eighth of `maxmemory`, the other databases may use that eighth while it is free.
+//! They evict first when the node is full. In a cluster, a cache can exceed its quota briefly, because only primaries
+//! evict.
 
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::id;
