@@ -12,16 +12,17 @@ use crate::error::Error;
 use crate::os;
 use crate::server::free_port::FreePort;
 use futures_util::future::try_join_all;
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const REAP_INTERVAL: Duration = Duration::from_millis(500);
 const RESTART_DELAY: Duration = Duration::from_secs(10);
-/// How long the members may take to form their cluster or to make it whole.
+/// How long the members may make no progress in forming their cluster or making it whole.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Cluster<'a> {
@@ -153,19 +154,22 @@ impl<'a> Cluster<'a> {
             return Ok(());
         }
         let mut obstacle = "a member does not answer".to_string();
-        let settled = timeout(SETTLE_TIMEOUT, async {
-            loop {
-                let answers =
-                    try_join_all(self.members.iter_mut().map(|member| member.obstacle(running))).await?;
-                let Some(first) = answers.into_iter().flatten().next() else { return Ok(()) };
-                obstacle = first;
-                sleep(CHECK_INTERVAL).await;
+        let mut seen = HashSet::new();
+        let mut deadline = Instant::now() + SETTLE_TIMEOUT;
+        while Instant::now() < deadline {
+            let asked = try_join_all(self.members.iter_mut().map(|member| member.obstacle(running)));
+            let Ok(answers) = timeout_at(deadline, asked).await else { break };
+            let Some(first) = answers?.into_iter().flatten().next() else { return Ok(()) };
+            // An obstacle tells how much is left to do, so a new one means progress.
+            if seen.insert(first.clone()) {
+                deadline = Instant::now() + SETTLE_TIMEOUT;
             }
-        });
-        let settled = settled.await;
-        settled.map_err(|_| {
-            Error::Failed(format!("the cluster is not whole after {SETTLE_TIMEOUT:?}: {obstacle}"))
-        })?
+            obstacle = first;
+            sleep(CHECK_INTERVAL).await;
+        }
+        Err(Error::Failed(format!(
+            "the cluster is not whole, and has made no progress for {SETTLE_TIMEOUT:?}: {obstacle}"
+        )))
     }
 
     fn children(&mut self) -> impl Iterator<Item = &mut Child> {

@@ -148,7 +148,7 @@ async fn lock(dir: &Path, name: &str, how: fn(&File) -> Result<(), TryLockError>
 fn is_locked(file: &LockFile) -> Result<bool, Error> {
     let is_free = file.attempt(File::try_lock_shared)?;
     if is_free {
-        file.with(File::unlock)?;
+        file.with(os::unlock)?;
     }
     Ok(!is_free)
 }

@@ -189,8 +189,9 @@ fn check_settled(state: &State, running: usize) -> Result<(), String> {
         return Ok(());
     }
     let left = state.cluster.outlook.lock().left(map, state.cluster.now_ns());
-    if left.copies + left.hand_overs + left.drops + health.unserved() > 0 {
-        return Err("partitions are still moving".into());
+    let steps = left.copies + left.hand_overs + left.drops + health.unserved();
+    if steps > 0 {
+        return Err(format!("partitions are still moving (steps left: {steps})"));
     }
     let can_lose_a_node = running >= 3 && map.copies >= 2;
     if can_lose_a_node { safety::check(state) } else { Ok(()) }

@@ -102,7 +102,7 @@ impl Listing {
                 return Ok(());
             }
             if is_free {
-                self.holders.with(File::unlock)?;
+                self.holders.with(os::unlock)?;
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
         }

@@ -73,7 +73,7 @@ pub fn lock_name(directory: &Path, name: &OsStr) -> io::Result<Option<File>> {
 }
 
 pub fn unlock_name(file: &File) -> io::Result<()> {
-    file.unlock()
+    super::unlock(file)
 }
 
 /// These systems let a socket take 127.0.0.1 from a program that listens on all addresses, and with it that program's local clients.

@@ -39,7 +39,7 @@ impl Keys<'_> {
         }
     }
 
-    /// Locks the missing `key`, whose value is going to have these `tags`.
+    /// Locks the missing `key`. A removal by one of the `tags` ends the lock.
     pub(crate) fn lock_missing(&mut self, key: &[u8], lock: Lock, tags: Tags) {
         let (db, now_ms) = (self.db, self.now_ms);
         self.enter(key).0.lock_missing(db, key, Lock { is_placeholder: true, ..lock }, tags, now_ms);

@@ -103,3 +103,8 @@ mod tests {
         assert!(!is_writable_by_others(&file.metadata().unwrap()));
     }
 }
+
+/// Ends a lock that [`File::try_lock`] or [`File::try_lock_shared`] has taken.
+pub fn unlock(file: &File) -> io::Result<()> {
+    file.unlock()
+}

@@ -124,3 +124,11 @@ pub fn free_disk_bytes(path: &Path) -> Option<u64> {
     check(unsafe { GetDiskFreeSpaceExW(path.as_ptr(), &mut free, null_mut(), null_mut()) }).ok()?;
     Some(free)
 }
+
+pub fn unlock(file: &File) -> io::Result<()> {
+    match file.unlock() {
+        // Rust unlocks twice, and Wine gives the second call another error than Windows does.
+        Err(error) if error.raw_os_error() == Some(ERROR_LOCK_VIOLATION as i32) => Ok(()),
+        unlocked => unlocked,
+    }
+}

@@ -120,7 +120,7 @@ impl Attempt {
             return Patience { older_ns: limit_ns, younger_ns: limit_ns };
         }
         let older_ns = match (nodes, self.nodes_where(|_, member| !member.held.is_empty()).last()) {
-            // The attempt holds no lock, so nobody waits for it.
+            // The attempt holds no key locks, so no request for its keys waits for it.
             ([_], None) => u64::MAX,
             // Attempts that lock their nodes in ascending order do not deadlock with each other.
             ([node], Some(last)) if last < node && self.is_plan_pending => LONG_WAIT_NS,

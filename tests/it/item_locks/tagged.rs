@@ -69,9 +69,15 @@ fn a_write_that_a_tombstone_drops_does_not_hide_the_lock() {
 fn through_moves_and_a_failover() {
     let mut cluster = Cluster { nodes: vec![member(None)] };
     cluster.await_that("it serves", || cluster.is_spread(1));
+    ask(&mut cluster.nodes[0].connect(), "CACHE SET pages db=0 tombstone=10m");
     let lock_many = |node: &Server, tag: &str| {
         let mut client = node.connect();
         for key in 0..20 {
+            // A tombstone travels behind the lock of its key.
+            if key % 2 == 0 {
+                ask(&mut client, &format!("SET {tag}{key} v"));
+                ask(&mut client, &format!("DEL {tag}{key}"));
+            }
             lock(&mut client, &format!("{tag}{key} 600000 CREATE TAGS 1 {tag}"));
         }
     };

@@ -59,9 +59,12 @@ impl Partition {
     pub(crate) fn put_remains(&mut self, db: usize, remains: Entry, now_ms: i64) {
         self.cache_effect(db, |out| effect::write_remains(out, db, &remains));
         let old = self.dbs[db].remove(hash(remains.key()), remains.key());
-        if let Some(lock) = old.and_then(|old| old.attachment().lock) {
+        if let Some(old) = &old
+            && let Some(lock) = old.attachment().lock
+        {
+            let tags = if lock.is_placeholder { old.attachment().tags } else { Tags::NONE };
             let lock = Lock { is_placeholder: true, ..lock };
-            self.dbs[db].insert(Entry::placeholder(remains.key(), lock, Tags::NONE), now_ms);
+            self.dbs[db].insert(Entry::placeholder(remains.key(), lock, tags), now_ms);
         }
         self.dbs[db].put_remains(remains, now_ms);
     }

@@ -138,7 +138,8 @@ impl Partition {
         // Upstream knows nothing of locks, tags and accesses.
         if let Some(old) = &old {
             let lock = old.lock(now_ms).map(|lock| Lock { is_placeholder: false, ..lock });
-            entry.set_attachment(Attachment { lock, tags: old.attachment().tags });
+            let tags = if old.is_placeholder() { Tags::NONE } else { old.attachment().tags };
+            entry.set_attachment(Attachment { lock, tags });
         }
         let replaced = old.filter(|old| !old.is_placeholder());
         entry.set_clock(replaced.as_ref().map_or_else(|| recorder.fresh(now_ms), Entry::clock));
