@@ -85,6 +85,11 @@ pub fn free_disk_bytes(path: &Path) -> Option<u64> {
     (is_found && found.f_blocks > 0).then(|| u64::saturating_mul(found.f_bavail as _, found.f_frsize as _))
 }
 
+/// Ends a lock that [`File::try_lock`] or [`File::try_lock_shared`] has taken.
+pub fn unlock(file: &File) -> io::Result<()> {
+    file.unlock()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,9 +107,4 @@ mod tests {
         make_private(&file).unwrap();
         assert!(!is_writable_by_others(&file.metadata().unwrap()));
     }
-}
-
-/// Ends a lock that [`File::try_lock`] or [`File::try_lock_shared`] has taken.
-pub fn unlock(file: &File) -> io::Result<()> {
-    file.unlock()
 }
