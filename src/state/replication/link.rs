@@ -85,7 +85,7 @@ impl ReplicaLink {
         self.append_with(Haste::Now, record, effects);
     }
 
-    /// Sends a record. Replies wait for it only with [`Haste::Now`].
+    /// Sends a record. Ordinary replies wait for it only with [`Haste::Now`].
     #[inline]
     pub(super) fn append_with(&mut self, haste: Haste, record: &Record, effects: &[u8]) {
         self.last = self.lane().append_with(haste, record, effects);

@@ -72,11 +72,15 @@ class Recipe(unittest.TestCase):
             for node in NODES:
                 has_begun, is_dead = threading.Event(), threading.Event()
                 working = pool.submit(work, has_begun, is_dead)
-                has_begun.wait(PATIENCE_S)
-                with dead_node(node):
+                try:
+                    if not has_begun.wait(PATIENCE_S):
+                        working.result(0)
+                    with dead_node(node):
+                        is_dead.set()
+                        working.result(PATIENCE_S)
+                        check()
+                finally:
                     is_dead.set()
-                    working.result(PATIENCE_S)
-                    check()
 
 
 class Invalidation(Recipe):
