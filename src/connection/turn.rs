@@ -215,7 +215,7 @@ impl Connection {
                 return (0, Turn::Close);
             }
         }
-        if self.client.ending == Ending::Now {
+        if self.client.ending == Ending::Now || self.client.shared.has_given_up() {
             return (0, Turn::Close);
         }
         clock.sync();

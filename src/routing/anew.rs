@@ -80,7 +80,8 @@ impl PendingRequest<'_> {
                 ..*first
             };
             let request = self.request_of(shares.map(part).collect());
-            let (asked, _numbers) = super::ask_all(self.worker, std::slice::from_ref(&request), map.version);
+            let (asked, _numbers) =
+                super::ask_all(self.worker, self.client, std::slice::from_ref(&request), map.version);
             // A failure is dropped together with its answer.
             answers.clear();
             *self.failure = None;

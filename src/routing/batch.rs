@@ -194,7 +194,7 @@ impl Batch<'_> {
             let mut sent = requests.split_off_mut(..len).expect("at most all are sendable");
             let (mut asked, mut numbers): (Asks, Numbers) = match flight.take() {
                 Some(flight) => (flight.asked, flight.numbers),
-                None => ask_all(self.worker, sent, self.routed_under(sent)),
+                None => ask_all(self.worker, self.client, sent, self.routed_under(sent)),
             };
             let mut asked = &mut asked[..];
             while let Some(request) = sent.split_off_first_mut() {

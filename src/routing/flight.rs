@@ -74,7 +74,8 @@ impl Flight {
     #[cfg_attr(not(debug_assertions), inline)]
     #[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
     pub(crate) fn begin(worker: &Rc<Worker>, client: &Client) -> Flight {
-        let (asked, numbers) = ask_all(worker, &client.pipeline.forwarded, client.pipeline.routed_under);
+        let (asked, numbers) =
+            ask_all(worker, client, &client.pipeline.forwarded, client.pipeline.routed_under);
         let is_local = |(request, part): (&Forwarded, &Part)| {
             request.merge != Merge::Only && owes(&worker.state.cluster, std::slice::from_ref(part))
         };

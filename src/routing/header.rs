@@ -150,7 +150,7 @@ impl<'h> RequestHeader<'h> {
         (SharedPart { bytes, len: RequestHeader::LEN + if self.regions == 0 { 0 } else { 8 } }, own_part)
     }
 
-    /// The reverse of [`RequestHeader::split`]: joins this shared header of a bundle with one request's `own_part` part.
+    /// The reverse of [`RequestHeader::split`]: joins this shared header of a bundle with one request's `own_part`.
     #[inline]
     pub fn with_own(&self, own_part: &[u8; RequestHeader::OWN_LEN]) -> RequestHeader<'h> {
         let mut own_part = &own_part[..];

@@ -113,7 +113,7 @@ pub(super) async fn run_here(
         }
         match flow {
             Flow::Next => break,
-            _ if client.shared.has_withdrawn() && part.is_attempt() => {
+            _ if client.shared.has_given_up() || (client.shared.has_withdrawn() && part.is_attempt()) => {
                 client.refuse();
                 break;
             }

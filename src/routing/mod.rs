@@ -93,9 +93,15 @@ impl Asked {
 
 /// Sends the parts of these requests without waiting, as far as the links accept them. Nothing is sent if the map has changed
 /// since version `routed_under`: the keys of one part may have several primaries now, and later requests for some of them would
-/// arrive first.
-fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (Asks, Numbers) {
+/// arrive first. Nor is anything sent for a client that has given up.
+fn ask_all(
+    worker: &Rc<Worker>,
+    client: &Client,
+    requests: &[Forwarded],
+    routed_under: u64,
+) -> (Asks, Numbers) {
     let map = worker.state.cluster.local_map();
+    let may_send = map.version == routed_under && !client.shared.has_given_up();
     let began = Instant::now();
     let mut asked = Asks::new();
     let count = requests.iter().map(|request| request.parts.len()).sum();
@@ -109,8 +115,7 @@ fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (A
     for request in requests {
         for part in &request.parts {
             let is_followed = followed.pop_if(|nth| *nth == asked.len()).is_some();
-            let is_current =
-                map.version == routed_under && worker.state.keyspace.is_sharded_as(&request.sharding);
+            let is_current = may_send && worker.state.keyspace.is_sharded_as(&request.sharding);
             let target = if is_current { node_of(&map, part) } else { None };
             let Some(node) = target else {
                 asked.push(None);

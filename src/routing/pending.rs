@@ -236,7 +236,7 @@ impl PendingRequest<'_> {
             let answer = match asked.take() {
                 // Its node may have been declared down while the answers to earlier requests were awaited.
                 Some(asked) => await_reply(worker, part, asked, run.version, &mut self.client.report).await,
-                None if self.client.shared.has_given_up() => Err(CallError::Full),
+                None if self.is_given_up(part) => Err(CallError::Full),
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
                         let _staged = if large::is_large(part) {
@@ -300,7 +300,7 @@ impl PendingRequest<'_> {
                 Recovery::Fail(error) => return self.fail(part, error),
                 Recovery::Unknown(cause) => return self.unknown(part, cause),
             }
-            if is_overdue(worker, self.until) || self.client.shared.has_given_up() {
+            if is_overdue(worker, self.until) || self.is_given_up(part) {
                 if run.attempt.before > 0 {
                     return self.unknown(part, Cause::Unserved);
                 }
@@ -318,6 +318,12 @@ impl PendingRequest<'_> {
                 }
             }
         }
+    }
+
+    /// Whether `part` must no longer be sent. A consumer that has only stopped sending may still ask for a job that it has popped.
+    fn is_given_up(&self, part: &Part) -> bool {
+        let client = &self.client.shared;
+        client.has_given_up() && !(client.has_withdrawn() && part_only_reads(part))
     }
 
     /// Decides what to do after a part got no answer.
@@ -361,6 +367,9 @@ impl PendingRequest<'_> {
     /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
     async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
         let sender = link_soon(self.worker, node).await.ok_or(CallError::Full)?;
+        if self.is_given_up(part) {
+            return Err(CallError::Full);
+        }
         let asked = if large::is_large(part) {
             debug_assert!(self.request.required().is_none(), "watches do not travel this way");
             let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;

@@ -156,7 +156,7 @@ impl<'a> Coordinator<'a> {
         loop {
             let began_ns = cluster.now_ns();
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
-            let ended = if cluster.is_closing() || self.client.shared.has_given_up() {
+            let ended = if cluster.is_closing() {
                 Err(Abort::Unserved)
             } else {
                 self.attempt(&mut attempt, request, has_waited).await
@@ -276,9 +276,11 @@ impl<'a> Coordinator<'a> {
         request: &Distributed,
         has_waited: bool,
     ) -> Result<Outcome, Abort> {
+        self.require_client()?;
         let plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, request);
         self.report = Report::default();
         if let Some(decider) = self.begin(attempt, request, &plan).await? {
+            self.require_client()?;
             return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
         }
         let results = self.run_commands(attempt, request, has_waited).await?;
@@ -304,6 +306,11 @@ impl<'a> Coordinator<'a> {
             Box::pin(attempt.await_upstream()).await;
         }
         Ok(self.answer(attempt, request, results))
+    }
+
+    /// Fails if the client has given up, which it may do during any wait before the commit.
+    fn require_client(&self) -> Result<(), Abort> {
+        if self.client.shared.has_given_up() { Err(Abort::Unserved) } else { Ok(()) }
     }
 
     /// Publishes and counts what `attempt` has done.
@@ -383,6 +390,7 @@ impl<'a> Coordinator<'a> {
             results.push(done);
         }
         attempt.run_postponed(&mut postponed, &mut held_replies).await?;
+        self.require_client()?;
         if attempt.is_combined() && held_replies.has_dropped { Err(Abort::NoMemory) } else { Ok(results) }
     }
 

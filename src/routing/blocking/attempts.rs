@@ -185,7 +185,8 @@ impl Attempts<'_, '_> {
                 ..part
             });
         }
-        let (asked, mut numbers) = ask_all(worker, std::slice::from_ref(&all), state.cluster.version());
+        let (asked, mut numbers) =
+            ask_all(worker, self.pending.client, std::slice::from_ref(&all), state.cluster.version());
         let mut pending = self.pending.with(&all);
         let mut answers = Vec::new();
         for (part, asked) in all.parts.iter().zip(asked) {

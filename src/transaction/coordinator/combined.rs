@@ -35,9 +35,6 @@ impl Coordinator<'_> {
         // Equal replies in separate requests say little about the next.
         self.foresight.guess_nothing();
         for _ in 0..ATTEMPTS {
-            if self.client.shared.has_given_up() {
-                break;
-            }
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
             attempt.budget = Some(Budget {
                 round_trips: ROUND_TRIPS + requests.len() / REQUESTS_PER_ROUND_TRIP,

@@ -20,6 +20,7 @@ WRITES = {
     "mset": (6379, "MSET {0} older {0}:b older"),
     "multi": (6379, "MULTI\r\nSET {0} older\r\nSET {0}:b older\r\nEXEC"),
     "script": (6379, "EVAL \"return redis.call('SET', KEYS[1], 'older')\" 2 {0} {0}:b"),
+    "pipeline": (6379, "SET {0}:a 1\r\nRPUSH {0}:b 1\r\nRENAME {0}:a {0}:c\r\nSET {0} older"),
     "memcached": (11211, "set {0} 0 0 5\r\nolder"),
 }
 
