@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// How long the lock lasts without a renewal.
-const HOLD: Duration = Duration::from_secs(3);
+/// The least time for which the lock lasts without a renewal.
+const MIN_HOLD: Duration = Duration::from_secs(3);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of a computation for [`get_or_compute_with`](crate::Cache::get_or_compute_with).
@@ -58,7 +58,8 @@ impl Cache {
     ///
     /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, those that wait at its node get
     /// [`Error::ComputeFailed`], and one at another node tries next. If it panics or is
-    /// cancelled, the next one computes; if its node dies, after at most three seconds. A value that somebody sets
+    /// cancelled, the next one computes; if its node dies, after three seconds, or three times
+    /// `cluster-lease-time` if that is longer. A value that somebody sets
     /// meanwhile is not overwritten. If `key` is removed meanwhile, also by a tag of `options`, the result is returned and not
     /// stored, as it may be out of date. `compute` must not itself ask for `key`, or lock it.
     ///
@@ -150,9 +151,10 @@ impl Cache {
         {
             return Ok(Claim::Found(value));
         }
-        let lock = match self.acquire(key, HOLD, Duration::MAX, tags).await {
+        let hold = self.hold();
+        let lock = match self.acquire(key, hold, Duration::MAX, tags).await {
             // Locks take no tags during an upgrade from 0.2.0.
-            Err(Error::Refused(_)) if !tags.is_empty() => self.acquire(key, HOLD, Duration::MAX, &[]).await?,
+            Err(Error::Refused(_)) if !tags.is_empty() => self.acquire(key, hold, Duration::MAX, &[]).await?,
             lock => lock?,
         };
         Ok(match lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {
@@ -186,12 +188,18 @@ impl Cache {
         }
     }
 
+    /// How long the lock lasts without a renewal. It must outlast a failover of its key, during which renewals wait.
+    fn hold(&self) -> Duration {
+        MIN_HOLD.max(3 * self.named.host.state.cluster.lease_time())
+    }
+
     /// Renews `lock` until the result is dropped.
     fn keep_renewing(&self, lock: &Lock) -> oneshot::Sender<()> {
         let ((renewing, mut ended), holder) = (oneshot::channel(), lock.holder().clone());
+        let hold = self.hold();
         self.named.host.spawn(async move {
             while timeout(RENEW_INTERVAL, &mut ended).await.is_err() {
-                if let Err(Error::LockLost) = holder.renew(HOLD).await {
+                if let Err(Error::LockLost) = holder.renew(hold).await {
                     break;
                 }
             }

@@ -267,3 +267,28 @@ async fn calls_and_the_near_cache_go_on_through_a_failover_and_stop_without_a_ma
     third.stop();
     assert!(in_time(reads.join_all()).await.iter().all(|read| matches!(read, Err(Error::Stopped))));
 }
+
+/// Their locks ran out while the renewals waited for the new primary.
+#[tokio::test]
+async fn values_that_are_computed_during_a_slow_failover_are_stored() {
+    let ([first, second, _third], _files) = three(&[("cluster-lease-time", "5000")]).await;
+    let shop = second.cache("shop");
+    let steps = Arc::new(tokio::sync::Barrier::new(KEYS + 1));
+    let mut computations = JoinSet::new();
+    for key in keys() {
+        let (shop, steps) = (shop.clone(), Arc::clone(&steps));
+        let compute = async move {
+            steps.wait().await;
+            steps.wait().await;
+            Ok::<u32, Error>(1)
+        };
+        computations.spawn(async move { shop.get_or_compute(&key, &Options::new(), compute).await.unwrap() });
+    }
+    in_time(steps.wait()).await;
+    first.stop();
+    eventually("the others take over", async || ask(&second, "CLUSTER INFO").contains("cluster_size:2"))
+        .await;
+    in_time(steps.wait()).await;
+    in_time(computations.join_all()).await;
+    assert!(all_are(&shop, Some(1)).await);
+}
