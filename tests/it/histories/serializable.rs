@@ -167,6 +167,7 @@ fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
         mix,
         began: Instant::now(),
         elements: AtomicU64::new(0),
+        region_changes: AtomicU64::new(0),
         history: Mutex::default(),
         stop: AtomicBool::new(false),
     });
@@ -185,7 +186,11 @@ fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
     rng.shuffle(&mut due);
     let (way, mut has_taken_way) = (mix.way(), false);
     let has_taken = |node: &Node| info(&mut Client::connect(node.place.addr).expect("it runs"), way) > 0;
-    while !due.is_empty() || shared.began.elapsed().as_secs() < seconds {
+    let changes = || shared.region_changes.load(Ordering::Relaxed);
+    let lacks_changes = || placement == Placement::Changing && changes() < 3;
+    // On a busy machine, regions change too slowly for a short run.
+    let length_s = || if lacks_changes() { seconds + 120 } else { seconds };
+    while !due.is_empty() || shared.began.elapsed().as_secs() < length_s() {
         std::thread::sleep(Duration::from_millis(rng.u64(300..1000)));
         // A restart resets the counters of its node.
         has_taken_way |= nodes.iter().any(has_taken);
@@ -197,16 +202,18 @@ fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
     }
     drop(stop);
     clients.into_iter().for_each(|client| client.join().expect("it does not panic"));
-    let changes = changing.map(|changing| changing.join().expect("it does not panic"));
-    judge(&shared, &nodes, &format!("seed {seed}, {faults:?}, changes of regions: {changes:?}"));
-    assert!(changes.is_none_or(|changes| changes > 2), "only {changes:?} regions were made or dissolved");
+    if let Some(changing) = changing {
+        changing.join().expect("it does not panic");
+    }
+    judge(&shared, &nodes, &format!("seed {seed}, {faults:?}, changes of regions: {}", changes()));
+    assert!(!lacks_changes(), "only {} regions were made or dissolved", changes());
     has_taken_way |= nodes.iter().any(has_taken);
     assert!(has_taken_way, "{way} stayed 0");
 }
 
-/// Makes and dissolves regions until the clients stop; returns how often that has succeeded.
-fn change_regions(shared: &Shared, mut rng: fastrand::Rng) -> usize {
-    let (mut regions, mut changes) = (["list:", "list:1", "queue:", ""].map(|prefix| (prefix, false)), 0);
+/// Makes and dissolves regions until the clients stop.
+fn change_regions(shared: &Shared, mut rng: fastrand::Rng) {
+    let mut regions = ["list:", "list:1", "queue:", ""].map(|prefix| (prefix, false));
     while !shared.stop.load(Ordering::Relaxed) {
         let ((prefix, exists), node) =
             (&mut regions[rng.usize(..4)], shared.nodes[rng.usize(..shared.nodes.len())].0);
@@ -214,10 +221,11 @@ fn change_regions(shared: &Shared, mut rng: fastrand::Rng) -> usize {
         let reply = Client::connect(node).and_then(|mut client| client.call(&order));
         // An order to a node that is down is given again.
         *exists ^= reply.is_ok();
-        changes += usize::from(reply.is_ok_and(|reply| !reply.is_error()));
+        if reply.is_ok_and(|reply| !reply.is_error()) {
+            shared.region_changes.fetch_add(1, Ordering::Relaxed);
+        }
         std::thread::sleep(Duration::from_millis(rng.u64(..200)));
     }
-    changes
 }
 
 /// Fails if the history has anomalies. All of it is then kept in a file.
@@ -259,6 +267,8 @@ struct Shared {
     began: Instant,
     /// How many elements have been given out.
     elements: AtomicU64,
+    /// How many regions were made or dissolved.
+    region_changes: AtomicU64,
     history: Mutex<Vec<Operation>>,
     stop: AtomicBool,
 }
