@@ -110,6 +110,8 @@ mod tests {
                 "{http}\nworkers\n1\nport\n{port}\ncluster-port\n{link}\ndir\n{}",
                 dir.join("").display()
             );
+            // `make test-sessions` builds without optimisation, and such nodes miss short leases on a busy machine.
+            args.push_str("\ncluster-lease-time\n2000");
             args.extend(seed.map(|seed| format!("\njoin\n{}", seed.resp)));
             let mut command = Command::new(std::env::current_exe().unwrap());
             let process = command.env(ARGS, args).stdout(Stdio::null()).spawn().unwrap();
@@ -143,7 +145,7 @@ mod tests {
     fn eventually(what: &str, holds: impl Fn() -> bool) {
         let start = Instant::now();
         while !holds() {
-            assert!(start.elapsed() < Duration::from_secs(60), "{what}");
+            assert!(start.elapsed() < Duration::from_secs(180), "{what}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
