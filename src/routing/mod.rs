@@ -4,7 +4,7 @@
 //! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/place/waves.rs`); the answers
 //! are awaited in order (`batch.rs`). As long as they are plain and nothing fails, `flight.rs` does that without futures.
 //! While no node serves a key (its primary is dead, or the partition is moving), the request is held and sent
-//! again under the next map, up to a deadline (`pending.rs`). A request that may have run is sent again only if it
+//! again under the next map, up to a deadline (`pending/retry.rs`). A request that may have run is sent again only if it
 //! changes nothing, or if its partition would know that it has run (`state/replication/completions.rs`).
 
 mod anew;
