@@ -94,3 +94,39 @@ fn the_log_has_them_before_and_after_a_rewrite() {
         check(host.server(), &known);
     }
 }
+
+/// The samples are from version 0.3.0. With `SHOAL_WRITE_SAMPLE` set, the test first writes them.
+#[test]
+fn the_samples_with_tagged_locks_of_missing_keys_open() {
+    const LOGGED: &[&str] = &["--appendonly", "yes"];
+    const LOG: &str = "log-1-tagged-locks";
+    const SNAPSHOT: &str = "shoal-1-tagged-locks.rdb";
+    const CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
+    if std::env::var_os("SHOAL_WRITE_SAMPLE").is_some() {
+        let Some(mut host) = Host::new(LOGGED) else { return };
+        let mut client = host.start();
+        for name in ["price", "stock", "outdated"] {
+            lock(&mut client, &format!("{name} {CENTURY_MS} CREATE TAGS 2 shop {name}"));
+        }
+        ask(&mut client, "TAG.DEL ANY outdated");
+        ask(&mut client, "SAVE");
+        host.stop();
+        host.keep_log(LOG);
+        host.keep_file("dump.rdb", SNAPSHOT);
+    }
+    for has_log in [false, true] {
+        let Some(mut host) = Host::new(if has_log { LOGGED } else { &[] }) else { return };
+        if has_log {
+            host.restore_log(LOG);
+        } else {
+            host.restore_file("dump.rdb", SNAPSHOT);
+        }
+        let mut client = host.start();
+        eventually("the data is loaded", || said(&mut client, "DBSIZE") == ":0");
+        for (tag, locks_before) in [("price", 2), ("shop", 1)] {
+            assert_eq!(ask(&mut client, "ITEM.LOCKS").items().len(), locks_before);
+            ask(&mut client, &format!("TAG.DEL ANY {tag}"));
+        }
+        assert_eq!(said(&mut client, "ITEM.LOCKS"), "[]");
+    }
+}
