@@ -50,14 +50,18 @@ impl Keys<'_> {
     pub(crate) fn placeholder(&mut self, key: &[u8]) -> Option<&Entry> {
         let db = self.db;
         let (partition, h) = self.enter(key);
-        partition.dbs[db].find(h, key).filter(|entry| entry.is_placeholder())
+        partition.dbs[db].placeholder(h, key)
     }
 
     /// Ends the lock of `key` if that is missing. Its holder is making a value, which a delete has just outdated.
     pub(crate) fn void_lock_of_missing(&mut self, key: &[u8]) {
+        if self.is_confined {
+            return;
+        }
         let db = self.db;
+        let (partition, h) = self.enter(key);
         // A replica is told of it: a delete that is replayed ends no such lock, as those in the logs of 0.1.0 did not.
-        if !self.is_confined && self.enter(key).0.remove_placeholder(db, key) {
+        if partition.remove_placeholder(db, h, key) {
             self.dirty += 1;
             self.awake(key);
         }

@@ -185,9 +185,8 @@ impl Keys<'_> {
             && self.rules_for(key).tombstone_ms > 0
             && tombstone.run != self.run(at)
         {
-            let entry = self.held[at].1.dbs[self.db].find(h, key);
-            let ends_lock =
-                entry.is_some_and(|entry| entry.is_placeholder() && !entry.attachment().tags.is_empty());
+            let placeholder = self.held[at].1.dbs[self.db].placeholder(h, key);
+            let ends_lock = placeholder.is_some_and(|entry| !entry.attachment().tags.is_empty());
             self.note_use(key, Use::Dropped { tombstone, ends_lock });
         }
     }
@@ -271,14 +270,14 @@ impl Keys<'_> {
 
     #[inline(never)]
     fn apply_pending(&mut self) {
-        let own = self.db;
+        let selected_db = self.db;
         for (key, (db, what)) in std::mem::take(&mut self.rare().pending.uses) {
             self.db = db;
             if let Some((at, h)) = self.search(&key) {
                 self.apply_rule(at, h, &key, what);
             }
         }
-        self.db = own;
+        self.db = selected_db;
     }
 
     fn apply_rule(&mut self, at: usize, h: u32, key: &[u8], what: Use) {

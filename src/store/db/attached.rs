@@ -16,6 +16,14 @@ impl Db {
         self.index.as_ref().map_or(0, |index| index.placeholders)
     }
 
+    /// The entry that holds the lock of `key`, if that key is missing; `h` is its hash.
+    pub(crate) fn placeholder(&self, h: u32, key: &[u8]) -> Option<&Entry> {
+        if self.placeholders() == 0 {
+            return None;
+        }
+        self.find(h, key).filter(|entry| entry.is_placeholder())
+    }
+
     /// Number of sessions of the State Server, which are never evicted.
     pub(crate) fn sessions(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.sessions)

@@ -11,8 +11,9 @@ impl Partition {
     /// Sets or removes the lock of `key`. A placeholder comes and goes with its lock. In an undoable run, a key that
     /// exists must have been saved.
     pub(crate) fn set_lock(&mut self, db: usize, key: &[u8], lock: Option<Lock>, now_ms: i64) {
-        let (table, h) = (&mut self.dbs[db], hash(key));
-        let placeholder = table.find(h, key).filter(|entry| entry.is_placeholder());
+        let h = hash(key);
+        let table = &mut self.dbs[db];
+        let placeholder = table.placeholder(h, key);
         match lock {
             Some(lock) if lock.is_placeholder => {
                 let tags = placeholder.map(|entry| entry.attachment().tags.owned()).unwrap_or_default();
@@ -43,12 +44,11 @@ impl Partition {
     }
 
     /// Ends the lock of `key` if that is missing, by an effect of its own; returns whether it did.
-    pub(crate) fn remove_placeholder(&mut self, db: usize, key: &[u8]) -> bool {
-        let table = &self.dbs[db];
-        if table.placeholders() == 0 || !table.find(hash(key), key).is_some_and(Entry::is_placeholder) {
+    pub(crate) fn remove_placeholder(&mut self, db: usize, h: u32, key: &[u8]) -> bool {
+        if self.dbs[db].placeholder(h, key).is_none() {
             return false;
         }
-        let old = self.dbs[db].remove(hash(key), key);
+        let old = self.dbs[db].remove(h, key);
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.save(db, key, old);
         }
@@ -58,10 +58,11 @@ impl Partition {
 
     /// Tells the replicas the version, the tags and the lock of `key`. A replica that lacks the key ignores that.
     pub(crate) fn note_attachment(&mut self, db: usize, key: &[u8]) {
-        if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db))
+        if let Some(replication) = &mut self.replication
+            && replication.copies(db)
             && let Some(entry) = self.dbs[db].find(hash(key), key)
         {
-            effect::write_attach(own.effects(), db, entry);
+            effect::write_attach(replication.effects(), db, entry);
         }
     }
 }
