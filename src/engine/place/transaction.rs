@@ -21,6 +21,7 @@ use crate::engine::table::needs::{is_keyless, moves_keys};
 use crate::engine::table::{self, Row};
 use crate::state::cluster::Route;
 use crate::state::keyspace::Held;
+use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
 use std::sync::atomic::Ordering;
 
@@ -29,8 +30,8 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     if !context.state.cluster.is_on() {
         return None;
     }
-    let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
-    let (state, is_peer) = (context.state, context.client.is_peer());
+    let state = context.state;
+    let is_peer = context.client.is_peer();
     let wave = match turn(context, multi, held) {
         Turn::Now => None,
         Turn::InWave(wave) => Some(wave),
@@ -40,19 +41,11 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         }
         Turn::Afterwards => return Some(Flow::Contended),
     };
-    let wandering: SmallVec<[Option<bool>; 2]> = queued()
+    let wandering: SmallVec<[Option<bool>; 2]> = queued(multi)
         .filter(|(row, _)| !is_peer && runs_script(row.command))
         .map(|(row, args)| wanders(context, row, args))
         .collect();
-    // A script that strays makes the transaction run again, and a command without keys cannot be undone.
-    let cannot_be_repeated = || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command));
-    let concerns_all_nodes = || {
-        !is_peer
-            && queued().any(|(row, args)| {
-                row.command.redefines_indexes() || moves_keys(&state.keyspace.sharding(), row.command, args)
-            })
-    };
-    let must_distribute = wandering.contains(&Some(true)) || cannot_be_repeated() || concerns_all_nodes();
+    let must_distribute = must_distribute(context, multi, &wandering);
     if held.is_empty() && !must_distribute {
         return context.client.would_overtake(state).then_some(Flow::Contended);
     }
@@ -63,18 +56,18 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     for (row, _) in &multi.queue {
         note_written(context, row.command, held);
     }
-    if let Some((row, args)) = queued().find(|(row, _)| !row.command.keys.is_empty()) {
+    if let Some((row, args)) = queued(multi).find(|(row, _)| !row.command.keys.is_empty()) {
         super::aware::note_keys(state, context.client, row.command, args);
     }
     let may_read_copies = !std::mem::take(&mut context.client.request.needs_primary) && !must_distribute;
     let may_meet_readers = state.cluster.read_leases.may_have_readers(context.client.db)
-        || queued().any(|(row, _)| row.is(Fact::Selects));
+        || queued(multi).any(|(row, _)| row.is(Fact::Selects));
     let watching = &context.client.watching;
     let watches = watching.has_keys();
     let route = state.cluster.route(held);
-    let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
+    let may_meet_readers_elsewhere = may_meet_readers && matches!(route, Route::At(_));
     let spans_replicated = held.len() > 1
-        && (queued().any(|(row, _)| writes(row)) || (may_meet_readers && matches!(route, Route::At(_))))
+        && (may_write(multi) || may_meet_readers_elsewhere)
         && !is_peer
         && state.cluster.is_any_copied(held);
     let takes_watches_along = !watching.elsewhere.is_empty()
@@ -87,7 +80,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     let may_forward = fits_one_node
         && watching.keys.is_empty()
         && !wandering.contains(&None)
-        && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
+        && !queued(multi).any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
     let has_large_args = may_forward
         && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
     match route {
@@ -101,45 +94,10 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         }
         Route::Reserved if fits_one_node => return Some(Flow::Reserved),
         Route::Here if fits_one_node && !has_large_args => {
-            let passage = if may_meet_readers && leased::sees_uncommitted(state, held) {
-                Passage::Distribute
-            } else if locked::may_be_locked(held) {
-                locked::of_transaction(state, context.client, &multi.queue, held)
-            } else {
-                Passage::Run
-            };
-            match passage {
-                Passage::Run
-                    if queued().any(|(row, args)| {
-                        would_forestall(state, context.client, row.command, args, held)
-                    }) =>
-                {
-                    return Some(Flow::Reserved);
-                }
-                Passage::Run => {
-                    queued()
-                        .for_each(|(row, args)| count_for_regions(context, row.command, args, held, true));
-                    if queued().any(|(row, _)| writes(row)) {
-                        waves::note_own_change(context, &queued().collect::<SmallVec<[_; 4]>>(), held);
-                    }
-                    return context.client.would_overtake(state).then_some(Flow::Contended);
-                }
-                Passage::Wait => return Some(Flow::Reserved),
-                Passage::Refuse => {
-                    context.answer_error(&crate::engine::error::exec_refused(&script_run::busy_elsewhere()))
-                }
-                Passage::Distribute => {
-                    let watching = if is_peer {
-                        Default::default()
-                    } else {
-                        std::mem::take(&mut context.client.watching)
-                    };
-                    distribute(context, Distributed::transaction(&multi.queue, watching));
-                }
-            }
+            return place_here(context, multi, held, may_meet_readers);
         }
-        _ if context.client.is_peer() => context.client.refuse(),
-        _ if !watches && queued().all(|(row, _)| is_keyless(row.command)) => {
+        _ if is_peer => context.client.refuse(),
+        _ if !watches && queued(multi).all(|(row, _)| is_keyless(row.command)) => {
             return context.client.would_overtake(state).then_some(Flow::Contended);
         }
         Route::Here | Route::At(_) | Route::Nowhere
@@ -155,9 +113,79 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     Some(Flow::Next)
 }
 
+/// The commands of a transaction, with their arguments.
+fn queued(multi: &Multi) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
+    multi.queue.iter().map(|(row, args)| (*row, args.as_args()))
+}
+
+fn may_write(multi: &Multi) -> bool {
+    queued(multi).any(|(row, _)| row.command.flags.any(flag::WRITE | flag::SCRIPT))
+}
+
+/// Whether a transaction must be distributed wherever its keys are. `wandering` has the result of [`wanders`] for each script.
+fn must_distribute(context: &RequestContext, multi: &Multi, wandering: &[Option<bool>]) -> bool {
+    if wandering.contains(&Some(true)) {
+        return true;
+    }
+    // A script that strays makes the transaction run again, and a command without keys cannot be undone.
+    if !wandering.is_empty() && queued(multi).any(|(row, _)| is_keyless(row.command)) {
+        return true;
+    }
+    let concerns_all_nodes = |(row, args): (&Row, Args)| {
+        row.command.redefines_indexes() || moves_keys(&context.state.keyspace.sharding(), row.command, args)
+    };
+    !context.client.is_peer() && queued(multi).any(concerns_all_nodes)
+}
+
+/// Places a transaction whose keys this node serves; `None` if it can run now. Other transactions may have locked them.
+fn place_here(
+    context: &mut RequestContext,
+    multi: &Multi,
+    held: &Held<'_>,
+    may_meet_readers: bool,
+) -> Option<Flow> {
+    let state = context.state;
+    let passage = if may_meet_readers && leased::sees_uncommitted(state, held) {
+        Passage::Distribute
+    } else if locked::may_be_locked(held) {
+        locked::of_transaction(state, context.client, &multi.queue, held)
+    } else {
+        Passage::Run
+    };
+    match passage {
+        Passage::Run => {
+            if queued(multi)
+                .any(|(row, args)| would_forestall(state, context.client, row.command, args, held))
+            {
+                return Some(Flow::Reserved);
+            }
+            for (row, args) in queued(multi) {
+                count_for_regions(context, row.command, args, held, true);
+            }
+            if may_write(multi) {
+                waves::note_own_change(context, &queued(multi).collect::<SmallVec<[_; 4]>>(), held);
+            }
+            context.client.would_overtake(state).then_some(Flow::Contended)
+        }
+        Passage::Wait => Some(Flow::Reserved),
+        Passage::Refuse => {
+            context.answer_error(&crate::engine::error::exec_refused(&script_run::busy_elsewhere()));
+            Some(Flow::Next)
+        }
+        Passage::Distribute => {
+            let watching = if context.client.is_peer() {
+                Default::default()
+            } else {
+                std::mem::take(&mut context.client.watching)
+            };
+            distribute(context, Distributed::transaction(&multi.queue, watching));
+            Some(Flow::Next)
+        }
+    }
+}
+
 /// Forwards a transaction with the client's watches. In a later `wave`, it goes to whichever node serves it by then.
 fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, route: Route, wave: Option<u16>) {
-    let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
     let node = waves::node_of(&context.state.cluster, route);
     let part = Part {
         target: Target::Partition(held[0].0),
@@ -167,7 +195,7 @@ fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, route: Rou
         is_recorded: held.len() == 1,
         places: Vec::new(),
     };
-    let publishes = queued().any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
+    let publishes = queued(multi).any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
     let holds = publishes && messages::holds_published(context);
     let was_owed = context.client.pipeline.is_owed;
     let watched = std::mem::take(&mut context.client.watching.elsewhere);
@@ -177,7 +205,7 @@ fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, route: Rou
     if let Some(wave) = wave {
         context.client.pipeline.defer_last(wave, was_owed);
     }
-    for (row, args) in queued() {
+    for (row, args) in queued(multi) {
         record::passed_on(context, row, args);
         context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
     }
@@ -210,8 +238,7 @@ fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
     if context.client.pipeline.forwarded.is_empty() && !waves::has_own_changes(context.client, held) {
         return Turn::Now;
     }
-    let mut commands: SmallVec<[_; 4]> =
-        multi.queue.iter().map(|(row, args)| (*row, args.as_args())).collect();
+    let mut commands: SmallVec<[_; 4]> = queued(multi).collect();
     // Its messages are held until the earlier requests are answered, unless a node cannot do that.
     commands.retain(|(row, _)| !row.command.flags.has(flag::PUBSUB));
     let would_be_heard = commands.len() < multi.queue.len() && !context.state.orders_messages();
