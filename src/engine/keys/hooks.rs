@@ -9,7 +9,7 @@ use crate::state::warm::Refusal;
 use shoal_protocol::resp::Args;
 
 impl Keys<'_> {
-    /// Gets ready for a request that runs on this node; `None` unless it has to wait for keys from upstream.
+    /// Gets ready for a request that runs on this node; `None` unless it has to wait for warm mode.
     #[inline(always)]
     pub(in crate::engine) fn prepare(
         &mut self,
@@ -18,8 +18,7 @@ impl Keys<'_> {
         args: Args,
     ) -> Option<Flow> {
         if self.state.warm.is_on() {
-            if command.may_change() && self.state.is_warming(self.db) && self.state.warm.holds_writes(self.db)
-            {
+            if self.awaits_switch(self.db, command) {
                 return Some(Flow::Contended);
             }
             if self.need_fetches(self.db, command, args, &mut client.request.fetches) {

@@ -65,6 +65,11 @@ impl From<Refusal> for CmdError {
 }
 
 impl Keys<'_> {
+    /// Whether `command` has to wait, as the servers of database `db` are about to take over.
+    pub(crate) fn awaits_switch(&self, db: usize, command: &Command) -> bool {
+        command.may_change() && self.state.is_warming(db) && self.state.warm.holds_writes(db)
+    }
+
     /// Whether a request in database `db` has to wait for its client's `fetches`, which this starts.
     #[cold]
     pub(crate) fn need_fetches(

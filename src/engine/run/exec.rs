@@ -112,15 +112,34 @@ impl Stages for Exec {
         keys: &mut Keys,
     ) -> Option<Flow> {
         keys.looks_only = std::mem::take(&mut context.client.request.reads_copy);
-        if context.state.warm.is_on() {
-            let Some(admitted) = fetch_keys(context, keys) else { return Some(Flow::Reserved) };
-            self.refusal.set(admitted.err());
-        }
-        None
+        if context.state.warm.is_on() { self.prepare_warm(context, keys) } else { None }
     }
 }
 
 impl Exec {
+    /// Gets the transaction's keys from upstream, or notes the refusal; `None` unless it has to wait.
+    #[cold]
+    fn prepare_warm(&self, context: &mut RequestContext, keys: &mut Keys) -> Option<Flow> {
+        let mut admitted = Ok(());
+        let client = &mut *context.client;
+        let mut db = keys.db;
+        let mut waits = false;
+        for (row, args) in client.multi.iter().flat_map(|multi| &multi.queue) {
+            waits |= keys.need_fetches(db, row.command, args.as_args(), &mut client.request.fetches);
+            admitted = admitted.and(keys.admit_all(db, row.command, args.as_args(), &client.request.fetches));
+            // Watches would not outlast the switch, so a transaction with watches is refused instead.
+            if keys.awaits_switch(db, row.command) && !client.watching.has_keys() {
+                return Some(Flow::Contended);
+            }
+            db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
+        }
+        if waits {
+            return Some(Flow::Reserved);
+        }
+        self.refusal.set(admitted.err());
+        None
+    }
+
     /// Runs and records the transaction, and returns the watches that have to be ended. If one of its scripts strays, all is
     /// undone, and the error says how the request goes on.
     fn run<'s>(
@@ -193,21 +212,6 @@ fn partitions_of(context: &RequestContext, multi: &Multi, sharding: &Sharding) -
     if needs_all { None } else { Some(partitions) }
 }
 
-/// Fails if the transaction cannot have all its keys from upstream; `None` while it has to wait for them.
-#[cold]
-fn fetch_keys(context: &mut RequestContext, keys: &mut Keys) -> Option<Result<(), Refusal>> {
-    let mut admitted = Ok(());
-    let client = &mut *context.client;
-    let mut db = keys.db;
-    let mut waits = false;
-    for (row, args) in client.multi.iter().flat_map(|multi| &multi.queue) {
-        waits |= keys.need_fetches(db, row.command, args.as_args(), &mut client.request.fetches);
-        admitted = admitted.and(keys.admit_all(db, row.command, args.as_args(), &client.request.fetches));
-        db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
-    }
-    (!waits).then_some(admitted)
-}
-
 /// Runs the queued commands of a transaction, under the locks of all its keys.
 fn run_queue<'s>(
     context: &mut RequestContext<'s, '_>,
@@ -232,4 +236,55 @@ fn run_queue<'s>(
         }
     }
     context.client.request.waiting = Waiting::Allowed;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::engine::client::Client;
+    use crate::engine::clock::Clock;
+    use crate::engine::context::Prefetched;
+    use crate::state::State;
+    use crate::state::caches::bit;
+    use shoal_protocol::resp::{Output, Proto};
+
+    #[test]
+    fn a_transaction_that_writes_waits_for_a_switch_unless_it_has_watches() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let mut config = Config::default();
+        config
+            .set("upstream", &format!("redis {}", server.local_addr().expect("an address")))
+            .expect("a directive");
+        config.set("upstream-mode", "warm").expect("a directive");
+        let state = &State::new(config, 1, crate::command::server::acl::catalogue());
+        let mut context = RequestContext {
+            state,
+            stats: state.stats.worker(0),
+            client: &mut Client::detached(state),
+            out: &mut Output::new(Proto::Resp2),
+            clock: &mut Clock::new(),
+            pause: None,
+        };
+        // The reply to the last of the requests, unless that has to wait.
+        let mut call = |requests: &[&str]| {
+            let mut reply = None;
+            for request in requests {
+                let args = OwnedArgs::from_iter(request.split(' ').map(str::as_bytes));
+                let flow = crate::engine::call(&mut context, args.as_args(), &Prefetched::default());
+                reply =
+                    (flow == Flow::Next).then(|| String::from_utf8(context.out.take_bytes()).expect("text"));
+            }
+            reply
+        };
+        state.drain(bit(0));
+        assert_eq!(call(&["MULTI", "SET key value", "EXEC"]), None);
+        state.warm.release_writes();
+        assert_eq!(call(&["EXEC"]).as_deref(), Some("*1\r\n+OK\r\n"));
+
+        state.drain(bit(0));
+        assert_eq!(call(&["MULTI", "STRLEN key", "EXEC"]).as_deref(), Some("*1\r\n:5\r\n"));
+        let watched = call(&["WATCH key", "MULTI", "SET key other", "EXEC"]).expect("a reply");
+        assert!(watched.contains("TRYAGAIN"), "{watched}");
+    }
 }
