@@ -40,8 +40,11 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
             "hint holders: one is down or has restarted, and the cluster is yet to allow for that".into()
         );
     }
-    if health.voters.is_changing || !health.voters.has_majority(stays) {
-        return Err("majority: the other running nodes are not most of the voters".into());
+    if !health.voters.has_majority(stays) {
+        return Err("majority: without this node, too few voters would run to form a majority".into());
+    }
+    if health.voters.is_changing {
+        return Err("majority: the cluster is changing its voters".into());
     }
     let failing = disks::failing(map);
     let is_unstored = |a: &&Assignment| a.in_sync.iter().all(|node| !stays(*node) || failing.contains(node));
