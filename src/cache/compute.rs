@@ -151,7 +151,7 @@ impl Cache {
         {
             return Ok(Claim::Found(value));
         }
-        let hold = self.hold();
+        let hold = self.lock_duration();
         let lock = match self.acquire(key, hold, Duration::MAX, tags).await {
             // Locks take no tags during an upgrade from 0.2.0.
             Err(Error::Refused(_)) if !tags.is_empty() => self.acquire(key, hold, Duration::MAX, &[]).await?,
@@ -189,14 +189,15 @@ impl Cache {
     }
 
     /// How long the lock lasts without a renewal. It must outlast a failover of its key, during which renewals wait.
-    fn hold(&self) -> Duration {
+    /// A failover takes up to about two lease times.
+    fn lock_duration(&self) -> Duration {
         MIN_HOLD.max(3 * self.named.host.state.cluster.lease_time())
     }
 
     /// Renews `lock` until the result is dropped.
     fn keep_renewing(&self, lock: &Lock) -> oneshot::Sender<()> {
         let ((renewing, mut ended), holder) = (oneshot::channel(), lock.holder().clone());
-        let hold = self.hold();
+        let hold = self.lock_duration();
         self.named.host.spawn(async move {
             while timeout(RENEW_INTERVAL, &mut ended).await.is_err() {
                 if let Err(Error::LockLost) = holder.renew(hold).await {
