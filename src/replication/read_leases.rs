@@ -154,6 +154,9 @@ impl Copies<'_> {
     fn apply_grant(&self, grant: Option<&Grant>, asked_ns: u64) {
         let committed = VecMap::from_iter(grant.iter().flat_map(|grant| grant.committed.iter().copied()));
         let now_ns = self.state.cluster.now_ns();
+        if let Some(grant) = grant {
+            self.state.cluster.read_leases.note_received(grant, now_ns);
+        }
         self.visit_all(|number, replication| {
             let Some(lease) = &mut replication.read_lease else { return };
             let last = committed.get(&number);

@@ -59,6 +59,8 @@ pub struct ReadLeases {
     databases: AtomicU64,
     /// What this node has pledged as a primary.
     pub(crate) pledges: Arc<Pledges>,
+    /// When the pledges that this node has received as a replica will have ended at their primaries.
+    received_until_ns: AtomicU64,
     /// Rung by a read that finds no lease, to start the renewals.
     pub(crate) demand: Bell,
     /// Rung by a request that a fresher lease would have helped, to bring the next renewal forward.
@@ -101,6 +103,16 @@ impl ReadLeases {
     #[inline]
     pub(crate) fn may_have_readers(&self, db: usize) -> bool {
         self.allows(db) || self.are_granted_in(db)
+    }
+
+    /// Notes a `grant` that has just arrived.
+    pub(crate) fn note_received(&self, grant: &Grant, now_ns: u64) {
+        self.received_until_ns.fetch_max(now_ns + with_margin(grant.length_ns), Ordering::Relaxed);
+    }
+
+    /// Whether primaries may still have to wait for this node, because of the leases that it has received.
+    pub(crate) fn are_held(&self, now_ns: u64) -> bool {
+        now_ns < self.received_until_ns.load(Ordering::Relaxed)
     }
 
     /// Records that the script with this `fingerprint` needs the primary, so that it is forwarded at once for a while.
