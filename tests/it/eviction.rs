@@ -180,6 +180,10 @@ fn idle_time_and_frequency_survive_turnover_restore_move_and_snapshots() {
     }
     let reply = node.connect_memcached().line("mg old l u").expect("a reply");
     assert!(reply.starts_with("HD l50"), "{reply}");
+    let reply = node.connect_memcached().line("gat 0 old\r\nmg old l").expect("a reply");
+    let idle: u64 =
+        reply.trim_end().rsplit_once("HD l").and_then(|(_, idle)| idle.parse().ok()).expect(&reply);
+    assert!(idle <= began.elapsed().as_secs() + 1, "{reply}");
     assert_eq!(pipeline(&mut client, ["MOVE hot 1", "SELECT 1"]), [":1", "+OK"]);
     check_idle(&mut client, "hot", 0);
 }
