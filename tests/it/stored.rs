@@ -3,7 +3,7 @@
 mod regions;
 mod transactions;
 
-use crate::harness::disk::Host;
+use crate::harness::disk::{Host, LOGGED};
 use crate::harness::{eventually, node, text};
 use crate::scripts::pipeline;
 use shoal_testkit::TempDir;
@@ -61,7 +61,7 @@ fn cluster_metadata_of_record_format_2() {
 /// The sample is from one of two members. A client of the other has renewed a string and a hash, and changed an item.
 #[test]
 fn a_log_with_quotes_and_amended_items() {
-    let Some(mut host) = Host::new(regions::LOGGED) else { return };
+    let Some(mut host) = Host::new(LOGGED) else { return };
     host.restore_log("log-1-quotes");
     let mut client = host.start();
     regions::await_that(&host, || pipeline(&mut client, ["DBSIZE"]) == [":2"]);

@@ -12,6 +12,8 @@ use std::process::{Command, ExitStatus};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+/// The flags of a node with a log.
+pub const LOGGED: &[&str] = &["--appendonly", "yes"];
 const LOG_DIR: &str = "appendonlydir";
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/samples");
 

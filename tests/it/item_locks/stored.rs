@@ -2,7 +2,7 @@
 
 use super::{lock, said, version};
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::{Host, await_rewrite};
+use crate::harness::disk::{Host, LOGGED, await_rewrite};
 use crate::harness::{self, eventually};
 use crate::tags::{ask, fill};
 use shoal_testkit::resp::Client;
@@ -98,7 +98,6 @@ fn the_log_has_them_before_and_after_a_rewrite() {
 /// The samples are from version 0.3.0. With `SHOAL_WRITE_SAMPLE` set, the test first writes them.
 #[test]
 fn the_samples_with_tagged_locks_of_missing_keys_open() {
-    const LOGGED: &[&str] = &["--appendonly", "yes"];
     const LOG: &str = "log-1-tagged-locks";
     const SNAPSHOT: &str = "shoal-1-tagged-locks.rdb";
     const CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;

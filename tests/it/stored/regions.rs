@@ -1,7 +1,7 @@
 //! The files of nodes whose keys have moved. With `SHOAL_WRITE_SAMPLE` set, each test first writes its samples.
 
 use crate::harness::cluster::{SETTLES, serves, slots};
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::disk::{Host, LOGGED, await_rewrite, says};
 use crate::scripts::pipeline;
 use shoal::state::keyspace::partition::partition_of;
 use std::fs;
@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-pub(super) const LOGGED: &[&str] = &["--appendonly", "yes"];
 const METADATA: &str = "shoal-cluster-2-regions.redb.gz";
 const SNAPSHOT: &str = "shoal-1-regions.rdb";
 const LOG: &str = "log-1-regions";

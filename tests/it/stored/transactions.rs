@@ -3,8 +3,8 @@
 //! Each sample is from one of two members, whose clients kept incrementing pairs of keys while it rewrote its log. The other member
 //! was then forgotten, and the log cut after a record. The expected counts follow from the votes and decisions before the cut.
 
-use super::regions::{LOGGED, await_that, gzip, sample};
-use crate::harness::disk::{Host, says};
+use super::regions::{await_that, gzip, sample};
+use crate::harness::disk::{Host, LOGGED, says};
 use std::collections::BTreeMap;
 
 /// Opens the samples of this `name`, in which each pair of keys has so many `committed` transactions.
