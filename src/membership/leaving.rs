@@ -123,7 +123,8 @@ impl Membership {
                 let change = change.unwrap_or(Change::Drain { node: me, drain: true });
                 is_agreed = matches!(timeout(AGREEMENT_TIMEOUT, self.propose(change)).await, Ok(Ok(_)));
             }
-            // A draining node gets no new read leases. If it went before the last ones have ended, writes would wait for that.
+            // A draining node gets no new read leases. It stays until the last ones have ended: a primary cannot drop a
+            // replica that may still be reading, so its writes would stall.
             let has_read_leases = cluster.read_leases.are_held(cluster.now_ns());
             let is_done = duties.partitions == 0 && map.draining.contains(&me) && !has_read_leases;
             if !has_successors(&map, me) || is_done && self.are_served(&map, &duties.copies).await {

@@ -60,7 +60,7 @@ impl Keys<'_> {
         }
         let db = self.db;
         let (partition, h) = self.enter(key);
-        // A replica is told of it: a delete that is replayed ends no such lock, as those in the logs of 0.1.0 did not.
+        // Replicas get this as an effect of its own. A replayed delete leaves such a lock, which the logs of 0.1.0 rely on.
         if partition.remove_placeholder(db, h, key) {
             self.dirty += 1;
             self.awake(key);

@@ -9,7 +9,7 @@ use crate::state::warm::Refusal;
 use shoal_protocol::resp::Args;
 
 impl Keys<'_> {
-    /// Gets ready for a request that runs on this node; `None` unless it has to wait for warm mode.
+    /// Gets ready for a request that runs on this node; `None` unless it has to wait for a fetch or a switch of mode.
     #[inline(always)]
     pub(in crate::engine) fn prepare(
         &mut self,

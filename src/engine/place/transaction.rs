@@ -137,7 +137,8 @@ fn must_distribute(context: &RequestContext, multi: &Multi, wandering: &[Option<
     !context.client.is_peer() && queued(multi).any(concerns_all_nodes)
 }
 
-/// Places a transaction whose keys this node serves; `None` if it can run now. Other transactions may have locked them.
+/// Places a transaction whose keys this node serves; `None` if it can run now. It cannot while other transactions have
+/// locked these keys.
 fn place_here(
     context: &mut RequestContext,
     multi: &Multi,

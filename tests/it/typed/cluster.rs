@@ -268,7 +268,7 @@ async fn calls_and_the_near_cache_go_on_through_a_failover_and_stop_without_a_ma
     assert!(in_time(reads.join_all()).await.iter().all(|read| matches!(read, Err(Error::Stopped))));
 }
 
-/// The locks of the computations ran out while the renewals waited for the new primary.
+/// The locks of the computations must last while their renewals wait for the new primary.
 #[tokio::test]
 async fn values_that_are_computed_during_a_slow_failover_are_stored() {
     let ([first, second, _third], _files) = three(&[("cluster-lease-time", "5000")]).await;
