@@ -181,6 +181,8 @@ struct Rare {
     /// What it has published without holding a partition of this node.
     messages: Vec<super::pubsub::Message>,
     written: warm::Written,
+    /// See [`Keys::write_stops`].
+    write_stops: Option<crate::state::warm::WriteStops>,
     /// If the held partitions are scratch copies: the keys they contain.
     fetched: Option<Fetched>,
     /// What a run that may yet be given up has left to do.

@@ -87,6 +87,21 @@ impl Refusal {
     }
 }
 
+/// What keeps writes from beginning.
+#[derive(Clone, Copy)]
+pub(crate) struct WriteStops {
+    /// A bit for each database whose servers are about to take over.
+    switching: u64,
+    /// Whether the servers have missed too many writes.
+    pub is_far_behind: bool,
+}
+
+impl WriteStops {
+    pub(crate) fn is_switching(self, db: usize) -> bool {
+        self.switching & bit(db) != 0
+    }
+}
+
 /// Work for the thread of warm mode. Dropping an unfinished job marks it as failed, so nobody waits for ever.
 pub(crate) enum Job {
     Fetch(Arc<Fetch>),
@@ -206,18 +221,17 @@ impl Warm {
         self.woken.get() > 0
     }
 
-    /// Whether writes to database `db` have to wait, as its servers are about to take over.
-    pub(crate) fn holds_writes(&self, db: usize) -> bool {
-        self.held.load(Ordering::SeqCst) & bit(db) != 0
-            && super::unix_ms() < self.held_until_ms.load(Ordering::SeqCst)
+    pub(crate) fn write_stops(&self) -> WriteStops {
+        let held = self.held.load(Ordering::SeqCst);
+        let is_holding = held != 0 && super::unix_ms() < self.held_until_ms.load(Ordering::SeqCst);
+        WriteStops {
+            switching: if is_holding { held } else { 0 },
+            is_far_behind: self.failed.load(Ordering::Relaxed) > MAX_FAILED,
+        }
     }
 
     pub(crate) fn release_writes(&self) {
         self.held.store(0, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_far_behind(&self) -> bool {
-        self.failed.load(Ordering::Relaxed) > MAX_FAILED
     }
 
     /// Asks the thread of warm mode to begin or finish the write-backs of `partition`.
@@ -275,7 +289,7 @@ impl Warm {
         self.samples.lock().clear();
     }
 
-    /// Stores the counts from a round of maintenance, for INFO and [`Warm::is_far_behind`].
+    /// Stores the counts from a round of maintenance, for INFO and [`Warm::write_stops`].
     pub(crate) fn note_backlog(&self, backlog: &notes::Backlog) {
         self.failed.store(backlog.failed, Ordering::Relaxed);
         self.abandoned.store(backlog.abandoned.len(), Ordering::Relaxed);

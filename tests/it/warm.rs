@@ -11,6 +11,7 @@ mod moving;
 mod pauses;
 mod relay;
 mod restarts;
+mod switches;
 
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::disk::says;

@@ -7,11 +7,12 @@ use super::Keys;
 use super::access::{is_repeatable, visit_keys};
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, flag};
+use crate::engine::table::facts::Fact;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
 use crate::state::warm::plan::Phase;
 use crate::state::warm::write_back::{Change, Flush, SMALL_BYTES};
-use crate::state::warm::{Access, Fetches, Promise, Refusal};
+use crate::state::warm::{Access, Fetches, Promise, Refusal, WriteStops};
 use crate::store::hasher::hash;
 use shoal_protocol::resp::Args;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,9 +66,25 @@ impl From<Refusal> for CmdError {
 }
 
 impl Keys<'_> {
-    /// Whether `command` has to wait, as the servers of database `db` are about to take over.
-    pub(crate) fn awaits_switch(&self, db: usize, command: &Command) -> bool {
-        command.may_change() && self.state.is_warming(db) && self.state.warm.holds_writes(db)
+    /// What stops this request's writes. The first answer under a partition's lock holds until the request ends, so that no
+    /// transaction or script is refused halfway. A switch loses nothing by that, as it waits for the partition.
+    pub(crate) fn write_stops(&mut self) -> WriteStops {
+        let now = self.state.warm.write_stops();
+        if self.held.is_empty() { now } else { *self.rare().write_stops.get_or_insert(now) }
+    }
+
+    /// Whether `command` in database `db` has to wait, as it may write to a database whose servers are about to take over.
+    pub(crate) fn awaits_switch(&mut self, db: usize, command: &Command) -> bool {
+        if !command.may_change() {
+            return false;
+        }
+        let stops = self.write_stops();
+        let is_switching = |db| stops.is_switching(db) && self.state.is_warming(db);
+        if command.flags.has(flag::SCRIPT) || command.is(Fact::Flushes) {
+            (0..self.state.keyspace.databases()).any(is_switching)
+        } else {
+            is_switching(db)
+        }
     }
 
     /// Whether a request in database `db` has to wait for its client's `fetches`, which this starts.
@@ -104,7 +121,9 @@ impl Keys<'_> {
         let mut result = Ok(());
         visit_keys(db, command, args, |db, key, access| {
             if let Some(at) = self.warm_at(db, key) {
-                result = result.and_then(|()| self.held[at].1.admit(self.state, (db, key), access, fetches));
+                let stops = self.write_stops();
+                result = result
+                    .and_then(|()| self.held[at].1.admit(self.state, (db, key), access, fetches, stops));
             }
         });
         result
@@ -121,6 +140,10 @@ impl Keys<'_> {
     ) -> Result<(), Refusal> {
         if command.flags.has(flag::SCRIPT) {
             return self.admit_all(self.db, command, args, fetches);
+        }
+        // A flush names no key that could be refused.
+        if command.is(Fact::Flushes) && !self.is_confined && self.awaits_switch(self.db, command) {
+            return Err(Refusal::Switching);
         }
         let mut result = Ok(());
         visit_keys(self.db, command, args, |db, key, access| {
@@ -159,13 +182,15 @@ impl Keys<'_> {
         fetches: &mut Fetches,
     ) -> Result<(), Refusal> {
         let Some(at) = self.warm_at(db, key) else { return Ok(()) };
+        // Reads are never stopped, and so need not allocate to remember the answer.
+        let stops = if access == Access::Read { self.state.warm.write_stops() } else { self.write_stops() };
         // A refused request must store nothing. The check is repeated below, as a blocking fetch may fail only then.
-        self.held[at].1.admit(self.state, (db, key), access, fetches)?;
+        self.held[at].1.admit(self.state, (db, key), access, fetches, stops)?;
         let partition = &mut *self.held[at].1;
         let is_fetched = access != Access::Replace && self.state.is_warming(db);
         if is_fetched {
             if !partition.load((self.state, self.stats), (db, key), self.now_ms, fetches) {
-                partition.admit(self.state, (db, key), access, fetches)?;
+                partition.admit(self.state, (db, key), access, fetches, stops)?;
             } else if partition.is_awaited(db, key) {
                 self.rare().ready.push((db, key.into()));
             }

@@ -69,7 +69,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
 /// An EXEC on its way through the stages. The queued commands stay with the client until they run.
 struct Exec {
     has_scripts: bool,
-    /// Set if warm mode cannot provide one of the keys.
+    /// Set if warm mode cannot provide one of the keys, or has stopped writes.
     refusal: Cell<Option<Refusal>>,
 }
 
@@ -127,9 +127,12 @@ impl Exec {
         for (row, args) in client.multi.iter().flat_map(|multi| &multi.queue) {
             waits |= keys.need_fetches(db, row.command, args.as_args(), &mut client.request.fetches);
             admitted = admitted.and(keys.admit_all(db, row.command, args.as_args(), &client.request.fetches));
-            // Watches would not outlast the switch, so a transaction with watches is refused instead.
-            if keys.awaits_switch(db, row.command) && !client.watching.has_keys() {
-                return Some(Flow::Contended);
+            if keys.awaits_switch(db, row.command) {
+                if !client.watching.has_keys() {
+                    return Some(Flow::Contended);
+                }
+                // Watches would not outlast the switch.
+                admitted = Err(Refusal::Switching);
             }
             db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
         }
@@ -284,7 +287,11 @@ mod tests {
 
         state.drain(bit(0));
         assert_eq!(call(&["MULTI", "STRLEN key", "EXEC"]).as_deref(), Some("*1\r\n:5\r\n"));
-        let watched = call(&["WATCH key", "MULTI", "SET key other", "EXEC"]).expect("a reply");
-        assert!(watched.contains("TRYAGAIN"), "{watched}");
+        for write in ["SET key other", "FLUSHDB"] {
+            let watched = call(&["WATCH key", "MULTI", write, "EXEC"]).expect("a reply");
+            assert!(watched.starts_with('-') && watched.contains("TRYAGAIN"), "{write}: {watched}");
+        }
+        assert_eq!(call(&["SELECT 1", "SET key value"]).as_deref(), Some("+OK\r\n"));
+        assert_eq!(call(&["FLUSHALL"]), None);
     }
 }

@@ -157,7 +157,12 @@ impl State {
             Some(mut partition) => partition.lag(self, dbs),
             None => Lag::Pending,
         };
-        (0..=u8::MAX).map(lag).max().unwrap_or(Lag::None)
+        let worst = || (0..=u8::MAX).map(lag).max().unwrap_or(Lag::None);
+        match worst() {
+            // All requests that were allowed to write have ended, but a script may have written to a partition after its visit.
+            Lag::None => worst(),
+            behind => behind,
+        }
     }
 
     /// [`Notes::note_flushed`] for database `db` in all partitions. The lag is pending if one of them has missed that.

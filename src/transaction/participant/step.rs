@@ -102,6 +102,11 @@ async fn lock_and_work(
         if !is_open || regions != state.keyspace.regions_version() {
             return Err(Answer::Refused);
         }
+        if state.warm.is_on()
+            && let Work::Apply(_, change) = &work
+        {
+            warm::admit_change(state, &mut held[0].1, change)?;
+        }
         for (number, partition) in &mut held {
             partition.resume(*number, step.id);
         }

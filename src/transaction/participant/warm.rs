@@ -1,5 +1,6 @@
 //! Warm mode (`state/warm.rs`) at a participant: it waits for the fetches of keys before it locks or watches them.
 
+use crate::engine::error::CmdError;
 use crate::engine::keys::access::{is_repeatable, visit_keys};
 use crate::engine::table;
 use crate::state::keyspace::partition::{DbKey, Partition};
@@ -7,7 +8,7 @@ use crate::state::replication::Waits;
 use crate::state::replication::effect::{Effect, Effects};
 use crate::state::transaction::{Answer, PartitionChange, Step, TransactionId, Work};
 use crate::state::warm::write_back::{Change, SMALL_BYTES};
-use crate::state::warm::{Access, Fetches, Promise};
+use crate::state::warm::{Access, Fetches, Promise, Refusal};
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
 use crate::transaction::{Net, UPSTREAM_TIMEOUT, within};
@@ -25,7 +26,7 @@ pub(super) async fn fetch_for(net: &Net, step: &Step) -> Result<Fetches, Answer>
         let admitted = loop {
             match state.keyspace.try_enter(state.keyspace.partition_of(db, &key)) {
                 Some(mut partition) if partition.is_led() => {
-                    break partition.admit(state, (db, &key), access, &fetches);
+                    break partition.admit(state, (db, &key), access, &fetches, state.warm.write_stops());
                 }
                 Some(_) => break Ok(()),
                 None => net.give_way().await,
@@ -34,6 +35,32 @@ pub(super) async fn fetch_for(net: &Net, step: &Step) -> Result<Fetches, Answer>
         admitted.map_err(Answer::Unfetched)?;
     }
     Ok(fetches)
+}
+
+/// Fails if warm mode has stopped writes since [`fetch_for`] admitted this `change`, which may have waited for locks.
+pub(super) fn admit_change(
+    state: &State,
+    partition: &mut Partition,
+    change: &PartitionChange,
+) -> Result<(), Answer> {
+    let stops = state.warm.write_stops();
+    for (db, key) in change.keys.iter().filter(|(db, _)| state.tracks_writes(*db)) {
+        partition
+            .admit(state, (*db, key), Access::Replace, &Fetches::default(), stops)
+            .map_err(Answer::Unfetched)?;
+    }
+    Ok(())
+}
+
+/// Fails if a command got `error` because warm mode has stopped writes since [`fetch_for`] admitted it. The whole
+/// transaction is then undone, or its earlier commands would take effect alone.
+pub(super) fn abort_if_stopped(error: &CmdError) -> Result<(), Answer> {
+    for why in [Refusal::Switching, Refusal::FarBehind] {
+        if *error == CmdError::from(why) {
+            return Err(Answer::Unfetched(why));
+        }
+    }
+    Ok(())
 }
 
 fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {

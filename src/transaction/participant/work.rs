@@ -208,6 +208,9 @@ impl Runner {
         // Hits and misses are counted at the client's node, so take them out of this node's statistics.
         self.stepped.hits += stats.hits.lower_to(hits);
         self.stepped.misses += stats.misses.lower_to(misses);
+        if !is_committed && let Err(error) = &result {
+            super::warm::abort_if_stopped(error).inspect_err(|_| self.out.clear())?;
+        }
         self.stepped.has_failed = match call.expect {
             Expect::Success => result.is_err(),
             Expect::Number(number) => self.out.contiguous().and_then(number_in) != Some(number),
@@ -267,7 +270,9 @@ impl Runner {
             {
                 let fetches = &mut self.client.request.fetches;
                 partition.load((state, worker.stats()), (db, key), now_ms, fetches);
-                partition.admit(state, (db, key), Access::Read, fetches).map_err(|_| Answer::Refused)?;
+                partition
+                    .admit(state, (db, key), Access::Read, fetches, state.warm.write_stops())
+                    .map_err(|_| Answer::Refused)?;
             }
         }
         if matches!(*values, Values::Small(limit) if !are_small(partition, wanted, limit)) {

@@ -17,7 +17,7 @@ use crate::state::warm::notes::{Emit, Flushing, Notes};
 use crate::state::warm::plan::{Phase, Plan};
 use crate::state::warm::record::Record;
 use crate::state::warm::write_back::{Change, Flush};
-use crate::state::warm::{Access, Fetch, Fetches, Job, Promise, Refusal};
+use crate::state::warm::{Access, Fetch, Fetches, Job, Promise, Refusal, WriteStops};
 use crate::store::attachment::{Attachment, Lock, Tags};
 use crate::store::db::Db;
 use crate::store::entry::Entry;
@@ -76,20 +76,21 @@ impl Partition {
         (db, key): (usize, &[u8]),
         access: Access,
         fetches: &Fetches,
+        stops: WriteStops,
     ) -> Result<(), Refusal> {
         let Plan { phase, is_redis, .. } = self.notes(state, db).plan;
         match phase {
             Phase::Off | Phase::Ended => Ok(()),
             // The request was admitted or forwarded just before the mode changed.
             Phase::Proxy => Err(Refusal::Switching),
-            Phase::Warm if access != Access::Read && state.warm.holds_writes(db) => Err(Refusal::Switching),
+            Phase::Warm if access != Access::Read && stops.is_switching(db) => Err(Refusal::Switching),
             // A failed fetch from a memcached counts as a miss, unless the value was found and did not fit in memory. Even then
             // a write goes on, as it may be an invalidation.
             Phase::Warm if !is_redis => match fetches.failure(db, key) {
                 Some(why @ Refusal::NoRoom) if access == Access::Read && !self.knows(db, key) => Err(why),
                 _ => Ok(()),
             },
-            Phase::Warm if access != Access::Read && state.warm.is_far_behind() => Err(Refusal::FarBehind),
+            Phase::Warm if access != Access::Read && stops.is_far_behind => Err(Refusal::FarBehind),
             Phase::Warm => {
                 // A key of a snapshot may be read unchecked, but no write must build on it.
                 let needs_value = || match access {
