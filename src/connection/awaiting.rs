@@ -2,8 +2,9 @@
 //! replicas, and for what all nodes must know. Also waits for the append-only log, and for upstream servers. The usual waits
 //! come here only if they fail or last (`parking.rs`).
 
+use super::early::EarlyReplies;
 use super::socket::Stream;
-use super::{Connection, READ_ON_BYTES};
+use super::{Connection, READ_ON_BYTES, note_sent};
 use crate::broadcast::settings;
 use crate::config::id;
 use crate::engine::admit::cut_off;
@@ -22,10 +23,14 @@ use crate::upstream;
 use crate::upstream::warm::fetch_ahead;
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::codec::{Protocol, Turn};
+use bytes::Bytes;
+use shoal_protocol::resp::Mark;
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Context;
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
@@ -121,7 +126,7 @@ impl Connection {
     /// Waits for the answers to forwarded requests and for all that the replies depend on, and completes the output.
     async fn confirm(&mut self, until: &mut Instant) {
         let was_in_time = self.client.conditions.lease.end(&self.worker.state.cluster);
-        let mut answered = Answered::default();
+        let mut answered = Answered { has_lapsed: !was_in_time, ..Answered::default() };
         if !self.client.pipeline.forwarded.is_empty() && !self.fetch_answers(&mut answered, until).await {
             self.kill();
         }
@@ -138,14 +143,14 @@ impl Connection {
         }
         // A replica that does not keep up is cut off long before, unless a majority of voters is gone.
         let arriving = noting_input(
-            &self.stream,
+            |task| self.stream.poll_read_ready(task).is_ready(),
             &mut self.client.stopwatch.queued_ns,
             poll_fn(|task| waits.poll(task)),
         );
         let is_alone = !self.worker.state.cluster.is_on();
         let arrived =
             if is_alone { Some(arriving.await) } else { timeout_at((*until).into(), arriving).await.ok() };
-        if arrived == Some(true) && was_in_time && !answered.has_lapsed {
+        if arrived == Some(true) && !answered.has_lapsed {
             self.client.unconfirmed.clear();
             return routing::insert(answered, &mut self.client, &mut self.output);
         }
@@ -245,13 +250,36 @@ impl Connection {
             return Box::pin(self.fetch_blocking(answered, until)).await;
         }
         let shared = Arc::clone(&self.client.shared);
-        let answered = routing::answer(&self.worker, &mut self.client, self.flight.take(), answered, until);
+        let stream = RefCell::new(&mut self.stream);
+        let mut early = EarlyReplies::default();
+        let mut send_early = |answers: &mut [(Mark, Bytes)]| {
+            early.send(&self.output, answers, |bytes| {
+                // If the socket has failed, so will the write at the end of the batch.
+                let written = stream.borrow_mut().try_write(bytes);
+                written.inspect(|sent| note_sent(&self.worker, &shared, *sent)).unwrap_or(0)
+            });
+        };
         let mut queued_ns = None;
-        let noting = async { noting_input(&self.stream, &mut queued_ns, pin!(answered)).await };
+        let noting = async {
+            let flight = self.flight.take();
+            let answering = pin!(routing::answer(
+                &self.worker,
+                &mut self.client,
+                flight,
+                answered,
+                until,
+                Some(&mut send_early)
+            ));
+            noting_input(|task| stream.borrow().poll_read_ready(task).is_ready(), &mut queued_ns, answering)
+                .await;
+        };
         tokio::select! {
             biased;
             () = noting => {}
             () = routing::pass_on_hang_up(&self.worker, &shared), if may_search => {}
+        }
+        if let Some(end) = early.end(&mut self.output, answered) {
+            self.confirmed = end;
         }
         self.client.stopwatch.queued_ns = self.client.stopwatch.queued_ns.or(queued_ns);
         true
@@ -260,13 +288,13 @@ impl Connection {
 
 /// Awaits `work`, and notes when input arrives meanwhile. Clients that share one connection go on sending during a failover.
 fn noting_input<T>(
-    stream: &Stream,
+    has_input: impl Fn(&mut Context<'_>) -> bool,
     queued_ns: &mut Option<u64>,
     mut work: impl Future<Output = T> + Unpin,
 ) -> impl Future<Output = T> {
     poll_fn(move |task| {
         let outcome = Pin::new(&mut work).poll(task);
-        if outcome.is_pending() && queued_ns.is_none() && stream.poll_read_ready(task).is_ready() {
+        if outcome.is_pending() && queued_ns.is_none() && has_input(task) {
             *queued_ns = Some(uptime_ns());
         }
         outcome

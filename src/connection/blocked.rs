@@ -50,7 +50,7 @@ impl Connection {
         };
         let (mut ending, _waits) = (client.ending, WaitElsewhere::begin(&shared));
         {
-            let mut answer = pin!(routing::answer(worker, client, flight.take(), answered, until));
+            let mut answer = pin!(routing::answer(worker, client, flight.take(), answered, until, None));
             let is_answered = poll_fn(|task| {
                 if answer.as_mut().poll(task).is_ready() {
                     return Poll::Ready(true);
@@ -141,9 +141,7 @@ fn pass_pushes<'a>(
         match stream.try_write_output(output) {
             Ok(sent @ 1..) => {
                 output.advance(sent);
-                shared.figures.net_out.fetch_add(sent as u64, Ordering::Relaxed);
-                stats.output_bytes.add(sent as u64);
-                stats.writes.add(1);
+                super::note_sent(worker, shared, sent);
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             _ => return Ending::Now,

@@ -10,6 +10,7 @@ mod awaiting;
 mod batch;
 mod blocked;
 pub(crate) mod cut_off;
+mod early;
 mod ending;
 mod export;
 mod follower;
@@ -598,6 +599,13 @@ pub(crate) fn open_internal(batches: &Rc<Batches>, mut client: Client) -> std::i
         Connection::new(Rc::clone(&batches.worker), Stream::Unix(served), Protocol::Resp, client);
     spawn_local(connection.serve(Rc::clone(batches)));
     Ok(stream)
+}
+
+/// Counts bytes that were `sent` to a client while one of its requests was waiting for other nodes.
+fn note_sent(worker: &Worker, client: &ClientShared, sent: usize) {
+    client.figures.net_out.fetch_add(sent as u64, Ordering::Relaxed);
+    worker.stats().output_bytes.add(sent as u64);
+    worker.stats().writes.add(1);
 }
 
 /// Records that a client is disconnected as it has sent more than `client-query-buffer-limit`.

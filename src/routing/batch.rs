@@ -22,15 +22,22 @@ use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
 use crate::state::cluster::unknown::Cause;
 use crate::transaction::coordinator::Outcome;
-use crate::worker::Worker;
+use crate::worker::{REQUEST_TIMEOUT, Worker};
 use bytes::Bytes;
-use shoal_protocol::resp::OwnedArgs;
+use shoal_protocol::resp::{Mark, OwnedArgs};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// How long early replies may hold up the later stages, for replicas or the log.
+const EARLY_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sends the client the first answers of a batch, which are final. It may take them.
+type SendEarly<'a> = &'a mut dyn FnMut(&mut [(Mark, Bytes)]);
 
 /// A batch that is being answered. The *place* of a request is its index among the forwarded ones.
 struct Batch<'a> {
@@ -54,6 +61,7 @@ pub(crate) async fn answer(
     flight: Option<Box<Flight>>,
     answered: &mut Answered,
     until: &mut Instant,
+    send_early: Option<SendEarly<'_>>,
 ) {
     let mut forwarded = client.pipeline.take();
     if !crate::broadcast::settings::known(worker, client, *until).await {
@@ -79,7 +87,7 @@ pub(crate) async fn answer(
     } else {
         places.sort_by_key(|place| forwarded[*place].wave);
         forwarded.sort_by_key(|request| request.wave);
-        Box::pin(batch.answer_stages(&mut forwarded, &places)).await;
+        Box::pin(batch.answer_stages(&mut forwarded, &places, send_early)).await;
         let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
         placed.sort_unstable_by_key(|(place, _)| *place);
         forwarded = placed.into_iter().map(|(_, request)| request).collect();
@@ -90,7 +98,12 @@ pub(crate) async fn answer(
 
 impl Batch<'_> {
     /// Answers `requests` that are sorted by their waves, and have these `places`.
-    async fn answer_stages(&mut self, mut requests: &mut [Forwarded], places: &[usize]) {
+    async fn answer_stages(
+        &mut self,
+        mut requests: &mut [Forwarded],
+        places: &[usize],
+        mut send_early: Option<SendEarly<'_>>,
+    ) {
         while !requests.is_empty() && !self.has_ended() {
             let stage = stages::split(requests).next().map_or(0, <[_]>::len);
             let place = places.len() - requests.len();
@@ -101,19 +114,75 @@ impl Batch<'_> {
             if combinable.is_some() {
                 self.await_local_changes().await;
                 if self.answer_combined(next, places).await {
+                    self.reply_early(place + next.len(), &mut send_early).await;
                     continue;
                 }
             }
-            for wave in next.chunk_by_mut(|one, next| one.wave == next.wave) {
-                if wave[0].wave > 0 {
-                    self.await_local_changes().await;
+            for stage in stages::split_mut(next) {
+                let has_transaction = stage.iter().any(|request| request.distributed.is_some());
+                self.answer_stage(stage, places).await;
+                places = &places[stage.len()..];
+                if has_transaction {
+                    self.reply_early(self.answered.answers.len() - places.len(), &mut send_early).await;
                 }
-                if !self.has_ended() {
-                    self.answer_wave(wave, places, None).await;
-                }
-                places = &places[wave.len()..];
             }
         }
+    }
+
+    async fn answer_stage(&mut self, requests: &mut [Forwarded], mut places: &[usize]) {
+        for wave in requests.chunk_by_mut(|one, next| one.wave == next.wave) {
+            if wave[0].wave > 0 {
+                self.await_local_changes().await;
+            }
+            if !self.has_ended() {
+                self.answer_wave(wave, places, None).await;
+            }
+            places = &places[wave.len()..];
+        }
+    }
+
+    /// Sends the first `count` answers, as the rest may take many round trips. A queue's consumer could meanwhile finish a
+    /// job, and announce that to a producer that does not know the job's id yet.
+    async fn reply_early(&mut self, count: usize, send_early: &mut Option<SendEarly<'_>>) {
+        let Some(send) = send_early else { return };
+        if count == self.answered.answers.len() {
+            return;
+        }
+        let began = Instant::now();
+        if self.confirm_first(count).await {
+            send(&mut self.answered.answers[..count]);
+        } else {
+            // The end of the batch deals with the cause.
+            *send_early = None;
+        }
+        *self.until += began.elapsed();
+    }
+
+    /// Waits for all that the first `count` answers and the replies before them depend on, and delivers their messages.
+    /// Returns whether they may be sent. If the messages do not arrive, the connection is closed.
+    async fn confirm_first(&mut self, count: usize) -> bool {
+        let state = &self.worker.state;
+        self.answered.has_lapsed |= !self.client.conditions.lease.end(&state.cluster);
+        if self.has_failed || self.has_ended() || self.answered.has_lapsed {
+            return false;
+        }
+        if !self.client.conditions.asked.is_empty() || !self.client.may_release_early() {
+            return false;
+        }
+        let acknowledged = poll_fn(|task| self.client.conditions.waits.poll(task));
+        if tokio::time::timeout(EARLY_REPLY_TIMEOUT, acknowledged).await != Ok(true) {
+            return false;
+        }
+        self.client.unconfirmed.clear();
+        self.answered.unconfirmed.clear();
+        if let Some(messages) = &mut self.client.conditions.messages {
+            let mut arrivals = messages.take_first(count).release(state, self.client.shared.id);
+            if tokio::time::timeout(REQUEST_TIMEOUT, poll_fn(|task| arrivals.poll(task))).await.is_err() {
+                self.client.ending = Ending::Now;
+                return false;
+            }
+        }
+        true
     }
 
     /// Waits until the batch's changes at this node can be read at all replicas. Other nodes wait for that before they answer.
@@ -121,9 +190,7 @@ impl Batch<'_> {
         if self.worker.state.cluster.read_leases.are_granted() && self.client.conditions.waits.is_pending() {
             let mut waits = self.client.conditions.waits.of_replicas();
             // The result can be ignored: the replies wait for the same replicas, and report a failure.
-            let _ =
-                tokio::time::timeout_at((*self.until).into(), std::future::poll_fn(|task| waits.poll(task)))
-                    .await;
+            let _ = tokio::time::timeout_at((*self.until).into(), poll_fn(|task| waits.poll(task))).await;
         }
     }
 

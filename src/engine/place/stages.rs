@@ -22,14 +22,22 @@ use shoal_protocol::resp::Args;
 pub(super) const WAVES: u16 = 4;
 /// A longer stage is worth its own round trips.
 pub(crate) const MAX_REQUESTS: usize = 32;
-/// How many stages a batch has at most. If they run one by one, their replies and messages wait for the last.
+/// How many stages a batch has at most. If they run one by one, their replies and messages may wait for the last.
 const MAX_STAGES: u16 = 256;
 /// The same after a PUBLISH. Subscribers' nodes wait for its turn only for some seconds.
 const MAX_STAGES_AFTER_MESSAGE: u16 = 32;
 
 /// Splits `requests`, which are sorted by their waves, into stages.
 pub(crate) fn split(requests: &[Forwarded]) -> impl Iterator<Item = &[Forwarded]> {
-    requests.chunk_by(|one, next| one.wave / WAVES == next.wave / WAVES)
+    requests.chunk_by(share_stage)
+}
+
+pub(crate) fn split_mut(requests: &mut [Forwarded]) -> impl Iterator<Item = &mut [Forwarded]> {
+    requests.chunk_by_mut(share_stage)
+}
+
+fn share_stage(one: &Forwarded, next: &Forwarded) -> bool {
+    one.wave / WAVES == next.wave / WAVES
 }
 
 /// Ends the present stage of the client's batch; false if the batch has to end instead.

@@ -2,7 +2,8 @@
 //!
 //! A request that may overtake an earlier one has its notices *held* at the subscribers' nodes. Once the whole batch is answered, the
 //! connection *releases* them, together with what it has published itself (`state/pubsub/order.rs`). So a pipeline of writes and
-//! messages takes one more round trip, however long it is.
+//! messages takes one more round trip, however long it is. Replies that leave early, after a distributed transaction, take their
+//! messages along (`routing/batch.rs`).
 
 use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
@@ -53,6 +54,14 @@ impl Messages {
         }
         self.steps.sort_by_key(|(place, _)| *place);
         state.release(client, self.steps.into_iter().map(|(_, step)| step).collect(), &self.targets)
+    }
+
+    /// Takes the steps of the first `count` forwarded requests, and of the requests before them.
+    pub(crate) fn take_first(&mut self, count: usize) -> Messages {
+        let mut first = Messages::default();
+        first.steps.extend(self.steps.extract_if(.., |(place, _)| *place < 2 * count));
+        first.targets.extend(&self.targets);
+        first
     }
 
     /// Adds the `step` of a distributed transaction, whose messages are for these `targets`.
@@ -114,7 +123,7 @@ impl Client {
         self.shared.set_flag(client_flag::RELIES_ON_MESSAGES, self.shared.is_subscribed());
     }
 
-    /// Whether requests that have run have messages that wait for the end of the batch.
+    /// Whether requests that have run have messages that are not released yet.
     pub(crate) fn has_steps(&self) -> bool {
         self.conditions.messages.as_ref().is_some_and(|messages| !messages.steps.is_empty())
     }
@@ -126,6 +135,14 @@ impl Client {
             .iter()
             .flat_map(|messages| &messages.steps)
             .any(|(place, _)| *place > 2 * index + 1)
+    }
+
+    /// Whether messages can be released before the end of its batch, which also settles subscriptions and invalidations.
+    pub(crate) fn may_release_early(&self) -> bool {
+        let messages = self.conditions.messages.as_ref();
+        let has_more_to_do =
+            messages.is_some_and(|messages| messages.interest.is_some() || messages.may_have_gap);
+        !has_more_to_do && self.tracking.is_none()
     }
 
     /// Whether a request that runs on this node now could be heard before an earlier one.

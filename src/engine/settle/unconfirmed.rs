@@ -293,7 +293,7 @@ pub(crate) struct Answered {
     pub unconfirmed: Vec<usize>,
     /// What the distributed transactions among them may have changed.
     pub footprints: Vec<Footprint>,
-    /// Whether one of them has failed the check of the lease.
+    /// Whether a request of the batch has failed the check of the lease.
     pub has_lapsed: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Puts the notices that reach a node into the order in which its subscribers get them.
 //!
 //! Notices with a common key arrive in the order of their writes. But the requests of a pipeline run on several nodes at once, and
-//! so do the parts of a transaction. Their notices are *held* until the client's node has all replies, and *releases* them in the
+//! so do the parts of a transaction. Their notices are *held* until the client's node has their replies, and *releases* them in the
 //! order of the requests. A request's messages are due once nothing is left before it, of its connection or on one of its keys.
 //!
 //! Two pipelines may have changed two keys in opposite orders. Then no order fits both rules, and that of the keys wins: a

@@ -183,3 +183,26 @@ fn repeated_moves_do_the_same_as_on_one_node() {
         }
     }
 }
+
+/// Bee-Queue listens for a job's result only once it has the reply with the job's id.
+#[test]
+fn a_transaction_that_runs_alone_is_answered_before_the_next_one_ends() {
+    let cluster = start();
+    let keys = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "k"))).join(" ");
+    let script =
+        format!("EVAL \"while ARGV[1] do end redis.call('publish', 'jobs', 'new') return 7\" 3 {keys}");
+    let mut client = cluster.nodes[0].connect();
+    // Only a script that has run before shares its batch with later requests.
+    pipeline(&mut client, ["CONFIG SET busy-reply-threshold 500", &script]);
+    let mut subscriber = cluster.nodes[1].connect();
+    subscriber.line("SUBSCRIBE jobs").expect("a reply");
+
+    client.send_raw(format!("{script}\r\n{script} endless\r\nPING\r\n").as_bytes()).expect("sent");
+    assert_eq!(client.recv().expect("the first reply"), Value::Int(7));
+    assert_eq!(text(&subscriber.recv().expect("a message").items()[2]), "new");
+
+    let mut operator = cluster.nodes[0].connect();
+    eventually("it is killed", || !operator.line("SCRIPT KILL").expect("a reply").is_error());
+    assert!(client.recv().expect("the second reply").to_string().contains("Script killed"));
+    assert_eq!(client.recv().expect("the last reply").to_string(), "+PONG");
+}
