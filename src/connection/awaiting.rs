@@ -257,7 +257,7 @@ impl Connection {
                 // If the socket has failed, so will the write at the end of the batch.
                 let written = stream.borrow_mut().try_write(bytes);
                 written.inspect(|sent| note_sent(&self.worker, &shared, *sent)).unwrap_or(0)
-            });
+            })
         };
         let mut queued_ns = None;
         let noting = async {

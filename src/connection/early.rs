@@ -23,21 +23,21 @@ pub(super) struct EarlyReplies {
 
 impl EarlyReplies {
     /// Sends the batch's first `answers` and the replies before them in `output`, except for what was sent earlier.
-    /// `write` returns how many bytes the socket has taken.
+    /// `write` returns how many bytes the socket has taken. Returns false if some answers exceed the limit.
     pub(super) fn send(
         &mut self,
         output: &Output,
         answers: &mut [(Mark, Bytes)],
         write: impl FnOnce(&[u8]) -> usize,
-    ) {
+    ) -> bool {
         let Some(replies) = output.contiguous().filter(|replies| replies.len() <= MAX_COPIED_BYTES) else {
-            return;
+            return false;
         };
         for (mark, answer) in &mut answers[self.answers..] {
             if self.unsent.len() + answer.len() > MAX_COPIED_BYTES {
                 break;
             }
-            let offset = offset_of(*mark, output);
+            let offset = output.len_before(*mark);
             self.unsent.extend_from_slice(&replies[self.output_bytes..offset]);
             self.unsent.extend_from_slice(&std::mem::take(answer));
             self.output_bytes = offset;
@@ -47,6 +47,7 @@ impl EarlyReplies {
             let sent = write(&self.unsent);
             self.unsent.drain(..sent);
         }
+        self.answers == answers.len()
     }
 
     /// Leaves in `output` only what has not been sent, and moves the places of the answers accordingly. Returns the end of
@@ -55,7 +56,7 @@ impl EarlyReplies {
         if self.answers == 0 {
             return None;
         }
-        let offsets = Vec::from_iter(answered.answers.iter().map(|(mark, _)| offset_of(*mark, output)));
+        let offsets = Vec::from_iter(answered.answers.iter().map(|(mark, _)| output.len_before(*mark)));
         let replies = output.take_bytes();
         output.raw(&self.unsent);
         let end = output.mark();
@@ -73,10 +74,6 @@ impl EarlyReplies {
         }
         Some(end)
     }
-}
-
-fn offset_of(mark: Mark, output: &Output) -> usize {
-    output.len() - output.len_since(mark)
 }
 
 #[cfg(test)]
@@ -99,11 +96,12 @@ mod tests {
                 let mut early = EarlyReplies::default();
                 let mut received = Vec::new();
                 for count in [1, 3] {
-                    early.send(&output, &mut answered.answers[..count], |bytes| {
+                    let fits = early.send(&output, &mut answered.answers[..count], |bytes| {
                         let taken = bytes.len().min(room);
                         received.extend_from_slice(&bytes[..taken]);
                         taken
                     });
+                    assert_eq!(fits, count == 1 || second.len() <= MAX_COPIED_BYTES);
                 }
                 assert!(received.len() >= room);
                 early.end(&mut output, &mut answered).expect("there were early replies");

@@ -6,6 +6,7 @@ use crate::command::pubsub;
 use crate::command::server::debug;
 use crate::engine::client::Ending;
 use crate::engine::run::{blocking, multi};
+use crate::engine::settle::messages;
 use crate::process::uptime_ns;
 use crate::state::clients::limits;
 use crate::worker::mail;
@@ -65,6 +66,9 @@ impl Drop for Connection {
             // Another task is serving the request at this moment, which takes microseconds.
             mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
             std::thread::yield_now();
+        }
+        if let Some(unsent) = self.client.pipeline.take().first() {
+            messages::skipped(&mut self.client, unsent, 0);
         }
         self.release_messages();
         self.let_go();

@@ -36,8 +36,8 @@ use std::time::{Duration, Instant};
 /// How long early replies may hold up the later stages, for replicas or the log.
 const EARLY_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends the client the first answers of a batch, which are final. It may take them.
-type SendEarly<'a> = &'a mut dyn FnMut(&mut [(Mark, Bytes)]);
+/// Sends the client the first answers of a batch, which are final. It may take them. Returns false if they are too large.
+type SendEarly<'a> = &'a mut dyn FnMut(&mut [(Mark, Bytes)]) -> bool;
 
 /// A batch that is being answered. The *place* of a request is its index among the forwarded ones.
 struct Batch<'a> {
@@ -63,11 +63,11 @@ pub(crate) async fn answer(
     until: &mut Instant,
     send_early: Option<SendEarly<'_>>,
 ) {
-    let mut forwarded = client.pipeline.take();
     if !crate::broadcast::settings::known(worker, client, *until).await {
         client.ending = Ending::Now;
         return;
     }
+    let mut forwarded = client.pipeline.take();
     // Track before sending, as the keys may change right after they are read.
     track(&worker.state, &forwarded);
     answered.answers = forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
@@ -104,9 +104,12 @@ impl Batch<'_> {
         places: &[usize],
         mut send_early: Option<SendEarly<'_>>,
     ) {
-        while !requests.is_empty() && !self.has_ended() {
-            let stage = stages::split(requests).next().map_or(0, <[_]>::len);
+        while !requests.is_empty() {
             let place = places.len() - requests.len();
+            if self.has_ended() {
+                return messages::skipped(self.client, &requests[0], place);
+            }
+            let stage = stages::split(requests).next().map_or(0, <[_]>::len);
             let combinable = combined::count(&self.worker.state, self.client, requests, place);
             let next =
                 requests.split_off_mut(..combinable.unwrap_or(stage)).expect("they are among the requests");
@@ -134,7 +137,9 @@ impl Batch<'_> {
             if wave[0].wave > 0 {
                 self.await_local_changes().await;
             }
-            if !self.has_ended() {
+            if self.has_ended() {
+                messages::skipped(self.client, &wave[0], places[0]);
+            } else {
                 self.answer_wave(wave, places, None).await;
             }
             places = &places[wave.len()..];
@@ -149,9 +154,8 @@ impl Batch<'_> {
             return;
         }
         let began = Instant::now();
-        if self.confirm_first(count).await {
-            send(&mut self.answered.answers[..count]);
-        } else {
+        let is_sent = self.confirm_first(count).await && send(&mut self.answered.answers[..count]);
+        if !is_sent {
             // The end of the batch deals with the cause.
             *send_early = None;
         }
@@ -324,6 +328,9 @@ impl Batch<'_> {
         }
         if let Some(failure) = failure {
             self.note_failure(request, failure);
+        }
+        if failure == Some(Failure::Unserved) && self.client.shared.has_given_up() {
+            messages::skipped(self.client, request, place);
         }
         if failure != Some(Failure::Unserved) {
             // The deadline limits only the time during which no node serves the keys.

@@ -102,7 +102,7 @@ fn open_mail(context: &mut RequestContext, reply: Mark) {
     // Once it has unsubscribed, the client takes whatever comes for the reply to its next request.
     let mut earlier = Output::new(context.out.proto);
     mail::open(context.state, context.stats, context.client, &mut earlier);
-    context.client.unconfirmed.shift(context.out.len() - context.out.len_since(reply), earlier.len());
+    context.client.unconfirmed.shift(context.out.len_before(reply), earlier.len());
     context.out.splice(&[(reply, earlier.take_bytes())]);
 }
 

@@ -352,6 +352,12 @@ impl Output {
         (self.shared.len() == mark.shared).then(|| &self.buf[mark.buf..])
     }
 
+    /// Number of unsent bytes before `mark`.
+    #[inline]
+    pub fn len_before(&self, mark: Mark) -> usize {
+        self.len() - self.len_since(mark)
+    }
+
     /// Number of bytes written since `mark`.
     #[inline]
     pub fn len_since(&self, mark: Mark) -> usize {

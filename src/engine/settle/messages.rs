@@ -233,6 +233,21 @@ pub(crate) fn answered(client: &mut Client, request: &Forwarded, index: usize) {
     }
 }
 
+/// Discards what the client has published after the forwarded `request` with this `index`, which will never run. Subscribers
+/// would otherwise hear of work that was not done. Messages that belong to a write stay, as the write does.
+#[cold]
+pub(crate) fn skipped(client: &mut Client, request: &Forwarded, index: usize) {
+    // Only a read that is sent again is uncounted here, and all requests of its batch have run before.
+    if request.is_counted
+        && let Some(messages) = &mut client.conditions.messages
+    {
+        messages.steps.retain(|(place, step)| {
+            let was_forwarded = place % 2 == 1;
+            *place <= 2 * index || was_forwarded || !step.holds.is_empty()
+        });
+    }
+}
+
 fn add_reported(client: &mut Client, request: &Forwarded) {
     let mut step = Step { holds: client.report.held().collect(), ..Step::default() };
     if step.holds.is_empty() {

@@ -383,8 +383,8 @@ impl Unconfirmed {
             if let Some(entry) = entries.pop_if(|entry| entry.forwarded >= requests.len()) {
                 revised.push((entry.reply.clone(), later.revise_entry(entry, &bytes, &touched)));
             } else if let Some((request, (mark, answer))) = requests.pop().zip(answers.pop()) {
-                let (at, is_confirmed) =
-                    (out.len() - out.len_since(mark), unconfirmed.binary_search(&requests.len()).is_err());
+                let at = out.len_before(mark);
+                let is_confirmed = unconfirmed.binary_search(&requests.len()).is_err();
                 revised.push((at..at, later.revise_forwarded(request, answer, is_confirmed)));
             } else {
                 revised.reverse();

@@ -6,7 +6,7 @@ use shoal_testkit::resp::Client;
 
 use super::shapes::{Shape, load_function};
 use super::{FAILING, after, ask, hear, increments_and, receive, says, send};
-use crate::harness::cluster::{key_at, signal};
+use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::eventually;
 use crate::once::{FOR_EVER, PRIMARY, Roles};
 
@@ -103,4 +103,33 @@ fn transactions_that_a_hung_node_never_ran_are_heard_once() {
     scene.send(2);
     signal(scene.roles.nodes()[PRIMARY], "KILL");
     scene.assert_all_ran_and_were_heard_once();
+}
+
+#[test]
+fn a_pipeline_that_is_cut_short_announces_no_push_that_never_ran() {
+    let settings = ["--cache", "loose db=1 replicated=no", "--unknown-outcome", "close"];
+    let cluster = Cluster::start_with(3, &[&FAILING[..], &settings].concat());
+    let [entry, victim, other] = &cluster.nodes[..] else { panic!("three were started") };
+    let job = key_at(victim, "job");
+    let queue = key_at(other, "queue");
+    let mut subscriber = after(other, &["SUBSCRIBE news"]);
+    let mut client = after(entry, &["SELECT 1", &format!("SET {job} 0")]);
+
+    signal(victim, "STOP");
+    // Without replicas, the read has no record and cannot run again after the write. So its outcome is unknown.
+    let lines = [
+        &format!("GET {job}"),
+        &format!("SET {job} 1"),
+        "PUBLISH news changed",
+        &format!("RPUSH {queue} {job}"),
+        "PUBLISH news queued",
+    ];
+    send(&mut client, &lines);
+    assert!(client.closes());
+    signal(victim, "KILL");
+
+    assert_eq!(hear(&mut subscriber, 1), ["changed"]);
+    let mut observer = after(entry, &["SELECT 1", "PUBLISH news end"]);
+    assert_eq!(ask(&mut observer, &format!("LLEN {queue}")), Value::Int(0));
+    assert_eq!(hear(&mut subscriber, 1), ["end"]);
 }

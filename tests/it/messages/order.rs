@@ -7,6 +7,7 @@ use shoal_testkit::Value;
 
 use super::shapes::Shape;
 use super::{CALM, Site, after, ask, exchange, hear, increments_and, on_redis_and_three_nodes, says, send};
+use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::slow_way::{Speed, distant};
 use crate::harness::text;
 
@@ -180,4 +181,22 @@ fn a_transaction_hears_only_what_it_publishes_while_subscribed(site: &Site) {
         .take_while(|it| it != "+PONG")
         .collect();
     assert!(all.contains("heard") && !all.contains("early"), "{all}");
+}
+
+#[test]
+fn a_client_over_its_output_limit_announces_no_write_that_was_never_sent() {
+    let cluster = Cluster::start_with(2, &CALM);
+    let entry = &cluster.nodes[0];
+    let large = key_at(entry, "large");
+    let job = key_at(&cluster.nodes[1], "job");
+    let mut subscriber = after(entry, &["SUBSCRIBE news"]);
+    let limit = "CONFIG SET client-output-buffer-limit 'normal 100kb 0 0'";
+    let mut client = after(entry, &[&format!("SETRANGE {large} 1000000 x"), limit]);
+
+    send(&mut client, &[&format!("SET {job} 1"), "PUBLISH news set", &format!("GET {large}")]);
+    assert!(client.closes());
+
+    let mut observer = after(entry, &["PUBLISH news end"]);
+    assert_eq!(ask(&mut observer, &format!("EXISTS {job}")), Value::Int(0));
+    assert_eq!(hear(&mut subscriber, 1), ["end"]);
 }

@@ -4,6 +4,7 @@ use super::{PATIENT, redis, run, set_upstream, upstream};
 use crate::harness;
 use crate::harness::cluster::Cluster;
 use crate::harness::disk::says;
+use crate::scripts::pipeline;
 use shoal_testkit::Server;
 use std::thread;
 
@@ -43,11 +44,7 @@ fn count(node: &Server, shape: Shape) {
     // A few connections would all share the operator's worker, and so never run during a switch.
     let mut clients = Vec::from_iter((0..CLIENTS).map(|_| node.connect()));
     for client in &mut clients {
-        client.send_raw((requests.join("\r\n") + "\r\n").as_bytes()).expect("sent");
-        let mut reply = String::new();
-        for _ in &requests {
-            reply = client.recv().expect("a reply").to_string();
-        }
+        let reply = pipeline(client, &requests).pop().expect("a reply");
         let is_refused = reply.starts_with('-');
         assert_eq!(is_refused, reply.contains("the mode is changing"), "{shape:?}: {reply}");
         if !is_refused {
