@@ -12,6 +12,7 @@
 //!
 //! The caller must not hold a partition.
 
+mod census;
 pub(crate) mod copies;
 mod model;
 mod sample;
@@ -24,7 +25,6 @@ use super::access::{AccessClock, Recorder};
 use crate::cluster::metadata::NodeId;
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::{id, notify};
-use crate::ordered::VecMap;
 use crate::state::caches::bit;
 use crate::state::memcache::watchers::Topic;
 use crate::state::pubsub::tracking::NOBODY;
@@ -36,7 +36,7 @@ use crate::store::table::Keyed;
 use crossbeam::utils::CachePadded;
 use model::Model;
 use parking_lot::Mutex;
-use sample::{Candidate, evictable, fill, score};
+use sample::{Candidate, fill, score};
 use scope::{Order, Policy, node_bytes};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicUsize};
@@ -90,6 +90,8 @@ struct Progress {
     foreign: AtomicUsize,
     /// The number of bytes that other nodes must evict but have not been told of yet.
     owed: AtomicUsize,
+    /// The latest counts of each partition.
+    counts: Mutex<Vec<census::Counts>>,
 }
 
 impl Default for Eviction {
@@ -254,13 +256,19 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         eviction.stuck_under.store(0, Relaxed);
         return Room::Made;
     }
-    let foreign = eviction.foreign.load(Relaxed);
+    let mut foreign = eviction.foreign.load(Relaxed);
     let own = (wanted - wanted.saturating_mul(foreign) / 1000) as i64;
     let is_enough = |freed: i64| freed >= own || excess() <= borne;
     let (freed, mut room) = evict(state, stats, now_ms, &mut pool, scope, None, is_enough);
     let left = excess();
     // Other nodes must evict a proportional part, and the excess is tolerated until they have.
     let mut owed = (freed.max(0) as usize).saturating_mul(foreign) / (1000 - foreign).max(1);
+    let is_first_refusal = room == Room::None && eviction.stuck_under.load(Relaxed) != policy;
+    if is_first_refusal && foreign == 0 && state.cluster.is_on() && scope.evicts(state) {
+        // The replicas may have filled up since they were last counted.
+        census::take(state, scope);
+        foreign = eviction.foreign.load(Relaxed);
+    }
     if room == Room::None && foreign > 0 && left < scope.limit(state) / OWED_DIVISOR {
         (room, owed) = (Room::Made, left);
     }
@@ -454,34 +462,8 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
         }
         return Vec::new();
     }
-    let (map, me) = (state.cluster.map(), state.cluster.me());
-    let (mut all, mut may_go, mut own, mut copies) = (0, 0, 0, VecMap::<NodeId, usize>::new());
-    let mut in_scope = 0;
-    for (number, assignment) in map.numbered() {
-        // A script may hold the partition for long, and one of many makes little difference.
-        let Some(partition) = state.keyspace.try_enter(number) else { continue };
-        let mut entries = 0;
-        for db in scope.range(state).filter(|db| !partition.dbs[*db].holds_nothing()) {
-            let count = Policy::of(state, db).map_or(0, |policy| evictable(&partition.dbs[db], policy));
-            let len = partition.dbs[db].len().max(count);
-            (all, may_go) = (all + len, may_go + count);
-            in_scope += if Scope::of(state, db) == scope { len } else { 0 };
-            entries += if scope.policy(state, db).is_some() { count } else { 0 };
-        }
-        match assignment.primary().filter(|node| *node != me) {
-            // What its primary evicts does not reach a copy that is left over from before a restart or a pause.
-            Some(_) if partition.replication.as_ref().is_none_or(|own| own.restored.is_some()) => {}
-            Some(_) if !assignment.involves(me) => {}
-            Some(node) if !partition.is_led() => *copies.entry(node).or_default() += entries,
-            _ => own += entries,
-        }
-    }
+    let copies = census::take(state, scope);
     let foreign: usize = copies.values().sum();
-    eviction.foreign.store((foreign * 1000).checked_div(own + foreign).unwrap_or(0), Relaxed);
-    eviction.evictable.store(((own + foreign) * 1000).checked_div(in_scope).unwrap_or(1000), Relaxed);
-    if scope == Scope::Shared {
-        state.eviction.evictable.store((may_go * 1000).checked_div(all).unwrap_or(1000), Relaxed);
-    }
     let owed = take_owed(state, scope);
     let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);
     copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()

@@ -2,7 +2,7 @@
 
 use super::load::Load;
 use super::{heated, order, three, total};
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::disk::says;
 use crate::harness::text;
 use crate::keyspace::info;
@@ -63,6 +63,22 @@ fn a_full_quota_evicts_from_a_hot_partition() {
 fn a_full_node_evicts_from_a_hot_partition() {
     let (cluster, load) = heated(&["--maxmemory", "48mb", "--maxmemory-policy", "volatile-lru"]);
     evict(&cluster, load);
+}
+
+#[test]
+fn a_node_that_a_replica_has_just_filled_takes_writes() {
+    let cluster = three(&[]);
+    let fill = "for n = 1, 20 do redis.call('set', '{hot}' .. n, string.rep('v', 55000), 'EX', 3600) end";
+    // One of the nodes has the replica, and no key of its own to evict.
+    for (db, node) in cluster.nodes.iter().enumerate() {
+        let counter = key_at(node, "counter");
+        order(node, &format!("CACHE SET c{db} db={db} maxmemory=1mb policy=volatile-lru"));
+        let mut client = node.connect();
+        assert_eq!(says(&mut client, &format!("SELECT {db}")), "+OK");
+        assert_eq!(says(&mut client, &format!("EVAL \"{fill}\" 1 hot")), "nil");
+        assert_eq!(says(&mut client, &format!("INCR {counter}")), ":1");
+    }
+    cluster.await_that("the primary evicts", || total(&cluster, "evicted_keys") >= 3);
 }
 
 /// Stores values in the partition of the shared counter until many have been evicted. Only they have lifetimes.
