@@ -257,7 +257,8 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         return Room::Made;
     }
     let mut foreign = eviction.foreign.load(Relaxed);
-    let own = (wanted - wanted.saturating_mul(foreign) / 1000) as i64;
+    // A node with nothing but replicas to evict must try too, as only its failure makes it ask their primaries.
+    let own = (wanted - wanted.saturating_mul(foreign) / 1000).max(1) as i64;
     let is_enough = |freed: i64| freed >= own || excess() <= borne;
     let (freed, mut room) = evict(state, stats, now_ms, &mut pool, scope, None, is_enough);
     let left = excess();
@@ -266,11 +267,16 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     let is_first_refusal = room == Room::None && eviction.stuck_under.load(Relaxed) != policy;
     if is_first_refusal && foreign == 0 && state.cluster.is_on() && scope.evicts(state) {
         // The replicas may have filled up since they were last counted.
-        census::take(state, scope);
+        if !census::take(state, scope).has_seen_all {
+            room = Room::Wanted;
+        }
         foreign = eviction.foreign.load(Relaxed);
     }
-    if room == Room::None && foreign > 0 && left < scope.limit(state) / OWED_DIVISOR {
-        (room, owed) = (Room::Made, left);
+    if room == Room::None && foreign > 0 {
+        owed = left;
+        if left < scope.limit(state) / OWED_DIVISOR {
+            room = Room::Made;
+        }
     }
     if room == Room::None && is_tolerated(state, scope, left) {
         eviction.stuck_under.store(0, Relaxed);
@@ -462,7 +468,7 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
         }
         return Vec::new();
     }
-    let copies = census::take(state, scope);
+    let copies = census::take(state, scope).copies;
     let foreign: usize = copies.values().sum();
     let owed = take_owed(state, scope);
     let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);

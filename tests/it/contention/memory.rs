@@ -2,11 +2,13 @@
 
 use super::load::Load;
 use super::{heated, order, three, total};
-use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::cluster::{Cluster, holders, key_at};
 use crate::harness::disk::says;
 use crate::harness::text;
 use crate::keyspace::info;
 use crate::scripts::pipeline;
+use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
 
 #[test]
 fn each_rule_of_a_cache_holds() {
@@ -65,20 +67,49 @@ fn a_full_node_evicts_from_a_hot_partition() {
     evict(&cluster, load);
 }
 
+/// Makes `db` a cache with room for 18 values, and stores `count` in one partition. Returns a client of that cache.
+fn fill_one_partition(node: &Server, db: usize, count: usize) -> Client {
+    order(node, &format!("CACHE SET c{db} db={db} maxmemory=1mb policy=volatile-lru"));
+    let set = "redis.call('set', '{hot}' .. n, string.rep('v', 55000), 'EX', 3600)";
+    let lines = [format!("SELECT {db}"), format!("EVAL \"for n = 1, {count} do {set} end\" 1 hot")];
+    let mut client = node.connect();
+    assert_eq!(pipeline(&mut client, lines), ["+OK", "nil"]);
+    client
+}
+
 #[test]
 fn a_node_that_a_replica_has_just_filled_takes_writes() {
     let cluster = three(&[]);
-    let fill = "for n = 1, 20 do redis.call('set', '{hot}' .. n, string.rep('v', 55000), 'EX', 3600) end";
     // One of the nodes has the replica, and no key of its own to evict.
     for (db, node) in cluster.nodes.iter().enumerate() {
         let counter = key_at(node, "counter");
-        order(node, &format!("CACHE SET c{db} db={db} maxmemory=1mb policy=volatile-lru"));
-        let mut client = node.connect();
-        assert_eq!(says(&mut client, &format!("SELECT {db}")), "+OK");
-        assert_eq!(says(&mut client, &format!("EVAL \"{fill}\" 1 hot")), "nil");
+        let mut client = fill_one_partition(node, db, 20);
         assert_eq!(says(&mut client, &format!("INCR {counter}")), ":1");
     }
     cluster.await_that("the primary evicts", || total(&cluster, "evicted_keys") >= 3);
+}
+
+#[test]
+fn a_node_with_only_replicas_to_evict_keeps_to_its_quota() {
+    let cluster = three(&[]);
+    let node = &cluster.nodes[0];
+    let hot = holders(node, "hot");
+    // These keys fill the node with the replica. The primary keeps room, and evicts only if it is asked to.
+    let tag = (0..1000).map(|n| n.to_string()).find(|tag| {
+        let holders = holders(node, tag);
+        holders[0] == hot[1] && holders[1] != hot[0]
+    });
+    let tag = tag.expect("the two other nodes share a partition");
+    let mut client = fill_one_partition(node, 0, 10);
+    let value = "v".repeat(55_000);
+    let mut stored = 0;
+    cluster.await_that("keys without lifetimes have displaced all others", || {
+        let reply = client.call(&["SET", &format!("{{{tag}}}{stored}"), &value]).expect("a reply");
+        let is_refused = text(&reply).starts_with("OOM");
+        stored += usize::from(!is_refused);
+        assert!(stored < 54, "the cache holds three times its quota");
+        is_refused && total(&cluster, "evicted_keys") == 10
+    });
 }
 
 /// Stores values in the partition of the shared counter until many have been evicted. Only they have lifetimes.

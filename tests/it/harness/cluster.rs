@@ -175,13 +175,17 @@ pub fn slots(node: &Server) -> std::io::Result<Vec<(Vec<String>, i64)>> {
     Ok(all)
 }
 
+/// The nodes that hold `key` according to `node`, the primary first.
+pub fn holders(node: &Server, key: &str) -> Vec<String> {
+    let slot = i64::from(shoal::state::keyspace::partition::slot(key.as_bytes()));
+    let all = slots(node).expect("a map");
+    all.into_iter().rfind(|(_, first)| *first <= slot).expect("every slot is held").0
+}
+
 /// Whether `node` serves `key`.
 pub fn serves(node: &Server, key: &str) -> bool {
     let id = node.connect().line("CLUSTER MYID").expect("a reply");
-    let slot = i64::from(shoal::state::keyspace::partition::slot(key.as_bytes()));
-    let all = slots(node).expect("a map");
-    let (holders, _) = all.iter().rfind(|(_, first)| *first <= slot).expect("every slot is held");
-    holders.first().map(String::as_bytes) == id.text()
+    holders(node, key).first().map(String::as_bytes) == id.text()
 }
 
 /// A key that begins with `name` and that `node` serves.

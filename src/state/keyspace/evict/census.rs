@@ -38,20 +38,29 @@ impl Counts {
     }
 }
 
-/// Updates the evictable and foreign shares of `scope`. Returns how many of this node's entries each other node may evict.
-pub(super) fn take(state: &State, scope: Scope) -> VecMap<NodeId, usize> {
+pub(super) struct Census {
+    /// How many of this node's entries each other node may evict.
+    pub copies: VecMap<NodeId, usize>,
+    /// False if a partition was in use.
+    pub has_seen_all: bool,
+}
+
+/// Counts the entries of `scope`, and updates its evictable and foreign shares.
+pub(super) fn take(state: &State, scope: Scope) -> Census {
     let progress = state.eviction.of(scope);
     let map = state.cluster.map();
     let me = state.cluster.me();
     let mut latest = progress.counts.lock();
     latest.resize(PARTITIONS, Counts::default());
+    let mut has_seen_all = true;
     let mut local = 0;
     let mut copies = VecMap::<NodeId, usize>::new();
     for (number, assignment) in map.numbered() {
         let counts = &mut latest[usize::from(number)];
         // A script may hold the partition for long. Its earlier counts then stand, as it may have all the evictable entries.
-        if let Some(partition) = state.keyspace.try_enter(number) {
-            *counts = Counts::of(state, scope, &partition);
+        match state.keyspace.try_enter(number) {
+            Some(partition) => *counts = Counts::of(state, scope, &partition),
+            None => has_seen_all = false,
         }
         match assignment.primary().filter(|node| *node != me) {
             Some(_) if !counts.follows_primary || !assignment.involves(me) => {}
@@ -69,7 +78,7 @@ pub(super) fn take(state: &State, scope: Scope) -> VecMap<NodeId, usize> {
         let of_node = thousandths(total(|counts| counts.evictable), total(|counts| counts.all));
         state.eviction.evictable.store(of_node.unwrap_or(1000), Relaxed);
     }
-    copies
+    Census { copies, has_seen_all }
 }
 
 #[cfg(test)]
@@ -91,7 +100,7 @@ mod tests {
         take(&state, Scope::Shared);
         let _in_use = state.keyspace.enter(0);
         std::thread::scope(|threads| {
-            threads.spawn(|| take(&state, Scope::Shared));
+            threads.spawn(|| assert!(!take(&state, Scope::Shared).has_seen_all));
         });
         assert_eq!(state.eviction.evictable.load(Relaxed), 500);
     }
