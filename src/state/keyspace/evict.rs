@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 use sample::{Candidate, fill, score};
 use scope::{Order, Policy, node_bytes};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 /// The number of evictions attempted in one call, however long they take.
@@ -90,6 +90,8 @@ struct Progress {
     foreign: AtomicUsize,
     /// The number of bytes that other nodes must evict but have not been told of yet.
     owed: AtomicUsize,
+    /// Whether it has entries in copies that no eviction reaches, as after a restart.
+    has_leftovers: AtomicBool,
     /// The latest counts of each partition.
     counts: Mutex<Vec<census::Counts>>,
 }
@@ -257,15 +259,19 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         return Room::Made;
     }
     let mut foreign = eviction.foreign.load(Relaxed);
+    // Leftover copies are about to be replaced or dropped. The few replicas that are in sync must not be emptied for them.
+    let may_ask_for_all = !eviction.has_leftovers.load(Relaxed);
     // A node with nothing but replicas to evict must try too, as only its failure makes it ask their primaries.
-    let own = (wanted - wanted.saturating_mul(foreign) / 1000).max(1) as i64;
+    let least = usize::from(may_ask_for_all);
+    let own = (wanted - wanted.saturating_mul(foreign) / 1000).max(least) as i64;
     let is_enough = |freed: i64| freed >= own || excess() <= borne;
     let (freed, mut room) = evict(state, stats, now_ms, &mut pool, scope, None, is_enough);
     let left = excess();
     // Other nodes must evict a proportional part, and the excess is tolerated until they have.
     let mut owed = (freed.max(0) as usize).saturating_mul(foreign) / (1000 - foreign).max(1);
+    let tolerance = scope.limit(state) / OWED_DIVISOR;
     let is_first_refusal = room == Room::None && eviction.stuck_under.load(Relaxed) != policy;
-    if is_first_refusal && foreign == 0 && state.cluster.is_on() && scope.evicts(state) {
+    if is_first_refusal && foreign == 0 && left < tolerance && may_others_evict(state, scope) {
         // The replicas may have filled up since they were last counted.
         if !census::take(state, scope).has_seen_all {
             room = Room::Wanted;
@@ -273,8 +279,10 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         foreign = eviction.foreign.load(Relaxed);
     }
     if room == Room::None && foreign > 0 {
-        owed = left;
-        if left < scope.limit(state) / OWED_DIVISOR {
+        if may_ask_for_all {
+            owed = left;
+        }
+        if left < tolerance {
             room = Room::Made;
         }
     }
@@ -284,12 +292,15 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     }
     eviction.stuck_under.store(if room == Room::None { policy } else { 0 }, Relaxed);
     eviction.owed.fetch_add(owed, Relaxed);
-    let bears = match room {
+    let mut bears = match room {
         Room::None => 0,
         Room::Wanted => borne + owed,
         Room::Made if foreign > 0 || is_borne => left.max(borne + owed),
         Room::Made => left * ON_ITS_WAY,
     };
+    if foreign > 0 {
+        bears = bears.min(left.max(tolerance));
+    }
     if bears > 0 {
         eviction.excess.store(bears, Relaxed);
         if !is_borne {
@@ -298,6 +309,10 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         }
     }
     room
+}
+
+fn may_others_evict(state: &State, scope: Scope) -> bool {
+    state.cluster.is_on() && scope.evicts(state) && !state.forbids_eviction()
 }
 
 /// Evicts about `bytes` bytes of entries that `node` has copies of, because that node is out of memory.

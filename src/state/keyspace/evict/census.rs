@@ -72,6 +72,7 @@ pub(super) fn take(state: &State, scope: Scope) -> Census {
     let thousandths = |part: usize, whole: usize| (part * 1000).checked_div(whole);
     let foreign: usize = copies.values().sum();
     progress.foreign.store(thousandths(foreign, local + foreign).unwrap_or(0), Relaxed);
+    progress.has_leftovers.store(local + foreign < total(|counts| counts.evictable_in_scope), Relaxed);
     let of_scope = thousandths(local + foreign, total(|counts| counts.in_scope));
     progress.evictable.store(of_scope.unwrap_or(1000), Relaxed);
     if scope == Scope::Shared {
