@@ -79,9 +79,24 @@ internal sealed class Pause : IDisposable
     {
         _pid = pid;
         Signal("STOP");
+        // On a busy machine, some threads go on answering for a while.
+        That(SpinWait.SpinUntil(HasStopped, Seconds(20)));
     }
 
     public void Dispose() => Signal("CONT");
+
+    private bool HasStopped()
+    {
+        try
+        {
+            return Directory.GetDirectories($"/proc/{_pid}/task").All(thread => File.ReadAllText($"{thread}/stat").Contains(") T "));
+        }
+        catch (IOException)
+        {
+            // A thread has just ended.
+            return false;
+        }
+    }
 
     private void Signal(string name)
     {
