@@ -100,34 +100,6 @@ fn a_request_that_waits_holds_up_no_other_of_its_message() {
     assert_eq!(counts, (1..=10).collect::<Vec<_>>());
 }
 
-/// Every PUBLISH asked every node. Here, one that is paused would hold it.
-#[test]
-fn messages_go_only_to_nodes_that_have_subscribers_for_them() {
-    let cluster = Cluster::start_with(3, &STEADY);
-    let [mut listener, mut bystander] = [1, 2].map(|at| cluster.nodes[at].connect());
-    line(&mut listener, "SUBSCRIBE news");
-    line(&mut bystander, "SUBSCRIBE jobs");
-    assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT PAUSE 600000 WRITE"), "+OK");
-    // A node gets everything while its subscriptions are new.
-    cluster.await_that("the paused node is asked", || {
-        let mut publisher = cluster.nodes[0].connect();
-        publisher.send(&["PUBLISH", "news", "text"]).expect("sent");
-        let reply = publisher.recv_within(Duration::from_millis(300)).expect("a connection");
-        reply.inspect(|reply| assert_eq!(reply.int(), Some(1))).is_some()
-    });
-    assert!(listener.recv().expect("a message").to_string().contains("text"));
-    assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT UNPAUSE"), "+OK");
-    // Whoever has been told that it listens misses nothing, from the first message on.
-    let mut publisher = cluster.nodes[0].connect();
-    for (node, subscribe, publish) in [(2, "SSUBSCRIBE", "SPUBLISH"), (1, "PSUBSCRIBE", "PUBLISH")] {
-        let mut late = cluster.nodes[node].connect();
-        assert_eq!(line(&mut publisher, &format!("{publish} late first")), ":0");
-        line(&mut late, &format!("{subscribe} late"));
-        assert_eq!(line(&mut publisher, &format!("{publish} late second")), ":1");
-        assert!(late.recv().expect("a message").to_string().contains("second"));
-    }
-}
-
 /// A transaction keeps the values that it has fetched from other nodes. Each command must still see all earlier ones.
 #[test]
 fn a_value_that_was_fetched_is_not_used_once_it_has_changed() {
@@ -195,23 +167,6 @@ fn two_workers_share_one_connection_for_all_their_traffic() {
     });
     // Each node has a control link and a subscription to the other, and one of them the link by which it has joined.
     assert!(few <= 6 && many <= 8, "{few} connections with one worker, {many} with three");
-}
-
-/// Entries of one partition leave from several workers, also to a node that has another number of them.
-#[test]
-fn a_replica_has_what_all_workers_wrote_in_their_order() {
-    let first = member_with(None, &["--workers", "3", "--cluster-lease-time", "5000", "--appendonly", "yes"]);
-    let second = member_with(Some(&first), &["--workers", "2", "--appendonly", "yes"]);
-    let third = member_with(Some(&first), &["--workers", "1"]);
-    let mut cluster = Cluster { nodes: vec![first, second, third] };
-    cluster.settle(3);
-    increment_everywhere(&cluster, 9, 3);
-    assert!(!cluster.logs().contains("sent a change that"), "{}", cluster.logs());
-    cluster.nodes.remove(0);
-    let mut client = cluster.nodes[1].connect();
-    for key in 0..600 {
-        assert_eq!(line(&mut client, &format!("GET count:{key}")), r#""81""#);
-    }
 }
 
 /// A transaction on two partitions of one node waited for their replicas twice, and a read after it a third time.
@@ -283,4 +238,54 @@ fn a_read_after_a_message_sees_what_was_written_before_that() {
     writer.send_raw(format!("SET {key} second\r\nPUBLISH jobs ready\r\n").as_bytes()).expect("sent");
     assert_eq!(subscriber.recv().expect("a message").to_string(), r#"["message" "jobs" "ready"]"#);
     assert_eq!(line(&mut replica.connect(), &format!("GET {key}")), r#""second""#);
+}
+
+mod long {
+    use super::*;
+
+    /// Every PUBLISH asked every node. Here, one that is paused would hold it.
+    #[test]
+    fn messages_go_only_to_nodes_that_have_subscribers_for_them() {
+        let cluster = Cluster::start_with(3, &STEADY);
+        let [mut listener, mut bystander] = [1, 2].map(|at| cluster.nodes[at].connect());
+        line(&mut listener, "SUBSCRIBE news");
+        line(&mut bystander, "SUBSCRIBE jobs");
+        assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT PAUSE 600000 WRITE"), "+OK");
+        // A node gets everything while its subscriptions are new.
+        cluster.await_that("the paused node is asked", || {
+            let mut publisher = cluster.nodes[0].connect();
+            publisher.send(&["PUBLISH", "news", "text"]).expect("sent");
+            let reply = publisher.recv_within(Duration::from_millis(300)).expect("a connection");
+            reply.inspect(|reply| assert_eq!(reply.int(), Some(1))).is_some()
+        });
+        assert!(listener.recv().expect("a message").to_string().contains("text"));
+        assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT UNPAUSE"), "+OK");
+        // Whoever has been told that it listens misses nothing, from the first message on.
+        let mut publisher = cluster.nodes[0].connect();
+        for (node, subscribe, publish) in [(2, "SSUBSCRIBE", "SPUBLISH"), (1, "PSUBSCRIBE", "PUBLISH")] {
+            let mut late = cluster.nodes[node].connect();
+            assert_eq!(line(&mut publisher, &format!("{publish} late first")), ":0");
+            line(&mut late, &format!("{subscribe} late"));
+            assert_eq!(line(&mut publisher, &format!("{publish} late second")), ":1");
+            assert!(late.recv().expect("a message").to_string().contains("second"));
+        }
+    }
+
+    /// Entries of one partition leave from several workers, also to a node that has another number of them.
+    #[test]
+    fn a_replica_has_what_all_workers_wrote_in_their_order() {
+        let first =
+            member_with(None, &["--workers", "3", "--cluster-lease-time", "5000", "--appendonly", "yes"]);
+        let second = member_with(Some(&first), &["--workers", "2", "--appendonly", "yes"]);
+        let third = member_with(Some(&first), &["--workers", "1"]);
+        let mut cluster = Cluster { nodes: vec![first, second, third] };
+        cluster.settle(3);
+        increment_everywhere(&cluster, 9, 3);
+        assert!(!cluster.logs().contains("sent a change that"), "{}", cluster.logs());
+        cluster.nodes.remove(0);
+        let mut client = cluster.nodes[1].connect();
+        for key in 0..600 {
+            assert_eq!(line(&mut client, &format!("GET count:{key}")), r#""81""#);
+        }
+    }
 }

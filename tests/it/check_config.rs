@@ -212,29 +212,33 @@ fn damage_to_a_log_of_redis_is_found_and_to_a_snapshot_beside_no_log() {
 }
 
 #[test]
-fn a_busy_member_passes_and_its_damaged_metadata_does_not() {
-    let trial = Trial::new("appendonly yes\ncluster-lease-time 5000");
-    let node = trial.start();
-    let other = member_with(Some(&node), &["--cluster-lease-time", "5000"]);
-    await_ok(&other, "SET joined v");
-    let writer = Writer::start("w".into(), node.resp_addr(), 20);
-    for round in 0..5 {
-        await_ok(&node, "BGREWRITEAOF");
-        let mut client = node.connect();
-        client.send(&["ACL", "SETUSER", &format!("u{round}")]).unwrap();
-        let (passes, said) = trial.run(&["--check-config"]);
-        assert!(passes, "{said}");
-    }
-    writer.stop();
-    drop((node, other));
-    assert!(trial.passes(&[]));
-    trial.assert_found("shoal-cluster.redb", |bytes| bytes.truncate(5000));
-    trial.assert_found("shoal-cluster.redb", |bytes| bytes[4096..].fill(7));
-    trial.assert_found("shoal-cluster.redb", |bytes| bytes[0] ^= 1);
-}
-
-#[test]
 fn a_pid_file_that_cannot_be_written_is_named() {
     let (passes, said) = Trial::new("pidfile none/pid").run(&["--check-config"]);
     assert!(passes && said.contains("Warning: cannot write pidfile"), "{said}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_busy_member_passes_and_its_damaged_metadata_does_not() {
+        let trial = Trial::new("appendonly yes\ncluster-lease-time 5000");
+        let node = trial.start();
+        let other = member_with(Some(&node), &["--cluster-lease-time", "5000"]);
+        await_ok(&other, "SET joined v");
+        let writer = Writer::start("w".into(), node.resp_addr(), 20);
+        for round in 0..5 {
+            await_ok(&node, "BGREWRITEAOF");
+            let mut client = node.connect();
+            client.send(&["ACL", "SETUSER", &format!("u{round}")]).unwrap();
+            let (passes, said) = trial.run(&["--check-config"]);
+            assert!(passes, "{said}");
+        }
+        writer.stop();
+        drop((node, other));
+        assert!(trial.passes(&[]));
+        trial.assert_found("shoal-cluster.redb", |bytes| bytes.truncate(5000));
+        trial.assert_found("shoal-cluster.redb", |bytes| bytes[4096..].fill(7));
+        trial.assert_found("shoal-cluster.redb", |bytes| bytes[0] ^= 1);
+    }
 }

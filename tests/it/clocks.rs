@@ -173,16 +173,6 @@ fn each_clock_is_wrong_in_turn(size: usize) {
 }
 
 #[test]
-fn one_of_three_clocks_changes_nothing_and_all_are_obeyed() {
-    each_clock_is_wrong_in_turn(3);
-}
-
-#[test]
-fn one_of_two_clocks_changes_nothing_and_both_are_obeyed() {
-    each_clock_is_wrong_in_turn(2);
-}
-
-#[test]
 fn a_lone_node_obeys_its_clock() {
     let Some(hosts) = Host::several(1) else { return shoal_testkit::missing("cc") };
     let node = hosts[0].start(&hosts[0], &[]);
@@ -192,49 +182,63 @@ fn a_lone_node_obeys_its_clock() {
     harness::eventually("it expires", || number(&mut client, "EXISTS session") == 0);
 }
 
-#[test]
-fn a_node_that_starts_first_with_a_wrong_clock_expires_nothing_from_its_files() {
-    for (directives, error_s) in [(&LOG[..], HOUR), (&SNAPSHOT, HOUR), (&SNAPSHOT, -HOUR)] {
-        let Some(hosts) = Host::several(3) else { return shoal_testkit::missing("cc") };
-        let mut cluster = with_sessions(&hosts, directives);
-        run(&mut cluster.nodes[0].connect(), "SAVE");
-        cluster.nodes.iter().for_each(|node| signal(node, "STOP"));
-        cluster.nodes.clear();
-        hosts[0].machine.set_clock(error_s);
-        for host in &hosts {
-            cluster.nodes.push(host.start(&hosts[0], directives));
-            let is_waiting = || cluster.logs().contains("the clocks of the running members disagree");
-            if cluster.nodes.len() == 2 {
-                cluster.await_that("two clocks decide nothing", is_waiting);
-            }
-        }
-        cluster.await_that("the clock is reported", || all_warn_of(&cluster, Some(0)));
-        cluster.settle(3);
-        assert_sessions_live(&cluster.nodes[0]);
-        assert_time_is_right(&cluster.nodes[0], &key_at(&cluster.nodes[0], "key"));
-    }
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_node_that_loads_its_files_goes_by_the_time_of_the_others() {
-    let Some(hosts) = Host::several(3) else { return shoal_testkit::missing("cc") };
-    let mut cluster = with_sessions(&hosts, &SNAPSHOT);
-    run(&mut cluster.nodes[0].connect(), "SAVE");
-    let mut node = cluster.nodes.remove(2);
-    signal(&node, "KILL");
-    node.wait(SETTLES).expect("it ends");
-    hosts[2].machine.set_clock(HOUR);
-    cluster.nodes.push(hosts[2].start(&hosts[0], &[SNAPSHOT, ["--key-load-delay", "100000"]].concat()));
-    let client = &mut cluster.nodes[2].connect();
-    cluster.await_that("it forwards", || !client.line("GET session:0").expect("a reply").is_error());
-    assert_is_now("TIME", || number(client, "TIME"));
-    assert_is_now("a lifetime from a transaction", || {
-        let script = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1, 'EX', 100) end";
-        assert!(!client.call(&["EVAL", script, "3", "a", "b", "c"]).expect("a reply").is_error());
-        number(client, "EXPIRETIME a") - 100
-    });
-    hosts[2].machine.set_clock(-HOUR);
-    cluster.await_that("the clock is reported", || all_warn_of(&cluster, Some(2)));
-    cluster.settle(3);
-    assert_sessions_live(&cluster.nodes[2]);
+    #[test]
+    fn one_of_three_clocks_changes_nothing_and_all_are_obeyed() {
+        each_clock_is_wrong_in_turn(3);
+    }
+
+    #[test]
+    fn one_of_two_clocks_changes_nothing_and_both_are_obeyed() {
+        each_clock_is_wrong_in_turn(2);
+    }
+
+    #[test]
+    fn a_node_that_starts_first_with_a_wrong_clock_expires_nothing_from_its_files() {
+        for (directives, error_s) in [(&LOG[..], HOUR), (&SNAPSHOT, HOUR), (&SNAPSHOT, -HOUR)] {
+            let Some(hosts) = Host::several(3) else { return shoal_testkit::missing("cc") };
+            let mut cluster = with_sessions(&hosts, directives);
+            run(&mut cluster.nodes[0].connect(), "SAVE");
+            cluster.nodes.iter().for_each(|node| signal(node, "STOP"));
+            cluster.nodes.clear();
+            hosts[0].machine.set_clock(error_s);
+            for host in &hosts {
+                cluster.nodes.push(host.start(&hosts[0], directives));
+                let is_waiting = || cluster.logs().contains("the clocks of the running members disagree");
+                if cluster.nodes.len() == 2 {
+                    cluster.await_that("two clocks decide nothing", is_waiting);
+                }
+            }
+            cluster.await_that("the clock is reported", || all_warn_of(&cluster, Some(0)));
+            cluster.settle(3);
+            assert_sessions_live(&cluster.nodes[0]);
+            assert_time_is_right(&cluster.nodes[0], &key_at(&cluster.nodes[0], "key"));
+        }
+    }
+
+    #[test]
+    fn a_node_that_loads_its_files_goes_by_the_time_of_the_others() {
+        let Some(hosts) = Host::several(3) else { return shoal_testkit::missing("cc") };
+        let mut cluster = with_sessions(&hosts, &SNAPSHOT);
+        run(&mut cluster.nodes[0].connect(), "SAVE");
+        let mut node = cluster.nodes.remove(2);
+        signal(&node, "KILL");
+        node.wait(SETTLES).expect("it ends");
+        hosts[2].machine.set_clock(HOUR);
+        cluster.nodes.push(hosts[2].start(&hosts[0], &[SNAPSHOT, ["--key-load-delay", "100000"]].concat()));
+        let client = &mut cluster.nodes[2].connect();
+        cluster.await_that("it forwards", || !client.line("GET session:0").expect("a reply").is_error());
+        assert_is_now("TIME", || number(client, "TIME"));
+        assert_is_now("a lifetime from a transaction", || {
+            let script = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1, 'EX', 100) end";
+            assert!(!client.call(&["EVAL", script, "3", "a", "b", "c"]).expect("a reply").is_error());
+            number(client, "EXPIRETIME a") - 100
+        });
+        hosts[2].machine.set_clock(-HOUR);
+        cluster.await_that("the clock is reported", || all_warn_of(&cluster, Some(2)));
+        cluster.settle(3);
+        assert_sessions_live(&cluster.nodes[2]);
+    }
 }

@@ -124,51 +124,6 @@ fn transactions_scripts_and_waits_run_where_their_keys_are() {
     }
 }
 
-/// Nodes that all named each other in `join`, as is best in operation, waited for each other forever when all
-/// of them started without data.
-#[test]
-fn nodes_that_name_each_other_found_a_cluster() {
-    let ports: Vec<String> = (0..3).map(|_| free_port().expect("a free port").to_string()).collect();
-    let all = ports.iter().map(|port| format!("127.0.0.1:1@{port}")).collect::<Vec<_>>().join(" ");
-    let node = |port: &String| harness::node(&["--cluster-port", port, "--join", &all]);
-    let cluster = Cluster { nodes: ports.iter().map(node).collect() };
-    cluster.settle(3);
-    let mut client = cluster.nodes[0].connect();
-    assert_eq!(client.line("SET k v").expect("a reply").to_string(), "+OK");
-    assert_eq!(cluster.nodes[2].connect().line("GET k").expect("a reply").to_string(), "\"v\"");
-}
-
-/// Each restart of a node without its disk left an old member behind, which an administrator had to forget.
-#[test]
-fn a_node_that_lost_its_disk_takes_its_own_place() {
-    let mut cluster = Cluster::start(3);
-    let mut client = cluster.nodes[0].connect();
-    for i in 0..200 {
-        assert_eq!(client.line(&format!("SET k{i} {i}")).expect("a reply").to_string(), "+OK");
-    }
-    let mut victim = cluster.nodes.remove(1);
-    signal(&victim, "KILL");
-    victim.wait(SETTLES).expect("it ends");
-    let place =
-        Place { addr: victim.resp_addr(), cluster_port: cluster_port(&victim), dir: victim.dir().to_owned() };
-    std::fs::remove_file(place.dir.join("shoal-cluster.redb")).expect("it has been a member");
-    let mut again = harness::command();
-    again.args(["--workers", "2", "--join", &cluster.nodes[0].resp_addr().to_string()]);
-    place.tell(&mut again);
-    cluster.nodes.push(Server::other(again, Some(place.addr), None).expect("it starts again"));
-    cluster.settle(3);
-    cluster.await_that("it is replaced", || cluster.logs().contains("another one has its address"));
-    cluster.await_that("it is no member", || !cluster.status().contains("  DOWN  "));
-    cluster.settle(3);
-    for node in &cluster.nodes {
-        let mut client = node.connect();
-        for i in 0..200 {
-            let reply = client.line(&format!("GET k{i}")).expect("a reply");
-            assert_eq!(reply.text(), Some(i.to_string().as_bytes()), "k{i}: {reply}");
-        }
-    }
-}
-
 /// Operations that concern all nodes waited ten seconds for a failed one and then returned an error.
 #[test]
 fn scripts_are_loaded_while_a_node_dies() {
@@ -353,41 +308,6 @@ fn debug_commands_reach_the_keys_of_all_nodes() {
     eventually("the keys expire", || says("DBSIZE") == ":20");
 }
 
-/// Copies need memory too. The fuller of two nodes evicted only its own keys, until it had none left and
-/// rejected all writes.
-#[test]
-fn a_full_cluster_evicts_on_all_nodes() {
-    let cluster = Cluster::start(2);
-    let figure = |node: &Server, section: &str, name: &str| -> usize {
-        let info = node.connect().call(&["INFO", section]).expect("a reply");
-        let info = String::from_utf8_lossy(info.text().expect("text")).into_owned();
-        let text = info.split(['\n', ',']).find_map(|field| field.strip_prefix(name)).unwrap_or("0");
-        text.trim().parse().expect("a number")
-    };
-    for node in &cluster.nodes {
-        let limit = (figure(node, "memory", "used_memory:") + (8 << 20)).to_string();
-        let set = ["CONFIG", "SET", "maxmemory", &limit, "maxmemory-policy", "allkeys-lru"];
-        assert_eq!(node.connect().call(&set).expect("a reply").to_string(), "+OK");
-    }
-    // Memory used for a client of one node reduces what is left for keys.
-    let mut greedy = cluster.nodes[0].connect();
-    let part = [&b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n"[..], &vec![b'x'; 2 << 20]].concat();
-    greedy.send_raw(&part).expect("sent");
-    let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
-    let value = "v".repeat(500);
-    for round in 0..300 {
-        let client = &mut clients[round % 2];
-        let names: Vec<String> = (0..200).map(|n| format!("k{round}:{n}")).collect();
-        names.iter().for_each(|name| client.send(&["SET", name, &value]).expect("sent"));
-        for _ in &names {
-            assert_eq!(client.recv().expect("a reply").to_string(), "+OK", "round {round}");
-        }
-    }
-    let served = cluster.nodes.iter().map(|node| figure(node, "cluster", "shoal_keys_served:"));
-    let served: Vec<usize> = served.collect();
-    assert!(served.iter().all(|keys| *keys > 1000), "{served:?}");
-}
-
 /// Behind NAT, clients were redirected to ports that only the node itself knew.
 #[test]
 fn a_node_is_found_at_the_port_it_announces() {
@@ -399,5 +319,92 @@ fn a_node_is_found_at_the_port_it_announces() {
         let nodes = node.connect().line("CLUSTER NODES").expect("a reply");
         let nodes = String::from_utf8_lossy(nodes.text().expect("text")).into_owned();
         assert_eq!(nodes.matches(":7777@").count(), 1, "{nodes}");
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// Nodes that all named each other in `join`, as is best in operation, waited for each other forever when all
+    /// of them started without data.
+    #[test]
+    fn nodes_that_name_each_other_found_a_cluster() {
+        let ports: Vec<String> = (0..3).map(|_| free_port().expect("a free port").to_string()).collect();
+        let all = ports.iter().map(|port| format!("127.0.0.1:1@{port}")).collect::<Vec<_>>().join(" ");
+        let node = |port: &String| harness::node(&["--cluster-port", port, "--join", &all]);
+        let cluster = Cluster { nodes: ports.iter().map(node).collect() };
+        cluster.settle(3);
+        let mut client = cluster.nodes[0].connect();
+        assert_eq!(client.line("SET k v").expect("a reply").to_string(), "+OK");
+        assert_eq!(cluster.nodes[2].connect().line("GET k").expect("a reply").to_string(), "\"v\"");
+    }
+
+    /// Each restart of a node without its disk left an old member behind, which an administrator had to forget.
+    #[test]
+    fn a_node_that_lost_its_disk_takes_its_own_place() {
+        let mut cluster = Cluster::start(3);
+        let mut client = cluster.nodes[0].connect();
+        for i in 0..200 {
+            assert_eq!(client.line(&format!("SET k{i} {i}")).expect("a reply").to_string(), "+OK");
+        }
+        let mut victim = cluster.nodes.remove(1);
+        signal(&victim, "KILL");
+        victim.wait(SETTLES).expect("it ends");
+        let place = Place {
+            addr: victim.resp_addr(),
+            cluster_port: cluster_port(&victim),
+            dir: victim.dir().to_owned(),
+        };
+        std::fs::remove_file(place.dir.join("shoal-cluster.redb")).expect("it has been a member");
+        let mut again = harness::command();
+        again.args(["--workers", "2", "--join", &cluster.nodes[0].resp_addr().to_string()]);
+        place.tell(&mut again);
+        cluster.nodes.push(Server::other(again, Some(place.addr), None).expect("it starts again"));
+        cluster.settle(3);
+        cluster.await_that("it is replaced", || cluster.logs().contains("another one has its address"));
+        cluster.await_that("it is no member", || !cluster.status().contains("  DOWN  "));
+        cluster.settle(3);
+        for node in &cluster.nodes {
+            let mut client = node.connect();
+            for i in 0..200 {
+                let reply = client.line(&format!("GET k{i}")).expect("a reply");
+                assert_eq!(reply.text(), Some(i.to_string().as_bytes()), "k{i}: {reply}");
+            }
+        }
+    }
+
+    /// Copies need memory too. The fuller of two nodes evicted only its own keys, until it had none left and
+    /// rejected all writes.
+    #[test]
+    fn a_full_cluster_evicts_on_all_nodes() {
+        let cluster = Cluster::start(2);
+        let figure = |node: &Server, section: &str, name: &str| -> usize {
+            let info = node.connect().call(&["INFO", section]).expect("a reply");
+            let info = String::from_utf8_lossy(info.text().expect("text")).into_owned();
+            let text = info.split(['\n', ',']).find_map(|field| field.strip_prefix(name)).unwrap_or("0");
+            text.trim().parse().expect("a number")
+        };
+        for node in &cluster.nodes {
+            let limit = (figure(node, "memory", "used_memory:") + (8 << 20)).to_string();
+            let set = ["CONFIG", "SET", "maxmemory", &limit, "maxmemory-policy", "allkeys-lru"];
+            assert_eq!(node.connect().call(&set).expect("a reply").to_string(), "+OK");
+        }
+        // Memory used for a client of one node reduces what is left for keys.
+        let mut greedy = cluster.nodes[0].connect();
+        let part = [&b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n"[..], &vec![b'x'; 2 << 20]].concat();
+        greedy.send_raw(&part).expect("sent");
+        let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
+        let value = "v".repeat(500);
+        for round in 0..300 {
+            let client = &mut clients[round % 2];
+            let names: Vec<String> = (0..200).map(|n| format!("k{round}:{n}")).collect();
+            names.iter().for_each(|name| client.send(&["SET", name, &value]).expect("sent"));
+            for _ in &names {
+                assert_eq!(client.recv().expect("a reply").to_string(), "+OK", "round {round}");
+            }
+        }
+        let served = cluster.nodes.iter().map(|node| figure(node, "cluster", "shoal_keys_served:"));
+        let served: Vec<usize> = served.collect();
+        assert!(served.iter().all(|keys| *keys > 1000), "{served:?}");
     }
 }

@@ -59,25 +59,29 @@ fn up(network: &Network, dir: &TempDir, first: usize) -> Cluster {
     cluster
 }
 
-#[test]
-fn the_services_form_a_cluster_and_again_at_other_addresses() {
-    let Some(network) = Network::new() else {
-        return shoal_testkit::skip("this user may not make network namespaces");
-    };
-    let dir = TempDir::new().expect("a directory");
-    let mut ids = Vec::new();
-    for first in 0..2 {
-        let mut cluster = up(&network, &dir, first);
-        ids.push(cluster.nodes[0].connect().line("CLUSTER MYID").expect("a reply"));
-        let mut client = cluster.nodes[0].connect();
-        for key in 0..100 {
-            assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(1));
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_services_form_a_cluster_and_again_at_other_addresses() {
+        let Some(network) = Network::new() else {
+            return shoal_testkit::skip("this user may not make network namespaces");
+        };
+        let dir = TempDir::new().expect("a directory");
+        let mut ids = Vec::new();
+        for first in 0..2 {
+            let mut cluster = up(&network, &dir, first);
+            ids.push(cluster.nodes[0].connect().line("CLUSTER MYID").expect("a reply"));
+            let mut client = cluster.nodes[0].connect();
+            for key in 0..100 {
+                assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(1));
+            }
+            cluster.nodes.remove(0);
+            let mut client = cluster.nodes[1].connect();
+            for key in 0..100 {
+                assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(2));
+            }
         }
-        cluster.nodes.remove(0);
-        let mut client = cluster.nodes[1].connect();
-        for key in 0..100 {
-            assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(2));
-        }
+        assert_eq!(ids[0], ids[1], "the volume keeps a node's identity");
     }
-    assert_eq!(ids[0], ids[1], "the volume keeps a node's identity");
 }

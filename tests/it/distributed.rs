@@ -149,50 +149,6 @@ fn unread_replies_of_other_nodes_count_as_memory_of_clients() {
     eventually("it is disconnected", || info(&mut client, "evicted_clients") == 1);
 }
 
-/// Readers of several streams are brought only what they ask for, and take it from the streams as they are.
-#[test]
-fn streams_of_several_nodes_are_read_together() {
-    let cluster = Cluster::start(3);
-    let mut other = cluster.nodes[1].connect();
-    let mut talk = Talk::new(&cluster);
-    let mut check = |line: &str, reply: &str| talk.check(line, reply);
-    for i in 0..20 {
-        let (a, b) = (format!("a{i}"), format!("b{i}"));
-        for id in 1..=300 {
-            check(&format!("XADD {a} {id}-0 f v"), &format!("\"{id}-0\""));
-        }
-        check(&format!("XADD {b} 7-0 f v"), "\"7-0\"");
-        for key in [&a, &b] {
-            check(&format!("XGROUP CREATE {key} g 0"), "+OK");
-        }
-        let entry = |id: usize| format!("[\"{id}-0\" [\"f\" \"v\"]]");
-        let both = |of_a: usize| format!("[[\"{a}\" [{}]] [\"{b}\" [{}]]]", entry(of_a), entry(7));
-        check(&format!("XREAD COUNT 1 STREAMS {a} {b} 250-0 0"), &both(251));
-        check(&format!("XREAD STREAMS {a} {b} + +"), &both(300));
-        check(&format!("XREAD STREAMS {a} {b} $ $"), "nil[]");
-        check(&format!("XREADGROUP GROUP g c COUNT 1 STREAMS {a} {b} > >"), &both(1));
-        let only_a = format!("[[\"{a}\" [{}]]]", entry(2));
-        check(&format!("XREADGROUP GROUP g c COUNT 1 STREAMS {a} {b} > >"), &only_a);
-        check(&format!("XREADGROUP GROUP g c COUNT 1 STREAMS {a} {b} 0 0"), &both(1));
-        check(&format!("XREADGROUP GROUP g new BLOCK 1 STREAMS {b} {b} > >"), "nil[]");
-        check(&format!("XLEN {a}"), ":300");
-        check(&format!("XACK {a} g 1-0 2-0 3-0"), ":2");
-        let missing =
-            format!("-NOGROUP No such key '{a}' or consumer group 'h' in XREADGROUP with GROUP option");
-        check(&format!("XREADGROUP GROUP h c STREAMS {a} {b} > >"), &missing);
-        let wait = format!("XREAD BLOCK 0 STREAMS {a} {b} 300-0 7-0");
-        other.send(&wait.split(' ').collect::<Vec<_>>()).expect("sent");
-        let waits =
-            || text(&cluster.nodes[1].connect().line("INFO clients").unwrap()).contains("blocked_clients:1");
-        while !waits() {
-            std::thread::yield_now();
-        }
-        check(&format!("XADD {b} 8-0 f v"), "\"8-0\"");
-        let woken = other.recv().expect("a reply").to_string();
-        assert_eq!(woken, format!("[[\"{b}\" [{}]]]", entry(8)));
-    }
-}
-
 /// MONITOR showed the requests executed on its node: a third of those of the node's own clients, and requests
 /// forwarded by other nodes.
 #[test]
@@ -248,50 +204,6 @@ fn pipelined_requests_wait_for_a_blocked_request_elsewhere() {
         other.call(&["RPUSH", &empty, "theirs"]).expect("a reply");
         let replies = [client.recv(), client.recv()].map(|reply| reply.expect("a reply").to_string());
         assert_eq!(replies, [format!("[\"{empty}\" \"theirs\"]"), "\"behind\"".into()], "{}", cluster.logs());
-    }
-}
-
-/// Values of more than 64 MB interrupted replication, and reading one from another node never returned.
-#[test]
-fn huge_values_are_copied_and_passed_on() {
-    let mut cluster = Cluster::start(3);
-    let huge = vec![b'x'; 70 << 20];
-    let keys = ["a", "b", "c", "d"];
-    for (key, node) in keys.iter().zip(cluster.nodes.iter().cycle()) {
-        let reply = node.connect().call(&[b"SET", key.as_bytes(), &huge]);
-        assert_eq!(reply.expect("a reply").to_string(), "+OK", "{}", cluster.logs());
-    }
-    drop(cluster.nodes.remove(2));
-    for key in keys {
-        for node in &cluster.nodes {
-            let len = node.connect().call(&["STRLEN", key]).expect("a reply");
-            assert_eq!(len.int(), Some(huge.len() as i64), "{}", cluster.logs());
-        }
-    }
-    let mut client = cluster.nodes[0].connect();
-    for key in keys {
-        assert!(client.call(&["GETDEL", key]).expect("a reply").text() == Some(&huge), "{}", cluster.logs());
-    }
-    // The links kept the buffers that they had needed, and later values were evicted for them.
-    for node in &cluster.nodes {
-        eventually("the memory is free", || info(&mut node.connect(), "used_memory") < 40 << 20);
-    }
-}
-
-/// A few bytes asked for gigabytes: the node that was asked wrote all answers at once, and the other collected them.
-#[test]
-fn large_answers_do_not_pile_up() {
-    let cluster = Cluster::start(3);
-    let (key, value) = (key_at(&cluster.nodes[1], "large"), vec![b'x'; 1 << 20]);
-    let mut client = cluster.nodes[0].connect();
-    client.call(&[b"SET", key.as_bytes(), &value]).expect("a reply");
-    client.send_raw(format!("GET {key}\r\n").repeat(200).as_bytes()).expect("sent");
-    for _ in 0..200 {
-        assert!(client.recv().expect("a reply").text() == Some(&value));
-    }
-    for node in &cluster.nodes {
-        let peak = info(&mut node.connect(), "used_memory_peak");
-        assert!(peak < 130 << 20, "{peak}");
     }
 }
 
@@ -474,38 +386,6 @@ fn subscribers_may_use_keys_of_all_nodes() {
     }
 }
 
-/// Such a client was answered with an error as soon as one of its keys had another type, or never.
-#[test]
-fn blocked_clients_wait_on_while_keys_have_another_type() {
-    let (cluster, alone) = (Cluster::start(3), crate::harness::node(&[]));
-    for node in cluster.nodes.iter().chain([&alone]) {
-        for turn in 0..4 {
-            let (a, b) = (format!("a{turn}"), format!("b{turn}"));
-            for (ask, then, end) in [
-                (format!("BLMOVE {a} {b} LEFT LEFT 0"), format!("RPUSH {a} x"), "\"x\"".to_string()),
-                (
-                    format!("XREAD BLOCK 0 STREAMS {a} {b} $ $"),
-                    format!("XADD {b} 1-1 f v"),
-                    format!("[[\"{b}\" [[\"1-1\" [\"f\" \"v\"]]]]]"),
-                ),
-            ] {
-                let (mut waiting, mut other) = (node.connect(), node.connect());
-                other.line(&format!("DEL {a} {b}")).expect("a reply");
-                waiting.send_raw(format!("{ask}\r\n").as_bytes()).expect("sent");
-                eventually("it waits", || info(&mut other, "blocked_clients") == 1);
-                // It is counted from the start, before other nodes have looked at the keys.
-                std::thread::sleep(Duration::from_millis(100));
-                other.line(&format!("ZADD {a} 1 x")).expect("a reply");
-                let early = waiting.recv_within(Duration::from_millis(50)).expect("a connection");
-                assert!(early.is_none(), "{ask}: {early:?}");
-                other.line(&format!("DEL {a}")).expect("a reply");
-                other.line(&then).expect("a reply");
-                assert_eq!(waiting.recv().expect("a reply").to_string(), end, "{ask}");
-            }
-        }
-    }
-}
-
 /// Nobody told the reader, who waited on for ever.
 #[test]
 fn readers_of_a_group_hear_that_their_stream_has_expired() {
@@ -562,6 +442,135 @@ fn messages_keep_no_request_waiting_where_memory_is_used_up() {
             let answer = client.recv_within(Duration::from_secs(10)).expect("a running node");
             let answer = answer.unwrap_or_else(|| panic!("no answer{}", cluster.logs()));
             replies += usize::from(!matches!(answer, Value::Push(_)));
+        }
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// Readers of several streams are brought only what they ask for, and take it from the streams as they are.
+    #[test]
+    fn streams_of_several_nodes_are_read_together() {
+        let cluster = Cluster::start(3);
+        let mut other = cluster.nodes[1].connect();
+        let mut talk = Talk::new(&cluster);
+        let mut check = |line: &str, reply: &str| talk.check(line, reply);
+        for i in 0..20 {
+            let (a, b) = (format!("a{i}"), format!("b{i}"));
+            for id in 1..=300 {
+                check(&format!("XADD {a} {id}-0 f v"), &format!("\"{id}-0\""));
+            }
+            check(&format!("XADD {b} 7-0 f v"), "\"7-0\"");
+            for key in [&a, &b] {
+                check(&format!("XGROUP CREATE {key} g 0"), "+OK");
+            }
+            let entry = |id: usize| format!("[\"{id}-0\" [\"f\" \"v\"]]");
+            let both = |of_a: usize| format!("[[\"{a}\" [{}]] [\"{b}\" [{}]]]", entry(of_a), entry(7));
+            check(&format!("XREAD COUNT 1 STREAMS {a} {b} 250-0 0"), &both(251));
+            check(&format!("XREAD STREAMS {a} {b} + +"), &both(300));
+            check(&format!("XREAD STREAMS {a} {b} $ $"), "nil[]");
+            check(&format!("XREADGROUP GROUP g c COUNT 1 STREAMS {a} {b} > >"), &both(1));
+            let only_a = format!("[[\"{a}\" [{}]]]", entry(2));
+            check(&format!("XREADGROUP GROUP g c COUNT 1 STREAMS {a} {b} > >"), &only_a);
+            check(&format!("XREADGROUP GROUP g c COUNT 1 STREAMS {a} {b} 0 0"), &both(1));
+            check(&format!("XREADGROUP GROUP g new BLOCK 1 STREAMS {b} {b} > >"), "nil[]");
+            check(&format!("XLEN {a}"), ":300");
+            check(&format!("XACK {a} g 1-0 2-0 3-0"), ":2");
+            let missing =
+                format!("-NOGROUP No such key '{a}' or consumer group 'h' in XREADGROUP with GROUP option");
+            check(&format!("XREADGROUP GROUP h c STREAMS {a} {b} > >"), &missing);
+            let wait = format!("XREAD BLOCK 0 STREAMS {a} {b} 300-0 7-0");
+            other.send(&wait.split(' ').collect::<Vec<_>>()).expect("sent");
+            let waits = || {
+                text(&cluster.nodes[1].connect().line("INFO clients").unwrap()).contains("blocked_clients:1")
+            };
+            while !waits() {
+                std::thread::yield_now();
+            }
+            check(&format!("XADD {b} 8-0 f v"), "\"8-0\"");
+            let woken = other.recv().expect("a reply").to_string();
+            assert_eq!(woken, format!("[[\"{b}\" [{}]]]", entry(8)));
+        }
+    }
+
+    /// Values of more than 64 MB interrupted replication, and reading one from another node never returned.
+    #[test]
+    fn huge_values_are_copied_and_passed_on() {
+        let mut cluster = Cluster::start(3);
+        let huge = vec![b'x'; 70 << 20];
+        let keys = ["a", "b", "c", "d"];
+        for (key, node) in keys.iter().zip(cluster.nodes.iter().cycle()) {
+            let reply = node.connect().call(&[b"SET", key.as_bytes(), &huge]);
+            assert_eq!(reply.expect("a reply").to_string(), "+OK", "{}", cluster.logs());
+        }
+        drop(cluster.nodes.remove(2));
+        for key in keys {
+            for node in &cluster.nodes {
+                let len = node.connect().call(&["STRLEN", key]).expect("a reply");
+                assert_eq!(len.int(), Some(huge.len() as i64), "{}", cluster.logs());
+            }
+        }
+        let mut client = cluster.nodes[0].connect();
+        for key in keys {
+            assert!(
+                client.call(&["GETDEL", key]).expect("a reply").text() == Some(&huge),
+                "{}",
+                cluster.logs()
+            );
+        }
+        // The links kept the buffers that they had needed, and later values were evicted for them.
+        for node in &cluster.nodes {
+            eventually("the memory is free", || info(&mut node.connect(), "used_memory") < 40 << 20);
+        }
+    }
+
+    /// A few bytes asked for gigabytes: the node that was asked wrote all answers at once, and the other collected them.
+    #[test]
+    fn large_answers_do_not_pile_up() {
+        let cluster = Cluster::start(3);
+        let (key, value) = (key_at(&cluster.nodes[1], "large"), vec![b'x'; 1 << 20]);
+        let mut client = cluster.nodes[0].connect();
+        client.call(&[b"SET", key.as_bytes(), &value]).expect("a reply");
+        client.send_raw(format!("GET {key}\r\n").repeat(200).as_bytes()).expect("sent");
+        for _ in 0..200 {
+            assert!(client.recv().expect("a reply").text() == Some(&value));
+        }
+        for node in &cluster.nodes {
+            let peak = info(&mut node.connect(), "used_memory_peak");
+            assert!(peak < 130 << 20, "{peak}");
+        }
+    }
+
+    /// Such a client was answered with an error as soon as one of its keys had another type, or never.
+    #[test]
+    fn blocked_clients_wait_on_while_keys_have_another_type() {
+        let (cluster, alone) = (Cluster::start(3), crate::harness::node(&[]));
+        for node in cluster.nodes.iter().chain([&alone]) {
+            for turn in 0..4 {
+                let (a, b) = (format!("a{turn}"), format!("b{turn}"));
+                for (ask, then, end) in [
+                    (format!("BLMOVE {a} {b} LEFT LEFT 0"), format!("RPUSH {a} x"), "\"x\"".to_string()),
+                    (
+                        format!("XREAD BLOCK 0 STREAMS {a} {b} $ $"),
+                        format!("XADD {b} 1-1 f v"),
+                        format!("[[\"{b}\" [[\"1-1\" [\"f\" \"v\"]]]]]"),
+                    ),
+                ] {
+                    let (mut waiting, mut other) = (node.connect(), node.connect());
+                    other.line(&format!("DEL {a} {b}")).expect("a reply");
+                    waiting.send_raw(format!("{ask}\r\n").as_bytes()).expect("sent");
+                    eventually("it waits", || info(&mut other, "blocked_clients") == 1);
+                    // It is counted from the start, before other nodes have looked at the keys.
+                    std::thread::sleep(Duration::from_millis(100));
+                    other.line(&format!("ZADD {a} 1 x")).expect("a reply");
+                    let early = waiting.recv_within(Duration::from_millis(50)).expect("a connection");
+                    assert!(early.is_none(), "{ask}: {early:?}");
+                    other.line(&format!("DEL {a}")).expect("a reply");
+                    other.line(&then).expect("a reply");
+                    assert_eq!(waiting.recv().expect("a reply").to_string(), end, "{ask}");
+                }
+            }
         }
     }
 }

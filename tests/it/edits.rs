@@ -166,47 +166,6 @@ impl Site {
 }
 
 #[test]
-fn users_follow_the_acl_file_and_what_a_command_has_loaded_or_saved_is_no_edit() {
-    let users = format!("{ADMIN}user app on >old ~* +@all\n");
-    let before = format!("{users}user leaver on >word ~* +@all\n");
-    let mut site = Site::start(&[], &[("shoal.conf", "aclfile users.acl"), ("users.acl", &before)]);
-    site.all_say("ACL SETUSER guest on >word", "OK");
-    let mut leaver = site.connect(0);
-    assert_eq!(pipeline(&mut leaver, ["AUTH leaver word"]), ["+OK"]);
-    let many: String = (0..300).map(|nth| format!("user u{nth} on >word ~{nth}:* +get\n")).collect();
-    let after = users.replace(">old", ">new") + &many;
-    site.write_all("users.acl", &after);
-    site.restart(2);
-    site.all_say("AUTH u299 word", "OK");
-    site.all_say("CLUSTER STATUS", "user app, user leaver: it is held");
-    site.await_named("user leaver", &[2]);
-    site.restart(1);
-    site.all_say("AUTH leaver word", "OK");
-    site.restart(0);
-    site.all_say("AUTH leaver word", "WRONGPASS");
-    site.all_say("AUTH app old", "WRONGPASS");
-    for login in ["app new", "u299 word", "guest word"] {
-        site.all_say(&format!("AUTH {login}"), "OK");
-    }
-    assert!(!leaver.line("PING").is_ok_and(|reply| !reply.is_error()));
-    site.all_say("INFO cluster", "cluster_files_disagree:0");
-    site.all_say("CLUSTER STATUS", "than the files of all nodes: user guest");
-    assert!(site.logs().contains("user leaver is gone from this node's files"));
-
-    // The file is as it was at the last start, but the node has loaded another one since.
-    site.write(0, "users.acl", &format!("{after}user brief on >word\n"));
-    assert_eq!(site.ask(0, "ACL LOAD"), "+OK");
-    site.all_say("AUTH brief word", "OK");
-    assert_eq!(site.ask(1, "ACL SAVE"), "+OK");
-    site.await_named("user brief", &[2]);
-    site.write_all("users.acl", &after);
-    site.restart(0);
-    site.all_say("AUTH brief word", "OK");
-    site.restart(1);
-    site.all_say("AUTH brief word", "WRONGPASS");
-}
-
-#[test]
 fn a_new_password_keeps_the_rights_and_a_new_member_changes_nothing() {
     let file = |password| format!("{ADMIN}cluster-secret s\nrequirepass {password}\n");
     let mut site = Site::start(&["--lfu-log-factor", "3"], &[("shoal.conf", &file("old"))]);
@@ -235,75 +194,121 @@ fn a_new_password_keeps_the_rights_and_a_new_member_changes_nothing() {
     site.all_say("AUTH second", "OK");
 }
 
-#[test]
-fn a_password_is_removed_only_by_all_and_edits_of_several_nodes_add_up() {
-    let open = format!("{ADMIN}cluster-secret s\nmaxmemory 200mb\n");
-    let mut site = Site::start(
-        &[],
-        &[("shoal.conf", &format!("{open}requirepass word\nuser app on >word\ncache old db=9"))],
-    );
-    // The new name comes with a quota that the other nodes have no room for.
-    let renamed = format!("{open}maxmemory 400mb\ncache new db=9 maxmemory=300mb\n");
-    site.write(2, "shoal.conf", &renamed);
-    site.restart(2);
-    site.all_say(
-        "CLUSTER STATUS",
-        "user app, requirepass, db of cache new, maxmemory of cache new, db of cache old: it is held",
-    );
-    site.all_say("AUTH default wrong", "WRONGPASS");
-    site.all_say("AUTH app word", "OK");
-    site.all_say("CACHE LIST", "old");
-    (0..3).for_each(|at| site.write(at, "shoal.conf", &format!("{renamed}cache c{at} db={at}")));
-    site.crash();
-    site.all_say("AUTH default wrong", "OK");
-    site.all_say("AUTH app word", "WRONGPASS");
-    site.all_say("CONFIG GET cache", "c0 db=0 c1 db=1 c2 db=2 new db=9 maxmemory=300mb");
-}
+mod long {
+    use super::*;
 
-#[test]
-fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
-    let before = "maxmemory 200mb\ncache a db=1 maxmemory=10mb\ncache b db=2\ncache c db=3\ncache q db=4";
-    let mut site = Site::start(&["--appendonly", "yes"], &[("shoal.conf", before)]);
-    let fill = |db| [format!("SELECT {db}")].into_iter().chain((0..50).map(|nth| format!("SET k{nth} v")));
-    assert_eq!(pipeline(&mut site.connect(0), (1..=4).flat_map(fill)), ["+OK"; 204]);
-    site.all_say("CACHE SET a tombstone=5s", "OK");
-    site.write_all(
-        "shoal.conf",
-        "databases 32\nmaxmemory 400mb\nmaxmemory-policy allkeys-lfu\ncopies 3\nlfu-log-factor 77\ncache a db=1 maxmemory=300mb policy=noeviction\n\
-         cache b db=2 replicated=no\ncache c db=3\ncache q db=4 sharded=no\ncache high db=20",
-    );
-    let writer = Writer::start("w".into(), site.seats[0].place.addr, 20);
-    site.restart(2);
-    site.all_say("CONFIG GET lfu-log-factor", "77");
-    // It would evict from the cache whose own policy waits with its quota.
-    site.all_say("CONFIG GET maxmemory-policy", "noeviction");
-    site.all_say("CONFIG GET cache", "maxmemory=10mb tombstone=5s b db=2 c db=3 q db=4 sharded=no\"");
-    site.all_say("CLUSTER STATUS", "policy of cache a: the quotas of the caches add up to 300mb");
-    site.all_say("CLUSTER STATUS", "of 3 copies each");
-    site.all_say("SELECT 20", "out of range");
-    site.await_named("databases becomes 32", &[0, 1]);
-    site.restart(1);
-    let written = writer.stop();
-    assert_eq!(written.errors, [""; 0], "{}", site.logs());
-    site.restart(0);
-    site.all_say(
-        "CONFIG GET cache",
-        "maxmemory=300mb policy=noeviction tombstone=5s b db=2 c db=3 q db=4 sharded=no high db=20",
-    );
-    site.all_say("CLUSTER STATUS", "is not in effect: replicated of cache b");
-    site.all_say("CONFIG GET maxmemory-policy", "allkeys-lfu");
-    site.all_say("SELECT 31", "OK");
-    assert_eq!(pipeline(&mut site.connect(1), fill(31)), ["+OK"; 51]);
+    #[test]
+    fn users_follow_the_acl_file_and_what_a_command_has_loaded_or_saved_is_no_edit() {
+        let users = format!("{ADMIN}user app on >old ~* +@all\n");
+        let before = format!("{users}user leaver on >word ~* +@all\n");
+        let mut site = Site::start(&[], &[("shoal.conf", "aclfile users.acl"), ("users.acl", &before)]);
+        site.all_say("ACL SETUSER guest on >word", "OK");
+        let mut leaver = site.connect(0);
+        assert_eq!(pipeline(&mut leaver, ["AUTH leaver word"]), ["+OK"]);
+        let many: String = (0..300).map(|nth| format!("user u{nth} on >word ~{nth}:* +get\n")).collect();
+        let after = users.replace(">old", ">new") + &many;
+        site.write_all("users.acl", &after);
+        site.restart(2);
+        site.all_say("AUTH u299 word", "OK");
+        site.all_say("CLUSTER STATUS", "user app, user leaver: it is held");
+        site.await_named("user leaver", &[2]);
+        site.restart(1);
+        site.all_say("AUTH leaver word", "OK");
+        site.restart(0);
+        site.all_say("AUTH leaver word", "WRONGPASS");
+        site.all_say("AUTH app old", "WRONGPASS");
+        for login in ["app new", "u299 word", "guest word"] {
+            site.all_say(&format!("AUTH {login}"), "OK");
+        }
+        assert!(!leaver.line("PING").is_ok_and(|reply| !reply.is_error()));
+        site.all_say("INFO cluster", "cluster_files_disagree:0");
+        site.all_say("CLUSTER STATUS", "than the files of all nodes: user guest");
+        assert!(site.logs().contains("user leaver is gone from this node's files"));
 
-    site.all_say("CACHE FLUSH b", "OK");
-    let file = std::fs::read_to_string(site.seats[0].dir.join("shoal.conf")).unwrap();
-    site.write_all("shoal.conf", &file.replace("cache c db=3", ""));
-    site.crash();
-    site.all_say("CONFIG GET cache", "b db=2 replicated=no q db=4");
-    site.all_say("INFO cluster", "cluster_files_disagree:0");
-    let exists = format!("EXISTS{}", (0..50).map(|nth| format!(" k{nth}")).collect::<String>());
-    for db in [1, 3, 4, 31] {
-        assert_eq!(pipeline(&mut site.connect(2), [&format!("SELECT {db}"), &exists])[1], ":50", "{db}");
+        // The file is as it was at the last start, but the node has loaded another one since.
+        site.write(0, "users.acl", &format!("{after}user brief on >word\n"));
+        assert_eq!(site.ask(0, "ACL LOAD"), "+OK");
+        site.all_say("AUTH brief word", "OK");
+        assert_eq!(site.ask(1, "ACL SAVE"), "+OK");
+        site.await_named("user brief", &[2]);
+        site.write_all("users.acl", &after);
+        site.restart(0);
+        site.all_say("AUTH brief word", "OK");
+        site.restart(1);
+        site.all_say("AUTH brief word", "WRONGPASS");
     }
-    assert_nothing_lost(&mut site.connect(1), "w", &written);
+
+    #[test]
+    fn a_password_is_removed_only_by_all_and_edits_of_several_nodes_add_up() {
+        let open = format!("{ADMIN}cluster-secret s\nmaxmemory 200mb\n");
+        let mut site = Site::start(
+            &[],
+            &[("shoal.conf", &format!("{open}requirepass word\nuser app on >word\ncache old db=9"))],
+        );
+        // The new name comes with a quota that the other nodes have no room for.
+        let renamed = format!("{open}maxmemory 400mb\ncache new db=9 maxmemory=300mb\n");
+        site.write(2, "shoal.conf", &renamed);
+        site.restart(2);
+        site.all_say(
+            "CLUSTER STATUS",
+            "user app, requirepass, db of cache new, maxmemory of cache new, db of cache old: it is held",
+        );
+        site.all_say("AUTH default wrong", "WRONGPASS");
+        site.all_say("AUTH app word", "OK");
+        site.all_say("CACHE LIST", "old");
+        (0..3).for_each(|at| site.write(at, "shoal.conf", &format!("{renamed}cache c{at} db={at}")));
+        site.crash();
+        site.all_say("AUTH default wrong", "OK");
+        site.all_say("AUTH app word", "WRONGPASS");
+        site.all_say("CONFIG GET cache", "c0 db=0 c1 db=1 c2 db=2 new db=9 maxmemory=300mb");
+    }
+
+    #[test]
+    fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
+        let before = "maxmemory 200mb\ncache a db=1 maxmemory=10mb\ncache b db=2\ncache c db=3\ncache q db=4";
+        let mut site = Site::start(&["--appendonly", "yes"], &[("shoal.conf", before)]);
+        let fill =
+            |db| [format!("SELECT {db}")].into_iter().chain((0..50).map(|nth| format!("SET k{nth} v")));
+        assert_eq!(pipeline(&mut site.connect(0), (1..=4).flat_map(fill)), ["+OK"; 204]);
+        site.all_say("CACHE SET a tombstone=5s", "OK");
+        site.write_all(
+            "shoal.conf",
+            "databases 32\nmaxmemory 400mb\nmaxmemory-policy allkeys-lfu\ncopies 3\nlfu-log-factor 77\ncache a db=1 maxmemory=300mb policy=noeviction\n\
+             cache b db=2 replicated=no\ncache c db=3\ncache q db=4 sharded=no\ncache high db=20",
+        );
+        let writer = Writer::start("w".into(), site.seats[0].place.addr, 20);
+        site.restart(2);
+        site.all_say("CONFIG GET lfu-log-factor", "77");
+        // It would evict from the cache whose own policy waits with its quota.
+        site.all_say("CONFIG GET maxmemory-policy", "noeviction");
+        site.all_say("CONFIG GET cache", "maxmemory=10mb tombstone=5s b db=2 c db=3 q db=4 sharded=no\"");
+        site.all_say("CLUSTER STATUS", "policy of cache a: the quotas of the caches add up to 300mb");
+        site.all_say("CLUSTER STATUS", "of 3 copies each");
+        site.all_say("SELECT 20", "out of range");
+        site.await_named("databases becomes 32", &[0, 1]);
+        site.restart(1);
+        let written = writer.stop();
+        assert_eq!(written.errors, [""; 0], "{}", site.logs());
+        site.restart(0);
+        site.all_say(
+            "CONFIG GET cache",
+            "maxmemory=300mb policy=noeviction tombstone=5s b db=2 c db=3 q db=4 sharded=no high db=20",
+        );
+        site.all_say("CLUSTER STATUS", "is not in effect: replicated of cache b");
+        site.all_say("CONFIG GET maxmemory-policy", "allkeys-lfu");
+        site.all_say("SELECT 31", "OK");
+        assert_eq!(pipeline(&mut site.connect(1), fill(31)), ["+OK"; 51]);
+
+        site.all_say("CACHE FLUSH b", "OK");
+        let file = std::fs::read_to_string(site.seats[0].dir.join("shoal.conf")).unwrap();
+        site.write_all("shoal.conf", &file.replace("cache c db=3", ""));
+        site.crash();
+        site.all_say("CONFIG GET cache", "b db=2 replicated=no q db=4");
+        site.all_say("INFO cluster", "cluster_files_disagree:0");
+        let exists = format!("EXISTS{}", (0..50).map(|nth| format!(" k{nth}")).collect::<String>());
+        for db in [1, 3, 4, 31] {
+            assert_eq!(pipeline(&mut site.connect(2), [&format!("SELECT {db}"), &exists])[1], ":50", "{db}");
+        }
+        assert_nothing_lost(&mut site.connect(1), "w", &written);
+    }
 }

@@ -78,46 +78,6 @@ impl Three {
     }
 }
 
-/// One full disk made a third of all writes fail, and all that were sent to its node, for as long as it stayed full.
-#[test]
-fn a_node_with_a_full_disk_hands_over_its_partitions_and_gets_them_back() {
-    let Some(three) = Three::start("everysec") else { return };
-    three.0[0].set("full", true);
-    three.assert_writes(1, "first");
-    three.assert_writes(0, "second");
-    let status = three.await_holders([false, true, true]);
-    let lines =
-        ["PING", "MSET a 1 b 2 c 3", "RENAME a d", r#"EVAL "return redis.call('SET', KEYS[1], 1)" 1 e"#];
-    assert_eq!(pipeline(&mut three.connect(0), lines), ["+PONG", "+OK", "+OK", "+OK"], "{status}");
-    three.await_status(2, |status| {
-        status.contains("fails: the log cannot be written (No space left on device)")
-    });
-    three.0[0].set("full", false);
-    three.await_holders([true; 3]);
-    let replies = pipeline(&mut three.connect(0), (0..KEYS).map(|nth| format!("GET key{nth}")));
-    assert_eq!(replies, [r#""second""#; KEYS]);
-}
-
-/// With `always`, forwarded writes were sent again and again for ten seconds each, and the node was cut off and given
-/// copies in turns.
-#[test]
-fn writes_that_wait_for_a_disk_that_is_broken_or_hangs_are_confirmed_by_another_node() {
-    for fault in ["broken", "stuck"] {
-        let Some(mut three) = Three::start("always") else { return };
-        three.0[0].set(fault, true);
-        three.assert_writes(1, "confirmed");
-        three.await_holders([false, true, true]);
-        three.0.iter_mut().for_each(Host::cut_power);
-        three.0[0].set(fault, false);
-        three.0.iter_mut().for_each(Host::spawn);
-        three.await_status(1, |status| {
-            status.contains(" 0 that nobody serves") && status.contains("lease lasts")
-        });
-        let replies = pipeline(&mut three.connect(1), (0..KEYS).map(|nth| format!("GET key{nth}")));
-        assert_eq!(replies, [r#""confirmed""#; KEYS], "{}", three.logs());
-    }
-}
-
 #[test]
 fn no_copy_is_given_up_while_too_few_disks_work() {
     let Some(three) = Three::start("always") else { return };
@@ -163,24 +123,68 @@ fn the_status_warns_if_nodes_differ_in_persistence() {
     cluster.await_that("it is content", || !cluster.status().contains("differ in persistence"));
 }
 
-/// The status said "0 that nobody serves" while partitions waited for the disk of a node that was down.
-#[test]
-fn partitions_that_wait_for_a_disk_count_as_not_served_at_every_node() {
-    let Some(mut three) = Three::start("everysec") else { return };
-    three.assert_writes(0, "logged");
-    three.0.iter_mut().for_each(Host::kill);
-    three.0[..2].iter_mut().for_each(Host::spawn);
-    let waiting = |status: &str| {
-        let line = status.lines().find(|line| line.starts_with("not served yet"));
-        line.filter(|_| status.contains("DOWN") && !status.contains(" 0 that nobody serves"))
-            .map(String::from)
-    };
-    three.await_status(0, |status| {
-        let other = text(&three.connect(1).line("CLUSTER STATUS").expect("a reply"));
-        waiting(status).is_some() && waiting(status) == waiting(&other)
-    });
-    let info = text(&three.connect(1).line("INFO cluster").expect("a reply"));
-    assert!(!info.contains("shoal_partitions_unserved:0\r"), "{info}");
-    three.0[2].spawn();
-    three.await_status(0, |status| status.contains(" 0 that nobody serves"));
+mod long {
+    use super::*;
+
+    /// One full disk made a third of all writes fail, and all that were sent to its node, for as long as it stayed full.
+    #[test]
+    fn a_node_with_a_full_disk_hands_over_its_partitions_and_gets_them_back() {
+        let Some(three) = Three::start("everysec") else { return };
+        three.0[0].set("full", true);
+        three.assert_writes(1, "first");
+        three.assert_writes(0, "second");
+        let status = three.await_holders([false, true, true]);
+        let lines =
+            ["PING", "MSET a 1 b 2 c 3", "RENAME a d", r#"EVAL "return redis.call('SET', KEYS[1], 1)" 1 e"#];
+        assert_eq!(pipeline(&mut three.connect(0), lines), ["+PONG", "+OK", "+OK", "+OK"], "{status}");
+        three.await_status(2, |status| {
+            status.contains("fails: the log cannot be written (No space left on device)")
+        });
+        three.0[0].set("full", false);
+        three.await_holders([true; 3]);
+        let replies = pipeline(&mut three.connect(0), (0..KEYS).map(|nth| format!("GET key{nth}")));
+        assert_eq!(replies, [r#""second""#; KEYS]);
+    }
+
+    /// With `always`, forwarded writes were sent again and again for ten seconds each, and the node was cut off and given
+    /// copies in turns.
+    #[test]
+    fn writes_that_wait_for_a_disk_that_is_broken_or_hangs_are_confirmed_by_another_node() {
+        for fault in ["broken", "stuck"] {
+            let Some(mut three) = Three::start("always") else { return };
+            three.0[0].set(fault, true);
+            three.assert_writes(1, "confirmed");
+            three.await_holders([false, true, true]);
+            three.0.iter_mut().for_each(Host::cut_power);
+            three.0[0].set(fault, false);
+            three.0.iter_mut().for_each(Host::spawn);
+            three.await_status(1, |status| {
+                status.contains(" 0 that nobody serves") && status.contains("lease lasts")
+            });
+            let replies = pipeline(&mut three.connect(1), (0..KEYS).map(|nth| format!("GET key{nth}")));
+            assert_eq!(replies, [r#""confirmed""#; KEYS], "{}", three.logs());
+        }
+    }
+
+    /// The status said "0 that nobody serves" while partitions waited for the disk of a node that was down.
+    #[test]
+    fn partitions_that_wait_for_a_disk_count_as_not_served_at_every_node() {
+        let Some(mut three) = Three::start("everysec") else { return };
+        three.assert_writes(0, "logged");
+        three.0.iter_mut().for_each(Host::kill);
+        three.0[..2].iter_mut().for_each(Host::spawn);
+        let waiting = |status: &str| {
+            let line = status.lines().find(|line| line.starts_with("not served yet"));
+            line.filter(|_| status.contains("DOWN") && !status.contains(" 0 that nobody serves"))
+                .map(String::from)
+        };
+        three.await_status(0, |status| {
+            let other = text(&three.connect(1).line("CLUSTER STATUS").expect("a reply"));
+            waiting(status).is_some() && waiting(status) == waiting(&other)
+        });
+        let info = text(&three.connect(1).line("INFO cluster").expect("a reply"));
+        assert!(!info.contains("shoal_partitions_unserved:0\r"), "{info}");
+        three.0[2].spawn();
+        three.await_status(0, |status| status.contains(" 0 that nobody serves"));
+    }
 }

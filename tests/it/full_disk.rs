@@ -149,73 +149,6 @@ fn set_until_it_ends(cluster: &Cluster, node: &mut Server, mut users: usize) -> 
 }
 
 #[test]
-fn a_full_disk_takes_one_node_out_and_nothing_else() {
-    let Some(disk) = Disk::new(4096) else {
-        return shoal_testkit::skip("this user may not make mount namespaces");
-    };
-    let mut cluster = Cluster { nodes: vec![member(None)] };
-    let second = member(Some(&cluster.nodes[0]));
-    let tenant = Tenant::new(&disk, &cluster.nodes[0]);
-    cluster.nodes.extend([second, tenant.start()]);
-    cluster.settle(3);
-    let writers: Vec<Writer> =
-        (0..2).map(|at| Writer::start(format!("d{at}"), cluster.nodes[at].resp_addr(), 100)).collect();
-    let mut third = cluster.nodes.remove(2);
-    disk.fill();
-    let users = set_until_it_ends(&cluster, &mut third, 0);
-    assert_ended_for_want_of_space(&mut third);
-    // The other nodes continue and can agree on further changes.
-    let target = cluster.nodes[1].connect().line("CLUSTER MYID").expect("a reply");
-    let target = String::from_utf8_lossy(target.text().expect("a name")).into_owned();
-    let moved = cluster.nodes[0].connect().line(&format!("CLUSTER MOVE 0-63 {target}")).expect("a reply");
-    assert_eq!(moved.to_string(), "+OK");
-    cluster.settle(2);
-    // After a restart the node ends again, immediately or when more must be stored.
-    let mut again = tenant.attempt();
-    let users = set_until_it_ends(&cluster, &mut again, users);
-    assert_ended_for_want_of_space(&mut again);
-    disk.clear();
-    cluster.nodes.push(tenant.start());
-    cluster.settle(3);
-    for node in &cluster.nodes {
-        let mut client = node.connect();
-        for user in 0..users {
-            let known = client.line(&format!("ACL GETUSER user{user}")).expect("a reply");
-            assert!(!known.items().is_empty(), "user{user}: {known}");
-        }
-    }
-    for (at, writer) in writers.into_iter().enumerate() {
-        let written = writer.stop();
-        // As with any failed node, writes to it may have been in progress.
-        let only_unknown = written.errors.iter().all(|error| error.starts_with("-UNKNOWN"));
-        assert!(only_unknown, "{:?}{}", written.errors, cluster.logs());
-        assert!(written.errors.len() <= 10, "{:?}{}", written.errors, cluster.logs());
-        for node in &cluster.nodes {
-            assert_nothing_lost(&mut node.connect(), &format!("d{at}"), &written);
-        }
-    }
-}
-
-/// Nodes must store every decision, for example that another node is down. If they stopped as soon as their
-/// disks are full, all nodes could stop at once and lose the data in memory.
-#[test]
-fn nodes_go_on_for_long_while_their_disks_are_full() {
-    let Some(disk) = Disk::new(32 << 10) else {
-        return shoal_testkit::skip("this user may not make mount namespaces");
-    };
-    let mut cluster = Cluster { nodes: vec![member(None)] };
-    let tenant = Tenant::new(&disk, &cluster.nodes[0]);
-    cluster.nodes.push(tenant.start());
-    cluster.settle(2);
-    disk.fill();
-    let mut client = cluster.nodes[0].connect();
-    let users = (0..300).filter(|user| set_user(&mut client, *user)).count();
-    assert_eq!(users, 300, "{}", cluster.logs());
-    let known = cluster.nodes[1].connect().line("ACL GETUSER user299").expect("a reply");
-    assert!(!known.items().is_empty(), "{known}{}", cluster.logs());
-}
-
-#[test]
 fn a_node_that_finds_no_space_at_its_first_start_says_so_and_starts_later() {
     let Some(disk) = Disk::new(4) else {
         return shoal_testkit::skip("this user may not make mount namespaces");
@@ -230,4 +163,75 @@ fn a_node_that_finds_no_space_at_its_first_start_says_so_and_starts_later() {
     disk.resize(4096);
     cluster.nodes.push(tenant.start());
     cluster.settle(2);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_takes_one_node_out_and_nothing_else() {
+        let Some(disk) = Disk::new(4096) else {
+            return shoal_testkit::skip("this user may not make mount namespaces");
+        };
+        let mut cluster = Cluster { nodes: vec![member(None)] };
+        let second = member(Some(&cluster.nodes[0]));
+        let tenant = Tenant::new(&disk, &cluster.nodes[0]);
+        cluster.nodes.extend([second, tenant.start()]);
+        cluster.settle(3);
+        let writers: Vec<Writer> =
+            (0..2).map(|at| Writer::start(format!("d{at}"), cluster.nodes[at].resp_addr(), 100)).collect();
+        let mut third = cluster.nodes.remove(2);
+        disk.fill();
+        let users = set_until_it_ends(&cluster, &mut third, 0);
+        assert_ended_for_want_of_space(&mut third);
+        // The other nodes continue and can agree on further changes.
+        let target = cluster.nodes[1].connect().line("CLUSTER MYID").expect("a reply");
+        let target = String::from_utf8_lossy(target.text().expect("a name")).into_owned();
+        let moved = cluster.nodes[0].connect().line(&format!("CLUSTER MOVE 0-63 {target}")).expect("a reply");
+        assert_eq!(moved.to_string(), "+OK");
+        cluster.settle(2);
+        // After a restart the node ends again, immediately or when more must be stored.
+        let mut again = tenant.attempt();
+        let users = set_until_it_ends(&cluster, &mut again, users);
+        assert_ended_for_want_of_space(&mut again);
+        disk.clear();
+        cluster.nodes.push(tenant.start());
+        cluster.settle(3);
+        for node in &cluster.nodes {
+            let mut client = node.connect();
+            for user in 0..users {
+                let known = client.line(&format!("ACL GETUSER user{user}")).expect("a reply");
+                assert!(!known.items().is_empty(), "user{user}: {known}");
+            }
+        }
+        for (at, writer) in writers.into_iter().enumerate() {
+            let written = writer.stop();
+            // As with any failed node, writes to it may have been in progress.
+            let only_unknown = written.errors.iter().all(|error| error.starts_with("-UNKNOWN"));
+            assert!(only_unknown, "{:?}{}", written.errors, cluster.logs());
+            assert!(written.errors.len() <= 10, "{:?}{}", written.errors, cluster.logs());
+            for node in &cluster.nodes {
+                assert_nothing_lost(&mut node.connect(), &format!("d{at}"), &written);
+            }
+        }
+    }
+
+    /// Nodes must store every decision, for example that another node is down. If they stopped as soon as their
+    /// disks are full, all nodes could stop at once and lose the data in memory.
+    #[test]
+    fn nodes_go_on_for_long_while_their_disks_are_full() {
+        let Some(disk) = Disk::new(32 << 10) else {
+            return shoal_testkit::skip("this user may not make mount namespaces");
+        };
+        let mut cluster = Cluster { nodes: vec![member(None)] };
+        let tenant = Tenant::new(&disk, &cluster.nodes[0]);
+        cluster.nodes.push(tenant.start());
+        cluster.settle(2);
+        disk.fill();
+        let mut client = cluster.nodes[0].connect();
+        let users = (0..300).filter(|user| set_user(&mut client, *user)).count();
+        assert_eq!(users, 300, "{}", cluster.logs());
+        let known = cluster.nodes[1].connect().line("ACL GETUSER user299").expect("a reply");
+        assert!(!known.items().is_empty(), "{known}{}", cluster.logs());
+    }
 }

@@ -329,50 +329,6 @@ fn a_source_without_psync_is_scanned() {
 }
 
 #[test]
-fn moved_data_outlives_all_nodes_and_its_backup_loads_in_redis() {
-    let Some(redis) = source("redis-server-8", &[]) else { return };
-    let dirs = [(); 4].map(|()| TempDir::new().expect("a directory"));
-    let places: Vec<Place> =
-        dirs[..3].iter().map(|dir| Place::new(dir.to_path_buf()).expect("ports")).collect();
-    let start = |(at, place): (usize, &Place)| {
-        let mut command = harness::command();
-        place.tell(&mut command);
-        command.args(["--workers", "2", "--appendonly", "yes", "--appendfsync", "always"]);
-        command.args(["--cluster-lease-time", "3000", "--rdb-dialect", "redis"]);
-        if at > 0 {
-            command.args(["--join", &places[0].addr.to_string()]);
-        }
-        Server::other(command, Some(place.addr), None).expect("it starts")
-    };
-    let start_all = || {
-        let cluster = Cluster { nodes: places.iter().enumerate().map(start).collect() };
-        cluster.settle(3);
-        cluster
-    };
-    let (cluster, load) = (start_all(), Load::start(&redis));
-    follow(&cluster.nodes[0], &redis);
-    await_info(&cluster.nodes[1], "master_link_status", "up");
-    load.go_on();
-    load.end(&redis, &cluster.nodes[1]);
-    cluster.nodes.iter().for_each(|node| harness::cluster::signal(node, "KILL"));
-    drop(cluster);
-
-    let cluster = start_all();
-    await_that(&cluster.nodes[2], "the keys are served", || {
-        ask(&cluster.nodes[2], "DBSIZE").starts_with(':')
-    });
-    assert_same(&redis, &cluster.nodes[2]);
-    assert_eq!(info(&cluster.nodes[0], "role"), "master");
-    let mut backup = std::process::Command::new("redis-cli");
-    backup.args(["-p", &places[1].addr.port().to_string(), "--rdb"]).arg(dirs[3].join("dump.rdb"));
-    assert!(backup.output().expect("it runs").status.success());
-    let restored =
-        source("redis-server-8", &["--dir", &dirs[3].display().to_string()]).expect("it is installed");
-    await_info(&restored, "loading", "0");
-    assert_same(&redis, &restored);
-}
-
-#[test]
 fn a_node_does_not_follow_itself() {
     let Some(mut host) = harness::disk::Host::new(&[]) else { return };
     let port = host.place.addr.port().to_string();
@@ -485,4 +441,52 @@ fn compare_covers_functions() {
     ask(&source, "ACL SETUSER default -function");
     let (code, said) = run();
     assert!(code == Some(0) && said.starts_with("functions are not compared"), "{said}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn moved_data_outlives_all_nodes_and_its_backup_loads_in_redis() {
+        let Some(redis) = source("redis-server-8", &[]) else { return };
+        let dirs = [(); 4].map(|()| TempDir::new().expect("a directory"));
+        let places: Vec<Place> =
+            dirs[..3].iter().map(|dir| Place::new(dir.to_path_buf()).expect("ports")).collect();
+        let start = |(at, place): (usize, &Place)| {
+            let mut command = harness::command();
+            place.tell(&mut command);
+            command.args(["--workers", "2", "--appendonly", "yes", "--appendfsync", "always"]);
+            command.args(["--cluster-lease-time", "3000", "--rdb-dialect", "redis"]);
+            if at > 0 {
+                command.args(["--join", &places[0].addr.to_string()]);
+            }
+            Server::other(command, Some(place.addr), None).expect("it starts")
+        };
+        let start_all = || {
+            let cluster = Cluster { nodes: places.iter().enumerate().map(start).collect() };
+            cluster.settle(3);
+            cluster
+        };
+        let (cluster, load) = (start_all(), Load::start(&redis));
+        follow(&cluster.nodes[0], &redis);
+        await_info(&cluster.nodes[1], "master_link_status", "up");
+        load.go_on();
+        load.end(&redis, &cluster.nodes[1]);
+        cluster.nodes.iter().for_each(|node| harness::cluster::signal(node, "KILL"));
+        drop(cluster);
+
+        let cluster = start_all();
+        await_that(&cluster.nodes[2], "the keys are served", || {
+            ask(&cluster.nodes[2], "DBSIZE").starts_with(':')
+        });
+        assert_same(&redis, &cluster.nodes[2]);
+        assert_eq!(info(&cluster.nodes[0], "role"), "master");
+        let mut backup = std::process::Command::new("redis-cli");
+        backup.args(["-p", &places[1].addr.port().to_string(), "--rdb"]).arg(dirs[3].join("dump.rdb"));
+        assert!(backup.output().expect("it runs").status.success());
+        let restored =
+            source("redis-server-8", &["--dir", &dirs[3].display().to_string()]).expect("it is installed");
+        await_info(&restored, "loading", "0");
+        assert_same(&redis, &restored);
+    }
 }

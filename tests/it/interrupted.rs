@@ -58,83 +58,6 @@ fn await_sharding(cluster: &Cluster, value: &str, unsharded: usize) {
     }
 }
 
-/// The databases whose turn had not come stayed on one node for good, and the same command then answered OK.
-#[test]
-fn databases_are_spread_although_the_node_stops() {
-    let mut cluster = filled(&["--sharded", "no"]);
-    let mut client = cluster.nodes[1].connect();
-    client.send(&["CONFIG", "SET", "sharded", "yes"]).expect("it is connected");
-    cluster.await_that("it has begun", || regions(&cluster.nodes[0]) != [0, 16]);
-    end_second(&mut cluster, "TERM");
-    assert_eq!(says(&mut cluster.nodes[0].connect(), "CONFIG SET sharded yes"), "+OK");
-    assert_eq!(regions(&cluster.nodes[0]), [0, 0]);
-    await_sharding(&cluster, "yes", 0);
-}
-
-#[test]
-fn databases_are_gathered_although_the_node_dies() {
-    let mut cluster = filled(&[]);
-    let _client = begin(&cluster, "CONFIG SET sharded no");
-    end_second(&mut cluster, "KILL");
-    await_sharding(&cluster, "no", 16);
-}
-
-#[test]
-fn a_later_command_wins_over_that_of_a_paused_node() {
-    let cluster = filled(&[]);
-    let mut client = begin(&cluster, "CONFIG SET sharded no");
-    signal(&cluster.nodes[1], "STOP");
-    let mut other = cluster.nodes[0].connect();
-    other.send(&["CONFIG", "SET", "sharded", "yes"]).expect("it is connected");
-    let reply = other.recv_within(2 * SETTLES).expect("it is connected").map(|reply| reply.to_string());
-    assert_eq!(reply.as_deref(), Some("+OK"), "{}", cluster.logs());
-    signal(&cluster.nodes[1], "CONT");
-    let reply = client.recv().expect("a reply").to_string();
-    assert!(reply.starts_with("-UNKNOWN"), "{reply}");
-    await_sharding(&cluster, "yes", 0);
-}
-
-#[test]
-fn a_client_need_not_wait_and_another_node_may_die() {
-    let mut cluster = filled(&[]);
-    drop(begin(&cluster, "CONFIG SET sharded no"));
-    drop(cluster.nodes.pop());
-    await_sharding(&cluster, "no", 16);
-}
-
-#[test]
-fn a_command_that_only_its_node_may_run_is_undone() {
-    let mut cluster = filled(&[]);
-    let _client = begin(&cluster, "CONFIG SET sharded no maxclients 77");
-    end_second(&mut cluster, "KILL");
-    cluster.await_that("it is given up", || cluster.logs().contains("is undone"));
-    await_sharding(&cluster, "yes", 0);
-    assert!(!says(&mut cluster.nodes[0].connect(), "CONFIG GET maxclients").contains("\"77\""));
-}
-
-#[test]
-fn a_cache_is_unsharded_although_the_node_dies() {
-    let mut cluster = filled(&[]);
-    assert_eq!(says(&mut cluster.nodes[0].connect(), "CACHE SET jobs db=1"), "+OK");
-    let _client = begin(&cluster, "CACHE SET jobs sharded=no");
-    end_second(&mut cluster, "KILL");
-    await_sharding(&cluster, "yes", 1);
-    let mut client = cluster.nodes[1].connect();
-    let replies = pipeline(&mut client, ["CACHE DROP jobs", "CACHE LIST", "CLUSTER REGION LIST"]);
-    assert_eq!(replies, ["+OK", "[]", "[]"]);
-}
-
-/// Only the nodes that ran at the time knew of it, so the keys that had moved to a new one stayed.
-#[test]
-fn a_delayed_flush_reaches_a_node_that_joins() {
-    let mut cluster = Cluster::start(2);
-    let mut client = cluster.nodes[0].connect();
-    pipeline(&mut client, (0..KEYS).map(|key| format!("SET k{key} 1")));
-    assert_eq!(cluster.nodes[0].connect_memcached().line("flush_all 10").expect("a reply").trim_end(), "OK");
-    cluster.nodes.push(member(Some(&cluster.nodes[0])));
-    cluster.await_that("all keys are flushed", || says(&mut client, "DBSIZE") == ":0");
-}
-
 /// The node had the cluster's name in its file, but no address of a member. It waited for ever, and CLUSTER MEET answered OK.
 #[test]
 fn a_meeting_goes_on_after_a_restart() {
@@ -163,4 +86,88 @@ fn a_meeting_goes_on_after_a_restart() {
     std::fs::write(&path, sample).expect("written");
     host.spawn();
     cluster.await_that("it has joined", || says(&mut host.server().connect(), "GET k") == r#""v""#);
+}
+
+mod long {
+    use super::*;
+
+    /// The databases whose turn had not come stayed on one node for good, and the same command then answered OK.
+    #[test]
+    fn databases_are_spread_although_the_node_stops() {
+        let mut cluster = filled(&["--sharded", "no"]);
+        let mut client = cluster.nodes[1].connect();
+        client.send(&["CONFIG", "SET", "sharded", "yes"]).expect("it is connected");
+        cluster.await_that("it has begun", || regions(&cluster.nodes[0]) != [0, 16]);
+        end_second(&mut cluster, "TERM");
+        assert_eq!(says(&mut cluster.nodes[0].connect(), "CONFIG SET sharded yes"), "+OK");
+        assert_eq!(regions(&cluster.nodes[0]), [0, 0]);
+        await_sharding(&cluster, "yes", 0);
+    }
+
+    #[test]
+    fn databases_are_gathered_although_the_node_dies() {
+        let mut cluster = filled(&[]);
+        let _client = begin(&cluster, "CONFIG SET sharded no");
+        end_second(&mut cluster, "KILL");
+        await_sharding(&cluster, "no", 16);
+    }
+
+    #[test]
+    fn a_later_command_wins_over_that_of_a_paused_node() {
+        let cluster = filled(&[]);
+        let mut client = begin(&cluster, "CONFIG SET sharded no");
+        signal(&cluster.nodes[1], "STOP");
+        let mut other = cluster.nodes[0].connect();
+        other.send(&["CONFIG", "SET", "sharded", "yes"]).expect("it is connected");
+        let reply = other.recv_within(2 * SETTLES).expect("it is connected").map(|reply| reply.to_string());
+        assert_eq!(reply.as_deref(), Some("+OK"), "{}", cluster.logs());
+        signal(&cluster.nodes[1], "CONT");
+        let reply = client.recv().expect("a reply").to_string();
+        assert!(reply.starts_with("-UNKNOWN"), "{reply}");
+        await_sharding(&cluster, "yes", 0);
+    }
+
+    #[test]
+    fn a_client_need_not_wait_and_another_node_may_die() {
+        let mut cluster = filled(&[]);
+        drop(begin(&cluster, "CONFIG SET sharded no"));
+        drop(cluster.nodes.pop());
+        await_sharding(&cluster, "no", 16);
+    }
+
+    #[test]
+    fn a_command_that_only_its_node_may_run_is_undone() {
+        let mut cluster = filled(&[]);
+        let _client = begin(&cluster, "CONFIG SET sharded no maxclients 77");
+        end_second(&mut cluster, "KILL");
+        cluster.await_that("it is given up", || cluster.logs().contains("is undone"));
+        await_sharding(&cluster, "yes", 0);
+        assert!(!says(&mut cluster.nodes[0].connect(), "CONFIG GET maxclients").contains("\"77\""));
+    }
+
+    #[test]
+    fn a_cache_is_unsharded_although_the_node_dies() {
+        let mut cluster = filled(&[]);
+        assert_eq!(says(&mut cluster.nodes[0].connect(), "CACHE SET jobs db=1"), "+OK");
+        let _client = begin(&cluster, "CACHE SET jobs sharded=no");
+        end_second(&mut cluster, "KILL");
+        await_sharding(&cluster, "yes", 1);
+        let mut client = cluster.nodes[1].connect();
+        let replies = pipeline(&mut client, ["CACHE DROP jobs", "CACHE LIST", "CLUSTER REGION LIST"]);
+        assert_eq!(replies, ["+OK", "[]", "[]"]);
+    }
+
+    /// Only the nodes that ran at the time knew of it, so the keys that had moved to a new one stayed.
+    #[test]
+    fn a_delayed_flush_reaches_a_node_that_joins() {
+        let mut cluster = Cluster::start(2);
+        let mut client = cluster.nodes[0].connect();
+        pipeline(&mut client, (0..KEYS).map(|key| format!("SET k{key} 1")));
+        assert_eq!(
+            cluster.nodes[0].connect_memcached().line("flush_all 10").expect("a reply").trim_end(),
+            "OK"
+        );
+        cluster.nodes.push(member(Some(&cluster.nodes[0])));
+        cluster.await_that("all keys are flushed", || says(&mut client, "DBSIZE") == ":0");
+    }
 }

@@ -73,26 +73,6 @@ fn consumers(key: &str, other: &str) -> Vec<[String; 3]> {
 }
 
 #[test]
-fn consumers_of_a_hung_node_leave_their_jobs_to_the_next() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
-    let ([key, other, _], [first, second, hung]) =
-        (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
-    let (all, mut gone, mut living) = (consumers(&key, &other), Vec::new(), Vec::new());
-    for (n, [prepare, take, _]) in all.iter().enumerate() {
-        prepare.lines().for_each(|line| drop(ask(first, line)));
-        gone.extend([blocked(hung, take), blocked(hung, take)]);
-        living.push(blocked([first, second][n % 2], take));
-    }
-    signal(hung, "STOP");
-    // The first jobs come before the node is marked down.
-    for ([_, take, give], client) in all.iter().zip(&mut living) {
-        ask(first, give);
-        assert!(reply(client).to_string().contains("\"job\""), "{take}");
-    }
-    signal(hung, "KILL");
-}
-
-#[test]
 fn a_consumer_that_has_hung_up_gets_no_job() {
     let (lone, cluster) = (node(&[]), Cluster::start_with(3, &CALM));
     let [_, key, other] = keys(&cluster, "q");
@@ -128,31 +108,6 @@ fn a_pipeline_cannot_take_back_what_it_has_pushed_to_a_waiter() {
             assert!(reply(&mut consumer).to_string().contains("\"job\""), "{undo}");
             assert!(!reply(&mut producer).is_error() && !reply(&mut producer).is_error());
         }
-    }
-}
-
-/// Their requests are on their way to a node that dies, and used to be run by its successor.
-#[test]
-fn consumers_that_hang_up_during_a_failover_get_no_job() {
-    let cluster = Cluster::start_with(3, &CALM);
-    let ([other, _, key], [node, _, dying]) = (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
-    let all = consumers(&key, &other);
-    for [prepare, _, give] in &all {
-        prepare.lines().chain([&**give]).for_each(|line| drop(ask(node, line)));
-    }
-    let mut gone = Vec::from_iter(all.iter().map(|_| sent(node, "CLIENT ID")));
-    let ids = Vec::from_iter(gone.iter_mut().map(|client| reply(client).int().expect("an id").to_string()));
-    // A list of all clients would wait for the stopped node, until the failover has served them.
-    let list = format!("CLIENT LIST ID {}", ids.join(" "));
-    signal(dying, "STOP");
-    gone.iter_mut().zip(&all).for_each(|(client, [_, take, _])| send(client, take));
-    let waiting = || text(&ask(node, &list)).matches("flags=b").count();
-    cluster.await_that("they are on their way", || waiting() == all.len());
-    drop(gone);
-    signal(dying, "KILL");
-    cluster.await_that("they have ended", || waiting() == 0);
-    for [_, take, _] in &all {
-        assert!(ask(node, take).to_string().contains("\"job\""), "{take}");
     }
 }
 
@@ -255,20 +210,6 @@ fn loses_no_job(node: &Server, producer: &Server, queues: &[String; 3], disturb:
 }
 
 #[test]
-fn no_job_is_lost_when_consumers_time_out_are_unblocked_or_killed_or_their_node_stops() {
-    let cluster = distant(&[(); 3].map(|()| Speed::new(Duration::from_millis(3))), &CALM);
-    let (queues, producer) = (keys(&cluster, "q"), &cluster.nodes[0]);
-    for node in &cluster.nodes[1..] {
-        loses_no_job(node, producer, &queues, |ids| {
-            for order in ["UNBLOCK", "KILL ID"] {
-                ids.iter().for_each(|id| drop(ask(node, &format!("CLIENT {order} {id}"))));
-            }
-        });
-    }
-    loses_no_job(&cluster.nodes[2], producer, &queues, |_| signal(&cluster.nodes[2], "TERM"));
-}
-
-#[test]
 fn a_reader_of_the_last_entry_gets_only_that() {
     let cluster = Cluster::start_with(3, &CALM);
     let node = &cluster.nodes[0];
@@ -325,4 +266,69 @@ fn a_blocked_client_gets_its_pushes_at_once() {
         assert_eq!(text(&reply(&mut client).items()[0]), first);
     }
     assert_eq!(text(&reply(&mut client)), "next");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn consumers_of_a_hung_node_leave_their_jobs_to_the_next() {
+        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
+        let ([key, other, _], [first, second, hung]) =
+            (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
+        let (all, mut gone, mut living) = (consumers(&key, &other), Vec::new(), Vec::new());
+        for (n, [prepare, take, _]) in all.iter().enumerate() {
+            prepare.lines().for_each(|line| drop(ask(first, line)));
+            gone.extend([blocked(hung, take), blocked(hung, take)]);
+            living.push(blocked([first, second][n % 2], take));
+        }
+        signal(hung, "STOP");
+        // The first jobs come before the node is marked down.
+        for ([_, take, give], client) in all.iter().zip(&mut living) {
+            ask(first, give);
+            assert!(reply(client).to_string().contains("\"job\""), "{take}");
+        }
+        signal(hung, "KILL");
+    }
+
+    /// Their requests are on their way to a node that dies, and used to be run by its successor.
+    #[test]
+    fn consumers_that_hang_up_during_a_failover_get_no_job() {
+        let cluster = Cluster::start_with(3, &CALM);
+        let ([other, _, key], [node, _, dying]) =
+            (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
+        let all = consumers(&key, &other);
+        for [prepare, _, give] in &all {
+            prepare.lines().chain([&**give]).for_each(|line| drop(ask(node, line)));
+        }
+        let mut gone = Vec::from_iter(all.iter().map(|_| sent(node, "CLIENT ID")));
+        let ids =
+            Vec::from_iter(gone.iter_mut().map(|client| reply(client).int().expect("an id").to_string()));
+        // A list of all clients would wait for the stopped node, until the failover has served them.
+        let list = format!("CLIENT LIST ID {}", ids.join(" "));
+        signal(dying, "STOP");
+        gone.iter_mut().zip(&all).for_each(|(client, [_, take, _])| send(client, take));
+        let waiting = || text(&ask(node, &list)).matches("flags=b").count();
+        cluster.await_that("they are on their way", || waiting() == all.len());
+        drop(gone);
+        signal(dying, "KILL");
+        cluster.await_that("they have ended", || waiting() == 0);
+        for [_, take, _] in &all {
+            assert!(ask(node, take).to_string().contains("\"job\""), "{take}");
+        }
+    }
+
+    #[test]
+    fn no_job_is_lost_when_consumers_time_out_are_unblocked_or_killed_or_their_node_stops() {
+        let cluster = distant(&[(); 3].map(|()| Speed::new(Duration::from_millis(3))), &CALM);
+        let (queues, producer) = (keys(&cluster, "q"), &cluster.nodes[0]);
+        for node in &cluster.nodes[1..] {
+            loses_no_job(node, producer, &queues, |ids| {
+                for order in ["UNBLOCK", "KILL ID"] {
+                    ids.iter().for_each(|id| drop(ask(node, &format!("CLIENT {order} {id}"))));
+                }
+            });
+        }
+        loses_no_job(&cluster.nodes[2], producer, &queues, |_| signal(&cluster.nodes[2], "TERM"));
+    }
 }

@@ -57,22 +57,6 @@ fn start_elsewhere(stopped: &Server) -> Server {
     node
 }
 
-/// A node that restarted at another address announced its old one, where nobody reached it. After two such
-/// restarts all data was lost, although one node had never been stopped.
-#[test]
-fn nodes_that_move_one_after_the_other_are_found() {
-    let mut cluster = Cluster::start(3);
-    write_keys(&cluster);
-    let mut stopped = Vec::new();
-    for _ in 0..3 {
-        stopped.push(stop(&mut cluster, 0, "TERM"));
-        cluster.nodes.push(start_elsewhere(&stopped[stopped.len() - 1]));
-        cluster.settle(3);
-    }
-    assert!(!cluster.status().contains("127.0.0.1"), "{}", cluster.status());
-    assert_all_there(&cluster);
-}
-
 /// The node that stayed has all the data, but no address of the others is right.
 #[test]
 fn nodes_that_move_together_find_the_one_that_stayed() {
@@ -220,17 +204,6 @@ fn start_together(values: [Option<&str>; 3]) -> Option<Vec<Host>> {
     Some(hosts)
 }
 
-/// The node with the lowest identifier founded the cluster, and the others dropped their keys.
-#[test]
-fn nodes_that_start_together_restore_the_latest_backup() {
-    let Some(hosts) = start_together([Some("older"), Some("later"), None]) else { return };
-    let replies = pipeline(&mut hosts[2].server().connect(), ["DBSIZE", "GET k7", "CACHE LIST"]);
-    assert_eq!(replies, [":200", r#""later""#, r#"["jobs"]"#]);
-    let log = hosts[0].log();
-    assert!(log.contains("drops its 200 keys") && log.contains("shoal restore --keep-existing"), "{log}");
-    assert!(hosts[0].dir.join("dump.rdb.before-joining").exists());
-}
-
 /// Any key in an old log made its node the founder.
 #[test]
 fn a_backup_comes_before_a_log() {
@@ -250,19 +223,50 @@ fn a_backup_comes_before_a_log() {
     assert_eq!(says(&mut hosts[1].server().connect(), "GET k"), r#""saved""#);
 }
 
-/// It logged that it was cut off, from a cluster that did not exist yet.
-#[test]
-fn a_node_that_waits_for_a_founder_is_not_said_to_be_cut_off() {
-    const WARNING: &str = "this node is cut off";
-    let lease = ["--cluster-lease-time", "2000"];
-    let (Some(mut founder), Some(mut early)) = (Host::new(&lease), Host::new(&lease)) else { return };
-    early.args.extend(["--join".into(), founder.place.addr.to_string()]);
-    early.spawn();
-    let ping = || says(&mut early.server().connect(), "PING");
-    harness::eventually_within(ENDS, "it fails health checks", || ping().starts_with("-CLUSTERDOWN"));
-    founder.spawn();
-    harness::eventually_within(ENDS, "it has joined", || ping() == "+PONG");
-    assert!(!early.log().contains(WARNING), "{}", early.log());
-    founder.kill();
-    harness::eventually_within(ENDS, "it is cut off", || early.log().contains(WARNING));
+mod long {
+    use super::*;
+
+    /// A node that restarted at another address announced its old one, where nobody reached it. After two such
+    /// restarts all data was lost, although one node had never been stopped.
+    #[test]
+    fn nodes_that_move_one_after_the_other_are_found() {
+        let mut cluster = Cluster::start(3);
+        write_keys(&cluster);
+        let mut stopped = Vec::new();
+        for _ in 0..3 {
+            stopped.push(stop(&mut cluster, 0, "TERM"));
+            cluster.nodes.push(start_elsewhere(&stopped[stopped.len() - 1]));
+            cluster.settle(3);
+        }
+        assert!(!cluster.status().contains("127.0.0.1"), "{}", cluster.status());
+        assert_all_there(&cluster);
+    }
+
+    /// The node with the lowest identifier founded the cluster, and the others dropped their keys.
+    #[test]
+    fn nodes_that_start_together_restore_the_latest_backup() {
+        let Some(hosts) = start_together([Some("older"), Some("later"), None]) else { return };
+        let replies = pipeline(&mut hosts[2].server().connect(), ["DBSIZE", "GET k7", "CACHE LIST"]);
+        assert_eq!(replies, [":200", r#""later""#, r#"["jobs"]"#]);
+        let log = hosts[0].log();
+        assert!(log.contains("drops its 200 keys") && log.contains("shoal restore --keep-existing"), "{log}");
+        assert!(hosts[0].dir.join("dump.rdb.before-joining").exists());
+    }
+
+    /// It logged that it was cut off, from a cluster that did not exist yet.
+    #[test]
+    fn a_node_that_waits_for_a_founder_is_not_said_to_be_cut_off() {
+        const WARNING: &str = "this node is cut off";
+        let lease = ["--cluster-lease-time", "2000"];
+        let (Some(mut founder), Some(mut early)) = (Host::new(&lease), Host::new(&lease)) else { return };
+        early.args.extend(["--join".into(), founder.place.addr.to_string()]);
+        early.spawn();
+        let ping = || says(&mut early.server().connect(), "PING");
+        harness::eventually_within(ENDS, "it fails health checks", || ping().starts_with("-CLUSTERDOWN"));
+        founder.spawn();
+        harness::eventually_within(ENDS, "it has joined", || ping() == "+PONG");
+        assert!(!early.log().contains(WARNING), "{}", early.log());
+        founder.kill();
+        harness::eventually_within(ENDS, "it is cut off", || early.log().contains(WARNING));
+    }
 }

@@ -168,27 +168,33 @@ fn a_large_set_is_copied_while_it_changes() {
     }
 }
 
-/// Such values are decoded on other threads, and found again by their bytes.
-#[test]
-fn large_collections_are_renamed_and_copied_between_nodes_and_reach_their_replicas() {
-    let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
-    let mut client = cluster.nodes[0].connect();
-    let mut expected = Vec::new();
-    for (kind, read) in [("list", "LRANGE"), ("zset", "ZRANGE")] {
-        let [first, far, near, copy] = [(1, "a"), (2, "b"), (2, "c"), (0, "d")]
-            .map(|(at, name)| key_at(&cluster.nodes[at], &format!("{kind}{name}")));
-        fill(&mut client, &first, kind, 40, &noise(50_000));
-        let all = ask(&mut client, &format!("{read} {first} 0 -1"));
-        for line in
-            [format!("RENAME {first} {far}"), format!("RENAME {far} {near}"), format!("COPY {near} {copy}")]
-        {
-            assert!(!ask(&mut client, &line).is_error(), "{line}");
+mod long {
+    use super::*;
+
+    /// Such values are decoded on other threads, and found again by their bytes.
+    #[test]
+    fn large_collections_are_renamed_and_copied_between_nodes_and_reach_their_replicas() {
+        let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+        let mut client = cluster.nodes[0].connect();
+        let mut expected = Vec::new();
+        for (kind, read) in [("list", "LRANGE"), ("zset", "ZRANGE")] {
+            let [first, far, near, copy] = [(1, "a"), (2, "b"), (2, "c"), (0, "d")]
+                .map(|(at, name)| key_at(&cluster.nodes[at], &format!("{kind}{name}")));
+            fill(&mut client, &first, kind, 40, &noise(50_000));
+            let all = ask(&mut client, &format!("{read} {first} 0 -1"));
+            for line in [
+                format!("RENAME {first} {far}"),
+                format!("RENAME {far} {near}"),
+                format!("COPY {near} {copy}"),
+            ] {
+                assert!(!ask(&mut client, &line).is_error(), "{line}");
+            }
+            assert_eq!(ask(&mut client, &format!("EXISTS {first} {far}")).int(), Some(0));
+            expected.extend([near, copy].map(|key| (format!("{read} {key} 0 -1"), all.clone())));
         }
-        assert_eq!(ask(&mut client, &format!("EXISTS {first} {far}")).int(), Some(0));
-        expected.extend([near, copy].map(|key| (format!("{read} {key} 0 -1"), all.clone())));
-    }
-    for nodes in [3, 2] {
-        cluster.nodes.truncate(nodes);
-        expected.iter().for_each(|(line, all)| assert!(ask(&mut client, line) == *all, "{line}"));
+        for nodes in [3, 2] {
+            cluster.nodes.truncate(nodes);
+            expected.iter().for_each(|(line, all)| assert!(ask(&mut client, line) == *all, "{line}"));
+        }
     }
 }

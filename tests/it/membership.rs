@@ -82,32 +82,6 @@ fn a_large_library_reaches_all_nodes_at_4_mbit() {
     write_keys(&cluster.nodes[2]);
 }
 
-#[test]
-fn a_silent_node_keeps_its_keys_for_as_long_as_leases_last() {
-    let cluster = Cluster::start(3);
-    write_keys(&cluster.nodes[0]);
-    set_lease_time(&cluster, 2000);
-    let left_ms = || {
-        let info = ask(&cluster.nodes[0], "INFO cluster");
-        info.lines().find_map(|line| line.strip_prefix("shoal_lease_left_ms:")?.parse::<u64>().ok())
-    };
-    let mut asked = Instant::now();
-    cluster.await_that("it has a long lease", || {
-        asked = Instant::now();
-        left_ms() > Some(1800)
-    });
-    signal(&cluster.nodes[0], "STOP");
-    // The others must wait for that lease, although they grant shorter ones by then.
-    let mut admin = harness::raw(cluster.nodes[1].resp_addr());
-    admin.write_all(b"CONFIG SET cluster-lease-time 500\r\n").expect("sent");
-    let status = || ask(&cluster.nodes[1], "CLUSTER STATUS");
-    harness::eventually("it is marked down", || status().contains("  DOWN  "));
-    assert!(asked.elapsed() > Duration::from_millis(1800));
-    signal(&cluster.nodes[0], "CONT");
-    set_lease_time(&cluster, 500);
-    assert!(has_keys(&cluster.nodes[0]));
-}
-
 /// The map stands still without a majority, and said that all nodes were up and all partitions served.
 #[test]
 fn status_and_info_tell_that_nothing_is_served_without_a_majority() {
@@ -136,5 +110,35 @@ fn status_and_info_tell_that_nothing_is_served_without_a_majority() {
         others().for_each(|node| signal(node, "CONT"));
         cluster.settle(3);
         cluster.await_that("all are reached", || !ask(node, "CLUSTER STATUS").contains("not reached"));
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_keeps_its_keys_for_as_long_as_leases_last() {
+        let cluster = Cluster::start(3);
+        write_keys(&cluster.nodes[0]);
+        set_lease_time(&cluster, 2000);
+        let left_ms = || {
+            let info = ask(&cluster.nodes[0], "INFO cluster");
+            info.lines().find_map(|line| line.strip_prefix("shoal_lease_left_ms:")?.parse::<u64>().ok())
+        };
+        let mut asked = Instant::now();
+        cluster.await_that("it has a long lease", || {
+            asked = Instant::now();
+            left_ms() > Some(1800)
+        });
+        signal(&cluster.nodes[0], "STOP");
+        // The others must wait for that lease, although they grant shorter ones by then.
+        let mut admin = harness::raw(cluster.nodes[1].resp_addr());
+        admin.write_all(b"CONFIG SET cluster-lease-time 500\r\n").expect("sent");
+        let status = || ask(&cluster.nodes[1], "CLUSTER STATUS");
+        harness::eventually("it is marked down", || status().contains("  DOWN  "));
+        assert!(asked.elapsed() > Duration::from_millis(1800));
+        signal(&cluster.nodes[0], "CONT");
+        set_lease_time(&cluster, 500);
+        assert!(has_keys(&cluster.nodes[0]));
     }
 }

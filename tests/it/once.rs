@@ -67,48 +67,6 @@ fn replies(client: &mut Client, count: usize) -> Vec<String> {
     (0..count).map(|_| client.recv().expect("a reply").to_string()).collect()
 }
 
-/// The records of a busy partition were gone by the time of the retry, and a long answer had none. The second request
-/// waited for the dead node until its link timed out.
-#[test]
-fn a_write_runs_once_however_late_its_retry_busy_its_partition_and_long_its_answer() {
-    let (roles, job) = (Roles::of_tag(), format!("job{}", "x".repeat(2 << 20)));
-    let [primary, replica, other] = roles.nodes();
-    let (mut client, mut busy) = (other.connect(), replica.connect());
-    assert_eq!(primary.connect().call(&["RPUSH", "{a}jobs", &job, "next"]).expect("a reply"), Value::Int(2));
-    roles.trap(PRIMARY, "jobxxx", FOR_EVER);
-    send(&mut client, &["LPOP {a}jobs", "INCR {a}count"]);
-    eventually("both have run", || text(&say(&mut busy, "GET {a}count")) == "1");
-    for _ in 0..20 {
-        send(&mut busy, &["SET {a}other 1"; 100]);
-        assert_eq!(replies(&mut busy, 100), ["+OK"; 100]);
-    }
-    roles.trap(REPLICA, "{a}jobs", LATE);
-    signal(primary, "KILL");
-    assert!(text(&client.recv().expect("a reply")) == job, "{}", roles.cluster.logs());
-    send(&mut client, &["GET {a}count", "LLEN {a}jobs"]);
-    assert_eq!(replies(&mut client, 3), [":1", "\"1\"", ":1"]);
-}
-
-/// The read, and the write that had changed nothing, ran again after the lock was released.
-#[test]
-fn what_changed_nothing_does_not_overtake_the_rest_of_its_pipeline() {
-    for (roles, tag) in [(Roles::of(0, &["--sharded", "no"]), ""), (Roles::of_tag(), "{a}")] {
-        let (primary, mut holder) = (roles.nodes()[0], roles.nodes()[2].connect());
-        let mut successor = primary.connect();
-        say(&mut successor, &format!("MSET {tag}lock 1 {tag}value the-holders"));
-        roles.trap(PRIMARY, "the-holders", FOR_EVER);
-        send(
-            &mut holder,
-            &[&format!("GET {tag}value"), &format!("SETNX {tag}lock 2"), &format!("DEL {tag}lock")],
-        );
-        eventually("the lock is free", || say(&mut successor, &format!("EXISTS {tag}lock")) == Value::Int(0));
-        say(&mut successor, &format!("SET {tag}value the-successors"));
-        signal(primary, "KILL");
-        assert_eq!(replies(&mut holder, 3), ["\"the-holders\"", ":0", ":1"]);
-        assert_eq!(say(&mut holder, &format!("EXISTS {tag}lock")), Value::Int(0));
-    }
-}
-
 /// The same for a write on several partitions, and for memcached's quiet requests.
 #[test]
 fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
@@ -303,4 +261,55 @@ fn commands_on_all_keys_see_an_acknowledged_transaction_whole() {
     }
     let listed = keys.recv().expect("a reply").items().len();
     assert_eq!((listed, size.recv().expect("a reply"), scanned), (30, Value::Int(30), 30));
+}
+
+mod long {
+    use super::*;
+
+    /// The records of a busy partition were gone by the time of the retry, and a long answer had none. The second request
+    /// waited for the dead node until its link timed out.
+    #[test]
+    fn a_write_runs_once_however_late_its_retry_busy_its_partition_and_long_its_answer() {
+        let (roles, job) = (Roles::of_tag(), format!("job{}", "x".repeat(2 << 20)));
+        let [primary, replica, other] = roles.nodes();
+        let (mut client, mut busy) = (other.connect(), replica.connect());
+        assert_eq!(
+            primary.connect().call(&["RPUSH", "{a}jobs", &job, "next"]).expect("a reply"),
+            Value::Int(2)
+        );
+        roles.trap(PRIMARY, "jobxxx", FOR_EVER);
+        send(&mut client, &["LPOP {a}jobs", "INCR {a}count"]);
+        eventually("both have run", || text(&say(&mut busy, "GET {a}count")) == "1");
+        for _ in 0..20 {
+            send(&mut busy, &["SET {a}other 1"; 100]);
+            assert_eq!(replies(&mut busy, 100), ["+OK"; 100]);
+        }
+        roles.trap(REPLICA, "{a}jobs", LATE);
+        signal(primary, "KILL");
+        assert!(text(&client.recv().expect("a reply")) == job, "{}", roles.cluster.logs());
+        send(&mut client, &["GET {a}count", "LLEN {a}jobs"]);
+        assert_eq!(replies(&mut client, 3), [":1", "\"1\"", ":1"]);
+    }
+
+    /// The read, and the write that had changed nothing, ran again after the lock was released.
+    #[test]
+    fn what_changed_nothing_does_not_overtake_the_rest_of_its_pipeline() {
+        for (roles, tag) in [(Roles::of(0, &["--sharded", "no"]), ""), (Roles::of_tag(), "{a}")] {
+            let (primary, mut holder) = (roles.nodes()[0], roles.nodes()[2].connect());
+            let mut successor = primary.connect();
+            say(&mut successor, &format!("MSET {tag}lock 1 {tag}value the-holders"));
+            roles.trap(PRIMARY, "the-holders", FOR_EVER);
+            send(
+                &mut holder,
+                &[&format!("GET {tag}value"), &format!("SETNX {tag}lock 2"), &format!("DEL {tag}lock")],
+            );
+            eventually("the lock is free", || {
+                say(&mut successor, &format!("EXISTS {tag}lock")) == Value::Int(0)
+            });
+            say(&mut successor, &format!("SET {tag}value the-successors"));
+            signal(primary, "KILL");
+            assert_eq!(replies(&mut holder, 3), ["\"the-holders\"", ":0", ":1"]);
+            assert_eq!(say(&mut holder, &format!("EXISTS {tag}lock")), Value::Int(0));
+        }
+    }
 }

@@ -328,42 +328,46 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
 
-#[test]
-fn drawn_plans_lose_no_data() {
-    if let Ok(plans) = std::env::var("SHOAL_OPERATOR_PLAN") {
-        return play_written(&Vec::from_iter(plans.split(';')));
+mod long {
+    use super::*;
+
+    #[test]
+    fn drawn_plans_lose_no_data() {
+        if let Ok(plans) = std::env::var("SHOAL_OPERATOR_PLAN") {
+            return play_written(&Vec::from_iter(plans.split(';')));
+        }
+        let first = number("SHOAL_OPERATOR_FIRST").unwrap_or(3);
+        let seeds = first..first + number("SHOAL_OPERATOR_SEEDS").unwrap_or(2);
+        play(seeds.inspect(|seed| println!("seed {seed}")).map(|seed| Plan::draw(seed, STEPS)));
     }
-    let first = number("SHOAL_OPERATOR_FIRST").unwrap_or(3);
-    let seeds = first..first + number("SHOAL_OPERATOR_SEEDS").unwrap_or(2);
-    play(seeds.inspect(|seed| println!("seed {seed}")).map(|seed| Plan::draw(seed, STEPS)));
-}
 
-#[test]
-fn regions_lose_no_data() {
-    let plans = [
-        "manual 3 busy: write, save, region 0, region 2, write, delete, region 4, kill-all, region 3, region 0, back-up, \
-         write, restore, reshard, write, save, kill-all",
-        "everysec 3 busy: write, region 2, region 3, delete, rewrite, crash, join, reshard, kill-all, region 2, reshard, \
-         write, kill-all",
-    ];
-    play_written(&plans);
-}
+    #[test]
+    fn regions_lose_no_data() {
+        let plans = [
+            "manual 3 busy: write, save, region 0, region 2, write, delete, region 4, kill-all, region 3, region 0, back-up, \
+             write, restore, reshard, write, save, kill-all",
+            "everysec 3 busy: write, region 2, region 3, delete, rewrite, crash, join, reshard, kill-all, region 2, reshard, \
+             write, kill-all",
+        ];
+        play_written(&plans);
+    }
 
-/// The first once lost saved keys that had moved, and the second got older values of keys without replicas from a log.
-#[test]
-fn files_lose_no_data() {
-    play_written(&[
-        "often 4 busy: write, save, stop-all 9, kill-all 57, start 19, restore-new 23, wipe 56, region 27, wipe \
-         39, back-up 28, start 55, start 28, stop-all 26, kill-all 33, kill-all",
-        "everysec 4: write, save, back-up 10, settle 25, reshard 17, kill-all-and-wipe 36, stop-all 34, write 57, \
-         restore-file 33, region 1, write 4, kill-all 48, settle 40, free 23, kill-all",
-    ]);
-}
+    /// The first once lost saved keys that had moved, and the second got older values of keys without replicas from a log.
+    #[test]
+    fn files_lose_no_data() {
+        play_written(&[
+            "often 4 busy: write, save, stop-all 9, kill-all 57, start 19, restore-new 23, wipe 56, region 27, wipe \
+             39, back-up 28, start 55, start 28, stop-all 26, kill-all 33, kill-all",
+            "everysec 4: write, save, back-up 10, settle 25, reshard 17, kill-all-and-wipe 36, stop-all 34, write 57, \
+             restore-file 33, region 1, write 4, kill-all 48, settle 40, free 23, kill-all",
+        ]);
+    }
 
-#[test]
-fn one_nodes_trouble_costs_no_keys() {
-    play_written(&[
-        "none 3 busy: write, cram 1, clock 1, roll, hang 2, stall 3, wipe-and-kill, flap 1, clock, kill 2, start",
-        "everysec 4: write, cram, clock 2, crash 2, wipe-and-kill 1, stall, roll, forget 1, cram 2, hang",
-    ]);
+    #[test]
+    fn one_nodes_trouble_costs_no_keys() {
+        play_written(&[
+            "none 3 busy: write, cram 1, clock 1, roll, hang 2, stall 3, wipe-and-kill, flap 1, clock, kill 2, start",
+            "everysec 4: write, cram, clock 2, crash 2, wipe-and-kill 1, stall, roll, forget 1, cram 2, hang",
+        ]);
+    }
 }

@@ -41,105 +41,110 @@ fn freeze(cluster: &Cluster, frozen: &Server, asked: &Server) {
     });
 }
 
-/// A node that froze every few seconds got its partitions back each time, and so caused one failover after another.
-#[test]
-fn a_flapping_node_serves_nothing_under_any_leader_until_it_has_recovered() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "1000"]);
-    // The founder leads at first.
-    let [sick, others @ ..] = &cluster.nodes[..] else { unreachable!() };
-    let id = ask(sick, "CLUSTER MYID");
-    let writer = Writer::start("key".into(), others[0].resp_addr(), 100);
-    for losses in 1..=4 {
-        freeze(&cluster, sick, &others[0]);
-        assert_eq!(
-            serves_any(&others[0], &id),
-            losses < 3,
-            "{losses}: {}{}",
-            cluster.status(),
-            cluster.logs()
-        );
-    }
-    assert!(is_named(&others[0], sick, "it has lost its lease"), "{}", cluster.status());
-    assert!(row(&others[0], sick).contains("probation"));
-    assert!(ask(&others[0], "INFO cluster").contains("shoal_cluster_nodes_on_probation:1\r"));
-    let written = writer.stop();
+mod long {
+    use super::*;
 
-    let leads =
-        |node: &Server| ask(node, "CLUSTER STATUS").contains(&format!("led by {};", node.resp_addr()));
-    let leader = usize::from(leads(&others[1]));
-    freeze(&cluster, &others[leader], &others[1 - leader]);
-    assert!(!serves_any(&others[1 - leader], &id), "{}{}", cluster.status(), cluster.logs());
+    /// A node that froze every few seconds got its partitions back each time, and so caused one failover after another.
+    #[test]
+    fn a_flapping_node_serves_nothing_under_any_leader_until_it_has_recovered() {
+        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "1000"]);
+        // The founder leads at first.
+        let [sick, others @ ..] = &cluster.nodes[..] else { unreachable!() };
+        let id = ask(sick, "CLUSTER MYID");
+        let writer = Writer::start("key".into(), others[0].resp_addr(), 100);
+        for losses in 1..=4 {
+            freeze(&cluster, sick, &others[0]);
+            assert_eq!(
+                serves_any(&others[0], &id),
+                losses < 3,
+                "{losses}: {}{}",
+                cluster.status(),
+                cluster.logs()
+            );
+        }
+        assert!(is_named(&others[0], sick, "it has lost its lease"), "{}", cluster.status());
+        assert!(row(&others[0], sick).contains("probation"));
+        assert!(ask(&others[0], "INFO cluster").contains("shoal_cluster_nodes_on_probation:1\r"));
+        let written = writer.stop();
 
-    cluster.settle(3);
-    assert!(!cluster.status().contains("probation"));
-    assert_nothing_lost(&mut sick.connect(), "key", &written);
-}
+        let leads =
+            |node: &Server| ask(node, "CLUSTER STATUS").contains(&format!("led by {};", node.resp_addr()));
+        let leader = usize::from(leads(&others[1]));
+        freeze(&cluster, &others[leader], &others[1 - leader]);
+        assert!(!serves_any(&others[1 - leader], &id), "{}{}", cluster.status(), cluster.logs());
 
-/// A node that ran a fifth of the time kept its share, so that most requests for several keys waited for it.
-#[test]
-fn a_throttled_node_is_relieved_although_it_leads() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
-    let (sick, healthy) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let id = ask(sick, "CLUSTER MYID");
-    let writer = Writer::start("key".into(), healthy.resp_addr(), 100);
-    let stutter = Stutter::start([sick], 400, 100);
-    cluster.await_that("it is relieved", || {
-        is_named(healthy, sick, "it is far slower") && !serves_any(healthy, &id)
-    });
-    drop(stutter);
-    let written = writer.stop();
-    assert!(written.errors.is_empty(), "{:?}", written.errors);
-    cluster.settle(3);
-    assert_nothing_lost(&mut sick.connect(), "key", &written);
-}
-
-#[test]
-fn neither_distance_nor_trouble_that_all_have_earns_a_probation() {
-    let speeds = [(); 3].map(|()| Speed::new(Duration::ZERO));
-    let cluster = slow_way::distant(&speeds, &["--cluster-lease-time", "2000"]);
-    let watch = |seconds| {
-        let until = Instant::now() + Duration::from_secs(seconds);
-        cluster.await_that("the time has passed", || {
-            assert!(!cluster.logs().contains("probation"), "{}", cluster.logs());
-            Instant::now() > until
-        });
-    };
-    // Other nodes ask the founder for their leases over this way.
-    speeds[0].set(Duration::from_millis(100), Duration::ZERO);
-    watch(6);
-    speeds[0].set(Duration::ZERO, Duration::ZERO);
-    let stutter = Stutter::start(&cluster.nodes, 400, 100);
-    watch(8);
-    drop(stutter);
-    // The nodes forget their stalls at slightly different times.
-    watch(18);
-    assert!(cluster.is_spread(3));
-}
-
-#[test]
-fn orderly_restarts_earn_no_probation_and_crashes_do() {
-    let mut cluster = Cluster::start_with(2, &["--cluster-lease-time", "2000"]);
-    let dir = TempDir::new().expect("a directory");
-    let (place, seed) = (Place::new(dir.to_path_buf()).expect("free ports"), cluster.nodes[0].resp_addr());
-    let start = || {
-        let mut command = harness::command();
-        place.tell(&mut command);
-        command.args(["--workers", "1", "--join", &seed.to_string()]);
-        Server::other(command, Some(place.addr), None).expect("a node starts")
-    };
-    cluster.nodes.push(start());
-    for name in ["TERM", "TERM", "TERM", "TERM", "KILL", "KILL", "KILL"] {
-        cluster.await_that("it serves", || {
-            ask(&cluster.nodes[2], "CLUSTER STATUS").contains("whose lease lasts")
-        });
         cluster.settle(3);
-        assert!(!cluster.logs().contains("probation"), "{}", cluster.logs());
-        let mut node = cluster.nodes.remove(2);
-        signal(&node, name);
-        node.wait(SETTLES).expect("it ends");
-        cluster.nodes.push(start());
+        assert!(!cluster.status().contains("probation"));
+        assert_nothing_lost(&mut sick.connect(), "key", &written);
     }
-    cluster.await_that("it is named", || {
-        is_named(&cluster.nodes[0], &cluster.nodes[2], "it has lost its lease 3 times")
-    });
+
+    /// A node that ran a fifth of the time kept its share, so that most requests for several keys waited for it.
+    #[test]
+    fn a_throttled_node_is_relieved_although_it_leads() {
+        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
+        let (sick, healthy) = (&cluster.nodes[0], &cluster.nodes[1]);
+        let id = ask(sick, "CLUSTER MYID");
+        let writer = Writer::start("key".into(), healthy.resp_addr(), 100);
+        let stutter = Stutter::start([sick], 400, 100);
+        cluster.await_that("it is relieved", || {
+            is_named(healthy, sick, "it is far slower") && !serves_any(healthy, &id)
+        });
+        drop(stutter);
+        let written = writer.stop();
+        assert!(written.errors.is_empty(), "{:?}", written.errors);
+        cluster.settle(3);
+        assert_nothing_lost(&mut sick.connect(), "key", &written);
+    }
+
+    #[test]
+    fn neither_distance_nor_trouble_that_all_have_earns_a_probation() {
+        let speeds = [(); 3].map(|()| Speed::new(Duration::ZERO));
+        let cluster = slow_way::distant(&speeds, &["--cluster-lease-time", "2000"]);
+        let watch = |seconds| {
+            let until = Instant::now() + Duration::from_secs(seconds);
+            cluster.await_that("the time has passed", || {
+                assert!(!cluster.logs().contains("probation"), "{}", cluster.logs());
+                Instant::now() > until
+            });
+        };
+        // Other nodes ask the founder for their leases over this way.
+        speeds[0].set(Duration::from_millis(100), Duration::ZERO);
+        watch(6);
+        speeds[0].set(Duration::ZERO, Duration::ZERO);
+        let stutter = Stutter::start(&cluster.nodes, 400, 100);
+        watch(8);
+        drop(stutter);
+        // The nodes forget their stalls at slightly different times.
+        watch(18);
+        assert!(cluster.is_spread(3));
+    }
+
+    #[test]
+    fn orderly_restarts_earn_no_probation_and_crashes_do() {
+        let mut cluster = Cluster::start_with(2, &["--cluster-lease-time", "2000"]);
+        let dir = TempDir::new().expect("a directory");
+        let (place, seed) =
+            (Place::new(dir.to_path_buf()).expect("free ports"), cluster.nodes[0].resp_addr());
+        let start = || {
+            let mut command = harness::command();
+            place.tell(&mut command);
+            command.args(["--workers", "1", "--join", &seed.to_string()]);
+            Server::other(command, Some(place.addr), None).expect("a node starts")
+        };
+        cluster.nodes.push(start());
+        for name in ["TERM", "TERM", "TERM", "TERM", "KILL", "KILL", "KILL"] {
+            cluster.await_that("it serves", || {
+                ask(&cluster.nodes[2], "CLUSTER STATUS").contains("whose lease lasts")
+            });
+            cluster.settle(3);
+            assert!(!cluster.logs().contains("probation"), "{}", cluster.logs());
+            let mut node = cluster.nodes.remove(2);
+            signal(&node, name);
+            node.wait(SETTLES).expect("it ends");
+            cluster.nodes.push(start());
+        }
+        cluster.await_that("it is named", || {
+            is_named(&cluster.nodes[0], &cluster.nodes[2], "it has lost its lease 3 times")
+        });
+    }
 }

@@ -469,24 +469,6 @@ fn a_slow_script_that_starts_again_does_not_find_itself_busy() {
     assert!(reply.starts_with("-ERR value is not an integer"), "{reply}{}", cluster.logs());
 }
 
-/// A link ended after five seconds of silence, which is also how long a script may run before its worker answers
-/// others again. On a busy machine, the client of another node got UNKNOWN for such a script, and always if
-/// busy-reply-threshold was longer.
-#[test]
-fn a_slow_script_is_waited_for_at_another_node() {
-    patiently(|| {
-        let cluster = Cluster::start_with(2, &["--workers", "1", "--busy-reply-threshold", "6500"]);
-        let key = key_at(&cluster.nodes[1], "s");
-        let mut client = cluster.nodes[0].connect();
-        client.send(&["EVAL", "while true do end", "1", &key]).expect("sent");
-        cluster.await_that("it cannot be ended", || {
-            attempt(&cluster.nodes[1], "SCRIPT KILL").to_string() == "+OK"
-        });
-        let reply = heard(&mut client, &cluster).to_string();
-        assert!(reply.contains("Script killed by user"), "{reply}{}", cluster.logs());
-    });
-}
-
 #[test]
 fn data_settings_apply_to_all_nodes() {
     patiently(|| {
@@ -596,36 +578,58 @@ fn many_keys_can_be_watched_from_another_node() {
     });
 }
 
-/// A script held its partition for longer than a lease. The task that renews leases waited for the partition
-/// as soon as anything changed, so the node was considered failed. What the script then wrote was
-/// acknowledged under the node's next lease, and was lost.
-#[test]
-fn a_script_may_take_longer_than_a_lease_while_others_write() {
-    patiently(|| {
-        let cluster = Cluster::start(3);
-        let (_, writers) = write_through_all(&cluster, "w", 4);
-        let mut client = cluster.nodes[0].connect();
-        // This takes a second on an idle machine. The script cannot measure the time, which does not advance
-        // while it runs.
-        let script = "local n = 0 for i = 1, 40000000 do n = n + i % 7 end redis.call('set', KEYS[1], 'x') return 'done'";
-        for name in names("long").iter().take(4) {
-            assert_eq!(
-                text(&answered(client.call(&["EVAL", script, "1", name]))),
-                "done",
-                "{}",
-                cluster.logs()
-            );
-            for node in &cluster.nodes {
+mod long {
+    use super::*;
+
+    /// A link ended after five seconds of silence, which is also how long a script may run before its worker answers
+    /// others again. On a busy machine, the client of another node got UNKNOWN for such a script, and always if
+    /// busy-reply-threshold was longer.
+    #[test]
+    fn a_slow_script_is_waited_for_at_another_node() {
+        patiently(|| {
+            let cluster = Cluster::start_with(2, &["--workers", "1", "--busy-reply-threshold", "6500"]);
+            let key = key_at(&cluster.nodes[1], "s");
+            let mut client = cluster.nodes[0].connect();
+            client.send(&["EVAL", "while true do end", "1", &key]).expect("sent");
+            cluster.await_that("it cannot be ended", || {
+                attempt(&cluster.nodes[1], "SCRIPT KILL").to_string() == "+OK"
+            });
+            let reply = heard(&mut client, &cluster).to_string();
+            assert!(reply.contains("Script killed by user"), "{reply}{}", cluster.logs());
+        });
+    }
+
+    /// A script held its partition for longer than a lease. The task that renews leases waited for the partition
+    /// as soon as anything changed, so the node was considered failed. What the script then wrote was
+    /// acknowledged under the node's next lease, and was lost.
+    #[test]
+    fn a_script_may_take_longer_than_a_lease_while_others_write() {
+        patiently(|| {
+            let cluster = Cluster::start(3);
+            let (_, writers) = write_through_all(&cluster, "w", 4);
+            let mut client = cluster.nodes[0].connect();
+            // This takes a second on an idle machine. The script cannot measure the time, which does not advance
+            // while it runs.
+            let script = "local n = 0 for i = 1, 40000000 do n = n + i % 7 end redis.call('set', KEYS[1], 'x') return 'done'";
+            for name in names("long").iter().take(4) {
                 assert_eq!(
-                    text(&answered(Ok(attempt(node, &format!("GET {name}"))))),
-                    "x",
+                    text(&answered(client.call(&["EVAL", script, "1", name]))),
+                    "done",
                     "{}",
                     cluster.logs()
                 );
+                for node in &cluster.nodes {
+                    assert_eq!(
+                        text(&answered(Ok(attempt(node, &format!("GET {name}"))))),
+                        "x",
+                        "{}",
+                        cluster.logs()
+                    );
+                }
             }
-        }
-        for writer in writers {
-            writer.stop();
-        }
-    });
+            for writer in writers {
+                writer.stop();
+            }
+        });
+    }
 }

@@ -266,26 +266,6 @@ fn short_waits_end_while_their_keys_move() {
 }
 
 #[test]
-fn a_region_outlives_its_node_and_its_move_outlives_any() {
-    let mut cluster = Cluster::start(4);
-    pipeline(&mut cluster.nodes[0].connect(), (0..20_000).map(|i| format!("SET jobs:{i} {i}")));
-    let mut ordering = cluster.nodes[1].connect();
-    ordering.send(&["CLUSTER", "REGION", "ADD", "0", "jobs:"]).expect("sent");
-    cluster.await_that("the keys do not begin to move", || !regions(&cluster.nodes[2]).is_empty());
-    // The founder has the first partition, and so takes the steps.
-    signal(&cluster.nodes.remove(0), "KILL");
-    cluster.settle(3);
-    cluster.await_that("the keys do not move on", || regions(&cluster.nodes[1])["jobs:"]["state"] == "ready");
-    let home = home_of(&cluster, "jobs:");
-    cluster.await_that("the keys are elsewhere", || keys_served(&cluster)[home] == 20_000);
-    cluster.settle(3);
-    signal(&cluster.nodes.remove(home), "KILL");
-    let mut talk = Talk::new(&cluster);
-    talk.check("MGET jobs:0 jobs:19999", r#"["0" "19999"]"#);
-    talk.check("DBSIZE", ":20000");
-}
-
-#[test]
 fn tombstones_move_with_their_keys() {
     let cluster = Cluster::start_with(3, &["--cache", "sessions db=0 tombstone=1h"]);
     let mut talk = Talk::new(&cluster);
@@ -294,28 +274,6 @@ fn tombstones_move_with_their_keys() {
         talk.check(&format!("CLUSTER REGION {verb} 0 s:"), "+OK");
         pipeline(&mut talk.clients[1], (0..30).map(|i| format!("SET s:{i} late")));
         talk.check("DBSIZE", ":0");
-    }
-}
-
-#[test]
-fn a_region_that_would_not_fit_is_refused() {
-    let cluster = Cluster::start_with(3, &["--maxmemory", "64mb"]);
-    let (mut talk, value) = (Talk::new(&cluster), "x".repeat(10_000));
-    pipeline(&mut talk.clients[0], (0..6000).map(|i| format!("SET big:{i} {value}")));
-    let reply = talk.say("CLUSTER REGION ADD 0 big:").to_string();
-    assert!(reply.contains("have room"), "{reply}");
-    talk.check("DBSIZE", ":6000");
-}
-
-#[test]
-fn a_region_that_would_exceed_the_quota_of_its_cache_is_refused() {
-    for (nodes, rule) in [(3, "policy=noeviction"), (3, "policy=allkeys-lru"), (2, "replicated=no")] {
-        let cluster = Cluster::start_with(nodes, &["--cache", "jobs", "db=0", "maxmemory=4mb", rule]);
-        let (mut talk, value) = (Talk::new(&cluster), "x".repeat(8000));
-        pipeline(&mut talk.clients[0], (0..600).map(|i| format!("SET q:{i} {value}")));
-        let reply = talk.say("CLUSTER REGION ADD 0 q:").to_string();
-        assert!(reply.contains("Raise the cache's quota"), "{reply}");
-        talk.check("DBSIZE", ":600");
     }
 }
 
@@ -333,4 +291,52 @@ fn a_region_goes_to_the_emptiest_nodes_and_is_moved_by_its_slots() {
     let slots = &regions(&cluster.nodes[0])["a:"]["slots"];
     assert!(!talk.say(&format!("CLUSTER MOVE {slots} {}", cluster.nodes[other].resp_addr())).is_error());
     cluster.await_that("it stays", || home_of(&cluster, "a:") == other);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_region_outlives_its_node_and_its_move_outlives_any() {
+        let mut cluster = Cluster::start(4);
+        pipeline(&mut cluster.nodes[0].connect(), (0..20_000).map(|i| format!("SET jobs:{i} {i}")));
+        let mut ordering = cluster.nodes[1].connect();
+        ordering.send(&["CLUSTER", "REGION", "ADD", "0", "jobs:"]).expect("sent");
+        cluster.await_that("the keys do not begin to move", || !regions(&cluster.nodes[2]).is_empty());
+        // The founder has the first partition, and so takes the steps.
+        signal(&cluster.nodes.remove(0), "KILL");
+        cluster.settle(3);
+        cluster.await_that("the keys do not move on", || {
+            regions(&cluster.nodes[1])["jobs:"]["state"] == "ready"
+        });
+        let home = home_of(&cluster, "jobs:");
+        cluster.await_that("the keys are elsewhere", || keys_served(&cluster)[home] == 20_000);
+        cluster.settle(3);
+        signal(&cluster.nodes.remove(home), "KILL");
+        let mut talk = Talk::new(&cluster);
+        talk.check("MGET jobs:0 jobs:19999", r#"["0" "19999"]"#);
+        talk.check("DBSIZE", ":20000");
+    }
+
+    #[test]
+    fn a_region_that_would_not_fit_is_refused() {
+        let cluster = Cluster::start_with(3, &["--maxmemory", "64mb"]);
+        let (mut talk, value) = (Talk::new(&cluster), "x".repeat(10_000));
+        pipeline(&mut talk.clients[0], (0..6000).map(|i| format!("SET big:{i} {value}")));
+        let reply = talk.say("CLUSTER REGION ADD 0 big:").to_string();
+        assert!(reply.contains("have room"), "{reply}");
+        talk.check("DBSIZE", ":6000");
+    }
+
+    #[test]
+    fn a_region_that_would_exceed_the_quota_of_its_cache_is_refused() {
+        for (nodes, rule) in [(3, "policy=noeviction"), (3, "policy=allkeys-lru"), (2, "replicated=no")] {
+            let cluster = Cluster::start_with(nodes, &["--cache", "jobs", "db=0", "maxmemory=4mb", rule]);
+            let (mut talk, value) = (Talk::new(&cluster), "x".repeat(8000));
+            pipeline(&mut talk.clients[0], (0..600).map(|i| format!("SET q:{i} {value}")));
+            let reply = talk.say("CLUSTER REGION ADD 0 q:").to_string();
+            assert!(reply.contains("Raise the cache's quota"), "{reply}");
+            talk.check("DBSIZE", ":600");
+        }
+    }
 }

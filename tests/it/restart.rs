@@ -77,73 +77,6 @@ impl Three {
 }
 
 #[test]
-fn all_nodes_lose_power_under_load_and_come_back_at_other_addresses() {
-    for policy in ["always", "everysec"] {
-        let Some(mut three) = Three::start(&["--appendonly", "yes", "--appendfsync", policy]) else { return };
-        let (mut client, large) = (three.connect(1), "x".repeat(1_500_000));
-        assert_eq!(client.call(&["SET", "large", &large]).expect("a reply").to_string(), "+OK");
-        assert_eq!(pipeline(&mut client, ["ACL SETUSER shared on nopass", "BGREWRITEAOF"])[0], "+OK");
-        await_rewrite(&mut client);
-        three.delete(2, 0..100);
-        assert_eq!(says(&mut client, "WAITAOF 1 1 0"), "[:1 :1]");
-        let done = AtomicI64::new(0);
-        std::thread::scope(|scope| {
-            let (client, began) = (three.connect(0), Instant::now());
-            scope.spawn(|| count_until_failure(client, "n", &done));
-            while done.load(Ordering::SeqCst) < 20 && began.elapsed() < Duration::from_secs(30) {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            three.0.iter_mut().for_each(Host::cut_power);
-        });
-        for host in &mut three.0 {
-            host.place = Place::new(host.dir.to_path_buf()).expect("free ports");
-        }
-        let seeds: Vec<String> = three.0.iter().map(|host| host.place.addr.to_string()).collect();
-        for host in three.0.iter_mut().rev() {
-            host.args.truncate(4);
-            host.args.extend(["--join".into(), seeds.join(" ")]);
-            host.spawn();
-        }
-        assert_eq!(three.existing(0), KEYS - 100, "{}", three.logs());
-        let mut client = three.connect(0);
-        assert!(counted(&mut client, "n") >= done.load(Ordering::SeqCst).max(20));
-        assert_eq!(says(&mut client, "STRLEN large"), ":1500000");
-        assert!(says(&mut client, "ACL USERS").contains("shared"));
-    }
-}
-
-#[test]
-fn an_old_disk_brings_no_deleted_key_back_and_a_missing_one_is_waited_for() {
-    let Some(mut three) = Three::start(ALWAYS) else { return };
-    // One node that is back at once finds its partitions alive.
-    three.0[1].kill();
-    three.0[1].spawn();
-    assert_eq!(three.existing(1), KEYS, "{}", three.logs());
-    three.await_status(0, &["left to do: nothing", "; 0 with fewer"], 3);
-    let last = text(&three.connect(2).line("CLUSTER STATUS").expect("a reply"));
-    let last = last.split("this is node ").nth(1).expect("its name")[..16].to_string();
-
-    three.0[0].kill();
-    three.await_status(1, &["DOWN", "left to do: nothing", "; 0 with fewer"], 2);
-    three.delete(1, 0..300);
-    three.0.iter_mut().for_each(Host::cut_power);
-    three.0[0].spawn();
-    three.0[1].spawn();
-    three.await_status(
-        1,
-        &["WAITING FOR A DISK: 256 partitions", &format!("CLUSTER FORGET {last} FORCE")],
-        2,
-    );
-    // Its copies count even after another restart.
-    three.0[1].cut_power();
-    three.0[1].spawn();
-    three.await_status(1, &["WAITING FOR A DISK: 256 partitions"], 2);
-    assert!(three.0[1].log().contains(&format!("wait for node {last}")));
-    assert_eq!(says(&mut three.connect(0), &format!("CLUSTER FORGET {last} FORCE")), "+OK");
-    assert_eq!(three.existing(0), KEYS - 300, "{}", three.logs());
-}
-
-#[test]
 fn snapshots_restore_a_cluster_even_if_its_partitions_moved_while_it_was_stopped() {
     let Some(mut three) = Three::start(&[]) else { return };
     three.delete(0, 0..100);
@@ -167,4 +100,77 @@ fn a_node_without_files_says_that_it_starts_empty() {
     three.0.iter_mut().for_each(Host::spawn);
     assert_eq!(three.existing(0), 0);
     assert!(three.0.iter().all(|host| host.log().contains("This node starts empty")), "{}", three.logs());
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn all_nodes_lose_power_under_load_and_come_back_at_other_addresses() {
+        for policy in ["always", "everysec"] {
+            let Some(mut three) = Three::start(&["--appendonly", "yes", "--appendfsync", policy]) else {
+                return;
+            };
+            let (mut client, large) = (three.connect(1), "x".repeat(1_500_000));
+            assert_eq!(client.call(&["SET", "large", &large]).expect("a reply").to_string(), "+OK");
+            assert_eq!(pipeline(&mut client, ["ACL SETUSER shared on nopass", "BGREWRITEAOF"])[0], "+OK");
+            await_rewrite(&mut client);
+            three.delete(2, 0..100);
+            assert_eq!(says(&mut client, "WAITAOF 1 1 0"), "[:1 :1]");
+            let done = AtomicI64::new(0);
+            std::thread::scope(|scope| {
+                let (client, began) = (three.connect(0), Instant::now());
+                scope.spawn(|| count_until_failure(client, "n", &done));
+                while done.load(Ordering::SeqCst) < 20 && began.elapsed() < Duration::from_secs(30) {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+                three.0.iter_mut().for_each(Host::cut_power);
+            });
+            for host in &mut three.0 {
+                host.place = Place::new(host.dir.to_path_buf()).expect("free ports");
+            }
+            let seeds: Vec<String> = three.0.iter().map(|host| host.place.addr.to_string()).collect();
+            for host in three.0.iter_mut().rev() {
+                host.args.truncate(4);
+                host.args.extend(["--join".into(), seeds.join(" ")]);
+                host.spawn();
+            }
+            assert_eq!(three.existing(0), KEYS - 100, "{}", three.logs());
+            let mut client = three.connect(0);
+            assert!(counted(&mut client, "n") >= done.load(Ordering::SeqCst).max(20));
+            assert_eq!(says(&mut client, "STRLEN large"), ":1500000");
+            assert!(says(&mut client, "ACL USERS").contains("shared"));
+        }
+    }
+
+    #[test]
+    fn an_old_disk_brings_no_deleted_key_back_and_a_missing_one_is_waited_for() {
+        let Some(mut three) = Three::start(ALWAYS) else { return };
+        // One node that is back at once finds its partitions alive.
+        three.0[1].kill();
+        three.0[1].spawn();
+        assert_eq!(three.existing(1), KEYS, "{}", three.logs());
+        three.await_status(0, &["left to do: nothing", "; 0 with fewer"], 3);
+        let last = text(&three.connect(2).line("CLUSTER STATUS").expect("a reply"));
+        let last = last.split("this is node ").nth(1).expect("its name")[..16].to_string();
+
+        three.0[0].kill();
+        three.await_status(1, &["DOWN", "left to do: nothing", "; 0 with fewer"], 2);
+        three.delete(1, 0..300);
+        three.0.iter_mut().for_each(Host::cut_power);
+        three.0[0].spawn();
+        three.0[1].spawn();
+        three.await_status(
+            1,
+            &["WAITING FOR A DISK: 256 partitions", &format!("CLUSTER FORGET {last} FORCE")],
+            2,
+        );
+        // Its copies count even after another restart.
+        three.0[1].cut_power();
+        three.0[1].spawn();
+        three.await_status(1, &["WAITING FOR A DISK: 256 partitions"], 2);
+        assert!(three.0[1].log().contains(&format!("wait for node {last}")));
+        assert_eq!(says(&mut three.connect(0), &format!("CLUSTER FORGET {last} FORCE")), "+OK");
+        assert_eq!(three.existing(0), KEYS - 300, "{}", three.logs());
+    }
 }

@@ -289,42 +289,6 @@ fn each_partition_comes_from_its_latest_copy_among_the_files_of_members() {
     assert_eq!(ask(&target, "DBSIZE"), ":100");
 }
 
-/// A quota is per node: the one node that loaded the backup of three evicted a part of a cache before the others had joined.
-#[test]
-fn no_quota_evicts_what_has_fitted_a_cluster() {
-    let cache = ["--cache", "sessions", "db=0", "maxmemory=2mb", "policy=allkeys-lru"];
-    let (source, dir) = (Cluster::start_with(3, &[&CALM[..], &cache].concat()), directory());
-    fill(&source.nodes[0], 2000, 1200);
-    let file = back_up(&source.nodes[0], &dir);
-    drop(source);
-
-    let lone = node(&[]);
-    assert_restore(&[], &[&file], &lone, 0, "once there are 3 nodes");
-    assert_eq!(ask(&lone, "DBSIZE"), ":2000");
-    ask(&lone, "CACHE SET sessions maxmemory=1mb");
-    eventually("another quota applies at once", || ask(&lone, "DBSIZE").len() < ":1000".len());
-
-    let mut command = harness::command();
-    let port = shoal_testkit::server::free_port().expect("a port").to_string();
-    command.args(["--port", &port, "--memcached-port", "0", "--maxmemory", "2mb", "--dir"]).arg(&*dir);
-    assert_ends(
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts"),
-        1,
-        "shoal restore",
-    );
-
-    let mut cluster = Cluster { nodes: vec![started_in(&dir, &CALM)] };
-    for size in 2..=3 {
-        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &CALM));
-        cluster.settle(size);
-    }
-    let first = &cluster.nodes[0];
-    cluster.await_that("the quota applies again", || {
-        !ask(first, "CONFIG GET cache-allowance").contains("sessions")
-    });
-    assert_eq!(ask(first, "DBSIZE"), ":2000", "{}", cluster.logs());
-}
-
 /// A snapshot had only the first 100,000.
 #[test]
 fn a_backup_has_all_tombstones() {
@@ -362,4 +326,44 @@ fn the_pid_file_is_there_while_loading_and_outlasts_a_second_start() {
     assert_eq!(second.output().expect("it starts").status.code(), Some(1));
     assert_eq!(std::fs::read_to_string(&path).expect("a pid file"), format!("{}\n", loading.pid()));
     assert_eq!(figure(&mut loading.connect(), "loading"), "1");
+}
+
+mod long {
+    use super::*;
+
+    /// A quota is per node: the one node that loaded the backup of three evicted a part of a cache before the others had joined.
+    #[test]
+    fn no_quota_evicts_what_has_fitted_a_cluster() {
+        let cache = ["--cache", "sessions", "db=0", "maxmemory=2mb", "policy=allkeys-lru"];
+        let (source, dir) = (Cluster::start_with(3, &[&CALM[..], &cache].concat()), directory());
+        fill(&source.nodes[0], 2000, 1200);
+        let file = back_up(&source.nodes[0], &dir);
+        drop(source);
+
+        let lone = node(&[]);
+        assert_restore(&[], &[&file], &lone, 0, "once there are 3 nodes");
+        assert_eq!(ask(&lone, "DBSIZE"), ":2000");
+        ask(&lone, "CACHE SET sessions maxmemory=1mb");
+        eventually("another quota applies at once", || ask(&lone, "DBSIZE").len() < ":1000".len());
+
+        let mut command = harness::command();
+        let port = shoal_testkit::server::free_port().expect("a port").to_string();
+        command.args(["--port", &port, "--memcached-port", "0", "--maxmemory", "2mb", "--dir"]).arg(&*dir);
+        assert_ends(
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts"),
+            1,
+            "shoal restore",
+        );
+
+        let mut cluster = Cluster { nodes: vec![started_in(&dir, &CALM)] };
+        for size in 2..=3 {
+            cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &CALM));
+            cluster.settle(size);
+        }
+        let first = &cluster.nodes[0];
+        cluster.await_that("the quota applies again", || {
+            !ask(first, "CONFIG GET cache-allowance").contains("sessions")
+        });
+        assert_eq!(ask(first, "DBSIZE"), ":2000", "{}", cluster.logs());
+    }
 }

@@ -91,36 +91,6 @@ fn await_no_room(cluster: &Cluster) {
     });
 }
 
-/// A `noeviction` cache at 73 % refused even rewrites once one of three nodes had died, as new copies filled the others.
-#[test]
-fn rebuilt_copies_leave_headroom_and_give_way_to_writes_that_fitted_before() {
-    let (limit, quota) = (format!("{LIMIT_MB}mb"), format!("maxmemory={LIMIT_MB}mb"));
-    for directives in [
-        &["--maxmemory", &limit][..],
-        &["--maxmemory", &limit, "--maxmemory-policy", "volatile-lru"],
-        &["--cache", "jobs", "db=0", &quota, "policy=noeviction"],
-    ] {
-        let (mut cluster, keys) = filled(directives, 73);
-        cluster.nodes.truncate(2);
-        // A quota grows with the copies.
-        if directives[0] == "--cache" {
-            cluster.settle(2)
-        } else {
-            await_no_room(&cluster)
-        }
-        let more = keys + keys / 5;
-        let replies = pipeline(&mut cluster.nodes[0].connect(), (0..more).map(write));
-        let refused: Vec<_> = replies.iter().filter(|reply| *reply != ":60001").collect();
-        assert!(
-            refused.is_empty(),
-            "{directives:?}: {} times {}{}",
-            refused.len(),
-            refused[0],
-            cluster.logs()
-        );
-    }
-}
-
 /// The headroom must not cost the keys that only a stopping node has.
 #[test]
 fn the_last_copy_of_a_node_that_stops_may_use_the_headroom() {
@@ -175,117 +145,6 @@ fn await_sparing(cluster: &Cluster) {
     });
 }
 
-/// The other two evicted up to a third of the keys to make room for its copies.
-#[test]
-fn a_full_cache_keeps_its_keys_while_each_node_restarts_or_hangs() {
-    for directives in [
-        &["--maxmemory-policy", "allkeys-lru"][..],
-        &["--maxmemory-policy", "volatile-lfu", "--appendonly", "yes"],
-    ] {
-        let (mut cluster, keys) = filled_with_sessions(directives, 97);
-        for how in ["TERM", "KILL"] {
-            restart(&mut cluster, how, await_sparing);
-            assert_keys(&cluster, keys);
-        }
-        let hung = cluster.nodes.remove(0);
-        signal(&hung, "STOP");
-        await_sparing(&cluster);
-        signal(&hung, "CONT");
-        cluster.nodes.push(hung);
-        cluster.settle(3);
-        assert_keys(&cluster, keys);
-    }
-}
-
-#[test]
-fn copies_that_stand_in_for_a_node_give_way_to_new_keys() {
-    let (mut cluster, keys) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 65);
-    cluster.nodes.truncate(2);
-    await_sparing(&cluster);
-    let more = keys + keys / 4;
-    write_sessions(&mut cluster.nodes[0].connect(), keys..more);
-    cluster.await_that("copies are given up", || {
-        cluster.nodes.iter().all(|node| used_memory(node) < LIMIT_MB << 20)
-    });
-    assert_keys(&cluster, more);
-}
-
-#[test]
-fn keys_are_evicted_for_the_copies_of_a_node_that_stays_away_or_is_drained() {
-    for is_drained in [false, true] {
-        let (mut cluster, _) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 95);
-        let order = if is_drained {
-            format!("CLUSTER DRAIN {}", cluster.nodes[2].resp_addr())
-        } else {
-            cluster.nodes.truncate(2);
-            await_sparing(&cluster);
-            "CONFIG SET cluster-evict-delay 1".into()
-        };
-        assert_eq!(cluster.nodes[0].connect().line(&order).unwrap().to_string(), "+OK");
-        cluster.settle(2);
-        cluster.await_that("keys are evicted", || figure(&cluster.nodes[0], "evicted_keys") > 0);
-    }
-}
-
-/// A node that came back left a thirty-second of its memory free, so the cluster had fewer copies after each restart.
-#[test]
-fn a_node_that_evicts_nothing_takes_back_all_that_it_held() {
-    let (mut cluster, mut keys) = filled_with_sessions(&[], 90);
-    let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(4000));
-    for round in 0.. {
-        let replies = pipeline(&mut client, (0..50).map(|n| format!("SET job{round}:{n} {value}")));
-        match replies.iter().filter(|reply| *reply == "+OK").count() {
-            0 => break,
-            accepted => keys += accepted as i64,
-        }
-    }
-    for how in ["TERM", "KILL", "TERM"] {
-        restart(&mut cluster, how, await_sparing);
-        assert!(!cluster.status().contains("no room"), "{}", cluster.status());
-    }
-    assert_keys(&cluster, keys);
-}
-
-/// A full cache of 1 MB kept a hundred partitions, with the keys of all other caches, at one copy.
-#[test]
-fn full_quotas_keep_no_partition_from_being_copied_and_lose_no_key() {
-    let caches = [("jobs", "db=1", "policy=noeviction"), ("pages", "db=2", "policy=allkeys-lru")];
-    let caches = caches.map(|(name, db, policy)| ["--cache", name, db, "maxmemory=2mb", policy]).concat();
-    let mut cluster = Cluster::start_with(
-        3,
-        &[&["--cluster-lease-time", "2000", "--maxmemory", "200mb"], &caches[..]].concat(),
-    );
-    let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(1000));
-    for (db, count) in [(1, 5000), (2, 2300)] {
-        client.line(&format!("SELECT {db}")).unwrap();
-        pipeline(&mut client, (0..count).map(|n| format!("SET key{n} {value}")));
-    }
-    let sizes = |cluster: &Cluster| {
-        pipeline(&mut cluster.nodes[0].connect(), ["SELECT 1", "DBSIZE", "SELECT 2", "DBSIZE"])
-    };
-    let before = sizes(&cluster);
-    assert!(before[1] != ":5000" && before[3] == ":2300", "{before:?}");
-    restart(&mut cluster, "KILL", |others| others.settle(2));
-    assert_eq!(sizes(&cluster), before);
-}
-
-#[test]
-fn a_node_whose_limit_is_lowered_gives_away_partitions_instead_of_evicting() {
-    let (cluster, keys) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 50);
-    let lower = |node: &Server, mb: usize| {
-        assert_eq!(node.connect().line(&format!("CONFIG SET maxmemory {mb}mb")).unwrap().to_string(), "+OK");
-    };
-    let fits =
-        |node: &Server, mb: usize| used_memory(node) < (mb << 20) + figure(node, "mem_not_counted_for_evict");
-    lower(&cluster.nodes[2], 16);
-    cluster.await_that("it is within its limit", || fits(&cluster.nodes[2], 16));
-    cluster.settle(3);
-    assert_keys(&cluster, keys);
-    // Nothing fits elsewhere any more.
-    cluster.nodes.iter().for_each(|node| lower(node, 12));
-    cluster.await_that("all are within their limits", || cluster.nodes.iter().all(|node| fits(node, 13)));
-}
-
 /// The node's share of each cache grew with its memory, but its quota did not.
 #[test]
 fn quotas_hold_as_much_when_one_node_gets_more_memory_or_less() {
@@ -316,25 +175,174 @@ fn a_quota_without_replicas_grows_with_the_partitions_that_a_node_serves() {
     assert_keys(&cluster, 1200);
 }
 
-#[test]
-fn a_small_node_whose_limit_is_lowered_evicts_nothing_that_fits_elsewhere() {
-    let directives =
-        ["--cluster-lease-time", "5000", "--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
-    let cluster = Cluster::start_with(4, &directives);
-    let mut client = cluster.nodes[0].connect();
-    (0..65).for_each(|batch| write_sessions(&mut client, batch * 100..(batch + 1) * 100));
-    set_limit(&cluster, 3, 10);
-    let small = &cluster.nodes[3];
-    cluster.await_that("it is within its limit", || {
-        used_memory(small) < (10 << 20) + figure(small, "mem_not_counted_for_evict")
-    });
-    assert_keys(&cluster, 6500);
-}
-
 /// Gives the node `at` a limit of so many MB, and waits until the partitions are placed for that.
 fn set_limit(cluster: &Cluster, at: usize, mb: usize) {
     let reply = cluster.nodes[at].connect().line(&format!("CONFIG SET maxmemory {mb}mb")).unwrap();
     assert_eq!(reply.to_string(), "+OK");
     cluster.await_that("the limit is known", || cluster.status().contains(&format!(" {mb} MB")));
     cluster.settle(cluster.nodes.len());
+}
+
+mod long {
+    use super::*;
+
+    /// A `noeviction` cache at 73 % refused even rewrites once one of three nodes had died, as new copies filled the others.
+    #[test]
+    fn rebuilt_copies_leave_headroom_and_give_way_to_writes_that_fitted_before() {
+        let (limit, quota) = (format!("{LIMIT_MB}mb"), format!("maxmemory={LIMIT_MB}mb"));
+        for directives in [
+            &["--maxmemory", &limit][..],
+            &["--maxmemory", &limit, "--maxmemory-policy", "volatile-lru"],
+            &["--cache", "jobs", "db=0", &quota, "policy=noeviction"],
+        ] {
+            let (mut cluster, keys) = filled(directives, 73);
+            cluster.nodes.truncate(2);
+            // A quota grows with the copies.
+            if directives[0] == "--cache" {
+                cluster.settle(2)
+            } else {
+                await_no_room(&cluster)
+            }
+            let more = keys + keys / 5;
+            let replies = pipeline(&mut cluster.nodes[0].connect(), (0..more).map(write));
+            let refused: Vec<_> = replies.iter().filter(|reply| *reply != ":60001").collect();
+            assert!(
+                refused.is_empty(),
+                "{directives:?}: {} times {}{}",
+                refused.len(),
+                refused[0],
+                cluster.logs()
+            );
+        }
+    }
+
+    /// The other two evicted up to a third of the keys to make room for its copies.
+    #[test]
+    fn a_full_cache_keeps_its_keys_while_each_node_restarts_or_hangs() {
+        for directives in [
+            &["--maxmemory-policy", "allkeys-lru"][..],
+            &["--maxmemory-policy", "volatile-lfu", "--appendonly", "yes"],
+        ] {
+            let (mut cluster, keys) = filled_with_sessions(directives, 97);
+            for how in ["TERM", "KILL"] {
+                restart(&mut cluster, how, await_sparing);
+                assert_keys(&cluster, keys);
+            }
+            let hung = cluster.nodes.remove(0);
+            signal(&hung, "STOP");
+            await_sparing(&cluster);
+            signal(&hung, "CONT");
+            cluster.nodes.push(hung);
+            cluster.settle(3);
+            assert_keys(&cluster, keys);
+        }
+    }
+
+    #[test]
+    fn copies_that_stand_in_for_a_node_give_way_to_new_keys() {
+        let (mut cluster, keys) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 65);
+        cluster.nodes.truncate(2);
+        await_sparing(&cluster);
+        let more = keys + keys / 4;
+        write_sessions(&mut cluster.nodes[0].connect(), keys..more);
+        cluster.await_that("copies are given up", || {
+            cluster.nodes.iter().all(|node| used_memory(node) < LIMIT_MB << 20)
+        });
+        assert_keys(&cluster, more);
+    }
+
+    #[test]
+    fn keys_are_evicted_for_the_copies_of_a_node_that_stays_away_or_is_drained() {
+        for is_drained in [false, true] {
+            let (mut cluster, _) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 95);
+            let order = if is_drained {
+                format!("CLUSTER DRAIN {}", cluster.nodes[2].resp_addr())
+            } else {
+                cluster.nodes.truncate(2);
+                await_sparing(&cluster);
+                "CONFIG SET cluster-evict-delay 1".into()
+            };
+            assert_eq!(cluster.nodes[0].connect().line(&order).unwrap().to_string(), "+OK");
+            cluster.settle(2);
+            cluster.await_that("keys are evicted", || figure(&cluster.nodes[0], "evicted_keys") > 0);
+        }
+    }
+
+    /// A node that came back left a thirty-second of its memory free, so the cluster had fewer copies after each restart.
+    #[test]
+    fn a_node_that_evicts_nothing_takes_back_all_that_it_held() {
+        let (mut cluster, mut keys) = filled_with_sessions(&[], 90);
+        let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(4000));
+        for round in 0.. {
+            let replies = pipeline(&mut client, (0..50).map(|n| format!("SET job{round}:{n} {value}")));
+            match replies.iter().filter(|reply| *reply == "+OK").count() {
+                0 => break,
+                accepted => keys += accepted as i64,
+            }
+        }
+        for how in ["TERM", "KILL", "TERM"] {
+            restart(&mut cluster, how, await_sparing);
+            assert!(!cluster.status().contains("no room"), "{}", cluster.status());
+        }
+        assert_keys(&cluster, keys);
+    }
+
+    /// A full cache of 1 MB kept a hundred partitions, with the keys of all other caches, at one copy.
+    #[test]
+    fn full_quotas_keep_no_partition_from_being_copied_and_lose_no_key() {
+        let caches = [("jobs", "db=1", "policy=noeviction"), ("pages", "db=2", "policy=allkeys-lru")];
+        let caches = caches.map(|(name, db, policy)| ["--cache", name, db, "maxmemory=2mb", policy]).concat();
+        let mut cluster = Cluster::start_with(
+            3,
+            &[&["--cluster-lease-time", "2000", "--maxmemory", "200mb"], &caches[..]].concat(),
+        );
+        let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(1000));
+        for (db, count) in [(1, 5000), (2, 2300)] {
+            client.line(&format!("SELECT {db}")).unwrap();
+            pipeline(&mut client, (0..count).map(|n| format!("SET key{n} {value}")));
+        }
+        let sizes = |cluster: &Cluster| {
+            pipeline(&mut cluster.nodes[0].connect(), ["SELECT 1", "DBSIZE", "SELECT 2", "DBSIZE"])
+        };
+        let before = sizes(&cluster);
+        assert!(before[1] != ":5000" && before[3] == ":2300", "{before:?}");
+        restart(&mut cluster, "KILL", |others| others.settle(2));
+        assert_eq!(sizes(&cluster), before);
+    }
+
+    #[test]
+    fn a_node_whose_limit_is_lowered_gives_away_partitions_instead_of_evicting() {
+        let (cluster, keys) = filled_with_sessions(&["--maxmemory-policy", "allkeys-lru"], 50);
+        let lower = |node: &Server, mb: usize| {
+            assert_eq!(
+                node.connect().line(&format!("CONFIG SET maxmemory {mb}mb")).unwrap().to_string(),
+                "+OK"
+            );
+        };
+        let fits = |node: &Server, mb: usize| {
+            used_memory(node) < (mb << 20) + figure(node, "mem_not_counted_for_evict")
+        };
+        lower(&cluster.nodes[2], 16);
+        cluster.await_that("it is within its limit", || fits(&cluster.nodes[2], 16));
+        cluster.settle(3);
+        assert_keys(&cluster, keys);
+        // Nothing fits elsewhere any more.
+        cluster.nodes.iter().for_each(|node| lower(node, 12));
+        cluster.await_that("all are within their limits", || cluster.nodes.iter().all(|node| fits(node, 13)));
+    }
+
+    #[test]
+    fn a_small_node_whose_limit_is_lowered_evicts_nothing_that_fits_elsewhere() {
+        let directives =
+            ["--cluster-lease-time", "5000", "--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
+        let cluster = Cluster::start_with(4, &directives);
+        let mut client = cluster.nodes[0].connect();
+        (0..65).for_each(|batch| write_sessions(&mut client, batch * 100..(batch + 1) * 100));
+        set_limit(&cluster, 3, 10);
+        let small = &cluster.nodes[3];
+        cluster.await_that("it is within its limit", || {
+            used_memory(small) < (10 << 20) + figure(small, "mem_not_counted_for_evict")
+        });
+        assert_keys(&cluster, 6500);
+    }
 }

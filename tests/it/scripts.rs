@@ -179,77 +179,85 @@ fn a_blocked_client_gets_what_a_script_pushes_to_an_undeclared_key() {
     }
 }
 
-/// They take their keys in opposite orders, and hold them nearly all the time.
-#[test]
-fn scripts_that_want_each_others_keys_starve_nobody() {
-    const RUNS: i64 = 150;
-    let cluster = Cluster::start(3);
-    let keys: Vec<String> = cluster.nodes.iter().map(|node| key_at(node, "hot")).collect();
-    let script =
-        "for i = 1, 3 do local n = redis.call('get', ARGV[i]) or 0 redis.call('set', ARGV[i], n + 1) end";
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let scripts: Vec<_> = (0..6)
-            .map(|number| {
-                let (mut client, keys) = (cluster.nodes[number % 3].connect(), &keys);
-                let mut order: Vec<&str> = keys.iter().map(String::as_str).collect();
-                order.rotate_left(number / 2);
-                if number % 2 == 1 {
-                    order.reverse();
-                }
-                order.insert(0, "0");
-                scope.spawn(move || (0..RUNS).all(|_| !eval(&mut client, script, &order).is_error()))
-            })
-            .collect();
-        for line in [format!("GET {}", keys[1]), "DBSIZE".into(), "KEYS *".into()] {
-            let (mut client, is_over) = (cluster.nodes[0].connect(), &is_over);
-            scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
-                    assert!(!client.line(&line).expect("a reply in time").is_error());
+mod long {
+    use super::*;
+
+    /// They take their keys in opposite orders, and hold them nearly all the time.
+    #[test]
+    fn scripts_that_want_each_others_keys_starve_nobody() {
+        const RUNS: i64 = 150;
+        let cluster = Cluster::start(3);
+        let keys: Vec<String> = cluster.nodes.iter().map(|node| key_at(node, "hot")).collect();
+        let script =
+            "for i = 1, 3 do local n = redis.call('get', ARGV[i]) or 0 redis.call('set', ARGV[i], n + 1) end";
+        let is_over = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let scripts: Vec<_> = (0..6)
+                .map(|number| {
+                    let (mut client, keys) = (cluster.nodes[number % 3].connect(), &keys);
+                    let mut order: Vec<&str> = keys.iter().map(String::as_str).collect();
+                    order.rotate_left(number / 2);
+                    if number % 2 == 1 {
+                        order.reverse();
+                    }
+                    order.insert(0, "0");
+                    scope.spawn(move || (0..RUNS).all(|_| !eval(&mut client, script, &order).is_error()))
+                })
+                .collect();
+            for line in [format!("GET {}", keys[1]), "DBSIZE".into(), "KEYS *".into()] {
+                let (mut client, is_over) = (cluster.nodes[0].connect(), &is_over);
+                scope.spawn(move || {
+                    while !is_over.load(Ordering::Relaxed) {
+                        assert!(!client.line(&line).expect("a reply in time").is_error());
+                    }
+                });
+            }
+            let all: Vec<_> = scripts.into_iter().map(|script| script.join()).collect();
+            is_over.store(true, Ordering::Relaxed);
+            assert!(all.iter().all(|ended| matches!(ended, Ok(true))), "{}", cluster.logs());
+        });
+        for key in &keys {
+            assert_eq!(
+                text(&cluster.nodes[0].connect().line(&format!("GET {key}")).expect("a reply")),
+                (6 * RUNS).to_string()
+            );
+        }
+    }
+
+    #[test]
+    fn a_pipeline_that_stores_and_queues_keeps_each_job_ahead_of_its_entry() {
+        const JOBS: usize = 3000;
+        let cluster = Cluster::start(3);
+        for (turn, node) in cluster.nodes.iter().enumerate() {
+            let (mut producer, mut worker) = (node.connect(), cluster.nodes[(turn + 1) % 3].connect());
+            std::thread::scope(|scope| {
+                scope.spawn(move || {
+                    for n in 0..JOBS {
+                        let job = text(&worker.line("BLPOP queue 0").expect("a job").items()[1]);
+                        assert_eq!(job, format!("job{turn}:{n}"));
+                        assert_eq!(
+                            worker.line(&format!("DEL {job}")).expect("a reply").int(),
+                            Some(1),
+                            "{job}"
+                        );
+                    }
+                });
+                let lines = (0..JOBS).flat_map(|n| {
+                    let job = format!("job{turn}:{n}");
+                    [
+                        format!("SET {job} x"),
+                        format!("RPUSH queue {job}"),
+                        format!("RPUSH log{turn} {n}"),
+                        format!("LLEN log{turn}"),
+                    ]
+                });
+                for (n, replies) in pipeline(&mut producer, lines).chunks(4).enumerate() {
+                    assert_eq!(
+                        [&replies[0], &replies[2], &replies[3]],
+                        ["+OK", &format!(":{}", n + 1), &format!(":{}", n + 1)]
+                    );
                 }
             });
         }
-        let all: Vec<_> = scripts.into_iter().map(|script| script.join()).collect();
-        is_over.store(true, Ordering::Relaxed);
-        assert!(all.iter().all(|ended| matches!(ended, Ok(true))), "{}", cluster.logs());
-    });
-    for key in &keys {
-        assert_eq!(
-            text(&cluster.nodes[0].connect().line(&format!("GET {key}")).expect("a reply")),
-            (6 * RUNS).to_string()
-        );
-    }
-}
-
-#[test]
-fn a_pipeline_that_stores_and_queues_keeps_each_job_ahead_of_its_entry() {
-    const JOBS: usize = 3000;
-    let cluster = Cluster::start(3);
-    for (turn, node) in cluster.nodes.iter().enumerate() {
-        let (mut producer, mut worker) = (node.connect(), cluster.nodes[(turn + 1) % 3].connect());
-        std::thread::scope(|scope| {
-            scope.spawn(move || {
-                for n in 0..JOBS {
-                    let job = text(&worker.line("BLPOP queue 0").expect("a job").items()[1]);
-                    assert_eq!(job, format!("job{turn}:{n}"));
-                    assert_eq!(worker.line(&format!("DEL {job}")).expect("a reply").int(), Some(1), "{job}");
-                }
-            });
-            let lines = (0..JOBS).flat_map(|n| {
-                let job = format!("job{turn}:{n}");
-                [
-                    format!("SET {job} x"),
-                    format!("RPUSH queue {job}"),
-                    format!("RPUSH log{turn} {n}"),
-                    format!("LLEN log{turn}"),
-                ]
-            });
-            for (n, replies) in pipeline(&mut producer, lines).chunks(4).enumerate() {
-                assert_eq!(
-                    [&replies[0], &replies[2], &replies[3]],
-                    ["+OK", &format!(":{}", n + 1), &format!(":{}", n + 1)]
-                );
-            }
-        });
     }
 }

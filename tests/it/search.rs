@@ -225,26 +225,6 @@ fn a_request_uses_the_definitions_that_the_ones_before_it_have_made() {
     assert_eq!(pipeline(&mut cluster.nodes[2].connect(), ["FT.SEARCH late *"]), ["[:0]"]);
 }
 
-/// Only the coordinator knew the old definitions, so the keys came back without their index.
-#[test]
-fn a_script_whose_node_dies_leaves_no_index_changed() {
-    let mut cluster = Cluster::start(3);
-    let (mut client, mut doomed) = (cluster.nodes[0].connect(), cluster.nodes[2].connect());
-    fill(&mut client, 100);
-    let setup = [CREATE, "FT.ALIASADD other docs", "CONFIG SET busy-reply-threshold 600000"];
-    assert_eq!(pipeline(&mut doomed, setup), ["+OK"; 3]);
-    let script = "redis.call('ft.alter', 'docs', 'schema', 'add', 'g', 'tag') redis.call('flushall') \
-                  redis.call('ft.create', 'new', 'schema', 'n', 'tag') while redis.call('dbsize') == 0 do end";
-    doomed.send(&["EVAL", script, "0"]).expect("sent");
-    let names = |client: &mut Client| Vec::from_iter(ask(client, "FT._LIST").items().iter().map(text));
-    eventually("the script has made its changes", || names(&mut client) == ["new"]);
-    drop(cluster.nodes.remove(2));
-    cluster.settle(2);
-    let lines = ["FT.SEARCH other '@n:[0 99]' LIMIT 0 0", "FT.ALTER docs SCHEMA ADD g TAG"];
-    assert_eq!(pipeline(&mut client, lines), ["[:100]", "+OK"]);
-    assert_eq!(names(&mut client), ["docs"]);
-}
-
 #[test]
 fn of_changes_at_several_nodes_none_is_lost() {
     let cluster = Cluster::start_with(3, &["--sharded", "no"]);
@@ -351,4 +331,28 @@ fn a_fast_load_into_a_small_cache_is_refused_before_searches_are() {
     let stored = replies.iter().filter(|reply| *reply == ":1").count();
     assert!((100..4000).contains(&stored), "{stored}");
     assert_eq!(count(&mut client, "*"), stored as i64);
+}
+
+mod long {
+    use super::*;
+
+    /// Only the coordinator knew the old definitions, so the keys came back without their index.
+    #[test]
+    fn a_script_whose_node_dies_leaves_no_index_changed() {
+        let mut cluster = Cluster::start(3);
+        let (mut client, mut doomed) = (cluster.nodes[0].connect(), cluster.nodes[2].connect());
+        fill(&mut client, 100);
+        let setup = [CREATE, "FT.ALIASADD other docs", "CONFIG SET busy-reply-threshold 600000"];
+        assert_eq!(pipeline(&mut doomed, setup), ["+OK"; 3]);
+        let script = "redis.call('ft.alter', 'docs', 'schema', 'add', 'g', 'tag') redis.call('flushall') \
+                      redis.call('ft.create', 'new', 'schema', 'n', 'tag') while redis.call('dbsize') == 0 do end";
+        doomed.send(&["EVAL", script, "0"]).expect("sent");
+        let names = |client: &mut Client| Vec::from_iter(ask(client, "FT._LIST").items().iter().map(text));
+        eventually("the script has made its changes", || names(&mut client) == ["new"]);
+        drop(cluster.nodes.remove(2));
+        cluster.settle(2);
+        let lines = ["FT.SEARCH other '@n:[0 99]' LIMIT 0 0", "FT.ALTER docs SCHEMA ADD g TAG"];
+        assert_eq!(pipeline(&mut client, lines), ["[:100]", "+OK"]);
+        assert_eq!(names(&mut client), ["docs"]);
+    }
 }

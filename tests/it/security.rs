@@ -258,81 +258,6 @@ impl Drop for Site {
     }
 }
 
-/// With `SHOAL_PREVIOUS`, the first round is also the upgrade from the previous release.
-#[test]
-fn secret_password_and_tls_change_by_restarts_in_turn() {
-    let first = std::env::var_os("SHOAL_PREVIOUS").map_or(BINARY.into(), PathBuf::from);
-    let mut site = Site::of(first, 3, BEFORE, "old-password");
-    site.certify("");
-    let orders = site.orders();
-    assert_eq!(orders.len(), 1);
-    let lines = |round| [PASSWORD, SECRET, TLS].map(|heading| block(heading, round)).concat();
-    site.round(&lines(0));
-    site.assert_only_tls("new-secret");
-    site.await_none(&["links_previous_secret"]);
-    site.password = "new-password";
-    site.round(&lines(1));
-    site.await_none(&["links_encrypted"]);
-    site.assert_only_new_secrets();
-    // The hash function came from the secret, so scans would miss keys after a failover.
-    site.add();
-    site.settle();
-    assert_eq!(site.orders(), orders);
-}
-
-#[test]
-fn secret_password_tls_and_authority_change_without_a_restart() {
-    let mut site = Site::start(3, BEFORE, "old-password");
-    site.certify("");
-    site.certify("new-");
-    fs::copy(site.etc.join("ca.crt"), site.etc.join("old-ca.crt")).expect("copied");
-    let load = site.load();
-    site.run(&block(PASSWORD, 2));
-    site.run(&block(TLS, 2));
-    site.assert_only_tls("old-secret");
-    drop(load);
-    site.password = "new-password";
-    let _load = site.load();
-    site.run(&block(PASSWORD, 3));
-    let reloads = |node| log(node).matches("the TLS files have changed").count();
-    for step in 0..3 {
-        let before: Vec<usize> = site.nodes.iter().map(reloads).collect();
-        let script = block("Certificates and authorities", step);
-        assert!(
-            Command::new("sh").args(["-ec", &script]).current_dir(&*site.etc).status().expect("sh").success()
-        );
-        until("all have the files", || {
-            site.nodes.iter().zip(&before).all(|(node, before)| reloads(node) > *before)
-        });
-    }
-    // Each link gets a new connection, and so needs the new certificates.
-    site.run(&block(SECRET, 2));
-    site.await_none(&["links_previous_secret", "links_plain"]);
-    site.run(&block(SECRET, 3));
-    site.run(&block(TLS, 3));
-    site.await_none(&["links_encrypted"]);
-    site.assert_only_new_secrets();
-}
-
-#[test]
-fn a_cluster_gets_its_first_secret_and_a_node_that_lacks_it_is_cut_off() {
-    let mut site = Site::start(2, "requirepass old-password\n", "old-password");
-    site.write("requirepass old-password\ncluster-secret new-secret\ncluster-secret-previous none\n");
-    site.stop(1);
-    site.nodes[1] = site.spawn(1);
-    site.settle();
-    drop(site.load());
-    let (mut left, mut changed) = (site.client(0), site.client(1));
-    assert_ne!(field(&mut changed, "links_previous_secret"), "0");
-    assert_eq!(says(&mut changed, "CONFIG SET cluster-secret-previous ''"), "+OK");
-    until("it has no links", || field(&mut left, "links_plain") == "0");
-    until("the log says why", || {
-        log(&site.nodes[1]).contains("neither cluster-secret nor cluster-secret-previous")
-    });
-    assert_eq!(says(&mut left, "CONFIG SET cluster-secret new-secret"), "+OK");
-    until("it has links again", || field(&mut left, "links_plain") != "0");
-}
-
 #[test]
 fn a_member_cannot_go_back_to_plain_links_by_itself() {
     let mut site = Site::start(2, BEFORE, "old-password");
@@ -343,4 +268,88 @@ fn a_member_cannot_go_back_to_plain_links_by_itself() {
     site.nodes.push(site.spawn(1));
     until("it is refused", || log(&site.nodes[1]).contains("tls-cluster is yes at the peer, and no here"));
     assert_eq!(field(&mut site.client(0), "links_plain"), "0");
+}
+
+mod long {
+    use super::*;
+
+    /// With `SHOAL_PREVIOUS`, the first round is also the upgrade from the previous release.
+    #[test]
+    fn secret_password_and_tls_change_by_restarts_in_turn() {
+        let first = std::env::var_os("SHOAL_PREVIOUS").map_or(BINARY.into(), PathBuf::from);
+        let mut site = Site::of(first, 3, BEFORE, "old-password");
+        site.certify("");
+        let orders = site.orders();
+        assert_eq!(orders.len(), 1);
+        let lines = |round| [PASSWORD, SECRET, TLS].map(|heading| block(heading, round)).concat();
+        site.round(&lines(0));
+        site.assert_only_tls("new-secret");
+        site.await_none(&["links_previous_secret"]);
+        site.password = "new-password";
+        site.round(&lines(1));
+        site.await_none(&["links_encrypted"]);
+        site.assert_only_new_secrets();
+        // The hash function came from the secret, so scans would miss keys after a failover.
+        site.add();
+        site.settle();
+        assert_eq!(site.orders(), orders);
+    }
+
+    #[test]
+    fn secret_password_tls_and_authority_change_without_a_restart() {
+        let mut site = Site::start(3, BEFORE, "old-password");
+        site.certify("");
+        site.certify("new-");
+        fs::copy(site.etc.join("ca.crt"), site.etc.join("old-ca.crt")).expect("copied");
+        let load = site.load();
+        site.run(&block(PASSWORD, 2));
+        site.run(&block(TLS, 2));
+        site.assert_only_tls("old-secret");
+        drop(load);
+        site.password = "new-password";
+        let _load = site.load();
+        site.run(&block(PASSWORD, 3));
+        let reloads = |node| log(node).matches("the TLS files have changed").count();
+        for step in 0..3 {
+            let before: Vec<usize> = site.nodes.iter().map(reloads).collect();
+            let script = block("Certificates and authorities", step);
+            assert!(
+                Command::new("sh")
+                    .args(["-ec", &script])
+                    .current_dir(&*site.etc)
+                    .status()
+                    .expect("sh")
+                    .success()
+            );
+            until("all have the files", || {
+                site.nodes.iter().zip(&before).all(|(node, before)| reloads(node) > *before)
+            });
+        }
+        // Each link gets a new connection, and so needs the new certificates.
+        site.run(&block(SECRET, 2));
+        site.await_none(&["links_previous_secret", "links_plain"]);
+        site.run(&block(SECRET, 3));
+        site.run(&block(TLS, 3));
+        site.await_none(&["links_encrypted"]);
+        site.assert_only_new_secrets();
+    }
+
+    #[test]
+    fn a_cluster_gets_its_first_secret_and_a_node_that_lacks_it_is_cut_off() {
+        let mut site = Site::start(2, "requirepass old-password\n", "old-password");
+        site.write("requirepass old-password\ncluster-secret new-secret\ncluster-secret-previous none\n");
+        site.stop(1);
+        site.nodes[1] = site.spawn(1);
+        site.settle();
+        drop(site.load());
+        let (mut left, mut changed) = (site.client(0), site.client(1));
+        assert_ne!(field(&mut changed, "links_previous_secret"), "0");
+        assert_eq!(says(&mut changed, "CONFIG SET cluster-secret-previous ''"), "+OK");
+        until("it has no links", || field(&mut left, "links_plain") == "0");
+        until("the log says why", || {
+            log(&site.nodes[1]).contains("neither cluster-secret nor cluster-secret-previous")
+        });
+        assert_eq!(says(&mut left, "CONFIG SET cluster-secret new-secret"), "+OK");
+        until("it has links again", || field(&mut left, "links_plain") != "0");
+    }
 }

@@ -105,25 +105,6 @@ fn scripts_move_and_copy_keys_between_sharded_and_unsharded_databases() {
 }
 
 #[test]
-fn the_sharding_of_a_database_with_keys_changes_while_clients_write() {
-    let cluster = Cluster::start(3);
-    let mut talk = Talk::new(&cluster);
-    pipeline(&mut talk.clients[0], (0..2000).map(|i| format!("SET k{i} {i}")));
-    let (names, writers) = write_through_all(&cluster, "w", 50);
-    for (value, nodes) in [("no", 1), ("yes", 3), ("no", 1)] {
-        talk.check(&format!("CONFIG SET sharded {value}"), "+OK");
-        talk.check("MGET k0 k1000 k1999", r#"["0" "1000" "1999"]"#);
-        assert_eq!(talk.say("KEYS k*").items().len(), 2000);
-        cluster.await_that("the keys are elsewhere", || serving(&cluster).len() == nodes);
-        assert_eq!(talk.say("CLUSTER REGION LIST").items().len(), if nodes == 1 { 16 } else { 0 });
-    }
-    for (name, written) in names.iter().zip(writers.into_iter().map(Writer::stop)) {
-        assert!(written.errors.is_empty(), "{:?}{}", written.errors, cluster.logs());
-        assert_nothing_lost(&mut talk.clients[0], name, &written);
-    }
-}
-
-#[test]
 fn the_sharding_of_an_empty_database_changes() {
     let cluster = Cluster::start(3);
     let mut talk = Talk::new(&cluster);
@@ -195,4 +176,27 @@ fn the_log_of_a_single_node_follows_a_change_of_sharding() {
     pipeline(&mut client, ["INCR k0", "DEL k1"]);
     host.kill();
     assert_eq!(pipeline(&mut host.start(), ["MGET k0 k1 k99", "DBSIZE"]), [r#"["4" nil "3"]"#, ":99"]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_sharding_of_a_database_with_keys_changes_while_clients_write() {
+        let cluster = Cluster::start(3);
+        let mut talk = Talk::new(&cluster);
+        pipeline(&mut talk.clients[0], (0..2000).map(|i| format!("SET k{i} {i}")));
+        let (names, writers) = write_through_all(&cluster, "w", 50);
+        for (value, nodes) in [("no", 1), ("yes", 3), ("no", 1)] {
+            talk.check(&format!("CONFIG SET sharded {value}"), "+OK");
+            talk.check("MGET k0 k1000 k1999", r#"["0" "1000" "1999"]"#);
+            assert_eq!(talk.say("KEYS k*").items().len(), 2000);
+            cluster.await_that("the keys are elsewhere", || serving(&cluster).len() == nodes);
+            assert_eq!(talk.say("CLUSTER REGION LIST").items().len(), if nodes == 1 { 16 } else { 0 });
+        }
+        for (name, written) in names.iter().zip(writers.into_iter().map(Writer::stop)) {
+            assert!(written.errors.is_empty(), "{:?}{}", written.errors, cluster.logs());
+            assert_nothing_lost(&mut talk.clients[0], name, &written);
+        }
+    }
 }

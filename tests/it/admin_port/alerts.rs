@@ -93,32 +93,6 @@ fn the_manual_has_every_alert_with_its_severity() {
     assert_eq!(documented, Vec::from_iter(severities()));
 }
 
-#[test]
-fn the_memory_that_is_said_to_be_at_risk_has_no_room_for_a_lost_nodes_copies() {
-    let (mut cluster, all) = cluster(&["--cluster-lease-time", "3000", "--maxmemory", "60mb"]);
-    let mut client = cluster.nodes[0].connect();
-    // A node that stalls may fail a request.
-    let mut write = |cluster: &Cluster, keys: std::ops::Range<usize>| {
-        for key in keys {
-            let line = format!("SETRANGE key{key} 30000 x");
-            cluster.await_that("it succeeds", || !client.line(&line).expect("a reply").is_error());
-        }
-    };
-    // At a node, these take about 40 and 70 % of the memory.
-    write(&cluster, 0..1000);
-    assert_firing(&all, &[("ShoalMemoryAtRisk", 0)]);
-    write(&cluster, 1000..1850);
-    cluster.settle(3);
-    assert_firing(&all, &[("ShoalMemoryAtRisk", 3), ("ShoalMemoryNearlyFull", 0)]);
-
-    signal(&cluster.nodes.remove(2), "KILL");
-    cluster.await_that("copies do not fit", || cluster.status().contains("no room"));
-    for node in &cluster.nodes {
-        run(node, &["CONFIG SET maxmemory 120mb"]);
-    }
-    cluster.settle(2);
-}
-
 /// An unused quota made a node refuse writes at half of `maxmemory`, without a warning.
 #[test]
 fn a_node_is_nearly_full_when_what_the_quotas_leave_is() {
@@ -132,4 +106,34 @@ fn a_node_is_nearly_full_when_what_the_quotas_leave_is() {
     assert_firing(&http, &[("ShoalMemoryNearlyFull", 1)]);
     run(&node, &["CACHE SET pages maxmemory=1mb", "SELECT 1", "SETRANGE page 1000000 x"]);
     assert_firing(&http, &[("ShoalMemoryNearlyFull", 0), ("ShoalQuotaNearlyFull", 1)]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_memory_that_is_said_to_be_at_risk_has_no_room_for_a_lost_nodes_copies() {
+        let (mut cluster, all) = cluster(&["--cluster-lease-time", "3000", "--maxmemory", "60mb"]);
+        let mut client = cluster.nodes[0].connect();
+        // A node that stalls may fail a request.
+        let mut write = |cluster: &Cluster, keys: std::ops::Range<usize>| {
+            for key in keys {
+                let line = format!("SETRANGE key{key} 30000 x");
+                cluster.await_that("it succeeds", || !client.line(&line).expect("a reply").is_error());
+            }
+        };
+        // At a node, these take about 40 and 70 % of the memory.
+        write(&cluster, 0..1000);
+        assert_firing(&all, &[("ShoalMemoryAtRisk", 0)]);
+        write(&cluster, 1000..1850);
+        cluster.settle(3);
+        assert_firing(&all, &[("ShoalMemoryAtRisk", 3), ("ShoalMemoryNearlyFull", 0)]);
+
+        signal(&cluster.nodes.remove(2), "KILL");
+        cluster.await_that("copies do not fit", || cluster.status().contains("no room"));
+        for node in &cluster.nodes {
+            run(node, &["CONFIG SET maxmemory 120mb"]);
+        }
+        cluster.settle(2);
+    }
 }

@@ -80,29 +80,6 @@ fn refusals_count_alike_for_keys_of_this_node_and_of_another() {
 }
 
 #[test]
-fn requests_that_no_node_answers_count() {
-    let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "1500"]);
-    let here = &cluster.nodes[0];
-    cluster.nodes[1..].iter().for_each(|node| signal(node, "KILL"));
-    cluster.await_that("its lease has ended", || http.metric("shoal_without_lease_seconds") > Some(0.0));
-    run(here, &["CONFIG RESETSTAT"]);
-    std::thread::scope(|scope| {
-        for line in ["SET a 1", "MGET a b c", "RENAME a b", "WATCH a"] {
-            scope.spawn(move || here.connect().line(line));
-        }
-        for line in ["get a", "delete a noreply"] {
-            scope.spawn(move || here.connect_memcached().line(line));
-        }
-        scope.spawn(|| binary(here, GET, "a"));
-    });
-    // A node that has stalled holds requests for longer than these clients wait.
-    cluster.await_that("all have failed", || {
-        http.metric(r#"redis_errors_total{err="CLUSTERDOWN"}"#) >= Some(7.0)
-    });
-    assert_errors(&http, &[("CLUSTERDOWN", 7)]);
-}
-
-#[test]
 fn a_proxy_counts_the_errors_of_its_servers() {
     let (server, _) = node(&[]);
     run(&server, &["CONFIG SET maxmemory 1"]);
@@ -133,4 +110,31 @@ fn malformed_requests_and_refused_transactions_count() {
     assert_eq!(Site::connect(port).put("session", 1, b"cart"), 400);
     assert_errors(&http, &[("EXECABORT", 1), ("OOM", 1)]);
     assert_eq!(http.metric("shoal_refused_writes_total"), Some(2.0));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn requests_that_no_node_answers_count() {
+        let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "1500"]);
+        let here = &cluster.nodes[0];
+        cluster.nodes[1..].iter().for_each(|node| signal(node, "KILL"));
+        cluster.await_that("its lease has ended", || http.metric("shoal_without_lease_seconds") > Some(0.0));
+        run(here, &["CONFIG RESETSTAT"]);
+        std::thread::scope(|scope| {
+            for line in ["SET a 1", "MGET a b c", "RENAME a b", "WATCH a"] {
+                scope.spawn(move || here.connect().line(line));
+            }
+            for line in ["get a", "delete a noreply"] {
+                scope.spawn(move || here.connect_memcached().line(line));
+            }
+            scope.spawn(|| binary(here, GET, "a"));
+        });
+        // A node that has stalled holds requests for longer than these clients wait.
+        cluster.await_that("all have failed", || {
+            http.metric(r#"redis_errors_total{err="CLUSTERDOWN"}"#) >= Some(7.0)
+        });
+        assert_errors(&http, &[("CLUSTERDOWN", 7)]);
+    }
 }

@@ -111,17 +111,6 @@ fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
 }
 
 #[test]
-fn the_metrics_name_a_slow_node() {
-    let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "2000"]);
-    let of = |name: &str, at: usize| {
-        http.metric(&format!("{name}{{member=\"{}\"}}", cluster.nodes[at].resp_addr()))
-    };
-    let _stutter = Stutter::start([&cluster.nodes[2]], 400, 100);
-    cluster.await_that("it is slow", || of("shoal_member_slow", 2) == Some(1.0));
-    assert_eq!([1, 2].map(|at| of("shoal_member_on_probation", at)), [Some(0.0), Some(1.0)]);
-}
-
-#[test]
 fn the_queries_of_the_dashboard_are_valid() {
     let dashboard = fs::read_to_string(path("conf/grafana-dashboard.json")).expect("readable");
     let dashboard: serde_json::Value = serde_json::from_str(&dashboard).expect("JSON");
@@ -172,4 +161,19 @@ fn prometheus_scrapes_a_node_as_a_user_with_one_right() {
         std::thread::sleep(std::time::Duration::from_millis(200));
         prometheus.get("/api/v1/query?query=sum(redis_db_keys)").body.contains(r#","3"]"#)
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_metrics_name_a_slow_node() {
+        let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "2000"]);
+        let of = |name: &str, at: usize| {
+            http.metric(&format!("{name}{{member=\"{}\"}}", cluster.nodes[at].resp_addr()))
+        };
+        let _stutter = Stutter::start([&cluster.nodes[2]], 400, 100);
+        cluster.await_that("it is slow", || of("shoal_member_slow", 2) == Some(1.0));
+        assert_eq!([1, 2].map(|at| of("shoal_member_on_probation", at)), [Some(0.0), Some(1.0)]);
+    }
 }

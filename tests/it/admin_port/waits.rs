@@ -82,44 +82,49 @@ fn a_proxy_counts_the_wait_for_its_server_unless_that_was_asked_for() {
     assert!(figure(&http, "sum", "resp") >= HOLD.as_secs_f64());
 }
 
-/// A SET that waited two seconds for a failover showed as a millisecond.
-#[test]
-fn a_failover_shows_at_the_clients_node_and_blocking_does_not() {
-    let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "3000"]);
-    let here = &cluster.nodes[0];
-    let [near, far] = [0, 2].map(|at| key_at(&cluster.nodes[at], "key"));
-    let mut lines = vec![format!("BLPOP {near} {far} 0.2"), "WAIT 5 200".into()];
-    for key in [&near, &far] {
-        run(here, &[&format!("ITEM.LOCK {{{key}}}lock 600000 CREATE")]);
-        lines.push(format!("ITEM.LOCK {{{key}}}lock 1000 WAIT 200 CREATE"));
-        lines.extend([format!("BLPOP {key} 0.2"), format!("XREAD BLOCK 200 STREAMS {key} 0")]);
-    }
-    lines.iter().for_each(|line| assert_block_is_left_out(here, &http, line));
+mod long {
+    use super::*;
 
-    run(here, &["CONFIG SET latency-monitor-threshold 100", "CONFIG RESETSTAT"]);
-    // Without a majority, the failover cannot end before the test lets it.
-    signal(&cluster.nodes[1], "STOP");
-    signal(&cluster.nodes[2], "KILL");
-    cluster.await_that("its lease has ended", || http.get("/health/ready").status != 200);
-    let mut monitor = here.connect();
-    monitor.line("MONITOR").expect("a reply");
-    let mut shared = here.connect();
-    shared.send(&["GET", &far]).expect("sent");
-    std::thread::scope(|scope| {
-        // A request for a lock may block, but this one does not ask to.
-        for line in [format!("SET {far} 1"), format!("ITEM.LOCK {near} 600000 CREATE")] {
-            scope.spawn(move || here.connect().line(&line));
+    /// A SET that waited two seconds for a failover showed as a millisecond.
+    #[test]
+    fn a_failover_shows_at_the_clients_node_and_blocking_does_not() {
+        let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "3000"]);
+        let here = &cluster.nodes[0];
+        let [near, far] = [0, 2].map(|at| key_at(&cluster.nodes[at], "key"));
+        let mut lines = vec![format!("BLPOP {near} {far} 0.2"), "WAIT 5 200".into()];
+        for key in [&near, &far] {
+            run(here, &[&format!("ITEM.LOCK {{{key}}}lock 600000 CREATE")]);
+            lines.push(format!("ITEM.LOCK {{{key}}}lock 1000 WAIT 200 CREATE"));
+            lines.extend([format!("BLPOP {key} 0.2"), format!("XREAD BLOCK 200 STREAMS {key} 0")]);
         }
-        scope.spawn(|| here.connect_memcached().line(&format!("get {far}")));
-        let lines = std::iter::repeat_with(|| text(&monitor.recv().expect("a line")));
-        lines.filter(|line| line.contains("key")).take(4).for_each(drop);
-        // These lie unread behind the request that waits.
-        (0..20).for_each(|_| shared.send(&["PING"]).expect("sent"));
-        std::thread::sleep(HOLD);
-        signal(&cluster.nodes[1], "CONT");
-    });
-    // On a starved machine, the clients give up before the node answers.
-    cluster
-        .await_that("all count as slow", || slow(&http, "resp") >= 23.0 && slow(&http, "memcached") >= 1.0);
-    assert!(!here.connect().line("LATENCY HISTORY reply-wait").expect("a reply").items().is_empty());
+        lines.iter().for_each(|line| assert_block_is_left_out(here, &http, line));
+
+        run(here, &["CONFIG SET latency-monitor-threshold 100", "CONFIG RESETSTAT"]);
+        // Without a majority, the failover cannot end before the test lets it.
+        signal(&cluster.nodes[1], "STOP");
+        signal(&cluster.nodes[2], "KILL");
+        cluster.await_that("its lease has ended", || http.get("/health/ready").status != 200);
+        let mut monitor = here.connect();
+        monitor.line("MONITOR").expect("a reply");
+        let mut shared = here.connect();
+        shared.send(&["GET", &far]).expect("sent");
+        std::thread::scope(|scope| {
+            // A request for a lock may block, but this one does not ask to.
+            for line in [format!("SET {far} 1"), format!("ITEM.LOCK {near} 600000 CREATE")] {
+                scope.spawn(move || here.connect().line(&line));
+            }
+            scope.spawn(|| here.connect_memcached().line(&format!("get {far}")));
+            let lines = std::iter::repeat_with(|| text(&monitor.recv().expect("a line")));
+            lines.filter(|line| line.contains("key")).take(4).for_each(drop);
+            // These lie unread behind the request that waits.
+            (0..20).for_each(|_| shared.send(&["PING"]).expect("sent"));
+            std::thread::sleep(HOLD);
+            signal(&cluster.nodes[1], "CONT");
+        });
+        // On a starved machine, the clients give up before the node answers.
+        cluster.await_that("all count as slow", || {
+            slow(&http, "resp") >= 23.0 && slow(&http, "memcached") >= 1.0
+        });
+        assert!(!here.connect().line("LATENCY HISTORY reply-wait").expect("a reply").items().is_empty());
+    }
 }

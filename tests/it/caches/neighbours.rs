@@ -147,43 +147,6 @@ fn on_one_node() {
 }
 
 #[test]
-fn wherever_the_keys_lie_and_after_a_failover() {
-    let mut cluster = Cluster::start_with(3, &CACHE);
-    for [a, b] in [[0, 1], [1, 0], [1, 2]] {
-        let keys = [key_at(&cluster.nodes[a], "a"), key_at(&cluster.nodes[b], "b")];
-        Play { client: cluster.nodes[0].connect(), keys }.all();
-    }
-    let mut client = cluster.nodes[0].connect();
-    let [given, own, counted, page, scripted, made] =
-        ["given", "own", "counted", "page", "scripted", "made"].map(|name| key_at(&cluster.nodes[1], name));
-    pipeline(&mut client, [&given, &own, &counted].map(|key| format!("INCR {key}")));
-    pipeline(&mut client, [&page, &scripted].map(|key| format!("SET {key} old PX 1")));
-    pipeline(
-        &mut client,
-        [
-            format!("EXPIRE {own} 100 NX"),
-            format!("INCREX {counted} EX 100 ENX"),
-            format!("ITEM.LOCK {made} 100000 CREATE"),
-            format!("DEL {made}"),
-        ],
-    );
-    eventually("they expire", || say(&mut client, &format!("EXISTS {page} {scripted}")) == ":0");
-    check(&mut client, &[("KEYS *page*", "[]")]);
-    assert_eq!(exec(&mut client, &["KEYS *scripted*".into()]), "[[]]");
-    let same = key_at(&cluster.nodes[1], "same");
-    exec(&mut client, &[format!("INCR {same}"), format!("EXPIRE {same} 1000 NX")]);
-    signal(&cluster.nodes.remove(1), "KILL");
-    for (key, expected) in [(same, 10), (given, 2), (own, 1), (counted, 1)] {
-        say(&mut client, &format!("EXPIRE {key} 200 NX"));
-        assert_eq!(hundreds(&mut client, &key), expected, "{key}");
-    }
-    check(
-        &mut client,
-        &[(&format!("MGET {page} {page} {scripted} {scripted}"), "[nil nil nil nil]"), ("ITEM.LOCKS", "[]")],
-    );
-}
-
-#[test]
 fn a_scan_in_small_steps_ends_exactly_the_stale_values_that_match() {
     let node = node(&CACHE);
     let mut client = node.connect();
@@ -262,4 +225,49 @@ fn warm_mode_gives_a_lifetime_that_yields_and_only_to_keys_that_match() {
     ];
     check(&mut node.connect(), &lines);
     check(&mut upstream.connect(), &[("EXISTS config", ":1")]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn wherever_the_keys_lie_and_after_a_failover() {
+        let mut cluster = Cluster::start_with(3, &CACHE);
+        for [a, b] in [[0, 1], [1, 0], [1, 2]] {
+            let keys = [key_at(&cluster.nodes[a], "a"), key_at(&cluster.nodes[b], "b")];
+            Play { client: cluster.nodes[0].connect(), keys }.all();
+        }
+        let mut client = cluster.nodes[0].connect();
+        let [given, own, counted, page, scripted, made] =
+            ["given", "own", "counted", "page", "scripted", "made"]
+                .map(|name| key_at(&cluster.nodes[1], name));
+        pipeline(&mut client, [&given, &own, &counted].map(|key| format!("INCR {key}")));
+        pipeline(&mut client, [&page, &scripted].map(|key| format!("SET {key} old PX 1")));
+        pipeline(
+            &mut client,
+            [
+                format!("EXPIRE {own} 100 NX"),
+                format!("INCREX {counted} EX 100 ENX"),
+                format!("ITEM.LOCK {made} 100000 CREATE"),
+                format!("DEL {made}"),
+            ],
+        );
+        eventually("they expire", || say(&mut client, &format!("EXISTS {page} {scripted}")) == ":0");
+        check(&mut client, &[("KEYS *page*", "[]")]);
+        assert_eq!(exec(&mut client, &["KEYS *scripted*".into()]), "[[]]");
+        let same = key_at(&cluster.nodes[1], "same");
+        exec(&mut client, &[format!("INCR {same}"), format!("EXPIRE {same} 1000 NX")]);
+        signal(&cluster.nodes.remove(1), "KILL");
+        for (key, expected) in [(same, 10), (given, 2), (own, 1), (counted, 1)] {
+            say(&mut client, &format!("EXPIRE {key} 200 NX"));
+            assert_eq!(hundreds(&mut client, &key), expected, "{key}");
+        }
+        check(
+            &mut client,
+            &[
+                (&format!("MGET {page} {page} {scripted} {scripted}"), "[nil nil nil nil]"),
+                ("ITEM.LOCKS", "[]"),
+            ],
+        );
+    }
 }

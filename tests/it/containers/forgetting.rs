@@ -85,43 +85,48 @@ fn keys(numbers: Range<usize>) -> Vec<String> {
     numbers.map(|number| format!("key{number}")).collect()
 }
 
-#[test]
-fn two_of_five_are_forgotten_and_their_snapshots_bring_no_keys_back() {
-    let Some(mut hosts) = Hosts::start(&[&["--save", "3600 1"][..]; 5]) else { return };
-    hosts.await_reply(0, "SAVE", "+OK");
-    hosts.stop(3..5);
-    hosts.settle(3);
-    hosts.delete_half();
-    hosts.0[4].args.extend(["--lfu-log-factor".into(), "7".into()]);
-    // The old files come back just when the cluster looks for the best ones.
-    hosts.stop(0..3);
-    hosts.0.iter_mut().rev().for_each(Host::spawn);
-    hosts.settle(5);
-    hosts.await_half(4);
-    // Like any new member, it takes the cluster's settings.
-    hosts.await_reply(4, "CONFIG GET lfu-log-factor", "10");
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_process_that_was_only_silent_joins_again() {
-    let Some(hosts) = Hosts::start(&[&[][..]; 4]) else { return };
-    signal(hosts.0[3].server(), "STOP");
-    hosts.settle(3);
-    hosts.delete_half();
-    signal(hosts.0[3].server(), "CONT");
-    hosts.settle(4);
-    hosts.await_half(3);
-}
+    #[test]
+    fn two_of_five_are_forgotten_and_their_snapshots_bring_no_keys_back() {
+        let Some(mut hosts) = Hosts::start(&[&["--save", "3600 1"][..]; 5]) else { return };
+        hosts.await_reply(0, "SAVE", "+OK");
+        hosts.stop(3..5);
+        hosts.settle(3);
+        hosts.delete_half();
+        hosts.0[4].args.extend(["--lfu-log-factor".into(), "7".into()]);
+        // The old files come back just when the cluster looks for the best ones.
+        hosts.stop(0..3);
+        hosts.0.iter_mut().rev().for_each(Host::spawn);
+        hosts.settle(5);
+        hosts.await_half(4);
+        // Like any new member, it takes the cluster's settings.
+        hosts.await_reply(4, "CONFIG GET lfu-log-factor", "10");
+    }
 
-#[test]
-fn the_only_log_and_the_third_vote_keep_their_members() {
-    let Some(mut hosts) = Hosts::start(&[&[], &[], &["--witness", "yes"], &["--appendonly", "yes"]]) else {
-        return;
-    };
-    hosts.stop(3..4);
-    hosts.await_staying(3, "its disk may have the last saved copy");
-    hosts.await_reply(0, "CONFIG SET appendonly yes", "+OK");
-    hosts.settle(3);
-    hosts.stop(2..3);
-    hosts.await_staying(2, "no other node has taken its vote");
+    #[test]
+    fn a_process_that_was_only_silent_joins_again() {
+        let Some(hosts) = Hosts::start(&[&[][..]; 4]) else { return };
+        signal(hosts.0[3].server(), "STOP");
+        hosts.settle(3);
+        hosts.delete_half();
+        signal(hosts.0[3].server(), "CONT");
+        hosts.settle(4);
+        hosts.await_half(3);
+    }
+
+    #[test]
+    fn the_only_log_and_the_third_vote_keep_their_members() {
+        let Some(mut hosts) = Hosts::start(&[&[], &[], &["--witness", "yes"], &["--appendonly", "yes"]])
+        else {
+            return;
+        };
+        hosts.stop(3..4);
+        hosts.await_staying(3, "its disk may have the last saved copy");
+        hosts.await_reply(0, "CONFIG SET appendonly yes", "+OK");
+        hosts.settle(3);
+        hosts.stop(2..3);
+        hosts.await_staying(2, "no other node has taken its vote");
+    }
 }

@@ -141,17 +141,6 @@ fn a_request_keeps_the_user_that_has_sent_it() {
 }
 
 #[test]
-fn the_transactions_of_a_batch_wait_for_lost_keys_only_once() {
-    let cluster = Cluster::start_with(3, &["--region-auto", "no"]);
-    let [one, other] = [1, 2].map(|at| key_at(&cluster.nodes[at], "set"));
-    let mut client = cluster.nodes[0].connect();
-    cluster.nodes[1..].iter().for_each(|node| signal(node, "KILL"));
-    client.send_raw(format!("SMOVE {one} {other} x\r\n").repeat(15).as_bytes()).expect("sent");
-    let reply = client.recv_within(Duration::from_secs(90));
-    assert!(reply.as_ref().map_or(true, |reply| reply.as_ref().is_some_and(Value::is_error)), "{reply:?}");
-}
-
-#[test]
 fn repeated_moves_do_the_same_as_on_one_node() {
     let (cluster, lone, mut random) = (start(), node(&[]), fastrand::Rng::with_seed(1));
     let [from, to] = [1, 2].map(|at| key_at(&cluster.nodes[at], "key"));
@@ -205,4 +194,22 @@ fn a_transaction_that_runs_alone_is_answered_before_the_next_one_ends() {
     eventually("it is killed", || !operator.line("SCRIPT KILL").expect("a reply").is_error());
     assert!(client.recv().expect("the second reply").to_string().contains("Script killed"));
     assert_eq!(client.recv().expect("the last reply").to_string(), "+PONG");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_transactions_of_a_batch_wait_for_lost_keys_only_once() {
+        let cluster = Cluster::start_with(3, &["--region-auto", "no"]);
+        let [one, other] = [1, 2].map(|at| key_at(&cluster.nodes[at], "set"));
+        let mut client = cluster.nodes[0].connect();
+        cluster.nodes[1..].iter().for_each(|node| signal(node, "KILL"));
+        client.send_raw(format!("SMOVE {one} {other} x\r\n").repeat(15).as_bytes()).expect("sent");
+        let reply = client.recv_within(Duration::from_secs(90));
+        assert!(
+            reply.as_ref().map_or(true, |reply| reply.as_ref().is_some_and(Value::is_error)),
+            "{reply:?}"
+        );
+    }
 }

@@ -49,11 +49,6 @@ fn one_node_changes_an_index_without_copying_the_others() {
     check_beside(2000, &[node(&["--workers", "1", "--enable-debug-command", "yes"])]);
 }
 
-#[test]
-fn three_nodes_change_an_index_without_copying_the_others() {
-    check_beside(400, &Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]).nodes);
-}
-
 /// Partitions follow a few changes one by one and many at once, and SWAPDB gives them the indexes of another database.
 #[test]
 fn indexes_are_exact_after_any_number_of_changes() {
@@ -85,5 +80,14 @@ fn indexes_are_exact_after_any_number_of_changes() {
                 [format!("[:{tenant}]")]
             );
         }
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn three_nodes_change_an_index_without_copying_the_others() {
+        check_beside(400, &Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]).nodes);
     }
 }

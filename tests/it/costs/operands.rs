@@ -126,85 +126,6 @@ fn check_cheap(cluster: &Cluster, twins: &mut Twins, way: Way, line: &str, prepa
     }
 }
 
-#[test]
-fn little_travels_of_a_large_source() {
-    let (cluster, _lone, mut twins) = start();
-    let by_member = format!("GEORADIUSBYMEMBER A {:099} 20 km COUNT 3 DESC STOREDIST C", 777);
-    twins.fill("A", "lex", [500, 1, 1]);
-    for line in ["ZUNIONSTORE A 1 A WEIGHTS -1", "SADD B 7", "ZINTER 2 A B AGGREGATE MIN WITHSCORES"] {
-        // Only a large sorted set can hold the score -0.
-        twins.run(1, Way::Alone, line);
-    }
-    twins.run(1, Way::Alone, "ZRANGESTORE C A 0 200");
-    twins.compare("C");
-    let groups: &[(&str, &[&str])] = &[
-        ("set", &["SINTERCARD 2 A B", "SINTER A D", "SDIFF D A", "SINTERSTORE C B A", "SDIFFSTORE C B A"]),
-        (
-            "set",
-            &["SINTERSTORE B A B", "ZINTER 2 A B", "RENAMENX A B", "RENAMENX B A", "COPY A B", "COPY B A"],
-        ),
-        (
-            "zset",
-            &["ZINTERSTORE C 2 A B", "ZINTERCARD 2 B A", "ZDIFF 2 B A WITHSCORES", "ZDIFFSTORE B 2 B A"],
-        ),
-        ("zset", &["ZRANGESTORE C A 900 909 REV", "ZRANGESTORE C A 5 +inf BYSCORE LIMIT 3000 10"]),
-        ("lex", &["ZRANGESTORE C A + - BYLEX REV LIMIT 7 10", "ZRANGESTORE C A [x + BYLEX"]),
-        (
-            "geo",
-            &[
-                "GEOSEARCHSTORE C A FROMLONLAT 2 5 BYBOX 30 30 km",
-                "GEORADIUS A 2 5 900 km COUNT 9 STORE C",
-                &by_member,
-            ],
-        ),
-        ("list", &["SORT A BY nosort LIMIT 2000 10 DESC GET # GET x* STORE C"]),
-        ("hash", &["SORT names BY *->f1 GET *->f2 GET *->none GET *"]),
-        ("text", &["MSETNX A 1 C 2", "MSETEX 2 A 1 C 2 NX"]),
-        ("json", &["JSON.MSET A $.all[7] 1 B $.n 2 A $.no.such 3", "JSON.MGET A B $.all[7]"]),
-        (
-            "stream",
-            &["XREADGROUP GROUP g c COUNT 5 STREAMS A B 0 0", "XREADGROUP GROUP g new STREAMS A B 0 >"],
-        ),
-    ];
-    twins.run(0, Way::Alone, "RPUSH names B A");
-    for (kind, lines) in groups {
-        twins.fill("A", kind, LARGE);
-        twins.fill("B", kind, SMALL);
-        for line in *lines {
-            for way in WAYS {
-                check_cheap(&cluster, &mut twins, way, line, |_| {});
-            }
-            twins.compare("B");
-            twins.compare("C");
-        }
-        twins.compare("A");
-    }
-}
-
-#[test]
-fn nothing_travels_of_a_value_that_is_replaced() {
-    let (cluster, _lone, mut twins) = start();
-    let cases = [
-        ("set", "SINTERSTORE A A B"),
-        ("set", "SINTERSTORE A B D"),
-        ("set", "SUNIONSTORE A B"),
-        ("zset", "ZUNIONSTORE A 1 B"),
-        ("hash", "RENAME B A"),
-        ("stream", "COPY B A REPLACE"),
-        ("list", "SORT B STORE A"),
-        ("text", "BITOP OR A B"),
-        ("text", "MSETEX 2 A 1 B 2 KEEPTTL"),
-        ("json", "JSON.MSET A $ {} B $ 2 A $.n 3"),
-    ];
-    for ((kind, line), way) in cases.into_iter().zip(WAYS.into_iter().cycle()) {
-        check_cheap(&cluster, &mut twins, way, line, |twins| {
-            twins.fill("A", kind, LARGE);
-            twins.fill("B", kind, SMALL);
-        });
-        twins.compare("A");
-    }
-}
-
 /// XREADGROUP fetched whole streams if it had CLAIM, or if its group was missing.
 #[test]
 fn little_travels_of_a_stream_whose_entries_are_claimed() {
@@ -280,47 +201,140 @@ fn events(listener: &mut Client) -> Vec<[String; 2]> {
     all
 }
 
-#[test]
-fn drawn_requests_do_the_same_as_on_one_node() {
-    const KEYS: [&str; 4] = ["A", "B", "C", "D"];
-    let (cluster, lone, mut twins) = start();
-    let seed = std::env::var("SHOAL_OPERANDS_SEED").map_or(1, |seed| seed.parse().expect("a number"));
-    let mut rng = fastrand::Rng::with_seed(seed);
-    twins.run(0, Way::Alone, "RPUSH names A B C D");
-    for (kinds, patterns) in DRAWN.iter().cycle().take(5 * DRAWN.len()) {
-        let digits = [1, 30, 30][rng.usize(..3)];
-        twins.run(0, Way::Alone, "CONFIG SET notify-keyspace-events K");
-        for key in KEYS {
-            let kinds = if rng.usize(..10) == 0 { DRAWN[rng.usize(..DRAWN.len())].0 } else { *kinds };
-            let len = [0, 20, 20, 300, 400, 1500, 1600][rng.usize(..7)];
-            twins.fill(key, kinds[rng.usize(..kinds.len())], [len, rng.usize(1..4), digits]);
+mod long {
+    use super::*;
+
+    #[test]
+    fn little_travels_of_a_large_source() {
+        let (cluster, _lone, mut twins) = start();
+        let by_member = format!("GEORADIUSBYMEMBER A {:099} 20 km COUNT 3 DESC STOREDIST C", 777);
+        twins.fill("A", "lex", [500, 1, 1]);
+        for line in ["ZUNIONSTORE A 1 A WEIGHTS -1", "SADD B 7", "ZINTER 2 A B AGGREGATE MIN WITHSCORES"] {
+            // Only a large sorted set can hold the score -0.
+            twins.run(1, Way::Alone, line);
         }
-        twins.run(0, Way::Alone, "CONFIG SET notify-keyspace-events KAn");
-        let mut listeners = [cluster.nodes[0].connect(), lone.connect()];
-        for listener in &mut listeners {
-            listener.line("PSUBSCRIBE __keyspace@*").expect("a reply");
-        }
-        for _ in 0..6 {
-            let words = patterns[rng.usize(..patterns.len())].split(' ').map(|word| {
-                let choices = Vec::from_iter(word.split('|'));
-                match choices[rng.usize(..choices.len())] {
-                    "K" => KEYS[rng.usize(..4)].to_owned(),
-                    "N" => [-1, 0, 1, 3, 10, 40, 250, 1000][rng.usize(..8)].to_string(),
-                    "M" => format!("{:0digits$}", 6 * rng.usize(1..9)),
-                    word => word.to_owned(),
+        twins.run(1, Way::Alone, "ZRANGESTORE C A 0 200");
+        twins.compare("C");
+        let groups: &[(&str, &[&str])] = &[
+            (
+                "set",
+                &["SINTERCARD 2 A B", "SINTER A D", "SDIFF D A", "SINTERSTORE C B A", "SDIFFSTORE C B A"],
+            ),
+            (
+                "set",
+                &[
+                    "SINTERSTORE B A B",
+                    "ZINTER 2 A B",
+                    "RENAMENX A B",
+                    "RENAMENX B A",
+                    "COPY A B",
+                    "COPY B A",
+                ],
+            ),
+            (
+                "zset",
+                &["ZINTERSTORE C 2 A B", "ZINTERCARD 2 B A", "ZDIFF 2 B A WITHSCORES", "ZDIFFSTORE B 2 B A"],
+            ),
+            ("zset", &["ZRANGESTORE C A 900 909 REV", "ZRANGESTORE C A 5 +inf BYSCORE LIMIT 3000 10"]),
+            ("lex", &["ZRANGESTORE C A + - BYLEX REV LIMIT 7 10", "ZRANGESTORE C A [x + BYLEX"]),
+            (
+                "geo",
+                &[
+                    "GEOSEARCHSTORE C A FROMLONLAT 2 5 BYBOX 30 30 km",
+                    "GEORADIUS A 2 5 900 km COUNT 9 STORE C",
+                    &by_member,
+                ],
+            ),
+            ("list", &["SORT A BY nosort LIMIT 2000 10 DESC GET # GET x* STORE C"]),
+            ("hash", &["SORT names BY *->f1 GET *->f2 GET *->none GET *"]),
+            ("text", &["MSETNX A 1 C 2", "MSETEX 2 A 1 C 2 NX"]),
+            ("json", &["JSON.MSET A $.all[7] 1 B $.n 2 A $.no.such 3", "JSON.MGET A B $.all[7]"]),
+            (
+                "stream",
+                &["XREADGROUP GROUP g c COUNT 5 STREAMS A B 0 0", "XREADGROUP GROUP g new STREAMS A B 0 >"],
+            ),
+        ];
+        twins.run(0, Way::Alone, "RPUSH names B A");
+        for (kind, lines) in groups {
+            twins.fill("A", kind, LARGE);
+            twins.fill("B", kind, SMALL);
+            for line in *lines {
+                for way in WAYS {
+                    check_cheap(&cluster, &mut twins, way, line, |_| {});
                 }
+                twins.compare("B");
+                twins.compare("C");
+            }
+            twins.compare("A");
+        }
+    }
+
+    #[test]
+    fn nothing_travels_of_a_value_that_is_replaced() {
+        let (cluster, _lone, mut twins) = start();
+        let cases = [
+            ("set", "SINTERSTORE A A B"),
+            ("set", "SINTERSTORE A B D"),
+            ("set", "SUNIONSTORE A B"),
+            ("zset", "ZUNIONSTORE A 1 B"),
+            ("hash", "RENAME B A"),
+            ("stream", "COPY B A REPLACE"),
+            ("list", "SORT B STORE A"),
+            ("text", "BITOP OR A B"),
+            ("text", "MSETEX 2 A 1 B 2 KEEPTTL"),
+            ("json", "JSON.MSET A $ {} B $ 2 A $.n 3"),
+        ];
+        for ((kind, line), way) in cases.into_iter().zip(WAYS.into_iter().cycle()) {
+            check_cheap(&cluster, &mut twins, way, line, |twins| {
+                twins.fill("A", kind, LARGE);
+                twins.fill("B", kind, SMALL);
             });
-            let line = Vec::from_iter(words).join(" ");
-            let (at, way) = (rng.usize(..3), WAYS[rng.usize(..4)]);
-            println!("seed {seed}: {line} at node {at}, {way:?}");
-            twins.run(at, way, &line);
-            KEYS.iter()
-                .filter(|key| line.split(' ').any(|word| word == **key))
-                .for_each(|key| twins.compare(key));
+            twins.compare("A");
         }
-        for client in [&mut twins.clients[0], &mut twins.lone] {
-            client.line("PUBLISH __keyspace@end now").expect("a reply");
+    }
+
+    #[test]
+    fn drawn_requests_do_the_same_as_on_one_node() {
+        const KEYS: [&str; 4] = ["A", "B", "C", "D"];
+        let (cluster, lone, mut twins) = start();
+        let seed = std::env::var("SHOAL_OPERANDS_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+        let mut rng = fastrand::Rng::with_seed(seed);
+        twins.run(0, Way::Alone, "RPUSH names A B C D");
+        for (kinds, patterns) in DRAWN.iter().cycle().take(5 * DRAWN.len()) {
+            let digits = [1, 30, 30][rng.usize(..3)];
+            twins.run(0, Way::Alone, "CONFIG SET notify-keyspace-events K");
+            for key in KEYS {
+                let kinds = if rng.usize(..10) == 0 { DRAWN[rng.usize(..DRAWN.len())].0 } else { *kinds };
+                let len = [0, 20, 20, 300, 400, 1500, 1600][rng.usize(..7)];
+                twins.fill(key, kinds[rng.usize(..kinds.len())], [len, rng.usize(1..4), digits]);
+            }
+            twins.run(0, Way::Alone, "CONFIG SET notify-keyspace-events KAn");
+            let mut listeners = [cluster.nodes[0].connect(), lone.connect()];
+            for listener in &mut listeners {
+                listener.line("PSUBSCRIBE __keyspace@*").expect("a reply");
+            }
+            for _ in 0..6 {
+                let words = patterns[rng.usize(..patterns.len())].split(' ').map(|word| {
+                    let choices = Vec::from_iter(word.split('|'));
+                    match choices[rng.usize(..choices.len())] {
+                        "K" => KEYS[rng.usize(..4)].to_owned(),
+                        "N" => [-1, 0, 1, 3, 10, 40, 250, 1000][rng.usize(..8)].to_string(),
+                        "M" => format!("{:0digits$}", 6 * rng.usize(1..9)),
+                        word => word.to_owned(),
+                    }
+                });
+                let line = Vec::from_iter(words).join(" ");
+                let (at, way) = (rng.usize(..3), WAYS[rng.usize(..4)]);
+                println!("seed {seed}: {line} at node {at}, {way:?}");
+                twins.run(at, way, &line);
+                KEYS.iter()
+                    .filter(|key| line.split(' ').any(|word| word == **key))
+                    .for_each(|key| twins.compare(key));
+            }
+            for client in [&mut twins.clients[0], &mut twins.lone] {
+                client.line("PUBLISH __keyspace@end now").expect("a reply");
+            }
+            assert_eq!(events(&mut listeners[0]), events(&mut listeners[1]));
         }
-        assert_eq!(events(&mut listeners[0]), events(&mut listeners[1]));
     }
 }

@@ -65,36 +65,6 @@ fn no_cost_grows_with_the_value_on_one_node() {
     findings.assert_all_are_listed();
 }
 
-#[test]
-fn no_cost_grows_with_the_value_on_three_nodes() {
-    let (mut stage, mut findings) = (Stage::start(3, QUICK_ELEMENTS), Findings::new());
-    let shapes = [Shape::Pipeline, Shape::WideMulti, Shape::Script];
-    sweep_values(&mut stage, QUICK_TYPES, &[Layout::Apart], &shapes, &mut findings);
-    findings.assert_all_are_listed();
-}
-
-#[test]
-fn no_cost_grows_with_a_value_of_any_type_wherever_it_lies() {
-    let (shapes, mut findings) = ([Shape::PLAIN, Shape::OTHERS].concat(), Findings::new());
-    let in_cluster = [Layout::Apart, Layout::AtLarge, Layout::OneSlot];
-    for (nodes, layouts) in [(1, &[Layout::OneNode][..]), (3, &in_cluster[..])] {
-        let mut stage = Stage::start(nodes, 2 * QUICK_ELEMENTS);
-        sweep_values(&mut stage, values::TYPES, layouts, &shapes, &mut findings);
-    }
-    findings.assert_all_are_listed();
-}
-
-#[test]
-fn pipelines_take_a_few_round_trips() {
-    sweep_pipelines(&[(Layout::OneSlot, Shape::Pipeline)]);
-}
-
-#[test]
-fn pipelines_of_any_shape_take_a_few_round_trips() {
-    let in_one_slot = Shape::PLAIN.map(|shape| (Layout::OneSlot, shape));
-    sweep_pipelines(&[&in_one_slot[..], &[(Layout::Apart, Shape::Alone)]].concat());
-}
-
 fn sweep_values(
     stage: &mut Stage,
     types: &[&str],
@@ -186,4 +156,38 @@ fn lines_of(name: &str) -> Vec<String> {
     let text =
         std::fs::read_to_string(format!("tests/it/costs/sweep/{name}")).expect("run in the package's root");
     text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(String::from).collect()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_cost_grows_with_the_value_on_three_nodes() {
+        let (mut stage, mut findings) = (Stage::start(3, QUICK_ELEMENTS), Findings::new());
+        let shapes = [Shape::Pipeline, Shape::WideMulti, Shape::Script];
+        sweep_values(&mut stage, QUICK_TYPES, &[Layout::Apart], &shapes, &mut findings);
+        findings.assert_all_are_listed();
+    }
+
+    #[test]
+    fn no_cost_grows_with_a_value_of_any_type_wherever_it_lies() {
+        let (shapes, mut findings) = ([Shape::PLAIN, Shape::OTHERS].concat(), Findings::new());
+        let in_cluster = [Layout::Apart, Layout::AtLarge, Layout::OneSlot];
+        for (nodes, layouts) in [(1, &[Layout::OneNode][..]), (3, &in_cluster[..])] {
+            let mut stage = Stage::start(nodes, 2 * QUICK_ELEMENTS);
+            sweep_values(&mut stage, values::TYPES, layouts, &shapes, &mut findings);
+        }
+        findings.assert_all_are_listed();
+    }
+
+    #[test]
+    fn pipelines_take_a_few_round_trips() {
+        sweep_pipelines(&[(Layout::OneSlot, Shape::Pipeline)]);
+    }
+
+    #[test]
+    fn pipelines_of_any_shape_take_a_few_round_trips() {
+        let in_one_slot = Shape::PLAIN.map(|shape| (Layout::OneSlot, shape));
+        sweep_pipelines(&[&in_one_slot[..], &[(Layout::Apart, Shape::Alone)]].concat());
+    }
 }

@@ -215,8 +215,12 @@ fn run(seed: u64) {
     }
 }
 
-#[test]
-fn the_last_edit_or_command_wins_and_no_key_is_lost() {
-    (1..=std::env::var("SHOAL_EDITS_SEEDS").map_or(1, |seeds| seeds.parse().expect("a number")))
-        .for_each(run);
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_last_edit_or_command_wins_and_no_key_is_lost() {
+        (1..=std::env::var("SHOAL_EDITS_SEEDS").map_or(1, |seeds| seeds.parse().expect("a number")))
+            .for_each(run);
+    }
 }

@@ -38,38 +38,6 @@ fn a_broken_link_and_a_failover_of_the_source_need_no_full_sync() {
     load.end(&first, &node);
 }
 
-/// The node that imports is killed, or stopped until another has taken over, at a random point.
-#[test]
-fn another_node_goes_on_and_nothing_is_applied_twice() {
-    for is_killed in [true, false] {
-        let Some(source) = source("redis-server", &[]) else { return };
-        ask(&source, "DEBUG POPULATE 3000");
-        ask(&source, "ACL SETUSER mover on >s3cret ~* &* +@all");
-        let (mut cluster, load) = (Cluster::start(3), Load::start(&source));
-        ask(&cluster.nodes[2], "CONFIG SET masteruser mover masterauth s3cret");
-        follow(&cluster.nodes[2], &source);
-        let delay = Duration::from_millis(fastrand::u64(..800));
-        eprintln!("killed: {is_killed}, after {delay:?}");
-        std::thread::sleep(delay);
-        let importer = info(&cluster.nodes[0], "shoal_import_node");
-        let at = cluster
-            .nodes
-            .iter()
-            .position(|node| read(node, "CLUSTER STATUS").contains(&format!("this is node {importer}")));
-        let victim = cluster.nodes.remove(at.expect("one of them imports"));
-        signal(&victim, if is_killed { "KILL" } else { "STOP" });
-        let node = &cluster.nodes[0];
-        await_that(node, "another node imports", || info(node, "shoal_import_node") != importer);
-        await_info(node, "master_link_status", "up");
-        if !is_killed {
-            signal(&victim, "CONT");
-            await_info(&victim, "master_link_status", "up");
-        }
-        load.go_on();
-        load.end(&source, node);
-    }
-}
-
 #[test]
 fn data_that_does_not_fit_stops_the_import() {
     let Some(source) = source("redis-server", &[]) else { return };
@@ -187,5 +155,41 @@ fn what_cannot_be_followed_stops_the_import_with_its_cause() {
         assert!(
             log(&node).contains(&cause.replace("\"new\"", "*redacted*")) && log(&node).contains("incomplete")
         );
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// The node that imports is killed, or stopped until another has taken over, at a random point.
+    #[test]
+    fn another_node_goes_on_and_nothing_is_applied_twice() {
+        for is_killed in [true, false] {
+            let Some(source) = source("redis-server", &[]) else { return };
+            ask(&source, "DEBUG POPULATE 3000");
+            ask(&source, "ACL SETUSER mover on >s3cret ~* &* +@all");
+            let (mut cluster, load) = (Cluster::start(3), Load::start(&source));
+            ask(&cluster.nodes[2], "CONFIG SET masteruser mover masterauth s3cret");
+            follow(&cluster.nodes[2], &source);
+            let delay = Duration::from_millis(fastrand::u64(..800));
+            eprintln!("killed: {is_killed}, after {delay:?}");
+            std::thread::sleep(delay);
+            let importer = info(&cluster.nodes[0], "shoal_import_node");
+            let at = cluster
+                .nodes
+                .iter()
+                .position(|node| read(node, "CLUSTER STATUS").contains(&format!("this is node {importer}")));
+            let victim = cluster.nodes.remove(at.expect("one of them imports"));
+            signal(&victim, if is_killed { "KILL" } else { "STOP" });
+            let node = &cluster.nodes[0];
+            await_that(node, "another node imports", || info(node, "shoal_import_node") != importer);
+            await_info(node, "master_link_status", "up");
+            if !is_killed {
+                signal(&victim, "CONT");
+                await_info(&victim, "master_link_status", "up");
+            }
+            load.go_on();
+            load.end(&source, node);
+        }
     }
 }

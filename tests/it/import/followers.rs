@@ -70,49 +70,6 @@ fn an_application_moves_to_three_nodes_and_back_without_a_lost_write() {
     assert_eq!(syncs(node), ["1", "0"], "{}", log(node));
 }
 
-#[test]
-fn a_follower_stays_current_through_moves_regions_and_a_failover() {
-    let Some(valkey) = source("valkey-server", &[]) else { return };
-    let mut cluster = Cluster::start_with(3, CALM);
-    let load = Load::start(&cluster.nodes[0]);
-    follow(&valkey, &cluster.nodes[0]);
-    await_info(&valkey, "master_link_status", "up");
-    cluster.nodes.push(member_with(Some(&cluster.nodes[0]), CALM));
-    cluster.settle(4);
-    assert_eq!(ask(&cluster.nodes[1], "CLUSTER REGION ADD 0 list"), "+OK");
-    load.go_on();
-    drop(cluster.nodes.remove(1));
-    cluster.settle(3);
-    let mut client = cluster.nodes[1].connect();
-    for line in [
-        "SWAPDB 3 5",
-        "CACHE SET one db=6 sharded=no",
-        "SELECT 6",
-        "SET a 1",
-        "MULTI",
-        "FLUSHDB",
-        "SET b 1",
-        "EXEC",
-    ] {
-        assert!(!client.line(line).expect("a reply").is_error(), "{line}");
-    }
-    load.go_on();
-    load.stop();
-    await_offset(&cluster.nodes[0], &valkey);
-    assert_same(&cluster.nodes[0], &valkey);
-    assert_eq!(syncs(&cluster.nodes[0]), ["1", "0"], "{}", cluster.logs());
-
-    // While a node is silent, nobody knows what the follower lacks.
-    let key = key_at(&cluster.nodes[0], "k");
-    signal(&cluster.nodes[1], "STOP");
-    signal(&cluster.nodes[2], "STOP");
-    await_info(&cluster.nodes[0], "shoal_follower0", "lag_bytes=1,");
-    cluster.nodes[1..].iter().for_each(|node| signal(node, "CONT"));
-    cluster.await_that("a write", || ask(&cluster.nodes[0], &format!("SET {key} last")) == "+OK");
-    await_offset(&cluster.nodes[0], &valkey);
-    assert_eq!(read(&valkey, &format!("GET {key}")), "last");
-}
-
 /// How many clients run transactions at once.
 const WRITERS: usize = 18;
 
@@ -135,55 +92,6 @@ fn transact(client: &mut Client, number: usize) {
     }
     let reply = client.line("EXEC").expect("a reply");
     assert!(reply.items().len() >= 2, "{reply}");
-}
-
-#[test]
-fn a_follower_shows_no_half_of_many_concurrent_transactions() {
-    let Some(redis) = source("redis-server", &[]) else { return };
-    // A region would bring the keys to one node.
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--region-auto", "no"]);
-    let node = &cluster.nodes[0];
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut writers = Vec::new();
-    let mut read_all = String::from("MGET up down");
-    for number in 0..WRITERS {
-        read_all += &format!(" own{number} other{number}");
-        let mut client = cluster.nodes[number / 3 % 3].connect();
-        let stop = Arc::clone(&stop);
-        writers.push(std::thread::spawn(move || {
-            while !stop.load(Ordering::Relaxed) {
-                transact(&mut client, number);
-            }
-        }));
-    }
-    // The snapshot, too, is cut among the transactions.
-    follow(&redis, node);
-    await_info(&redis, "master_link_status", "up");
-    let mut reader = redis.connect();
-    let mut shared_count = || {
-        let reply = reader.line(&read_all).expect("a reply");
-        let counts: Vec<i64> = reply.items().iter().map(|count| text(count).parse().unwrap_or(0)).collect();
-        let sums: Vec<i64> = counts.chunks(2).map(|pair| pair[0] + pair[1]).collect();
-        let are_pairs_whole = sums[1..].iter().step_by(3).all(|sum| *sum == 0);
-        assert!(are_pairs_whole && sums.iter().sum::<i64>() == 0, "half a transaction: {counts:?}");
-        counts[0]
-    };
-    for _ in 0..100 {
-        let before = shared_count();
-        await_that(node, "more transactions", || shared_count() > before);
-    }
-    // The feed must catch up although some transaction is always under way.
-    let mut client = node.connect();
-    client.line("SET awaited 1").expect("a reply");
-    await_that(node, "WAIT", || client.line("WAIT 2 1000").expect("a reply").int() == Some(2));
-    assert_eq!(read(&redis, "GET awaited"), "1");
-    stop.store(true, Ordering::Relaxed);
-    for writer in writers {
-        writer.join().expect("its transactions succeed");
-    }
-    await_offset(node, &redis);
-    assert_same(node, &redis);
-    assert_eq!(syncs(node), ["1", "0"], "{}", cluster.logs());
 }
 
 #[test]
@@ -300,4 +208,101 @@ fn the_sample_of_a_log_that_was_written_for_a_follower_is_loaded() {
     let found =
         ["DBSIZE", "LLEN list", "HINCRBY hash f 0", "EXISTS a b"].map(|line| ask(host.server(), line));
     assert_eq!(found, [":4", ":2", ":2", ":2"]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_follower_stays_current_through_moves_regions_and_a_failover() {
+        let Some(valkey) = source("valkey-server", &[]) else { return };
+        let mut cluster = Cluster::start_with(3, CALM);
+        let load = Load::start(&cluster.nodes[0]);
+        follow(&valkey, &cluster.nodes[0]);
+        await_info(&valkey, "master_link_status", "up");
+        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), CALM));
+        cluster.settle(4);
+        assert_eq!(ask(&cluster.nodes[1], "CLUSTER REGION ADD 0 list"), "+OK");
+        load.go_on();
+        drop(cluster.nodes.remove(1));
+        cluster.settle(3);
+        let mut client = cluster.nodes[1].connect();
+        for line in [
+            "SWAPDB 3 5",
+            "CACHE SET one db=6 sharded=no",
+            "SELECT 6",
+            "SET a 1",
+            "MULTI",
+            "FLUSHDB",
+            "SET b 1",
+            "EXEC",
+        ] {
+            assert!(!client.line(line).expect("a reply").is_error(), "{line}");
+        }
+        load.go_on();
+        load.stop();
+        await_offset(&cluster.nodes[0], &valkey);
+        assert_same(&cluster.nodes[0], &valkey);
+        assert_eq!(syncs(&cluster.nodes[0]), ["1", "0"], "{}", cluster.logs());
+
+        // While a node is silent, nobody knows what the follower lacks.
+        let key = key_at(&cluster.nodes[0], "k");
+        signal(&cluster.nodes[1], "STOP");
+        signal(&cluster.nodes[2], "STOP");
+        await_info(&cluster.nodes[0], "shoal_follower0", "lag_bytes=1,");
+        cluster.nodes[1..].iter().for_each(|node| signal(node, "CONT"));
+        cluster.await_that("a write", || ask(&cluster.nodes[0], &format!("SET {key} last")) == "+OK");
+        await_offset(&cluster.nodes[0], &valkey);
+        assert_eq!(read(&valkey, &format!("GET {key}")), "last");
+    }
+
+    #[test]
+    fn a_follower_shows_no_half_of_many_concurrent_transactions() {
+        let Some(redis) = source("redis-server", &[]) else { return };
+        // A region would bring the keys to one node.
+        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+        let node = &cluster.nodes[0];
+        let stop = Arc::new(AtomicBool::new(false));
+        let mut writers = Vec::new();
+        let mut read_all = String::from("MGET up down");
+        for number in 0..WRITERS {
+            read_all += &format!(" own{number} other{number}");
+            let mut client = cluster.nodes[number / 3 % 3].connect();
+            let stop = Arc::clone(&stop);
+            writers.push(std::thread::spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    transact(&mut client, number);
+                }
+            }));
+        }
+        // The snapshot, too, is cut among the transactions.
+        follow(&redis, node);
+        await_info(&redis, "master_link_status", "up");
+        let mut reader = redis.connect();
+        let mut shared_count = || {
+            let reply = reader.line(&read_all).expect("a reply");
+            let counts: Vec<i64> =
+                reply.items().iter().map(|count| text(count).parse().unwrap_or(0)).collect();
+            let sums: Vec<i64> = counts.chunks(2).map(|pair| pair[0] + pair[1]).collect();
+            let are_pairs_whole = sums[1..].iter().step_by(3).all(|sum| *sum == 0);
+            assert!(are_pairs_whole && sums.iter().sum::<i64>() == 0, "half a transaction: {counts:?}");
+            counts[0]
+        };
+        for _ in 0..100 {
+            let before = shared_count();
+            await_that(node, "more transactions", || shared_count() > before);
+        }
+        // The feed must catch up although some transaction is always under way.
+        let mut client = node.connect();
+        client.line("SET awaited 1").expect("a reply");
+        await_that(node, "WAIT", || client.line("WAIT 2 1000").expect("a reply").int() == Some(2));
+        assert_eq!(read(&redis, "GET awaited"), "1");
+        stop.store(true, Ordering::Relaxed);
+        for writer in writers {
+            writer.join().expect("its transactions succeed");
+        }
+        await_offset(node, &redis);
+        assert_same(node, &redis);
+        assert_eq!(syncs(node), ["1", "0"], "{}", cluster.logs());
+    }
 }

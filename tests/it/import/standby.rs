@@ -20,37 +20,6 @@ fn lag_ms(standby: &Server) -> u64 {
 }
 
 #[test]
-fn a_distant_standby_outlasts_cuts_and_takes_over_when_its_site_is_killed() {
-    let (site, standby) = (Cluster::start_with(3, CALM), Cluster::start_with(3, CALM));
-    let (node, speed) = (&site.nodes[0], Speed::new(ONE_WAY));
-    let (way, load) = (SlowWay::to(node.resp_addr().port(), &speed), Load::start(&site.nodes[1]));
-    assert_eq!(ask(&standby.nodes[0], &format!("REPLICAOF 127.0.0.1 {}", way.port)), "+OK");
-    await_info(&standby.nodes[1], "master_link_status", "up");
-    load.go_on();
-    way.cut();
-    load.go_on();
-    load.stop();
-    await_standby(node, 1);
-    assert_same(node, &standby.nodes[2]);
-    assert!(lag_ms(&standby.nodes[2]) >= 2 * ONE_WAY.as_millis() as u64);
-    assert_eq!(syncs(node), ["1", "1"], "{}", log(node));
-
-    let writer = Writer::start("kept".into(), site.nodes[2].resp_addr(), 50);
-    await_that(node, "a read at the standby", || ask(&standby.nodes[1], "EXISTS kept:0") == ":1");
-    let written = writer.stop();
-    await_standby(node, 1);
-    // From here on, nothing arrives before the test has ended.
-    speed.set(ONE_WAY, Duration::from_secs(10));
-    fill(&mut node.connect(), 20, 100_000);
-    await_that(node, "a lag", || lag_ms(&standby.nodes[1]) > 1000);
-    drop(site);
-    way.cut();
-    cut_over(&standby.nodes[2]);
-    assert_nothing_lost(&mut standby.nodes[0].connect(), "kept", &written);
-    assert_eq!([ask(&standby.nodes[1], "EXISTS filler0"), ask(&standby.nodes[1], "SET a 1")], [":0", "+OK"]);
-}
-
-#[test]
 fn sites_change_roles_with_their_tags_flags_caches_and_functions() {
     let port = format!("port={}", free_port().expect("a free port"));
     let first = harness::node(&["--cache", "sessions", "db=1", "ttl=1h", &port]);
@@ -102,68 +71,6 @@ fn sites_change_roles_with_their_tags_flags_caches_and_functions() {
 }
 
 #[test]
-fn a_standby_goes_to_another_node_when_its_own_is_lost() {
-    let (mut site, standby) = (Cluster::start_with(3, CALM), harness::node(&[]));
-    let own = format!("REPLICAOF 127.0.0.1 {}", site.nodes[2].resp_addr().port());
-    assert!(ask(&site.nodes[0], &own).contains("one of its cluster"));
-    ask(&site.nodes[0], "SET early 1");
-    follow(&standby, &site.nodes[2]);
-    await_info(&standby, "master_link_status", "up");
-    drop(site.nodes.pop());
-    await_that(&standby, "another node", || {
-        site.nodes.iter().any(|node| info(node, "slave0").contains("online"))
-    });
-    Load::start(&site.nodes[0]).end(&site.nodes[0], &standby);
-}
-
-#[test]
-fn a_standby_keeps_its_keys_when_the_site_comes_back_empty() {
-    let (Some(mut site), Some(mut standby)) = (Host::new(&[]), Host::new(&["--appendonly", "yes"])) else {
-        return;
-    };
-    fill(&mut site.start(), 10, 1);
-    standby.start();
-    follow(standby.server(), site.server());
-    await_standby(site.server(), 0);
-    let record = || std::fs::read_to_string(standby.dir.join("dump.rdb.import")).expect("a file");
-    await_that(standby.server(), "a record", || !record().contains("current_ms\":null"));
-    site.kill();
-    await_that(standby.server(), "a lag", || lag_ms(standby.server()) > 2500);
-    site.start();
-    await_info(standby.server(), "shoal_import_error", "restarted empty");
-    // The verdict outlasts the evidence, and a restart.
-    standby.stop();
-    fill(&mut site.server().connect(), 20, 1);
-    ask(site.server(), "SAVE");
-    site.kill();
-    site.start();
-    standby.start();
-    await_info(standby.server(), "shoal_import_error", "restarted empty");
-    assert_eq!(ask(standby.server(), "DBSIZE"), ":10");
-    assert!(lag_ms(standby.server()) > 2000, "the lag has begun anew");
-    follow(standby.server(), site.server());
-    await_standby(site.server(), 0);
-    assert_eq!(ask(standby.server(), "DBSIZE"), ":20");
-}
-
-#[test]
-fn a_standby_keeps_its_keys_when_the_site_loses_partitions() {
-    let mut site = Cluster::start_with(3, CALM);
-    let standby = harness::node(&[]);
-    fill(&mut site.nodes[0].connect(), 100, 1);
-    assert_eq!(ask(&site.nodes[0], "CLUSTER COPIES 1"), "+OK");
-    site.await_that("one copy", || {
-        site.nodes.iter().all(|node| info(node, "shoal_partitions_copied") == "0")
-    });
-    follow(&standby, &site.nodes[0]);
-    await_standby(&site.nodes[0], 0);
-    let forget = format!("CLUSTER FORGET {} FORCE", site.nodes.remove(2).resp_addr());
-    site.await_that("it is forgotten", || ask(&site.nodes[0], &forget) == "+OK");
-    await_info(&standby, "shoal_import_error", "lost partitions");
-    assert_eq!([ask(&standby, "REPLICAOF NO ONE"), ask(&standby, "DBSIZE")], ["+OK", ":100"]);
-}
-
-#[test]
 fn a_standby_keeps_its_keys_when_all_nodes_of_a_cluster_come_back_empty() {
     let Some(mut site) = hosts(3, &[]) else { return };
     let standby = harness::node(&[]);
@@ -178,34 +85,135 @@ fn a_standby_keeps_its_keys_when_all_nodes_of_a_cluster_come_back_empty() {
     assert_eq!([ask(&standby, "DBSIZE"), ask(site[0].server(), "DBSIZE")], [":100", ":0"]);
 }
 
-#[test]
-fn a_standby_takes_over_from_a_site_without_a_majority() {
-    let (mut site, standby) = (Cluster::start_with(3, CALM), harness::node(&[]));
-    follow(&standby, &site.nodes[0]);
-    fill(&mut site.nodes[1].connect(), 100, 1);
-    await_standby(&site.nodes[0], 1);
-    site.nodes.truncate(1);
-    cut_over(&standby);
-    assert_eq!(ask(&standby, "DBSIZE"), ":100");
-    assert!(
-        log(&standby).contains("ends with what it has received")
-            && !log(&site.nodes[0]).contains("repl-timeout")
-    );
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_standby_with_the_same_limits_holds_a_site_that_evicts() {
-    let full = [CALM, &["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"]].concat();
-    let (site, standby) = (Cluster::start_with(3, &full), Cluster::start_with(3, &full));
-    let mut client = site.nodes[0].connect();
-    client.line("CACHE SET pages db=1 maxmemory=2mb").expect("a reply");
-    follow(&standby.nodes[0], &site.nodes[0]);
-    await_standby(&site.nodes[0], 1);
-    fill(&mut client, 2500, 20_000);
-    client.line("SELECT 1").expect("a reply");
-    fill(&mut client, 400, 20_000);
-    assert_ne!(info(&site.nodes[0], "evicted_keys"), "0");
-    await_standby(&site.nodes[0], 1);
-    assert_same(&site.nodes[0], &standby.nodes[1]);
-    assert_eq!(syncs(&site.nodes[0]), ["1", "0"], "{}", standby.logs());
+    #[test]
+    fn a_distant_standby_outlasts_cuts_and_takes_over_when_its_site_is_killed() {
+        let (site, standby) = (Cluster::start_with(3, CALM), Cluster::start_with(3, CALM));
+        let (node, speed) = (&site.nodes[0], Speed::new(ONE_WAY));
+        let (way, load) = (SlowWay::to(node.resp_addr().port(), &speed), Load::start(&site.nodes[1]));
+        assert_eq!(ask(&standby.nodes[0], &format!("REPLICAOF 127.0.0.1 {}", way.port)), "+OK");
+        await_info(&standby.nodes[1], "master_link_status", "up");
+        load.go_on();
+        way.cut();
+        load.go_on();
+        load.stop();
+        await_standby(node, 1);
+        assert_same(node, &standby.nodes[2]);
+        assert!(lag_ms(&standby.nodes[2]) >= 2 * ONE_WAY.as_millis() as u64);
+        assert_eq!(syncs(node), ["1", "1"], "{}", log(node));
+
+        let writer = Writer::start("kept".into(), site.nodes[2].resp_addr(), 50);
+        await_that(node, "a read at the standby", || ask(&standby.nodes[1], "EXISTS kept:0") == ":1");
+        let written = writer.stop();
+        await_standby(node, 1);
+        // From here on, nothing arrives before the test has ended.
+        speed.set(ONE_WAY, Duration::from_secs(10));
+        fill(&mut node.connect(), 20, 100_000);
+        await_that(node, "a lag", || lag_ms(&standby.nodes[1]) > 1000);
+        drop(site);
+        way.cut();
+        cut_over(&standby.nodes[2]);
+        assert_nothing_lost(&mut standby.nodes[0].connect(), "kept", &written);
+        assert_eq!(
+            [ask(&standby.nodes[1], "EXISTS filler0"), ask(&standby.nodes[1], "SET a 1")],
+            [":0", "+OK"]
+        );
+    }
+
+    #[test]
+    fn a_standby_goes_to_another_node_when_its_own_is_lost() {
+        let (mut site, standby) = (Cluster::start_with(3, CALM), harness::node(&[]));
+        let own = format!("REPLICAOF 127.0.0.1 {}", site.nodes[2].resp_addr().port());
+        assert!(ask(&site.nodes[0], &own).contains("one of its cluster"));
+        ask(&site.nodes[0], "SET early 1");
+        follow(&standby, &site.nodes[2]);
+        await_info(&standby, "master_link_status", "up");
+        drop(site.nodes.pop());
+        await_that(&standby, "another node", || {
+            site.nodes.iter().any(|node| info(node, "slave0").contains("online"))
+        });
+        Load::start(&site.nodes[0]).end(&site.nodes[0], &standby);
+    }
+
+    #[test]
+    fn a_standby_keeps_its_keys_when_the_site_comes_back_empty() {
+        let (Some(mut site), Some(mut standby)) = (Host::new(&[]), Host::new(&["--appendonly", "yes"]))
+        else {
+            return;
+        };
+        fill(&mut site.start(), 10, 1);
+        standby.start();
+        follow(standby.server(), site.server());
+        await_standby(site.server(), 0);
+        let record = || std::fs::read_to_string(standby.dir.join("dump.rdb.import")).expect("a file");
+        await_that(standby.server(), "a record", || !record().contains("current_ms\":null"));
+        site.kill();
+        await_that(standby.server(), "a lag", || lag_ms(standby.server()) > 2500);
+        site.start();
+        await_info(standby.server(), "shoal_import_error", "restarted empty");
+        // The verdict outlasts the evidence, and a restart.
+        standby.stop();
+        fill(&mut site.server().connect(), 20, 1);
+        ask(site.server(), "SAVE");
+        site.kill();
+        site.start();
+        standby.start();
+        await_info(standby.server(), "shoal_import_error", "restarted empty");
+        assert_eq!(ask(standby.server(), "DBSIZE"), ":10");
+        assert!(lag_ms(standby.server()) > 2000, "the lag has begun anew");
+        follow(standby.server(), site.server());
+        await_standby(site.server(), 0);
+        assert_eq!(ask(standby.server(), "DBSIZE"), ":20");
+    }
+
+    #[test]
+    fn a_standby_keeps_its_keys_when_the_site_loses_partitions() {
+        let mut site = Cluster::start_with(3, CALM);
+        let standby = harness::node(&[]);
+        fill(&mut site.nodes[0].connect(), 100, 1);
+        assert_eq!(ask(&site.nodes[0], "CLUSTER COPIES 1"), "+OK");
+        site.await_that("one copy", || {
+            site.nodes.iter().all(|node| info(node, "shoal_partitions_copied") == "0")
+        });
+        follow(&standby, &site.nodes[0]);
+        await_standby(&site.nodes[0], 0);
+        let forget = format!("CLUSTER FORGET {} FORCE", site.nodes.remove(2).resp_addr());
+        site.await_that("it is forgotten", || ask(&site.nodes[0], &forget) == "+OK");
+        await_info(&standby, "shoal_import_error", "lost partitions");
+        assert_eq!([ask(&standby, "REPLICAOF NO ONE"), ask(&standby, "DBSIZE")], ["+OK", ":100"]);
+    }
+
+    #[test]
+    fn a_standby_takes_over_from_a_site_without_a_majority() {
+        let (mut site, standby) = (Cluster::start_with(3, CALM), harness::node(&[]));
+        follow(&standby, &site.nodes[0]);
+        fill(&mut site.nodes[1].connect(), 100, 1);
+        await_standby(&site.nodes[0], 1);
+        site.nodes.truncate(1);
+        cut_over(&standby);
+        assert_eq!(ask(&standby, "DBSIZE"), ":100");
+        assert!(
+            log(&standby).contains("ends with what it has received")
+                && !log(&site.nodes[0]).contains("repl-timeout")
+        );
+    }
+
+    #[test]
+    fn a_standby_with_the_same_limits_holds_a_site_that_evicts() {
+        let full = [CALM, &["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"]].concat();
+        let (site, standby) = (Cluster::start_with(3, &full), Cluster::start_with(3, &full));
+        let mut client = site.nodes[0].connect();
+        client.line("CACHE SET pages db=1 maxmemory=2mb").expect("a reply");
+        follow(&standby.nodes[0], &site.nodes[0]);
+        await_standby(&site.nodes[0], 1);
+        fill(&mut client, 2500, 20_000);
+        client.line("SELECT 1").expect("a reply");
+        fill(&mut client, 400, 20_000);
+        assert_ne!(info(&site.nodes[0], "evicted_keys"), "0");
+        await_standby(&site.nodes[0], 1);
+        assert_same(&site.nodes[0], &standby.nodes[1]);
+        assert_eq!(syncs(&site.nodes[0]), ["1", "0"], "{}", standby.logs());
+    }
 }

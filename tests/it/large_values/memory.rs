@@ -82,16 +82,6 @@ fn a_queue_that_fills_its_node_is_saved_and_loaded() {
 }
 
 #[test]
-fn a_string_that_fills_its_node_is_saved_and_loaded() {
-    survives_all_snapshots("string", 2100, "SETRANGE big 0 changed");
-}
-
-#[test]
-fn a_document_that_fills_its_node_is_saved_and_loaded() {
-    survives_all_snapshots("json", 2000, "JSON.ARRPOP big");
-}
-
-#[test]
 fn a_snapshot_fails_if_a_write_can_neither_wait_for_it_nor_copy_its_value() {
     let dir = tempfile::tempdir().unwrap();
     let (server, mut client) = start(dir.path(), &[]);
@@ -103,21 +93,6 @@ fn a_snapshot_fails_if_a_write_can_neither_wait_for_it_nor_copy_its_value() {
         assert!(std::io::copy(&mut unread, &mut std::io::sink()).unwrap() < 80 << 20);
     }
     eventually_within(PATIENCE, "a later snapshot succeeds", || !ask(&mut client, "SAVE").is_error());
-}
-
-/// The transfer was ended after 5 s for the sake of a client that had long left.
-#[test]
-fn a_write_whose_client_has_gone_ends_no_snapshot() {
-    let dir = tempfile::tempdir().unwrap();
-    let (server, mut client) = start(dir.path(), &[]);
-    fill(&mut client, "big", "hash", 1800, &noise(60_000));
-    let (unread, _) = begin_sync(&server, "REPLCONF capa eof rdb-only 1\r\nSYNC\r\n");
-    server.connect().send_raw(b"HDEL big 2\r\n").unwrap();
-    // No event shows that the snapshot has outlasted its patience.
-    std::thread::sleep(std::time::Duration::from_secs(9));
-    let all = 1800 * 60_000;
-    assert_eq!(std::io::copy(&mut unread.take(all), &mut std::io::sink()).unwrap(), all);
-    eventually_within(PATIENCE, "the write runs", || ask(&mut client, "HLEN big").int() == Some(1799));
 }
 
 /// A compressed string of about `megabytes`.
@@ -151,16 +126,45 @@ fn a_payload_that_expands_beyond_the_memory_is_refused() {
     }
 }
 
-#[test]
-fn dumps_that_only_fit_one_by_one_are_refused_together() {
-    let (dir, target) = (tempfile::tempdir().unwrap(), node(&[]));
-    let (_server, mut client) = start(dir.path(), &[]);
-    fill(&mut client, "big", "list", 100, &noise(60_000));
-    let migrate = format!("MIGRATE 127.0.0.1 {}  0 60000 REPLACE KEYS", target.resp_addr().port());
-    assert_refused(&ask(&mut client, &(migrate.clone() + &" big".repeat(60))));
-    client.send_raw(format!("MULTI\r\n{}", "DUMP big\r\n".repeat(60)).as_bytes()).unwrap();
-    (0..61).for_each(|_| assert!(!reply(&mut client).is_error()));
-    assert_refused(&ask(&mut client, "EXEC").items()[59]);
-    assert_eq!(text(&ask(&mut client, &(migrate + " big"))), "OK");
-    assert_eq!(ask(&mut target.connect(), "LLEN big").int(), Some(100));
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_string_that_fills_its_node_is_saved_and_loaded() {
+        survives_all_snapshots("string", 2100, "SETRANGE big 0 changed");
+    }
+
+    #[test]
+    fn a_document_that_fills_its_node_is_saved_and_loaded() {
+        survives_all_snapshots("json", 2000, "JSON.ARRPOP big");
+    }
+
+    /// The transfer was ended after 5 s for the sake of a client that had long left.
+    #[test]
+    fn a_write_whose_client_has_gone_ends_no_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let (server, mut client) = start(dir.path(), &[]);
+        fill(&mut client, "big", "hash", 1800, &noise(60_000));
+        let (unread, _) = begin_sync(&server, "REPLCONF capa eof rdb-only 1\r\nSYNC\r\n");
+        server.connect().send_raw(b"HDEL big 2\r\n").unwrap();
+        // No event shows that the snapshot has outlasted its patience.
+        std::thread::sleep(std::time::Duration::from_secs(9));
+        let all = 1800 * 60_000;
+        assert_eq!(std::io::copy(&mut unread.take(all), &mut std::io::sink()).unwrap(), all);
+        eventually_within(PATIENCE, "the write runs", || ask(&mut client, "HLEN big").int() == Some(1799));
+    }
+
+    #[test]
+    fn dumps_that_only_fit_one_by_one_are_refused_together() {
+        let (dir, target) = (tempfile::tempdir().unwrap(), node(&[]));
+        let (_server, mut client) = start(dir.path(), &[]);
+        fill(&mut client, "big", "list", 100, &noise(60_000));
+        let migrate = format!("MIGRATE 127.0.0.1 {}  0 60000 REPLACE KEYS", target.resp_addr().port());
+        assert_refused(&ask(&mut client, &(migrate.clone() + &" big".repeat(60))));
+        client.send_raw(format!("MULTI\r\n{}", "DUMP big\r\n".repeat(60)).as_bytes()).unwrap();
+        (0..61).for_each(|_| assert!(!reply(&mut client).is_error()));
+        assert_refused(&ask(&mut client, "EXEC").items()[59]);
+        assert_eq!(text(&ask(&mut client, &(migrate + " big"))), "OK");
+        assert_eq!(ask(&mut target.connect(), "LLEN big").int(), Some(100));
+    }
 }

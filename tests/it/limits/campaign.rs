@@ -27,15 +27,6 @@ fn variable(name: &str) -> Option<u64> {
     std::env::var(format!("SHOAL_LIMITS_{name}")).ok().map(|text| text.parse().expect(name))
 }
 
-#[test]
-fn drawn_requests_end_no_node() {
-    let (first, began) = (variable("FIRST").unwrap_or(0), Instant::now());
-    let duration = Duration::from_secs(variable("SECONDS").unwrap_or(0));
-    // Six seeds in a row have each setting on one node and on three.
-    let last = first + variable("SEEDS").unwrap_or(6);
-    (first..).take_while(|seed| *seed < last || began.elapsed() < duration).for_each(run);
-}
-
 fn run(seed: u64) {
     let settings = SETTINGS[seed as usize % 3];
     let args = [&["--appendonly", "yes", "--cluster-lease-time", "5000"], settings].concat();
@@ -327,4 +318,17 @@ fn start_again(cluster: &mut Cluster, seed: u64) {
         });
     }
     cluster.nodes.iter().for_each(assert_sound);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn drawn_requests_end_no_node() {
+        let (first, began) = (variable("FIRST").unwrap_or(0), Instant::now());
+        let duration = Duration::from_secs(variable("SECONDS").unwrap_or(0));
+        // Six seeds in a row have each setting on one node and on three.
+        let last = first + variable("SEEDS").unwrap_or(6);
+        (first..).take_while(|seed| *seed < last || began.elapsed() < duration).for_each(run);
+    }
 }

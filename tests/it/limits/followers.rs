@@ -45,20 +45,24 @@ fn followers_that_have_left_share_one_bound() {
     assert!(figure(&mut node.connect(), "used_memory_peak") < 60 << 20);
 }
 
-#[test]
-fn followers_that_ask_at_once_and_do_not_read_take_little_memory() {
-    let node = capped(300, &["--rdbcompression", "no"]);
-    let client = &mut node.connect();
-    for key in 0..60 {
-        assert!(!client.line(&format!("SETRANGE {key} 100000 x")).unwrap().is_error());
+mod long {
+    use super::*;
+
+    #[test]
+    fn followers_that_ask_at_once_and_do_not_read_take_little_memory() {
+        let node = capped(300, &["--rdbcompression", "no"]);
+        let client = &mut node.connect();
+        for key in 0..60 {
+            assert!(!client.line(&format!("SETRANGE {key} 100000 x")).unwrap().is_error());
+        }
+        let mut followers = Vec::from_iter((0..64).map(|_| raw(node.resp_addr())));
+        for (port, follower) in (1..).zip(&mut followers) {
+            write!(follower, "REPLCONF listening-port {port}\r\nPSYNC ? -1\r\n").unwrap();
+        }
+        for follower in &followers {
+            assert!(BufReader::new(follower).lines().any(|line| line.unwrap().starts_with('$')));
+        }
+        assert_eq!(text(&client.line("SET key 1").unwrap()), "OK");
+        assert!(figure(client, "used_memory_peak") < 120 << 20);
     }
-    let mut followers = Vec::from_iter((0..64).map(|_| raw(node.resp_addr())));
-    for (port, follower) in (1..).zip(&mut followers) {
-        write!(follower, "REPLCONF listening-port {port}\r\nPSYNC ? -1\r\n").unwrap();
-    }
-    for follower in &followers {
-        assert!(BufReader::new(follower).lines().any(|line| line.unwrap().starts_with('$')));
-    }
-    assert_eq!(text(&client.line("SET key 1").unwrap()), "OK");
-    assert!(figure(client, "used_memory_peak") < 120 << 20);
 }

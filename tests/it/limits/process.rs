@@ -235,68 +235,6 @@ fn a_read_of_many_streams_is_split_among_their_partitions() {
     assert_eq!(reply, client.line("XREAD STREAMS 7 0").unwrap());
 }
 
-/// A value counted as empty if its partition was in use, or if it grew while its readers waited for its lock.
-#[test]
-fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
-    let cluster = capped_cluster(
-        &[400; 2],
-        &["--cluster-lease-time", "5000", "--busy-reply-threshold", "90000", "--region-auto", "no"],
-    );
-    let [large, own, other] =
-        [(0, "large"), (1, "own"), (1, "other")].map(|(at, name)| key_at(&cluster.nodes[at], name));
-    let script = "redis.call('DEL', KEYS[1], KEYS[2]) redis.call('EXISTS', KEYS[1]) redis.log(redis.LOG_WARNING, 'holds ' .. KEYS[2]) \
-        for i = 1, 1e8 do end \
-        for i = 1, 10 do redis.call('SADD', KEYS[1], i .. ('x'):rep(1e3):rep(1e3)) end return 1";
-    // On one partition the script holds that. On two nodes it locks its keys.
-    for second in [&large, &other] {
-        let mut writer = cluster.nodes[0].connect();
-        let mut readers = Vec::from_iter((0..60).map(|_| cluster.nodes[1].connect()));
-        writer.send(&["EVAL", script, "2", &large, second]).unwrap();
-        eventually("the script runs", || cluster.logs().contains(&format!("holds {second}")));
-        readers.iter_mut().for_each(|reader| reader.send(&["SINTERCARD", "2", &large, &own]).unwrap());
-        for mut client in readers.into_iter().chain([writer]) {
-            let reply = client.recv_within(LONG).unwrap().expect("a reply");
-            if reply.int().is_none() {
-                assert_out_of_memory(&reply, second);
-            }
-        }
-        for node in &cluster.nodes {
-            let peak_mb = super::campaign::peak_mb(node).expect("it runs");
-            assert!(peak_mb <= 400 / 4 * 3 - 64, "{second}: {peak_mb} MB are above the node's limit");
-        }
-    }
-}
-
-/// Each of its writes had room. Its commit then copied them all, for the replicas and the logs.
-#[test]
-fn a_script_whose_commit_does_not_fit_is_refused() {
-    let args = [
-        "--cluster-lease-time",
-        "5000",
-        "--busy-reply-threshold",
-        "90000",
-        "--region-auto",
-        "no",
-        "--appendonly",
-        "yes",
-    ];
-    let cluster = capped_cluster(&[400; 3], &args);
-    let mut client = cluster.nodes[0].connect();
-    let mut write = |name: &str, count: usize| {
-        let script = "for i = 1, ARGV[2] do redis.call('SET', ARGV[1] .. i, ARGV[3]) end return 1";
-        client.send(&["EVAL", script, "0", name, &count.to_string(), &"x".repeat(1 << 20)]).unwrap();
-        client.recv_within(LONG).unwrap().expect("a reply")
-    };
-    for nth in 0..30 {
-        eventually("a small one fits", || write(&format!("old{nth}:"), 5).int() == Some(1));
-    }
-    assert_out_of_memory(&write("new", 300), "the script");
-    for node in &cluster.nodes {
-        let peak_mb = super::campaign::peak_mb(node).expect("it runs");
-        assert!(peak_mb <= 400 / 4 * 3 - 64, "{peak_mb} MB are above the node's limit");
-    }
-}
-
 #[test]
 fn an_element_that_cannot_be_copied_stays_in_its_list() {
     let node = capped(400, &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);
@@ -327,33 +265,99 @@ fn a_large_value_among_small_ones_does_not_keep_a_node_from_starting() {
     }
 }
 
-#[test]
-fn a_value_that_cannot_be_returned_is_not_removed() {
-    // A script needs a copy even of a long string.
-    const SCRIPT: &str = "return redis.pcall(unpack(ARGV))";
-    let large = "x".repeat(30 << 20);
-    let kinds: [(&[&str], &[&str]); 7] = [
-        (&["RPUSH k @"], &["RPOP k", "LPOP k 1", "BRPOP k 1", "BLMPOP 1 1 k LEFT"]),
-        (&["SADD k @"], &["SPOP k", "SPOP k 1"]),
-        (&["ZADD k 1 @"], &["ZPOPMIN k", "BZPOPMAX k 1"]),
-        (&["HSET k f @"], &["HGETEX k PXAT 1 FIELDS 1 f", "HGETDEL k FIELDS 1 f"]),
-        (&["SET k @"], &["GETDEL k", "GETSET k v", "SET k v GET", "GETEX k PXAT 1"]),
-        (&["JSON.SET k $ [\"@\"]"], &["JSON.ARRPOP k"]),
-        (&["XADD k 1 f @", "XGROUP CREATE k g 0"], &["XREADGROUP GROUP g c COUNT 1 NOACK STREAMS k >"]),
-    ];
-    for (setup, takers) in kinds {
-        let node = capped(400, &[]);
-        let client = &mut node.connect();
-        for line in setup {
-            let words = Vec::from_iter(line.split(' ').map(|word| word.replace('@', &large)));
-            assert!(!client.call(&words).expect(line).is_error(), "{line}");
+mod long {
+    use super::*;
+
+    /// A value counted as empty if its partition was in use, or if it grew while its readers waited for its lock.
+    #[test]
+    fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
+        let cluster = capped_cluster(
+            &[400; 2],
+            &["--cluster-lease-time", "5000", "--busy-reply-threshold", "90000", "--region-auto", "no"],
+        );
+        let [large, own, other] =
+            [(0, "large"), (1, "own"), (1, "other")].map(|(at, name)| key_at(&cluster.nodes[at], name));
+        let script = "redis.call('DEL', KEYS[1], KEYS[2]) redis.call('EXISTS', KEYS[1]) redis.log(redis.LOG_WARNING, 'holds ' .. KEYS[2]) \
+            for i = 1, 1e8 do end \
+            for i = 1, 10 do redis.call('SADD', KEYS[1], i .. ('x'):rep(1e3):rep(1e3)) end return 1";
+        // On one partition the script holds that. On two nodes it locks its keys.
+        for second in [&large, &other] {
+            let mut writer = cluster.nodes[0].connect();
+            let mut readers = Vec::from_iter((0..60).map(|_| cluster.nodes[1].connect()));
+            writer.send(&["EVAL", script, "2", &large, second]).unwrap();
+            eventually("the script runs", || cluster.logs().contains(&format!("holds {second}")));
+            readers.iter_mut().for_each(|reader| reader.send(&["SINTERCARD", "2", &large, &own]).unwrap());
+            for mut client in readers.into_iter().chain([writer]) {
+                let reply = client.recv_within(LONG).unwrap().expect("a reply");
+                if reply.int().is_none() {
+                    assert_out_of_memory(&reply, second);
+                }
+            }
+            for node in &cluster.nodes {
+                let peak_mb = crate::limits::campaign::peak_mb(node).expect("it runs");
+                assert!(peak_mb <= 400 / 4 * 3 - 64, "{second}: {peak_mb} MB are above the node's limit");
+            }
         }
-        repeat_until_full(client, &["SETRANGE", "filler:#", "100000", "x"]);
-        // The second round would find nothing if the first had taken it.
-        for line in takers.repeat(2) {
-            let head: &[&str] = if setup == ["SET k @"] { &["EVAL", SCRIPT, "0"] } else { &[] };
-            let words = Vec::from_iter(head.iter().copied().chain(line.split(' ')));
-            assert_out_of_memory(&client.call(&words).expect(line), line);
+    }
+
+    /// Each of its writes had room. Its commit then copied them all, for the replicas and the logs.
+    #[test]
+    fn a_script_whose_commit_does_not_fit_is_refused() {
+        let args = [
+            "--cluster-lease-time",
+            "5000",
+            "--busy-reply-threshold",
+            "90000",
+            "--region-auto",
+            "no",
+            "--appendonly",
+            "yes",
+        ];
+        let cluster = capped_cluster(&[400; 3], &args);
+        let mut client = cluster.nodes[0].connect();
+        let mut write = |name: &str, count: usize| {
+            let script = "for i = 1, ARGV[2] do redis.call('SET', ARGV[1] .. i, ARGV[3]) end return 1";
+            client.send(&["EVAL", script, "0", name, &count.to_string(), &"x".repeat(1 << 20)]).unwrap();
+            client.recv_within(LONG).unwrap().expect("a reply")
+        };
+        for nth in 0..30 {
+            eventually("a small one fits", || write(&format!("old{nth}:"), 5).int() == Some(1));
+        }
+        assert_out_of_memory(&write("new", 300), "the script");
+        for node in &cluster.nodes {
+            let peak_mb = crate::limits::campaign::peak_mb(node).expect("it runs");
+            assert!(peak_mb <= 400 / 4 * 3 - 64, "{peak_mb} MB are above the node's limit");
+        }
+    }
+
+    #[test]
+    fn a_value_that_cannot_be_returned_is_not_removed() {
+        // A script needs a copy even of a long string.
+        const SCRIPT: &str = "return redis.pcall(unpack(ARGV))";
+        let large = "x".repeat(30 << 20);
+        let kinds: [(&[&str], &[&str]); 7] = [
+            (&["RPUSH k @"], &["RPOP k", "LPOP k 1", "BRPOP k 1", "BLMPOP 1 1 k LEFT"]),
+            (&["SADD k @"], &["SPOP k", "SPOP k 1"]),
+            (&["ZADD k 1 @"], &["ZPOPMIN k", "BZPOPMAX k 1"]),
+            (&["HSET k f @"], &["HGETEX k PXAT 1 FIELDS 1 f", "HGETDEL k FIELDS 1 f"]),
+            (&["SET k @"], &["GETDEL k", "GETSET k v", "SET k v GET", "GETEX k PXAT 1"]),
+            (&["JSON.SET k $ [\"@\"]"], &["JSON.ARRPOP k"]),
+            (&["XADD k 1 f @", "XGROUP CREATE k g 0"], &["XREADGROUP GROUP g c COUNT 1 NOACK STREAMS k >"]),
+        ];
+        for (setup, takers) in kinds {
+            let node = capped(400, &[]);
+            let client = &mut node.connect();
+            for line in setup {
+                let words = Vec::from_iter(line.split(' ').map(|word| word.replace('@', &large)));
+                assert!(!client.call(&words).expect(line).is_error(), "{line}");
+            }
+            repeat_until_full(client, &["SETRANGE", "filler:#", "100000", "x"]);
+            // The second round would find nothing if the first had taken it.
+            for line in takers.repeat(2) {
+                let head: &[&str] = if setup == ["SET k @"] { &["EVAL", SCRIPT, "0"] } else { &[] };
+                let words = Vec::from_iter(head.iter().copied().chain(line.split(' ')));
+                assert_out_of_memory(&client.call(&words).expect(line), line);
+            }
         }
     }
 }

@@ -48,29 +48,6 @@ fn an_import_stops_at_a_value_that_does_not_fit() {
     }
 }
 
-#[test]
-fn an_import_stops_at_a_command_or_transaction_that_does_not_fit() {
-    for script in [
-        "redis.call('SET', 'huge', ('x'):rep(1e4):rep(1e4))",
-        "local s = ('x'):rep(1e4) for i = 1, 1e4 do redis.call('SET', 'key', s) end",
-        "for i = 1, 6e5 do redis.call('INCR', 'n') end",
-    ] {
-        let Some(redis) = empty_source(&[]) else { return };
-        redis.connect().line("SET small 1").unwrap();
-        let node = importer(&redis);
-        eventually("it follows", || text(&node.connect().line("GET small").unwrap()) == "1");
-        run_script(&redis, script);
-        await_failure(&node, "no memory for a command");
-    }
-}
-
-#[test]
-fn an_import_stops_once_the_process_is_full() {
-    let Some(redis) = empty_source(&[]) else { return };
-    run_script(&redis, "for i = 1, 15000 do redis.call('SETRANGE', i, 20000, 'x') end");
-    await_failure(&importer(&redis), "does not fit");
-}
-
 /// Asks for the keys 0 to 599, of which the server at `address` has 500 KB each.
 fn fetch_too_much(kind: &str, address: &str) {
     for logs in ["no", "yes"] {
@@ -103,4 +80,31 @@ fn warm_mode_refuses_more_items_of_memcached_than_fit() {
         assert_eq!(client.line(&format!("set {key} 0 0 500000\r\n{value}")).unwrap().trim_end(), "STORED");
     }
     fetch_too_much("memcached", &memcached.memcached_addr().to_string());
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_import_stops_at_a_command_or_transaction_that_does_not_fit() {
+        for script in [
+            "redis.call('SET', 'huge', ('x'):rep(1e4):rep(1e4))",
+            "local s = ('x'):rep(1e4) for i = 1, 1e4 do redis.call('SET', 'key', s) end",
+            "for i = 1, 6e5 do redis.call('INCR', 'n') end",
+        ] {
+            let Some(redis) = empty_source(&[]) else { return };
+            redis.connect().line("SET small 1").unwrap();
+            let node = importer(&redis);
+            eventually("it follows", || text(&node.connect().line("GET small").unwrap()) == "1");
+            run_script(&redis, script);
+            await_failure(&node, "no memory for a command");
+        }
+    }
+
+    #[test]
+    fn an_import_stops_once_the_process_is_full() {
+        let Some(redis) = empty_source(&[]) else { return };
+        run_script(&redis, "for i = 1, 15000 do redis.call('SETRANGE', i, 20000, 'x') end");
+        await_failure(&importer(&redis), "does not fit");
+    }
 }

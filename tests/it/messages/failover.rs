@@ -81,30 +81,6 @@ impl Scene {
     }
 }
 
-/// A MULTI with PUBLISH got UNKNOWN, and Celery marked a successful task as failed.
-#[test]
-fn transactions_whose_replies_die_with_their_node_are_heard_once() {
-    let mut scene = Scene::new();
-    let mut observer = scene.roles.nodes()[1].connect();
-    scene.roles.trap(PRIMARY, "withheld", FOR_EVER);
-    scene.send(1);
-    let counters = Vec::from_iter(scene.calls.iter().map(|call| call.counters[0].as_str())).join(" ");
-    eventually("some have run", || ask(&mut observer, &format!("EXISTS {counters}")) != Value::Int(0));
-    scene.send(2);
-    signal(scene.roles.nodes()[PRIMARY], "KILL");
-    scene.assert_all_ran_and_were_heard_once();
-}
-
-#[test]
-fn transactions_that_a_hung_node_never_ran_are_heard_once() {
-    let mut scene = Scene::new();
-    signal(scene.roles.nodes()[PRIMARY], "STOP");
-    scene.send(1);
-    scene.send(2);
-    signal(scene.roles.nodes()[PRIMARY], "KILL");
-    scene.assert_all_ran_and_were_heard_once();
-}
-
 #[test]
 fn a_pipeline_that_is_cut_short_announces_no_push_that_never_ran() {
     let settings = ["--cache", "loose db=1 replicated=no", "--unknown-outcome", "close"];
@@ -132,4 +108,32 @@ fn a_pipeline_that_is_cut_short_announces_no_push_that_never_ran() {
     let mut observer = after(entry, &["SELECT 1", "PUBLISH news end"]);
     assert_eq!(ask(&mut observer, &format!("LLEN {queue}")), Value::Int(0));
     assert_eq!(hear(&mut subscriber, 1), ["end"]);
+}
+
+mod long {
+    use super::*;
+
+    /// A MULTI with PUBLISH got UNKNOWN, and Celery marked a successful task as failed.
+    #[test]
+    fn transactions_whose_replies_die_with_their_node_are_heard_once() {
+        let mut scene = Scene::new();
+        let mut observer = scene.roles.nodes()[1].connect();
+        scene.roles.trap(PRIMARY, "withheld", FOR_EVER);
+        scene.send(1);
+        let counters = Vec::from_iter(scene.calls.iter().map(|call| call.counters[0].as_str())).join(" ");
+        eventually("some have run", || ask(&mut observer, &format!("EXISTS {counters}")) != Value::Int(0));
+        scene.send(2);
+        signal(scene.roles.nodes()[PRIMARY], "KILL");
+        scene.assert_all_ran_and_were_heard_once();
+    }
+
+    #[test]
+    fn transactions_that_a_hung_node_never_ran_are_heard_once() {
+        let mut scene = Scene::new();
+        signal(scene.roles.nodes()[PRIMARY], "STOP");
+        scene.send(1);
+        scene.send(2);
+        signal(scene.roles.nodes()[PRIMARY], "KILL");
+        scene.assert_all_ran_and_were_heard_once();
+    }
 }

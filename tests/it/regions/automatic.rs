@@ -22,99 +22,104 @@ fn await_region(cluster: &Cluster, prefix: &str) {
     cluster.await_that(&format!("{prefix} does not become a region"), is_ready);
 }
 
-#[test]
-fn each_queue_gets_a_region_at_the_node_of_its_clients_until_it_is_too_large() {
-    let cluster = Cluster::start_with(3, &[AUTO, &["--region-max-size", "1mb"]].concat());
-    for (at, prefix) in [(1, "bull:mail:"), (2, "bull:video:")] {
-        add_jobs(&mut cluster.nodes[at].connect(), prefix, 600, "x");
-        await_region(&cluster, prefix);
-        assert_eq!(
-            (home_of(&cluster, prefix), &*regions(&cluster.nodes[0])[prefix]["made"]),
-            (at, "automatically")
-        );
+mod long {
+    use super::*;
+
+    #[test]
+    fn each_queue_gets_a_region_at_the_node_of_its_clients_until_it_is_too_large() {
+        let cluster = Cluster::start_with(3, &[AUTO, &["--region-max-size", "1mb"]].concat());
+        for (at, prefix) in [(1, "bull:mail:"), (2, "bull:video:")] {
+            add_jobs(&mut cluster.nodes[at].connect(), prefix, 600, "x");
+            await_region(&cluster, prefix);
+            assert_eq!(
+                (home_of(&cluster, prefix), &*regions(&cluster.nodes[0])[prefix]["made"]),
+                (at, "automatically")
+            );
+        }
+        // Its scripts are no distributed transactions any more, which count as no requests of the region.
+        let mut client = cluster.nodes[1].connect();
+        add_jobs(&mut client, "bull:mail:", 100, "x");
+        assert!(regions(&cluster.nodes[0])["bull:mail:"]["requests"].parse::<u64>().unwrap() >= 90);
+
+        add_jobs(&mut client, "bull:mail:", 200, &"x".repeat(10_000));
+        cluster.await_that("it is not dissolved", || !regions(&cluster.nodes[0]).contains_key("bull:mail:"));
+        assert_eq!(pipeline(&mut client, ["LLEN bull:mail:wait", "DBSIZE"]), [":900", ":1504"]);
+        assert_eq!(say(&mut client, "CONFIG SET region-auto no"), "+OK");
+        cluster.await_that("the other one is not dissolved", || regions(&cluster.nodes[0]).is_empty());
     }
-    // Its scripts are no distributed transactions any more, which count as no requests of the region.
-    let mut client = cluster.nodes[1].connect();
-    add_jobs(&mut client, "bull:mail:", 100, "x");
-    assert!(regions(&cluster.nodes[0])["bull:mail:"]["requests"].parse::<u64>().unwrap() >= 90);
 
-    add_jobs(&mut client, "bull:mail:", 200, &"x".repeat(10_000));
-    cluster.await_that("it is not dissolved", || !regions(&cluster.nodes[0]).contains_key("bull:mail:"));
-    assert_eq!(pipeline(&mut client, ["LLEN bull:mail:wait", "DBSIZE"]), [":900", ":1504"]);
-    assert_eq!(say(&mut client, "CONFIG SET region-auto no"), "+OK");
-    cluster.await_that("the other one is not dissolved", || regions(&cluster.nodes[0]).is_empty());
-}
-
-#[test]
-fn a_cache_stays_spread_although_transactions_use_its_keys_together() {
-    let cluster = Cluster::start_with(3, AUTO);
-    let mut client = cluster.nodes[0].connect();
-    let indexed =
-        |i| ["MULTI".into(), format!("SET indexed:{i} x"), format!("SADD indexed:all {i}"), "EXEC".into()];
-    pipeline(&mut client, (0..600).flat_map(indexed));
-    pipeline(&mut client, (0..600).map(|i| format!("MSET pairs:{i} x pairs:{i}:age 1")));
-    pipeline(&mut client, (0..2000).map(|i| format!("SET counted:{i} x")));
-    pipeline(&mut client, (0..600).map(|i| format!("MSET counted:hits {i} counted:misses {i}")));
-    // Its trial begins after those of the others.
-    add_jobs(&mut client, "bull:mail:", 600, "x");
-    await_region(&cluster, "bull:mail:");
-    assert_eq!(Vec::from_iter(regions(&cluster.nodes[0]).into_keys()), ["bull:mail:"]);
-}
-
-#[test]
-fn a_region_that_turns_out_to_be_a_cache_is_dissolved() {
-    let cluster = Cluster::start_with(3, AUTO);
-    let mut client = cluster.nodes[0].connect();
-    add_jobs(&mut client, "app:", 600, "x");
-    await_region(&cluster, "app:");
-    cluster.await_that("it stays", || {
-        pipeline(&mut client, (0..3000).map(|i| format!("GET app:page:{i}")));
-        regions(&cluster.nodes[0]).is_empty()
-    });
-    assert_eq!(say(&mut client, "LLEN app:wait"), ":600");
-}
-
-/// Each region that came or went made a scan begin again, so a long one might never end.
-#[test]
-fn regions_wait_for_a_scan_that_has_had_to_begin_again() {
-    let cluster = Cluster::start_with(2, AUTO);
-    let (mut client, mut other) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
-    let scan = |client: &mut Client, cursor: &str| {
-        text(&client.line(&format!("SCAN {cursor} COUNT 1")).expect("a reply").items()[0])
-    };
-    pipeline(&mut client, (0..300).map(|i| format!("SET key:{i} x")));
-    let outdated = scan(&mut client, "0");
-    say(&mut other, "SELECT 1");
-    for (client, prefix) in [(&mut client, "scanned:"), (&mut other, "other:")] {
-        add_jobs(client, prefix, 600, "x");
-        await_region(&cluster, prefix);
+    #[test]
+    fn a_cache_stays_spread_although_transactions_use_its_keys_together() {
+        let cluster = Cluster::start_with(3, AUTO);
+        let mut client = cluster.nodes[0].connect();
+        let indexed = |i| {
+            ["MULTI".into(), format!("SET indexed:{i} x"), format!("SADD indexed:all {i}"), "EXEC".into()]
+        };
+        pipeline(&mut client, (0..600).flat_map(indexed));
+        pipeline(&mut client, (0..600).map(|i| format!("MSET pairs:{i} x pairs:{i}:age 1")));
+        pipeline(&mut client, (0..2000).map(|i| format!("SET counted:{i} x")));
+        pipeline(&mut client, (0..600).map(|i| format!("MSET counted:hits {i} counted:misses {i}")));
+        // Its trial begins after those of the others.
+        add_jobs(&mut client, "bull:mail:", 600, "x");
+        await_region(&cluster, "bull:mail:");
+        assert_eq!(Vec::from_iter(regions(&cluster.nodes[0]).into_keys()), ["bull:mail:"]);
     }
-    let cursor = scan(&mut client, &outdated);
-    assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
-    cluster.await_that("the region of the other database stays", || {
-        scan(&mut client, &cursor);
-        !regions(&cluster.nodes[0]).contains_key("other:")
-    });
-    assert_eq!(regions(&cluster.nodes[0])["scanned:"]["state"], "ready");
-    cluster.await_that("it stays after the scan", || regions(&cluster.nodes[0]).is_empty());
-}
 
-/// A queue that had been saved got a region, and the holders of its home crashed before the next save. The home came back from
-/// a snapshot without the queue, although no disk was lost. A region that dissolved could lose its keys in the same way.
-#[test]
-fn saved_keys_move_only_on_order() {
-    let cluster = Cluster::start_with(2, AUTO);
-    let mut client = cluster.nodes[0].connect();
-    add_jobs(&mut client, "early:", 600, "x");
-    await_region(&cluster, "early:");
-    add_jobs(&mut client, "late:", 100, "x");
-    assert_eq!(say(&mut client, "SAVE"), "+OK");
-    add_jobs(&mut client, "late:", 500, "x");
-    cluster.await_that("no region is suggested", || cluster.logs().contains("see CLUSTER REGION ADD"));
-    assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
-    cluster.await_that("there is no warning", || cluster.logs().contains("see CLUSTER REGION DEL"));
-    let all = regions(&cluster.nodes[0]);
-    assert_eq!((all.len(), &*all["early:"]["state"]), (1, "ready"));
-    assert_eq!(say(&mut client, "CONFIG SET region-auto no"), "+OK");
-    cluster.await_that("it is not dissolved", || regions(&cluster.nodes[0]).is_empty());
+    #[test]
+    fn a_region_that_turns_out_to_be_a_cache_is_dissolved() {
+        let cluster = Cluster::start_with(3, AUTO);
+        let mut client = cluster.nodes[0].connect();
+        add_jobs(&mut client, "app:", 600, "x");
+        await_region(&cluster, "app:");
+        cluster.await_that("it stays", || {
+            pipeline(&mut client, (0..3000).map(|i| format!("GET app:page:{i}")));
+            regions(&cluster.nodes[0]).is_empty()
+        });
+        assert_eq!(say(&mut client, "LLEN app:wait"), ":600");
+    }
+
+    /// Each region that came or went made a scan begin again, so a long one might never end.
+    #[test]
+    fn regions_wait_for_a_scan_that_has_had_to_begin_again() {
+        let cluster = Cluster::start_with(2, AUTO);
+        let (mut client, mut other) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+        let scan = |client: &mut Client, cursor: &str| {
+            text(&client.line(&format!("SCAN {cursor} COUNT 1")).expect("a reply").items()[0])
+        };
+        pipeline(&mut client, (0..300).map(|i| format!("SET key:{i} x")));
+        let outdated = scan(&mut client, "0");
+        say(&mut other, "SELECT 1");
+        for (client, prefix) in [(&mut client, "scanned:"), (&mut other, "other:")] {
+            add_jobs(client, prefix, 600, "x");
+            await_region(&cluster, prefix);
+        }
+        let cursor = scan(&mut client, &outdated);
+        assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
+        cluster.await_that("the region of the other database stays", || {
+            scan(&mut client, &cursor);
+            !regions(&cluster.nodes[0]).contains_key("other:")
+        });
+        assert_eq!(regions(&cluster.nodes[0])["scanned:"]["state"], "ready");
+        cluster.await_that("it stays after the scan", || regions(&cluster.nodes[0]).is_empty());
+    }
+
+    /// A queue that had been saved got a region, and the holders of its home crashed before the next save. The home came back from
+    /// a snapshot without the queue, although no disk was lost. A region that dissolved could lose its keys in the same way.
+    #[test]
+    fn saved_keys_move_only_on_order() {
+        let cluster = Cluster::start_with(2, AUTO);
+        let mut client = cluster.nodes[0].connect();
+        add_jobs(&mut client, "early:", 600, "x");
+        await_region(&cluster, "early:");
+        add_jobs(&mut client, "late:", 100, "x");
+        assert_eq!(say(&mut client, "SAVE"), "+OK");
+        add_jobs(&mut client, "late:", 500, "x");
+        cluster.await_that("no region is suggested", || cluster.logs().contains("see CLUSTER REGION ADD"));
+        assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
+        cluster.await_that("there is no warning", || cluster.logs().contains("see CLUSTER REGION DEL"));
+        let all = regions(&cluster.nodes[0]);
+        assert_eq!((all.len(), &*all["early:"]["state"]), (1, "ready"));
+        assert_eq!(say(&mut client, "CONFIG SET region-auto no"), "+OK");
+        cluster.await_that("it is not dissolved", || regions(&cluster.nodes[0]).is_empty());
+    }
 }

@@ -77,53 +77,6 @@ impl Three {
     }
 }
 
-/// A node that stopped replaced its file by one without the partitions that it had just handed over.
-#[test]
-fn a_save_outlasts_a_rolling_restart_and_a_power_cut() {
-    let Some(mut three) = Three::start(RULES) else { return };
-    three.save();
-    (0..3).for_each(|at| three.restart(at));
-    three.kill_and_start_all();
-    three.assert_keys(KEYS);
-}
-
-#[test]
-fn an_old_snapshot_is_kept_until_the_new_holders_have_saved() {
-    let Some(mut three) = Three::alone(RULES) else { return };
-    three.save();
-    three.join(&[&SLOW_DISK, RULES].concat());
-    three.drain(0);
-    let status = three.await_status(0, &["left to do: nothing", "has the last saved copy of 256"], 1);
-    assert!(!status.contains("drained:"), "{status}");
-    // It saves without the partitions, which the other node never finishes saving.
-    three.0[0].stop();
-    assert_eq!(three.kept_files(), 1, "{}", three.logs());
-    three.0[1].args.drain(..SLOW_DISK.len());
-    three.kill_and_start_all();
-    three.assert_keys(KEYS);
-    three.await_settled(2);
-    eventually("it is removed", || three.kept_files() == 0);
-    three.kill_and_start_all();
-    three.assert_keys(KEYS);
-}
-
-/// Without `save`, the new nodes had no files, and the only saved copies were forgotten with the old ones.
-#[test]
-fn a_save_by_hand_outlasts_the_replacement_of_all_nodes() {
-    let Some(mut three) = Three::alone(&[]) else { return };
-    three.join(&[]);
-    three.save();
-    three.join(&[]);
-    for node in [three.drain(0), three.drain(1)] {
-        three.await_status(three.0.len() - 1, &[&format!("drained: {node}")], 1);
-        three.0.remove(0).stop();
-        let mut client = three.connect(three.0.len() - 1);
-        eventually("it is forgotten", || says(&mut client, &format!("CLUSTER FORGET {node}")) == "+OK");
-    }
-    three.kill_and_start_all();
-    three.assert_keys(KEYS);
-}
-
 /// Nodes without a file served their partitions empty, although the first node's file had them.
 #[test]
 fn the_file_that_a_cluster_was_founded_with_has_every_partition() {
@@ -190,22 +143,6 @@ fn a_save_outlasts_a_change_of_sharding() {
     three.assert_keys(KEYS);
 }
 
-/// The logs had the keys that hand-overs had brought, and none of their deletions.
-#[test]
-fn deleted_keys_of_a_cache_without_replicas_stay_deleted() {
-    for is_replicated_again in [false, true] {
-        let args = [ALWAYS, &["--cache", "pages", "db=0", "replicated=no"]].concat();
-        let Some(mut three) = Three::start(&args) else { return };
-        three.delete(0, 0..KEYS);
-        if is_replicated_again {
-            assert_eq!(says(&mut three.connect(0), "CACHE SET pages replicated=yes"), "+OK");
-            assert_eq!(says(&mut three.connect(0), "SET other value"), "+OK");
-        }
-        three.kill_and_start_all();
-        three.assert_keys(0);
-    }
-}
-
 /// Its keys came back in the partitions that happened to have no other file.
 #[test]
 fn a_backup_at_one_member_is_refused_with_the_remedy() {
@@ -218,18 +155,6 @@ fn a_backup_at_one_member_is_refused_with_the_remedy() {
     three.assert_keys(0);
     assert!(three.0[0].log().contains("run: shoal restore"), "{}", three.logs());
     assert!(three.0[0].dir.join("dump.rdb.not-loaded-1").exists());
-}
-
-/// Its former identity was waited for for ten minutes. The first node has no `join`, so it comes back alone.
-#[test]
-fn a_node_that_is_back_without_its_disk_is_not_waited_for() {
-    for wiped in [2, 0] {
-        let Some(mut three) = Three::start(ALWAYS) else { return };
-        three.0.iter_mut().for_each(Host::kill);
-        three.wipe(wiped);
-        three.0.iter_mut().for_each(Host::spawn);
-        assert_eq!(three.existing(1), KEYS, "{}", three.logs());
-    }
 }
 
 #[test]
@@ -281,4 +206,83 @@ fn a_recovery_counts_what_comes_from_a_snapshot() {
     let reply = says(&mut three.connect(0), "CLUSTER RECOVER FORCE");
     assert!(reply.contains(" 0 begin anew") && !reply.contains(" 0 go on"), "{reply}");
     three.assert_keys(KEYS);
+}
+
+mod long {
+    use super::*;
+
+    /// A node that stopped replaced its file by one without the partitions that it had just handed over.
+    #[test]
+    fn a_save_outlasts_a_rolling_restart_and_a_power_cut() {
+        let Some(mut three) = Three::start(RULES) else { return };
+        three.save();
+        (0..3).for_each(|at| three.restart(at));
+        three.kill_and_start_all();
+        three.assert_keys(KEYS);
+    }
+
+    #[test]
+    fn an_old_snapshot_is_kept_until_the_new_holders_have_saved() {
+        let Some(mut three) = Three::alone(RULES) else { return };
+        three.save();
+        three.join(&[&SLOW_DISK, RULES].concat());
+        three.drain(0);
+        let status = three.await_status(0, &["left to do: nothing", "has the last saved copy of 256"], 1);
+        assert!(!status.contains("drained:"), "{status}");
+        // It saves without the partitions, which the other node never finishes saving.
+        three.0[0].stop();
+        assert_eq!(three.kept_files(), 1, "{}", three.logs());
+        three.0[1].args.drain(..SLOW_DISK.len());
+        three.kill_and_start_all();
+        three.assert_keys(KEYS);
+        three.await_settled(2);
+        eventually("it is removed", || three.kept_files() == 0);
+        three.kill_and_start_all();
+        three.assert_keys(KEYS);
+    }
+
+    /// Without `save`, the new nodes had no files, and the only saved copies were forgotten with the old ones.
+    #[test]
+    fn a_save_by_hand_outlasts_the_replacement_of_all_nodes() {
+        let Some(mut three) = Three::alone(&[]) else { return };
+        three.join(&[]);
+        three.save();
+        three.join(&[]);
+        for node in [three.drain(0), three.drain(1)] {
+            three.await_status(three.0.len() - 1, &[&format!("drained: {node}")], 1);
+            three.0.remove(0).stop();
+            let mut client = three.connect(three.0.len() - 1);
+            eventually("it is forgotten", || says(&mut client, &format!("CLUSTER FORGET {node}")) == "+OK");
+        }
+        three.kill_and_start_all();
+        three.assert_keys(KEYS);
+    }
+
+    /// The logs had the keys that hand-overs had brought, and none of their deletions.
+    #[test]
+    fn deleted_keys_of_a_cache_without_replicas_stay_deleted() {
+        for is_replicated_again in [false, true] {
+            let args = [ALWAYS, &["--cache", "pages", "db=0", "replicated=no"]].concat();
+            let Some(mut three) = Three::start(&args) else { return };
+            three.delete(0, 0..KEYS);
+            if is_replicated_again {
+                assert_eq!(says(&mut three.connect(0), "CACHE SET pages replicated=yes"), "+OK");
+                assert_eq!(says(&mut three.connect(0), "SET other value"), "+OK");
+            }
+            three.kill_and_start_all();
+            three.assert_keys(0);
+        }
+    }
+
+    /// Its former identity was waited for for ten minutes. The first node has no `join`, so it comes back alone.
+    #[test]
+    fn a_node_that_is_back_without_its_disk_is_not_waited_for() {
+        for wiped in [2, 0] {
+            let Some(mut three) = Three::start(ALWAYS) else { return };
+            three.0.iter_mut().for_each(Host::kill);
+            three.wipe(wiped);
+            three.0.iter_mut().for_each(Host::spawn);
+            assert_eq!(three.existing(1), KEYS, "{}", three.logs());
+        }
+    }
 }

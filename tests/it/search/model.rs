@@ -275,12 +275,16 @@ fn one_node() {
     }
 }
 
-/// The indexes that are searched after the failover were kept by replicas until then.
-#[test]
-fn three_nodes_and_a_failover() {
-    let mut cluster = Cluster::start(3);
-    create(&cluster.nodes[0]);
-    run(&cluster.nodes, 4, 100);
-    drop(cluster.nodes.remove(0));
-    run(&cluster.nodes, 5, 40);
+mod long {
+    use super::*;
+
+    /// The indexes that are searched after the failover were kept by replicas until then.
+    #[test]
+    fn three_nodes_and_a_failover() {
+        let mut cluster = Cluster::start(3);
+        create(&cluster.nodes[0]);
+        run(&cluster.nodes, 4, 100);
+        drop(cluster.nodes.remove(0));
+        run(&cluster.nodes, 5, 40);
+    }
 }

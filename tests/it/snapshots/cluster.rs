@@ -21,66 +21,6 @@ fn fetched(node: &Server, option: &str) -> Option<TempDir> {
 }
 
 #[test]
-fn one_file_of_a_cluster_loads_in_redis_and_restores_the_cluster() {
-    let cluster = Cluster::start_with(3, &PATIENT);
-    let mut client = cluster.nodes[0].connect();
-    write_all_types(&mut client);
-    let alone = node(&[]);
-    write_all_types(&mut alone.connect());
-    let expected = contents(&mut alone.connect());
-    let Some(dir) = fetched(&cluster.nodes[1], "--rdb") else { return };
-    if let Some(redis) = other_in("redis-server", &dir) {
-        assert_eq!(contents(&mut loaded(&redis)), expected);
-    }
-    let functions = fetched(&cluster.nodes[2], "--functions-rdb").expect("it is installed");
-    assert_eq!(pipeline(&mut loaded(&node_in(&functions, &[])), ["FCALL answer 0", "DBSIZE"]), [":42", ":0"]);
-    assert!(cluster.nodes.iter().all(|node| !node.dir().join("dump.rdb").exists()));
-    drop(cluster);
-
-    let first = member_with(None, &[&PATIENT[..], &["--dir", &dir.to_string_lossy()]].concat());
-    loaded(&first);
-    let others = [(); 2].map(|()| member_with(Some(&first), &PATIENT));
-    let restored = Cluster { nodes: [first].into_iter().chain(others).collect() };
-    restored.settle(3);
-    // A client that takes no mark at the end is told the length.
-    let mut stream = BufReader::new(crate::harness::raw(restored.nodes[2].resp_addr()));
-    stream.get_mut().write_all(b"SYNC\r\n").expect("it is sent");
-    let (mut line, mut file, again) = (String::new(), Vec::new(), directory());
-    stream.read_line(&mut line).and_then(|_| stream.read_to_end(&mut file)).expect("a file");
-    assert_eq!(line, format!("${}\r\n", file.len()));
-    std::fs::write(again.join("dump.rdb"), file).expect("room for it");
-    assert_eq!(contents(&mut loaded(&node_in(&again, &[]))), expected);
-}
-
-#[test]
-fn no_snapshot_of_a_cluster_holds_half_of_a_transaction() {
-    let cluster = Cluster::start_with(3, &[&PATIENT[..], &["--rdb-key-save-delay", "200"]].concat());
-    let nodes: Vec<&Server> = cluster.nodes.iter().collect();
-    open_accounts(&mut nodes[0].connect());
-    amid_transfers(&nodes, || {
-        for (node, line) in nodes.iter().zip(["SAVE", "BGSAVE"]) {
-            let mut client = node.connect();
-            assert!(says(&mut client, line).starts_with('+'), "{}", cluster.logs());
-            await_saved(&mut client);
-            // Each key is taken from any file that has it.
-            let dir = directory();
-            let merged = node_in(&dir, &[]);
-            // It must have looked for a file before one is there.
-            loaded(&merged);
-            for node in &nodes {
-                std::fs::copy(node.dir().join("dump.rdb"), dir.join("dump.rdb"))
-                    .expect("each node has saved");
-                assert_eq!(says(&mut merged.connect(), "DEBUG RELOAD NOSAVE NOFLUSH MERGE"), "+OK");
-            }
-            assert!(audit(&mut merged.connect()));
-            if let Some(dir) = fetched(node, "--rdb") {
-                assert!(audit(&mut loaded(&node_in(&dir, &[]))));
-            }
-        }
-    });
-}
-
-#[test]
 fn a_node_that_cannot_save_is_named() {
     let lost = directory();
     let first = member_with(None, &[&PATIENT[..], &["--enable-protected-configs", "yes"]].concat());
@@ -134,28 +74,95 @@ fn a_node_that_joins_keeps_its_snapshot_aside() {
     assert_eq!(std::fs::read(dir.join("dump.rdb.before-joining")).unwrap(), backup);
 }
 
-/// While a slow client read one node's large value, the other nodes were asked nothing, and gave up after 90 seconds.
-#[test]
-fn the_other_nodes_wait_while_a_large_value_is_read_slowly() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--rdbcompression", "no"]);
-    let elements = format!(" {}", "e".repeat(10_000)).repeat(100);
-    for node in &cluster.nodes {
-        let (mut client, line) = (node.connect(), format!("RPUSH {}{elements}", key_at(node, "large")));
-        (0..32).for_each(|_| assert!(says(&mut client, &line).starts_with(':')));
+mod long {
+    use super::*;
+
+    #[test]
+    fn one_file_of_a_cluster_loads_in_redis_and_restores_the_cluster() {
+        let cluster = Cluster::start_with(3, &PATIENT);
+        let mut client = cluster.nodes[0].connect();
+        write_all_types(&mut client);
+        let alone = node(&[]);
+        write_all_types(&mut alone.connect());
+        let expected = contents(&mut alone.connect());
+        let Some(dir) = fetched(&cluster.nodes[1], "--rdb") else { return };
+        if let Some(redis) = other_in("redis-server", &dir) {
+            assert_eq!(contents(&mut loaded(&redis)), expected);
+        }
+        let functions = fetched(&cluster.nodes[2], "--functions-rdb").expect("it is installed");
+        assert_eq!(
+            pipeline(&mut loaded(&node_in(&functions, &[])), ["FCALL answer 0", "DBSIZE"]),
+            [":42", ":0"]
+        );
+        assert!(cluster.nodes.iter().all(|node| !node.dir().join("dump.rdb").exists()));
+        drop(cluster);
+
+        let first = member_with(None, &[&PATIENT[..], &["--dir", &dir.to_string_lossy()]].concat());
+        loaded(&first);
+        let others = [(); 2].map(|()| member_with(Some(&first), &PATIENT));
+        let restored = Cluster { nodes: [first].into_iter().chain(others).collect() };
+        restored.settle(3);
+        // A client that takes no mark at the end is told the length.
+        let mut stream = BufReader::new(crate::harness::raw(restored.nodes[2].resp_addr()));
+        stream.get_mut().write_all(b"SYNC\r\n").expect("it is sent");
+        let (mut line, mut file, again) = (String::new(), Vec::new(), directory());
+        stream.read_line(&mut line).and_then(|_| stream.read_to_end(&mut file)).expect("a file");
+        assert_eq!(line, format!("${}\r\n", file.len()));
+        std::fs::write(again.join("dump.rdb"), file).expect("room for it");
+        assert_eq!(contents(&mut loaded(&node_in(&again, &[]))), expected);
     }
-    let mut stream = BufReader::new(crate::harness::raw(cluster.nodes[0].resp_addr()));
-    let mut line = String::new();
-    for request in ["REPLCONF capa eof\r\n", "REPLCONF rdb-only 1\r\n", "SYNC\r\n"] {
-        stream.get_mut().write_all(request.as_bytes()).expect("it is sent");
-        line.clear();
-        stream.read_line(&mut line).expect("a reply");
+
+    #[test]
+    fn no_snapshot_of_a_cluster_holds_half_of_a_transaction() {
+        let cluster = Cluster::start_with(3, &[&PATIENT[..], &["--rdb-key-save-delay", "200"]].concat());
+        let nodes: Vec<&Server> = cluster.nodes.iter().collect();
+        open_accounts(&mut nodes[0].connect());
+        amid_transfers(&nodes, || {
+            for (node, line) in nodes.iter().zip(["SAVE", "BGSAVE"]) {
+                let mut client = node.connect();
+                assert!(says(&mut client, line).starts_with('+'), "{}", cluster.logs());
+                await_saved(&mut client);
+                // Each key is taken from any file that has it.
+                let dir = directory();
+                let merged = node_in(&dir, &[]);
+                // It must have looked for a file before one is there.
+                loaded(&merged);
+                for node in &nodes {
+                    std::fs::copy(node.dir().join("dump.rdb"), dir.join("dump.rdb"))
+                        .expect("each node has saved");
+                    assert_eq!(says(&mut merged.connect(), "DEBUG RELOAD NOSAVE NOFLUSH MERGE"), "+OK");
+                }
+                assert!(audit(&mut merged.connect()));
+                if let Some(dir) = fetched(node, "--rdb") {
+                    assert!(audit(&mut loaded(&node_in(&dir, &[]))));
+                }
+            }
+        });
     }
-    let mark = line.trim_end().strip_prefix("$EOF:").expect("a mark");
-    let mut bytes = vec![0; 150_000];
-    for _ in 0..100 {
-        stream.read_exact(&mut bytes).expect("a part");
-        std::thread::sleep(std::time::Duration::from_secs(1));
+
+    /// While a slow client read one node's large value, the other nodes were asked nothing, and gave up after 90 seconds.
+    #[test]
+    fn the_other_nodes_wait_while_a_large_value_is_read_slowly() {
+        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--rdbcompression", "no"]);
+        let elements = format!(" {}", "e".repeat(10_000)).repeat(100);
+        for node in &cluster.nodes {
+            let (mut client, line) = (node.connect(), format!("RPUSH {}{elements}", key_at(node, "large")));
+            (0..32).for_each(|_| assert!(says(&mut client, &line).starts_with(':')));
+        }
+        let mut stream = BufReader::new(crate::harness::raw(cluster.nodes[0].resp_addr()));
+        let mut line = String::new();
+        for request in ["REPLCONF capa eof\r\n", "REPLCONF rdb-only 1\r\n", "SYNC\r\n"] {
+            stream.get_mut().write_all(request.as_bytes()).expect("it is sent");
+            line.clear();
+            stream.read_line(&mut line).expect("a reply");
+        }
+        let mark = line.trim_end().strip_prefix("$EOF:").expect("a mark");
+        let mut bytes = vec![0; 150_000];
+        for _ in 0..100 {
+            stream.read_exact(&mut bytes).expect("a part");
+            std::thread::sleep(std::time::Duration::from_secs(1));
+        }
+        stream.read_to_end(&mut bytes).expect("the rest");
+        assert!(bytes.ends_with(mark.as_bytes()), "{}", cluster.logs());
     }
-    stream.read_to_end(&mut bytes).expect("the rest");
-    assert!(bytes.ends_with(mark.as_bytes()), "{}", cluster.logs());
 }

@@ -234,61 +234,66 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
     assert!(small.near_cache_stats().bytes > 16_000);
 }
 
-#[tokio::test]
-async fn calls_and_the_near_cache_go_on_through_a_failover_and_stop_without_a_majority() {
-    let ([first, second, third], _files) = three(&[]).await;
-    let (near, other) = (third.cache("shop").with_near_cache(1 << 20), second.cache("shop"));
-    let (doomed, options) = (first.cache("shop"), Options::new());
-    warm(&near, &doomed, 1).await;
+mod long {
+    use super::*;
 
-    // The node dies in the middle of a computation, and another takes over.
-    let die = async {
-        first.stop();
-        assert!(all_are(&other, Some(1)).await);
-        set_all(&other, 2).await;
-        follows(&near, Some(2), "a failover").await;
-        assert_eq!(
-            in_time(near.get_or_compute("page", &options, async { Ok::<_, Error>(2) })).await.unwrap(),
-            2
-        );
-        Ok(1)
-    };
-    assert!(matches!(doomed.get_or_compute("page", &options, die).await, Err(Error::Stopped)));
+    #[tokio::test]
+    async fn calls_and_the_near_cache_go_on_through_a_failover_and_stop_without_a_majority() {
+        let ([first, second, third], _files) = three(&[]).await;
+        let (near, other) = (third.cache("shop").with_near_cache(1 << 20), second.cache("shop"));
+        let (doomed, options) = (first.cache("shop"), Options::new());
+        warm(&near, &doomed, 1).await;
 
-    warm(&near, &other, 3).await;
-    second.stop();
-    eventually("the lease ends", async || !third.state().cluster.has_lease()).await;
-    let mut reads = JoinSet::new();
-    for key in keys() {
-        let near = near.clone();
-        reads.spawn(async move { near.get::<u32>(&key).await });
-    }
-    assert!(timeout(Duration::from_millis(200), reads.join_next()).await.is_err());
-    third.stop();
-    assert!(in_time(reads.join_all()).await.iter().all(|read| matches!(read, Err(Error::Stopped))));
-}
-
-/// The locks of the computations must last while their renewals wait for the new primary.
-#[tokio::test]
-async fn values_that_are_computed_during_a_slow_failover_are_stored() {
-    let ([first, second, _third], _files) = three(&[("cluster-lease-time", "5000")]).await;
-    let shop = second.cache("shop");
-    let steps = Arc::new(tokio::sync::Barrier::new(KEYS + 1));
-    let mut computations = JoinSet::new();
-    for key in keys() {
-        let (shop, steps) = (shop.clone(), Arc::clone(&steps));
-        let compute = async move {
-            steps.wait().await;
-            steps.wait().await;
-            Ok::<u32, Error>(1)
+        // The node dies in the middle of a computation, and another takes over.
+        let die = async {
+            first.stop();
+            assert!(all_are(&other, Some(1)).await);
+            set_all(&other, 2).await;
+            follows(&near, Some(2), "a failover").await;
+            assert_eq!(
+                in_time(near.get_or_compute("page", &options, async { Ok::<_, Error>(2) })).await.unwrap(),
+                2
+            );
+            Ok(1)
         };
-        computations.spawn(async move { shop.get_or_compute(&key, &Options::new(), compute).await.unwrap() });
+        assert!(matches!(doomed.get_or_compute("page", &options, die).await, Err(Error::Stopped)));
+
+        warm(&near, &other, 3).await;
+        second.stop();
+        eventually("the lease ends", async || !third.state().cluster.has_lease()).await;
+        let mut reads = JoinSet::new();
+        for key in keys() {
+            let near = near.clone();
+            reads.spawn(async move { near.get::<u32>(&key).await });
+        }
+        assert!(timeout(Duration::from_millis(200), reads.join_next()).await.is_err());
+        third.stop();
+        assert!(in_time(reads.join_all()).await.iter().all(|read| matches!(read, Err(Error::Stopped))));
     }
-    in_time(steps.wait()).await;
-    first.stop();
-    eventually("the others take over", async || ask(&second, "CLUSTER INFO").contains("cluster_size:2"))
-        .await;
-    in_time(steps.wait()).await;
-    in_time(computations.join_all()).await;
-    assert!(all_are(&shop, Some(1)).await);
+
+    /// The locks of the computations must last while their renewals wait for the new primary.
+    #[tokio::test]
+    async fn values_that_are_computed_during_a_slow_failover_are_stored() {
+        let ([first, second, _third], _files) = three(&[("cluster-lease-time", "5000")]).await;
+        let shop = second.cache("shop");
+        let steps = Arc::new(tokio::sync::Barrier::new(KEYS + 1));
+        let mut computations = JoinSet::new();
+        for key in keys() {
+            let (shop, steps) = (shop.clone(), Arc::clone(&steps));
+            let compute = async move {
+                steps.wait().await;
+                steps.wait().await;
+                Ok::<u32, Error>(1)
+            };
+            computations
+                .spawn(async move { shop.get_or_compute(&key, &Options::new(), compute).await.unwrap() });
+        }
+        in_time(steps.wait()).await;
+        first.stop();
+        eventually("the others take over", async || ask(&second, "CLUSTER INFO").contains("cluster_size:2"))
+            .await;
+        in_time(steps.wait()).await;
+        in_time(computations.join_all()).await;
+        assert!(all_are(&shop, Some(1)).await);
+    }
 }

@@ -162,30 +162,6 @@ fn checks_rights_first(cluster: &Cluster) {
     assert_eq!(ask(&mut cluster.nodes[2].connect(), "CLIENT KILL USER viewer").int(), Some(2));
 }
 
-#[test]
-fn a_silent_node_fails_only_the_kills_that_may_concern_it() {
-    let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "750"]);
-    let (_workers, ids) = at_each(&cluster, "worker");
-    let (_spared, spared) = at_each(&cluster, "spared");
-    let mut admin = cluster.nodes[0].connect();
-    signal(&cluster.nodes[2], "STOP");
-    assert_eq!(ids_in(&ask(&mut admin, "CLIENT LIST NAME worker")), sorted(&ids[..2]));
-    assert_eq!(ask(&mut admin, &format!("CLIENT UNBLOCK {}", ids[1])).int(), Some(0));
-    assert_eq!(ask(&mut admin, &format!("CLIENT KILL ID {} {}", ids[1], ids[1] + 1000)).int(), Some(1));
-    let unreachable = format!("UNREACHABLE node {}: ", cluster.nodes[2].resp_addr());
-    for (request, count) in [(format!("CLIENT UNBLOCK {}", ids[2]), 0), ("CLIENT KILL NAME worker".into(), 1)]
-    {
-        let error = text(&ask(&mut admin, &request));
-        assert!(error.starts_with(&unreachable) && error.contains(&format!("reached {count} ")), "{error}");
-    }
-
-    // A process that has ended has no clients.
-    drop(cluster.nodes.pop());
-    assert_eq!(ask(&mut admin, &format!("CLIENT KILL ID {}", spared[2])).int(), Some(0));
-    assert_eq!(ids_in(&ask(&mut admin, "CLIENT LIST NAME spared")), sorted(&spared[..2]));
-    assert_eq!(ask(&mut admin, "CLIENT KILL NAME spared").int(), Some(2));
-}
-
 /// Nodes that were alone had counted their clients from 1, and kept these when they met.
 #[test]
 fn ids_from_before_a_meeting_name_one_client_and_redirections_keep_nodes_apart() {
@@ -205,4 +181,36 @@ fn ids_from_before_a_meeting_name_one_client_and_redirections_keep_nodes_apart()
     assert_eq!(text(&ask(&mut clients[0], "CONFIG SET redirect moved")), "OK");
     assert_eq!(ids_in(&ask(&mut clients[0], &format!("CLIENT {both}"))), ids[..1]);
     assert_eq!(ask(&mut clients[0], &format!("CLIENT KILL ID {}", ids[1])).int(), Some(0));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_fails_only_the_kills_that_may_concern_it() {
+        let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "750"]);
+        let (_workers, ids) = at_each(&cluster, "worker");
+        let (_spared, spared) = at_each(&cluster, "spared");
+        let mut admin = cluster.nodes[0].connect();
+        signal(&cluster.nodes[2], "STOP");
+        assert_eq!(ids_in(&ask(&mut admin, "CLIENT LIST NAME worker")), sorted(&ids[..2]));
+        assert_eq!(ask(&mut admin, &format!("CLIENT UNBLOCK {}", ids[1])).int(), Some(0));
+        assert_eq!(ask(&mut admin, &format!("CLIENT KILL ID {} {}", ids[1], ids[1] + 1000)).int(), Some(1));
+        let unreachable = format!("UNREACHABLE node {}: ", cluster.nodes[2].resp_addr());
+        for (request, count) in
+            [(format!("CLIENT UNBLOCK {}", ids[2]), 0), ("CLIENT KILL NAME worker".into(), 1)]
+        {
+            let error = text(&ask(&mut admin, &request));
+            assert!(
+                error.starts_with(&unreachable) && error.contains(&format!("reached {count} ")),
+                "{error}"
+            );
+        }
+
+        // A process that has ended has no clients.
+        drop(cluster.nodes.pop());
+        assert_eq!(ask(&mut admin, &format!("CLIENT KILL ID {}", spared[2])).int(), Some(0));
+        assert_eq!(ids_in(&ask(&mut admin, "CLIENT LIST NAME spared")), sorted(&spared[..2]));
+        assert_eq!(ask(&mut admin, "CLIENT KILL NAME spared").int(), Some(2));
+    }
 }

@@ -26,33 +26,6 @@ fn line_with(monitor: &mut Client, part: &str) -> String {
         .expect("endless")
 }
 
-#[test]
-fn one_node_shows_all_and_names_those_that_do_not_answer() {
-    let mut cluster = Cluster::start_with(3, &PATIENT);
-    let addresses: Vec<String> = cluster.nodes.iter().map(address).collect();
-    each_node_answers_for_itself(&cluster);
-    let mut monitor = cluster.nodes[0].connect();
-    assert_eq!(ask(&mut monitor, "MONITOR EACH").to_string(), "+OK");
-    let long = "x".repeat(200_000);
-    for (node, address) in cluster.nodes.iter().zip(&addresses) {
-        node.connect().call(&["ECHO", &long]).expect("a reply");
-        assert!(line_with(&mut monitor, "ECHO").ends_with(&format!("] [{address}] \"ECHO\" \"{long}\"")));
-    }
-
-    // One node dies and another hangs, so there is no majority.
-    drop(cluster.nodes.pop());
-    line_with(&mut monitor, &format!("UNREACHABLE node {}", addresses[2]));
-    signal(&cluster.nodes[1], "STOP");
-    let answers = ask(&mut cluster.nodes[0].connect(), "CLUSTER EACH PING");
-    assert_eq!(text(&field(&answers, &addresses[0])), "PONG");
-    for address in &addresses[1..] {
-        let answer = field(&answers, address);
-        assert!(answer.to_string().starts_with(&format!("-UNREACHABLE node {address}: ")), "{answer}");
-        eventually("its figures are gone", || figures(&cluster.nodes[0], address) == ["-"; 6]);
-    }
-    assert_eq!(figures(&cluster.nodes[0], &addresses[0])[1], "none");
-}
-
 fn each_node_answers_for_itself(cluster: &Cluster) {
     let (asked, other) = (&cluster.nodes[0], &cluster.nodes[2]);
     let mut named = other.connect();
@@ -124,4 +97,35 @@ fn the_status_comes_while_a_script_is_slow() {
     let status = say(&node, "CLUSTER STATUS");
     assert!(status.contains("a script has exceeded busy-reply-threshold"), "{status}");
     assert_eq!(say(&node, "SCRIPT KILL"), "OK");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn one_node_shows_all_and_names_those_that_do_not_answer() {
+        let mut cluster = Cluster::start_with(3, &PATIENT);
+        let addresses: Vec<String> = cluster.nodes.iter().map(address).collect();
+        each_node_answers_for_itself(&cluster);
+        let mut monitor = cluster.nodes[0].connect();
+        assert_eq!(ask(&mut monitor, "MONITOR EACH").to_string(), "+OK");
+        let long = "x".repeat(200_000);
+        for (node, address) in cluster.nodes.iter().zip(&addresses) {
+            node.connect().call(&["ECHO", &long]).expect("a reply");
+            assert!(line_with(&mut monitor, "ECHO").ends_with(&format!("] [{address}] \"ECHO\" \"{long}\"")));
+        }
+
+        // One node dies and another hangs, so there is no majority.
+        drop(cluster.nodes.pop());
+        line_with(&mut monitor, &format!("UNREACHABLE node {}", addresses[2]));
+        signal(&cluster.nodes[1], "STOP");
+        let answers = ask(&mut cluster.nodes[0].connect(), "CLUSTER EACH PING");
+        assert_eq!(text(&field(&answers, &addresses[0])), "PONG");
+        for address in &addresses[1..] {
+            let answer = field(&answers, address);
+            assert!(answer.to_string().starts_with(&format!("-UNREACHABLE node {address}: ")), "{answer}");
+            eventually("its figures are gone", || figures(&cluster.nodes[0], address) == ["-"; 6]);
+        }
+        assert_eq!(figures(&cluster.nodes[0], &addresses[0])[1], "none");
+    }
 }

@@ -10,34 +10,38 @@ fn in_zone(seed: Option<&Server>, zone: &str) -> Server {
     member_with(seed, &[&PATIENT[..], &["--availability-zone", zone]].concat())
 }
 
-#[test]
-fn a_cluster_warns_until_it_can_lose_any_zone_and_then_does() {
-    let mut cluster = Cluster { nodes: vec![in_zone(None, "a")] };
-    for zone in ["a", "b", "b"] {
-        cluster.nodes.push(in_zone(Some(&cluster.nodes[0]), zone));
-    }
-    cluster.settle(4);
-    let critical =
-        |node: &Server, count| say(node, "INFO cluster").contains(&format!("zones_critical:{count}\r"));
-    let warning = "would stop the cluster, as the voters elsewhere are no majority";
-    cluster.await_that("one zone has most voters, and the other half of the hint holders", || {
-        critical(&cluster.nodes[0], 2)
-            && cluster.status().contains(warning)
-            && cluster.logs().contains(warning)
-    });
-    let mut client = cluster.nodes[0].connect();
-    (0..100).for_each(|at| assert_eq!(text(&ask(&mut client, &format!("SET k{at} {at}"))), "OK"));
+mod long {
+    use super::*;
 
-    assert_eq!(say(&cluster.nodes[3], "CONFIG SET availability-zone c"), "OK");
-    cluster.await_that("no zone is critical", || cluster.nodes.iter().all(|node| critical(node, 0)));
-    cluster.settle(4);
-    // The voters of before are needed until the change is committed, as it is before any later one.
-    assert_eq!(say(&cluster.nodes[2], "CONFIG SET lfu-log-factor 9"), "OK");
-    cluster.nodes.drain(..2).for_each(drop);
-    let mut client = cluster.nodes[0].connect();
-    // The successors waited for the hint holders of the zone, as if these had been a majority.
-    for at in 0..100 {
-        assert_eq!(text(&ask(&mut client, &format!("GET k{at}"))), at.to_string(), "{}", cluster.logs());
+    #[test]
+    fn a_cluster_warns_until_it_can_lose_any_zone_and_then_does() {
+        let mut cluster = Cluster { nodes: vec![in_zone(None, "a")] };
+        for zone in ["a", "b", "b"] {
+            cluster.nodes.push(in_zone(Some(&cluster.nodes[0]), zone));
+        }
+        cluster.settle(4);
+        let critical =
+            |node: &Server, count| say(node, "INFO cluster").contains(&format!("zones_critical:{count}\r"));
+        let warning = "would stop the cluster, as the voters elsewhere are no majority";
+        cluster.await_that("one zone has most voters, and the other half of the hint holders", || {
+            critical(&cluster.nodes[0], 2)
+                && cluster.status().contains(warning)
+                && cluster.logs().contains(warning)
+        });
+        let mut client = cluster.nodes[0].connect();
+        (0..100).for_each(|at| assert_eq!(text(&ask(&mut client, &format!("SET k{at} {at}"))), "OK"));
+
+        assert_eq!(say(&cluster.nodes[3], "CONFIG SET availability-zone c"), "OK");
+        cluster.await_that("no zone is critical", || cluster.nodes.iter().all(|node| critical(node, 0)));
+        cluster.settle(4);
+        // The voters of before are needed until the change is committed, as it is before any later one.
+        assert_eq!(say(&cluster.nodes[2], "CONFIG SET lfu-log-factor 9"), "OK");
+        cluster.nodes.drain(..2).for_each(drop);
+        let mut client = cluster.nodes[0].connect();
+        // The successors waited for the hint holders of the zone, as if these had been a majority.
+        for at in 0..100 {
+            assert_eq!(text(&ask(&mut client, &format!("GET k{at}"))), at.to_string(), "{}", cluster.logs());
+        }
+        assert_eq!(text(&ask(&mut client, "SET after 1")), "OK");
     }
-    assert_eq!(text(&ask(&mut client, "SET after 1")), "OK");
 }

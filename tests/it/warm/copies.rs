@@ -85,36 +85,6 @@ fn three_nodes_copy_large_values_in_steps() {
     large_values_are_changed_in_steps(&Cluster::start_with(3, &PATIENT).nodes);
 }
 
-#[test]
-fn a_redis_cluster_gets_the_writes_through_a_stall_and_a_failover() {
-    let Some(mut shards) = crate::import::cluster::redis_cluster("redis-server", &[]) else { return };
-    let [node, proxy] = [(); 2].map(|()| node("redis-cluster", &[shards[1].resp_addr()]));
-    run(&proxy, &["CONFIG SET upstream-mode proxy"]);
-    run(&node, &[COPY]);
-    fill(&node);
-    run(&node, EDITS);
-    assert_same(from_ref(&node), &proxy);
-    // These replies do not wait for long, but a missing key could not be fetched.
-    let edits = Vec::from_iter(EDITS.iter().copied().filter(|edit| !edit.contains("nothing")));
-    let edit_during_fault = || {
-        run(&node, &["CONFIG SET upstream-timeout 100"]);
-        run(&node, &edits);
-        assert_eq!(figure(&node, "in_sync"), 0.0);
-        run(&node, &["CONFIG SET upstream-timeout 2000"]);
-    };
-    run(&shards[1], &["CLIENT PAUSE 60000 WRITE"]);
-    edit_during_fault();
-    run(&shards[1], &["CLIENT UNPAUSE"]);
-    assert_same(from_ref(&node), &proxy);
-    let mut primary = shards[0].connect();
-    check(&mut primary, &[("SET {b} last", "+OK")]);
-    eventually("the replica has everything", || says(&mut primary, "WAIT 1 100") == ":1");
-    drop(shards.remove(0));
-    edit_during_fault();
-    run(&shards[1], &["CLUSTER FAILOVER TAKEOVER"]);
-    assert_same(from_ref(&node), &proxy);
-}
-
 /// A client that went back right after such a reply could miss its own write.
 #[test]
 fn the_reply_to_a_distributed_transaction_waits_for_the_servers() {
@@ -225,4 +195,38 @@ fn going_from_remove_to_copy_refills_a_server_that_has_lost_its_keys() {
     run(&old, &["FLUSHALL"]);
     run(&node, &COPY_ALL);
     assert_same(from_ref(&node), &old);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_redis_cluster_gets_the_writes_through_a_stall_and_a_failover() {
+        let Some(mut shards) = crate::import::cluster::redis_cluster("redis-server", &[]) else { return };
+        let [node, proxy] = [(); 2].map(|()| node("redis-cluster", &[shards[1].resp_addr()]));
+        run(&proxy, &["CONFIG SET upstream-mode proxy"]);
+        run(&node, &[COPY]);
+        fill(&node);
+        run(&node, EDITS);
+        assert_same(from_ref(&node), &proxy);
+        // These replies do not wait for long, but a missing key could not be fetched.
+        let edits = Vec::from_iter(EDITS.iter().copied().filter(|edit| !edit.contains("nothing")));
+        let edit_during_fault = || {
+            run(&node, &["CONFIG SET upstream-timeout 100"]);
+            run(&node, &edits);
+            assert_eq!(figure(&node, "in_sync"), 0.0);
+            run(&node, &["CONFIG SET upstream-timeout 2000"]);
+        };
+        run(&shards[1], &["CLIENT PAUSE 60000 WRITE"]);
+        edit_during_fault();
+        run(&shards[1], &["CLIENT UNPAUSE"]);
+        assert_same(from_ref(&node), &proxy);
+        let mut primary = shards[0].connect();
+        check(&mut primary, &[("SET {b} last", "+OK")]);
+        eventually("the replica has everything", || says(&mut primary, "WAIT 1 100") == ":1");
+        drop(shards.remove(0));
+        edit_during_fault();
+        run(&shards[1], &["CLUSTER FAILOVER TAKEOVER"]);
+        assert_same(from_ref(&node), &proxy);
+    }
 }

@@ -112,11 +112,6 @@ fn a_lone_node_builds_on_the_later_writes() {
 }
 
 #[test]
-fn a_cluster_builds_on_the_later_writes() {
-    later_writes_and_deletes_outlast_a_crash(3);
-}
-
-#[test]
 fn items_of_a_memcached_are_checked_too() {
     let old = memcached();
     let Some(mut host) = host("memcached", old.memcached_addr()) else { return };
@@ -322,4 +317,13 @@ fn an_invalidation_sends_no_value_of_a_snapshot() {
     let Some(host) = with_suspects("memcached", old.memcached_addr(), "k saved") else { return };
     assert_eq!(ask(host.server(), "md k I|md k I"), "HD|HD");
     assert_eq!(ask(&old, "get k"), "VALUE k 0 5|later|END");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_cluster_builds_on_the_later_writes() {
+        later_writes_and_deletes_outlast_a_crash(3);
+    }
 }

@@ -144,26 +144,32 @@ fn the_sample_of_a_log_with_pending_writes_is_loaded() {
     eventually("the other key is fetched", || says(&mut client, "GET paid") == "\"old\"");
 }
 
-#[test]
-fn a_removal_that_fails_outlasts_moves_and_a_failover() {
-    let keys: Vec<String> = (0..60).map(|n| format!("k{n}")).collect();
-    let (old, relay) = old_with(&keys.iter().map(String::as_str).collect::<Vec<_>>());
-    let mut cluster = Cluster::start_with(2, &PATIENT);
-    set_upstream(&cluster.nodes[0], &upstream("memcached", &[relay.addr]));
-    relay.set(Mode::Dead);
-    let (mut client, exists) = (cluster.nodes[0].connect(), format!("EXISTS {}", keys.join(" ")));
-    check(&mut client, &[(&format!("DEL {}", keys[..30].join(" ")), ":0")]);
-    cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &PATIENT));
-    cluster.settle(3);
-    check(&mut client, &[(&format!("DEL {}", keys[30..].join(" ")), ":0")]);
-    revive(&relay, &old, Mode::KeepsKeys, &cluster.nodes);
-    check(&mut client, &[(&exists, ":0")]);
-    drop(cluster.nodes.remove(1));
-    cluster.await_that("others serve its keys", || {
-        says(&mut cluster.nodes[0].connect(), &exists).starts_with(':')
-    });
-    check(&mut client, &[(&exists, ":0")]);
-    assert_eq!(ask(&old, "mg k0|mg k59"), "HD|HD");
-    relay.set(Mode::Open);
-    eventually("the new primaries remove them", || ask(&old, &format!("get {}", keys.join(" "))) == "END");
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_removal_that_fails_outlasts_moves_and_a_failover() {
+        let keys: Vec<String> = (0..60).map(|n| format!("k{n}")).collect();
+        let (old, relay) = old_with(&keys.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut cluster = Cluster::start_with(2, &PATIENT);
+        set_upstream(&cluster.nodes[0], &upstream("memcached", &[relay.addr]));
+        relay.set(Mode::Dead);
+        let (mut client, exists) = (cluster.nodes[0].connect(), format!("EXISTS {}", keys.join(" ")));
+        check(&mut client, &[(&format!("DEL {}", keys[..30].join(" ")), ":0")]);
+        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &PATIENT));
+        cluster.settle(3);
+        check(&mut client, &[(&format!("DEL {}", keys[30..].join(" ")), ":0")]);
+        revive(&relay, &old, Mode::KeepsKeys, &cluster.nodes);
+        check(&mut client, &[(&exists, ":0")]);
+        drop(cluster.nodes.remove(1));
+        cluster.await_that("others serve its keys", || {
+            says(&mut cluster.nodes[0].connect(), &exists).starts_with(':')
+        });
+        check(&mut client, &[(&exists, ":0")]);
+        assert_eq!(ask(&old, "mg k0|mg k59"), "HD|HD");
+        relay.set(Mode::Open);
+        eventually("the new primaries remove them", || {
+            ask(&old, &format!("get {}", keys.join(" "))) == "END"
+        });
+    }
 }

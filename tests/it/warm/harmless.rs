@@ -92,12 +92,6 @@ fn one_node_destroys_nothing() {
 }
 
 #[test]
-fn three_nodes_destroy_nothing() {
-    let cluster = Cluster::start_with(3, &PATIENT);
-    nothing_is_destroyed(&cluster.nodes);
-}
-
-#[test]
 fn a_full_node_leaves_the_keys_upstream() {
     let old = redis();
     let node = node("redis", &[old.resp_addr()]);
@@ -126,33 +120,6 @@ fn a_deleted_key_does_not_return_with_an_earlier_ring() {
     run(&node, &["CONFIG SET upstream-hash md5", &format!("DEL {}", keys.join(" "))]);
     set_upstream(&node, &upstream("redis", &[first.resp_addr()]));
     check(&mut node.connect(), &[(&format!("EXISTS {}", keys.join(" ")), ":0"), ("EXISTS kept", ":1")]);
-}
-
-#[test]
-fn a_server_that_has_missed_forgotten_writes_is_refused_once() {
-    for cluster in [
-        Cluster { nodes: vec![crate::harness::node(&super::PATIENT)] },
-        Cluster::start_with(2, &super::PATIENT),
-    ] {
-        // In the cluster, the node that is asked has none of these keys.
-        let (old, owner, asked) = (redis(), &cluster.nodes[0], cluster.nodes.last().expect("a node"));
-        let tag =
-            if cluster.nodes.len() > 1 { crate::harness::cluster::key_at(owner, "k") } else { "k".into() };
-        let resume = format!("CONFIG SET upstream \"redis {}\"", old.resp_addr());
-        run(owner, &[&resume]);
-        set_upstream(owner, "");
-        for batch in 0..101 {
-            let words = Vec::from_iter(
-                ["DEL".into()].into_iter().chain((0..1000).map(|n| format!("{{{tag}}}{batch}:{n}"))),
-            );
-            assert_eq!(owner.connect().call(&words).expect("a reply").int(), Some(0));
-        }
-        let log = || std::fs::read_to_string(asked.dir().join("log")).expect("a log");
-        cluster.await_that("they are forgotten", || log().contains("no longer remembers"));
-        assert_refused(asked, &resume, "deleted values could return");
-        run(asked, &[&resume]);
-        run(owner, &["CONFIG SET upstream-timeout 7000"]);
-    }
 }
 
 /// While one server was dead, each retry deleted the key at all the others again.
@@ -184,4 +151,44 @@ fn a_confirmed_removal_is_not_repeated_even_after_a_restart() {
     host.start();
     eventually("it is made up", || figure(host.server(), "removals") == 1.0);
     assert_eq!(relays[1].count("delete k"), 1);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn three_nodes_destroy_nothing() {
+        let cluster = Cluster::start_with(3, &PATIENT);
+        nothing_is_destroyed(&cluster.nodes);
+    }
+
+    #[test]
+    fn a_server_that_has_missed_forgotten_writes_is_refused_once() {
+        for cluster in [
+            Cluster { nodes: vec![crate::harness::node(&crate::warm::PATIENT)] },
+            Cluster::start_with(2, &crate::warm::PATIENT),
+        ] {
+            // In the cluster, the node that is asked has none of these keys.
+            let (old, owner, asked) = (redis(), &cluster.nodes[0], cluster.nodes.last().expect("a node"));
+            let tag = if cluster.nodes.len() > 1 {
+                crate::harness::cluster::key_at(owner, "k")
+            } else {
+                "k".into()
+            };
+            let resume = format!("CONFIG SET upstream \"redis {}\"", old.resp_addr());
+            run(owner, &[&resume]);
+            set_upstream(owner, "");
+            for batch in 0..101 {
+                let words = Vec::from_iter(
+                    ["DEL".into()].into_iter().chain((0..1000).map(|n| format!("{{{tag}}}{batch}:{n}"))),
+                );
+                assert_eq!(owner.connect().call(&words).expect("a reply").int(), Some(0));
+            }
+            let log = || std::fs::read_to_string(asked.dir().join("log")).expect("a log");
+            cluster.await_that("they are forgotten", || log().contains("no longer remembers"));
+            assert_refused(asked, &resume, "deleted values could return");
+            run(asked, &[&resume]);
+            run(owner, &["CONFIG SET upstream-timeout 7000"]);
+        }
+    }
 }

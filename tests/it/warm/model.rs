@@ -338,11 +338,15 @@ fn one_node_follows_the_model() {
 }
 
 #[test]
-fn three_nodes_follow_the_model() {
-    follows_the_model(std::mem::take(&mut Cluster::start_with(3, &DIRECTIVES).nodes), 2, false);
-}
-
-#[test]
 fn documents_and_filters_follow_the_model() {
     follows_the_model(vec![harness::node(&DIRECTIVES)], 3, true);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn three_nodes_follow_the_model() {
+        follows_the_model(std::mem::take(&mut Cluster::start_with(3, &DIRECTIVES).nodes), 2, false);
+    }
 }

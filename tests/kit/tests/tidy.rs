@@ -309,25 +309,6 @@ fn files_open_with_what_they_are_for() {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// A long test that is renamed would return to `make test` unnoticed.
-#[test]
-fn the_long_tests_exist() {
-    let list = fs::read_to_string(root().join(".config/nextest.toml")).expect("the list is there");
-    let names: Vec<&str> = list
-        .lines()
-        .filter_map(|line| line.strip_suffix(')')?.split_once("test(="))
-        .map(|(_, name)| name)
-        .collect();
-    let files = sources("tests");
-    let exists = |name: &str| {
-        let (module, function) = name.rsplit_once("::").expect("a test in a module");
-        let (path, head) = (format!("/{}.rs", module.replace("::", "/")), format!("fn {function}("));
-        files.iter().any(|file| file.name.ends_with(&path) && file.text.contains(&head))
-    };
-    let gone: Vec<_> = names.iter().filter(|name| !exists(name)).collect();
-    assert!(!names.is_empty() && gone.is_empty(), "rename or remove them in .config/nextest.toml: {gone:?}");
-}
-
 #[test]
 fn references_are_found_however_they_are_written() {
     let text = "use crate::{a::{b, c}, d};\nuse crate::e;\nfn f() { crate::g::h() }\n// crate::i\nuse super::j;\n\
