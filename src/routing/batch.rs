@@ -1,7 +1,7 @@
 //! Gets the answers to the forwarded requests of one batch of a connection, wave by wave.
 
 use super::flight::Flight;
-use super::outcome::{Failure, may_lack_script};
+use super::outcome::Failure;
 use super::run::{self, Numbers};
 use super::{
     Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script,
@@ -416,7 +416,7 @@ fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut R
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(Ok(answer)) if !may_lack_script(&answer) => Some(without_report(answer, report)),
+        Poll::Ready(Ok(answer)) => Some(without_report(answer, report)),
         _ => None,
     }
 }

@@ -8,7 +8,6 @@
 //! runs this very code.
 
 mod attempts;
-pub(crate) mod protocol7;
 mod queues;
 mod shape;
 

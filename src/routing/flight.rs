@@ -7,7 +7,6 @@
 
 use super::here::{IfBlocked, run_here};
 use super::merge::merge;
-use super::outcome::may_lack_script;
 use super::run::{self, Numbers};
 use super::{
     Asked, Asks, Inserts, MIN_SHARED_BYTES, account, ask_all, into_vec, keep_capacity, large, without_report,
@@ -101,7 +100,7 @@ impl Flight {
         }
         for asked in &mut self.asked[self.arrived..] {
             if let Some(Asked { reply, .. }) = asked
-                && !ready!(reply.poll_ref(task)).as_ref().is_ok_and(|answer| !may_lack_script(answer))
+                && ready!(reply.poll_ref(task)).is_err()
             {
                 return Poll::Ready(false);
             }

@@ -274,9 +274,7 @@ fn send(
         header.write(out);
         write(out);
     };
-    let reply = if sender.peer().version == 7 && part.is_attempt() {
-        blocking::protocol7::send(sender, size, &with_header)?
-    } else if header.fits_bundle() {
+    let reply = if header.fits_bundle() {
         let (shared, own_part) = header.split();
         sender.try_request_bundled([&shared, header.user], size, veto, |out| {
             out.extend_from_slice(&own_part);

@@ -4,7 +4,7 @@ mod retry;
 mod split;
 
 use super::merge::{is_unserved, merge};
-use super::outcome::{Failure, old_node_lacks_script};
+use super::outcome::Failure;
 use super::run::Numbers;
 use super::{Asked, UNKNOWN, multiget, own_script};
 use crate::command::script;
@@ -101,11 +101,6 @@ impl PendingRequest<'_> {
         let answer = self.resolve_unmodified(part, asked).await;
         if let Target::Partitions(partitions) = part.target {
             return Box::pin(self.resolve_shares(part, partitions, answer)).await;
-        }
-        if old_node_lacks_script(&self.worker.state, &answer, &self.client.report)
-            && let Some(digest) = script::digest(part.requests[0].as_args())
-        {
-            return self.send_source(part, digest).await;
         }
         answer
     }

@@ -10,7 +10,6 @@ mod bundled;
 mod fetching;
 mod held;
 mod large;
-mod protocol7;
 
 use super::jobs::{Job, Jobs};
 use crate::broadcast::{awaited, aware, load, monitor, settings, subscriptions, survey};
@@ -46,7 +45,6 @@ use crate::worker::run_memcache;
 use crate::worker::tasks::spawn_local;
 use backlog::Backlog;
 use held::Held;
-use protocol7::Proxies;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -111,9 +109,7 @@ impl Handler for Receiver {
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
             kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
-            kind::NOTICES | kind::LISTEN => {
-                subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour)
-            }
+            kind::NOTICES => subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour),
             kind::SURVEY => {
                 spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
             }
@@ -162,11 +158,11 @@ enum Refused {
 }
 
 impl Refused {
-    fn answer(self, sender: &Sender, id: u64, start: &[u8], report: &Report) {
+    fn answer(self, sender: &Sender, id: u64, report: &Report) {
         match self {
             Refused::User => {
                 let error = b"-NOPERM the user is not known to the node that serves these keys\r\n";
-                reply(sender, id, &[start, error], report);
+                reply(sender, id, error, report);
             }
             Refused::Unheard => sender.refuse(id, "nobody listens"),
         }
@@ -257,7 +253,6 @@ struct Peer {
     refused: HashSet<u64>,
     /// The peer's requests in the queues of keys.
     guests: HashSet<WaitId>,
-    proxies: Proxies,
 }
 
 impl Peer {
@@ -283,7 +278,6 @@ impl Peer {
             answered: Vec::new(),
             refused: HashSet::new(),
             guests: HashSet::new(),
-            proxies: Proxies::default(),
         }
     }
 
@@ -294,9 +288,7 @@ impl Peer {
             kind::CANCEL if let ([_, client], []) = frame.payload.as_chunks() => {
                 return peer.abandon(u64::from_le_bytes(*client));
             }
-            kind::CANCEL => return peer.cancel_blocking(&frame),
             kind::FORWARD => RequestHeader::client_of(&frame.payload),
-            kind::BLOCKING | kind::UNBLOCK => peer.client_of_blocking(&frame),
             _ => 0,
         };
         if peer.is_waiting(client)
@@ -322,11 +314,6 @@ impl Peer {
                     true
                 }
             },
-            kind::BLOCKING => peer.begin_blocking(this, sender, frame),
-            kind::UNBLOCK => {
-                peer.proxies.end_wait(frame);
-                true
-            }
             kind::SETTLED => {
                 settings::tell_settled(&peer.worker, sender, frame);
                 true
@@ -425,7 +412,7 @@ impl Peer {
         }
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut self.client, header) {
             self.note_refused(header.client);
-            refused.answer(sender, id, &[], &self.client.report);
+            refused.answer(sender, id, &self.client.report);
             return true;
         }
         self.client.report.may_be_brief = true;
@@ -587,7 +574,6 @@ impl Peer {
         self.progress.clear();
         self.fetches.clear();
         self.guests.drain().for_each(|guest| participant::guests::leave(&self.worker, guest));
-        self.proxies.close();
     }
 }
 
@@ -621,10 +607,10 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
     Ok(())
 }
 
-/// Sends an answer that consists of `pieces`, with its report.
-fn reply(sender: &Sender, id: u64, pieces: &[&[u8]], report: &Report) {
+/// Sends an `answer` with its report.
+fn reply(sender: &Sender, id: u64, answer: &[u8], report: &Report) {
     sender.reply_with(id, |out| {
-        pieces.iter().for_each(|piece| out.extend_from_slice(piece));
+        out.extend_from_slice(answer);
         report.write(|bytes| out.extend_from_slice(bytes));
     });
 }
@@ -656,7 +642,7 @@ fn conclude(
         && let Some(answer) = out.contiguous().filter(|answer| answer.len() < LARGE_BYTES)
     {
         if waits.is_empty() {
-            reply(sender, id, &[answer], &client.report);
+            reply(sender, id, answer, &client.report);
         } else {
             held.add(id, waits, answer, &client.report);
         }

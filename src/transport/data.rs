@@ -36,14 +36,8 @@ pub(crate) mod kind {
     /// Entries of a replication stream to another node, which does not answer; answered once they are kept. See
     /// [`Hint`](crate::state::replication::hints::Hint).
     pub const HINT: u8 = 0x83;
-    /// In protocol 7: a blocking request, preceded by a token.
-    pub const BLOCKING: u8 = 0x82;
-    /// After the token 0 follows the id of a client that is gone: its searches and attempts are to end. In protocol 7 also: the client of the
-    /// blocking request with this token is gone.
+    /// Eight zero bytes, and the id of a client that is gone: its searches and attempts are to end.
     pub const CANCEL: u8 = 0x43;
-    /// In protocol 7: the blocking request with this token must stop waiting, as an
-    /// [`Unblock`](crate::state::clients::Unblock) says.
-    pub const UNBLOCK: u8 = 0x46;
     /// How many keys the sender's partitions have.
     pub const KEY_COUNTS: u8 = 0x9a;
     /// What the sender knows of cluster-aware clients; answered once it is taken in.

@@ -3,13 +3,13 @@
 use crate::consensus::place;
 use crate::network::{self, ConnId};
 use crate::sessions::Workload;
-use crate::world::{MS, Protocol, World};
-use crate::{disks, faults, transfers};
+use crate::world::{MS, World};
+use crate::{disks, faults};
 use shoal::state::transaction::{Ask, End};
 
 /// How long a random ambush waits for its message before another one is drawn, in ns.
 const PATIENCE: u64 = 400 * MS;
-/// Longer than protocol 7 keeps a decision, in ns.
+/// How long a coordinator is paused in a long run, in ns.
 const LONG_PAUSE: u64 = 24_000 * MS;
 /// How many of the first [ambushes](Ambush::nth) have each party die before and after each message.
 pub const DEATHS: u64 = (MESSAGES.len() * PARTIES.len() * 2) as u64;
@@ -139,12 +139,8 @@ pub fn delay(w: &mut World, at: usize, ask: &Ask) -> u64 {
     if let Some((_, delay)) = w.ambushes.late_proposal.take_if(|(late, _)| is_proposal && *late == at) {
         return delay;
     }
-    let percent = if matches!(ask, Ask::Recall { .. }) { 50 } else { 2 };
-    if !w.trouble || !w.chance(percent) {
+    if !w.trouble || !w.chance(2) {
         return 0;
-    }
-    if let Ask::Recall { decider, .. } = ask {
-        faults::crowd_records(w, at, *decider);
     }
     // All clients of a hot key wait for the one message.
     let is_short = w.setting.workload == Some(Workload::Hot) && w.chance(97);
@@ -156,11 +152,6 @@ pub fn delay(w: &mut World, at: usize, ask: &Ask) -> u64 {
 pub fn spring(w: &mut World, conn: ConnId, at: usize, ask: &Ask, has_handled: bool) {
     if !w.trouble {
         return;
-    }
-    if let (Ask::Decide { decider, prepared, .. }, Plan::Random, false) =
-        (ask, w.setting.ambushes, has_handled)
-    {
-        return at_decision(w, conn, at, *decider, prepared.is_empty());
     }
     let Some((message, Some(partition))) = classify(ask) else { return };
     let is_due =
@@ -187,7 +178,7 @@ pub fn spring(w: &mut World, conn: ConnId, at: usize, ask: &Ask, has_handled: bo
 
 /// The ambush that waits for its message now.
 fn waiting(w: &mut World) -> Option<Ambush> {
-    if w.now < w.ambushes.rest_until || w.setting.protocol == Protocol::Seven {
+    if w.now < w.ambushes.rest_until {
         return None;
     }
     match w.setting.ambushes {
@@ -252,33 +243,4 @@ fn strike(w: &mut World, ambush: Ambush, victim: usize, conn: ConnId, at: usize)
 
 fn may_pause_for_long(w: &World) -> bool {
     w.setting.is_long && w.nodes.iter().all(|node| node.paused_until <= w.now)
-}
-
-/// Now and then, strikes when node `at` gets a decision of protocol 7.
-fn at_decision(w: &mut World, conn: ConnId, at: usize, decider: u8, is_alone: bool) {
-    if !w.chance(if is_alone { 30 } else { 6 }) {
-        return;
-    }
-    let (coordinator, soon) = (w.net.maker(conn), w.rng.u64(..MS));
-    if is_alone && w.chance(70) {
-        // The coordinator misses the answer, and other writes drive out its record.
-        w.after(0, move |w| network::break_off(w, conn));
-        return transfers::flood(w, coordinator, decider);
-    }
-    if may_pause_for_long(w) {
-        // The coordinator misses the answer, and asks again when the decider has forgotten its decision.
-        w.after(0, move |w| network::break_off(w, conn));
-        return faults::pause(w, coordinator, LONG_PAUSE);
-    }
-    let victim = [coordinator, at, w.rng.usize(..w.nodes.len())][w.rng.usize(..3)];
-    w.after(soon, move |w| match w.rng.u32(..100) {
-        _ if !w.trouble => {}
-        0..20 if w.setting.has_disks => disks::cut_power(w),
-        0..45 => faults::crash(w, victim),
-        45..65 => {
-            let duration = w.between_ms(400, 3000);
-            faults::isolate(w, victim, duration);
-        }
-        _ => network::break_off(w, conn),
-    });
 }

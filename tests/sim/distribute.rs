@@ -38,10 +38,8 @@ pub fn coordinate(w: &World, at: usize, request: Distributed, then: impl FnOnce(
     };
     let began = w.now;
     w.nodes[at].executor.spawn(run, move |w, said| {
-        // Results outlast any failover, except in protocol 7.
-        let may_be_unknown = w.now - began > ASKS_FOR
-            || w.nodes[at].executor.in_protocol7_at >= began
-            || w.checks.excused.contains(&true);
+        // Results outlast any failover.
+        let may_be_unknown = w.now - began > ASKS_FOR || w.checks.excused.contains(&true);
         assert!(
             said != Said::Unknown || may_be_unknown,
             "n{at} has not recovered the results of a transaction"

@@ -34,8 +34,6 @@ const CUT_OFF: u64 = 10_000 * MS;
 pub struct Executor {
     links: Rc<Links>,
     tasks: Vec<(Arc<Woken>, Task<'static, ()>)>,
-    /// The last time at which a task may have begun a transaction in protocol 7.
-    pub in_protocol7_at: u64,
 }
 
 /// Whether a task is to be polled.
@@ -65,7 +63,7 @@ impl Executor {
             spawned: RefCell::default(),
             queued: RefCell::default(),
         };
-        Executor { links: Rc::new(links), tasks: Vec::new(), in_protocol7_at: 0 }
+        Executor { links: Rc::new(links), tasks: Vec::new() }
     }
 
     pub fn net(&self) -> Net {
@@ -118,10 +116,6 @@ impl Drop for Executor {
 pub fn run(w: &mut World, at: usize) {
     w.nodes[at].executor.links.unix_ns.set(w.now + at as u64 * w.setting.skew_ms * MS);
     while w.nodes[at].executor.poll() {
-        let cluster = &w.nodes[at].state.cluster;
-        if cluster.peers.may_be_old(&cluster.map(), cluster.me()) {
-            w.nodes[at].executor.in_protocol7_at = w.now;
-        }
         w.nodes[at].executor.links.queued.take().into_iter().for_each(|task| task(w));
     }
 }
@@ -270,7 +264,6 @@ fn brief(ask: &Ask, answer: &Answer) -> String {
     };
     let ask = match ask {
         Ask::Step(own) => step(own),
-        Ask::WideStep(wide) => format!("Wide{}", step(&Step::from(wide.clone()))),
         Ask::Poll { id, partitions, place, gives_up } => {
             format!("Poll({id:?}, {:?}, {place:?}, gives up: {gives_up})", list(partitions))
         }
@@ -280,7 +273,6 @@ fn brief(ask: &Ask, answer: &Answer) -> String {
         // Which reads are reported depends on the real time.
         Ask::Renew(_) => "Renew".into(),
         Ask::Delegate(it) => format!("Delegate({:?}, {}, {:?})", it.id, it.decider, it.place),
-        Ask::Decide { id, decider, prepared, .. } => format!("Decide({id:?}, {decider}, {prepared:?})"),
         other => format!("{other:?}"),
     };
     let status = |(number, status): &(u8, Status)| match status {

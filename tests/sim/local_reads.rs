@@ -2,7 +2,7 @@
 
 use crate::consensus::place;
 use crate::history::Call;
-use crate::world::{MS, Protocol, Setting, World};
+use crate::world::{MS, Setting, World};
 use crate::{clients, faults, network};
 use shoal::cluster::metadata::Change;
 use shoal::replication::read_leases;
@@ -11,7 +11,7 @@ use shoal::replication::read_leases;
 pub fn setting(seed: u64) -> Setting {
     let usual = Setting::of(seed);
     let (nodes, partitions) = (usual.nodes.max(3), usual.partitions.min(4));
-    Setting { reads_locally: true, protocol: Protocol::Latest, nodes, partitions, ..usual }
+    Setting { reads_locally: true, nodes, partitions, ..usual }
 }
 
 /// Lets the new process of node `at` read its copies.

@@ -308,9 +308,7 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
     if let Some(workload) = setting(first).workload.filter(|_| has_default_seeds) {
         assert!(total.sessions.covers(workload), "too little was tested: {:?}", total.sessions);
         if workload == Workload::Hot {
-            let is_due = |way: &Way| *way != Way::Protocol7 || setting(first).ambushes == Plan::Random;
-            let missing =
-                Vec::from_iter(Way::ALL.into_iter().filter(|way| is_due(way) && !total.ways.contains(way)));
+            let missing = Vec::from_iter(Way::ALL.into_iter().filter(|way| !total.ways.contains(way)));
             assert!(missing.is_empty(), "too little was tested: no request was {missing:?}");
         }
     }

@@ -4,7 +4,7 @@
 use crate::ambushes::{Ambush, Harm, Message, Moment, Party, Plan};
 use crate::network::Known;
 use crate::sessions::Workload;
-use crate::world::{MS, Protocol, Setting, Trace, World};
+use crate::world::{MS, Setting, Trace, World};
 use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
 use shoal::engine::client::Watching;
@@ -67,14 +67,6 @@ pub enum Fault {
     RaisesOnlyParticipants,
     /// A partition forgets the results of its share once it has sent them.
     ForgetsResults,
-    /// In protocol 7: a prepared partition whose coordinator is silent aborts, whatever the decider says.
-    PresumesAbort,
-    /// In protocol 7: a coordinator takes a decision whose answer was lost for one that was not sent.
-    RetriesDecisions,
-    /// In protocol 7: a coordinator commits although the decider has lost its reservation.
-    IgnoresLostReservation,
-    /// In protocol 7: a coordinator believes that a transaction is aborted, however long its question was on the way.
-    BelievesLateAnswers,
     /// A watched key counts as unchanged once its partition has another primary.
     MissesWatchedChanges,
     /// No record is kept of what a blocked request takes.
@@ -96,7 +88,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 32] = [
+const FAULTS: [(Fault, &[&str]); 28] = [
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::OutstaysItsReadLease, &["no order explains"]),
@@ -120,10 +112,6 @@ const FAULTS: [(Fault, &[&str]); 32] = [
     (Fault::RaisesNoHorizons, &["kind: Cycle"]),
     (Fault::RaisesOnlyParticipants, &["kind: Cycle"]),
     (Fault::ForgetsResults, &["has not recovered the results"]),
-    (Fault::PresumesAbort, &["in its journals", "audit"]),
-    (Fault::RetriesDecisions, &["in its journals", "audit"]),
-    (Fault::IgnoresLostReservation, &["in its journals", "audit"]),
-    (Fault::BelievesLateAnswers, &["in its journals"]),
     (Fault::MissesWatchedChanges, &["kind: Cycle", "kind: Interleaved"]),
     (Fault::ForgetsServedPops, &["kind: Lost"]),
     (Fault::SleepsThroughMoves, &["is still blocked"]),
@@ -185,7 +173,6 @@ pub fn mishear(w: &mut World, at: usize, ask: &Ask, answer: Answer) -> Answer {
             grant.length_ns *= 3;
             Answer::Granted(grant)
         }
-        (Some(Fault::PresumesAbort), Ask::Outcome { .. }, _) => Answer::Aborted,
         (Some(Fault::SettlesByAborting), Ask::Poll { id, partitions, .. }, _)
             if id.node != w.nodes[at].id =>
         {
@@ -194,15 +181,6 @@ pub fn mishear(w: &mut World, at: usize, ask: &Ask, answer: Answer) -> Answer {
         (Some(Fault::RetriesDelegations), Ask::Delegate(_), Answer::Unknown) => Answer::Refused,
         (Some(Fault::RetriesVotes), Ask::Step(Step { end: End::Vote(_), .. }), Answer::Unknown) => {
             Answer::Elsewhere
-        }
-        (Some(Fault::RetriesDecisions), Ask::Decide { .. }, Answer::Unknown) => Answer::Elsewhere,
-        (Some(Fault::IgnoresLostReservation), Ask::Decide { .. }, Answer::Refused | Answer::Elsewhere)
-        | (Some(Fault::IgnoresLostReservation), Ask::Recall { .. }, Answer::Aborted) => Answer::Done,
-        (Some(Fault::BelievesLateAnswers), Ask::Recall { id, .. }, answer)
-            if answer == Answer::Aborted || w.aborted.contains(id) =>
-        {
-            w.aborted.insert(*id);
-            Answer::Aborted
         }
         (.., answer) => answer,
     }
@@ -308,17 +286,6 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         Fault::CommitsOutOfTurn | Fault::RaisesNoHorizons | Fault::RaisesOnlyParticipants => {
             Setting { nodes: 3, skew_ms: 3_600_000, ..Setting::with_ambushes(seed, Plan::Never) }
         }
-        Fault::PresumesAbort
-        | Fault::BelievesLateAnswers
-        | Fault::RetriesDecisions
-        | Fault::IgnoresLostReservation => Setting {
-            protocol: Protocol::Seven,
-            is_long: false,
-            nodes: 3,
-            pause_ms: 20_000,
-            trouble_ms: 4000,
-            ..Setting::with_accounts(seed)
-        },
         Fault::MissesWatchedChanges | Fault::SleepsThroughMoves => {
             Setting::with_workload(seed, Workload::Lists)
         }

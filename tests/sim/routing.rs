@@ -13,9 +13,8 @@ use crate::data::{self, Said, Then};
 use crate::network::{self, Answer, Body, CONNECT, Heard, Kind, Known, Waiting};
 use crate::planted::Fault;
 use crate::ways::Way;
-use crate::world::{MS, Protocol, World};
+use crate::world::{MS, World};
 use crate::{distribute, faults, node, peer};
-use shoal::cluster::link::{Peer, VERSIONS};
 use shoal::cluster::metadata::{Metadata, NodeId};
 use shoal::engine::client::Watching;
 use shoal::engine::place::distributed::Distributed;
@@ -370,25 +369,7 @@ pub fn tell_awaited(w: &mut World, at: usize) {
             (0..w.nodes.len()).filter(|other| w.nodes[*other].alive && network::reaches(w, at, *other))
         {
             w.nodes[other].state.cluster.awaited.learn(id, own.clone());
-            note_version(w, other, at);
         }
         tell_awaited(w, at);
     });
-}
-
-/// Has node `at` learn the link version of another, as a handshake does.
-fn note_version(w: &World, at: usize, other: usize) {
-    let version = match w.setting.protocol {
-        _ if at == other => return,
-        Protocol::Mixed if at.is_multiple_of(2) => return,
-        Protocol::Mixed | Protocol::Latest => VERSIONS.1,
-        Protocol::Seven => 7,
-    };
-    let peer = Peer {
-        cluster: node::CLUSTER,
-        node: w.nodes[other].id,
-        incarnation: w.nodes[other].incarnation,
-        version,
-    };
-    w.nodes[at].state.cluster.peers.note(peer);
 }

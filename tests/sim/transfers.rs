@@ -12,8 +12,8 @@
 
 use crate::consensus::place;
 use crate::data::Said;
-use crate::world::{MS, Protocol, Setting, World};
-use crate::{checks, connection, distribute};
+use crate::world::{MS, Setting, World};
+use crate::{checks, distribute};
 use shoal::engine::client::Watching;
 use shoal::engine::place::distributed::Distributed;
 use shoal::engine::table;
@@ -158,16 +158,6 @@ fn heard(w: &mut World, number: usize, said: Said) {
     go_on(w);
 }
 
-/// Has node `at` send more writes to `partition` than that keeps records of, if it has an account.
-pub fn flood(w: &mut World, at: usize, partition: u8) {
-    let account = w.transfers.accounts.iter().find(|name| partition_of(name.as_bytes()) == partition);
-    let Some(account) = account else { return };
-    let request = OwnedArgs::from_iter(["INCR", &format!("{{{account}}}:ballast")]);
-    for (nth, request) in (0..).zip(std::iter::repeat_n(request, 300)) {
-        w.on_node(at, 100 * MS + nth * MS / 5, move |w| connection::execute(w, at, request, |_, _| {}));
-    }
-}
-
 /// Clients of a process that has ended get no more replies.
 pub fn lose_process(w: &mut World, at: usize) {
     for number in 0..w.transfers.ops.len() {
@@ -200,8 +190,7 @@ pub fn await_forgetting(w: &mut World) {
     if w.setting.is_long {
         w.run_while(|w| {
             let map = w.group.last();
-            let may_stay =
-                w.setting.protocol != Protocol::Seven && map.members.keys().any(|node| !map.is_up(*node));
+            let may_stay = map.members.keys().any(|node| !map.is_up(*node));
             kept(w, |partition| partition.ledger().is_some()).filter(|_| !may_stay)
         });
     }

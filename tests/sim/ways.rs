@@ -14,7 +14,6 @@ pub enum Way {
     Mirrored,
     Watched,
     ReadOnly,
-    Protocol7,
     /// A coordinator has got results from a partition's record, as it has missed an answer.
     Recovered,
     /// Another node than the coordinator has asked for an outcome.
@@ -29,7 +28,7 @@ pub enum Way {
 }
 
 impl Way {
-    pub const ALL: [Way; 14] = {
+    pub const ALL: [Way; 13] = {
         use Way::*;
         [
             Locked,
@@ -39,7 +38,6 @@ impl Way {
             Mirrored,
             Watched,
             ReadOnly,
-            Protocol7,
             Recovered,
             Settled,
             Strayed,
@@ -79,7 +77,6 @@ impl Way {
             (Ask::Poll { gives_up: true, .. }, Answer::Statuses(all)) if all.iter().any(has_results) => {
                 Way::Recovered
             }
-            (Ask::Decide { .. }, Answer::Done) => Way::Protocol7,
             _ => return None,
         })
     }

@@ -17,7 +17,6 @@ use crate::sessions::{Sessions, Workload};
 use crate::transfers::Transfers;
 use crate::ways::Way;
 use shoal::state::sync::worker::become_worker;
-use shoal::state::transaction::TransactionId;
 use shoal_testkit::operator::Persistence;
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -34,17 +33,6 @@ const ENDS_MS: u64 = 30_000;
 /// An action to be run later.
 pub type Task = Box<dyn FnOnce(&mut World)>;
 
-/// In which protocol the nodes coordinate distributed transactions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
-    /// The latest, once they have heard from all serving nodes.
-    Latest,
-    /// Each takes the others for nodes of link protocol 7.
-    Seven,
-    /// Every second node never learns the versions of the others, and so keeps to protocol 7.
-    Mixed,
-}
-
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Setting {
@@ -59,7 +47,6 @@ pub struct Setting {
     pub accounts: usize,
     /// What the clients of `sessions.rs` do, if there are any.
     pub workload: Option<Workload>,
-    pub protocol: Protocol,
     pub ambushes: Plan,
     /// How far the wall clock by which a node orders transactions is ahead of that of the previous node, in ms.
     pub skew_ms: u64,
@@ -99,11 +86,6 @@ impl Setting {
             keys: rng.usize(4..=12),
             accounts: 0,
             workload: None,
-            protocol: match seed % 7 {
-                3 => Protocol::Mixed,
-                5 => Protocol::Seven,
-                _ => Protocol::Latest,
-            },
             ambushes: Plan::Random,
             skew_ms: 3,
             lost_answers: 0,
@@ -170,7 +152,6 @@ impl Setting {
             ambushes,
             nodes: 4,
             copies: 2,
-            protocol: Protocol::Latest,
             lost_answers: 0,
             is_long: false,
             has_disks: false,
@@ -252,8 +233,6 @@ pub struct World {
     pub ambushes: Ambushes,
     /// The ways that requests have taken.
     pub ways: BTreeSet<Way>,
-    /// The transactions that a decider has called aborted, for a planted bug.
-    pub aborted: BTreeSet<TransactionId>,
     /// Faults occur until this is cleared.
     pub trouble: bool,
 }
@@ -271,7 +250,6 @@ impl World {
             net: Network::default(),
             group: Group::new(setting.partitions, setting.planted),
             clients: Clients::new(&setting),
-            aborted: BTreeSet::new(),
             transfers: Transfers::new(&setting),
             sessions: Sessions::default(),
             lists: Lists::default(),

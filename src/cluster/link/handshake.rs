@@ -29,7 +29,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// The first and the last version of the protocol between nodes that this program speaks.
-pub const VERSIONS: (u16, u16) = (7, 8);
+pub const VERSIONS: (u16, u16) = (8, 8);
 
 /// Ends in a line break, so that a server of another protocol answers with an error at once.
 pub(super) const MAGIC: [u8; 8] = *b"SHOAL1\r\n";

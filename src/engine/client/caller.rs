@@ -29,8 +29,6 @@ pub struct Peer {
     pub attempt: Attempt,
     /// For a request on the whole keyspace: the partitions it covers.
     pub cover: Option<PartitionSet>,
-    /// Whether the request may block here, as in link protocol 7.
-    pub(crate) blocks: bool,
     /// Set if the request did not run, as this node does not serve its keys.
     pub refused: bool,
     /// Set if the request has run, and would have to run again if its answer were lost, although it is followed.
@@ -51,7 +49,6 @@ impl Default for Peer {
             is_misrouted: false,
             attempt: Attempt::default(),
             cover: None,
-            blocks: false,
             refused: false,
             is_unrecorded: false,
             lacks_script: false,

@@ -45,7 +45,6 @@ fn is_on(state: &State) -> bool {
         && state.config.flag(id::CLUSTER_DETECT_CLIENTS)
         && state.config.choice(id::CLUSTER_MAP) == "primaries"
         && !redirects(state)
-        && !state.cluster.may_have_old_nodes()
 }
 
 /// Notes whether a request with keys has come to the node of its slot.

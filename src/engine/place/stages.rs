@@ -63,7 +63,7 @@ pub(crate) fn may_combine(state: &State, client: &Client) -> bool {
         });
     let is_ordinary =
         !client.imports && !client.request.script_oom && !redirect::is_redirected(state, client);
-    is_ordinary && !is_observed && !has_rules && !state.cluster.may_have_old_nodes()
+    is_ordinary && !is_observed && !has_rules
 }
 
 /// Whether a command uses only the keys that it names, and does the same in a transaction.

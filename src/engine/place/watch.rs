@@ -36,7 +36,6 @@ pub(super) fn may_forward<'k>(
     client.watching.elsewhere.len() < MAX_KEYS
         && keys.all(|key| key.len() <= MAX_KEY_BYTES)
         && !state.warm.is_on()
-        && !state.cluster.may_have_old_nodes()
 }
 
 /// Answers a forwarded WATCH.

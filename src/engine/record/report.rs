@@ -167,11 +167,6 @@ impl Report {
         start
     }
 
-    /// Whether a script has run any command for the request.
-    pub(crate) fn has_scripted_commands(&self) -> bool {
-        self.events().any(|event| matches!(event, Event::Scripted { .. }))
-    }
-
     /// Notes that notices of the request have this `hold`.
     pub(crate) fn note_held(&mut self, hold: u64) {
         self.add(&Event::Held(hold));

@@ -195,7 +195,7 @@ pub fn wait<'k>(
         }
         Waiting::Allowed => {}
     }
-    if cx.client.peer().is_some_and(|peer| !peer.blocks) && !cx.command.keys.is_empty() {
+    if cx.client.is_peer() && !cx.command.keys.is_empty() {
         keys.into_iter().for_each(|key| promises::wait_on(cx, key));
         return cx.out.raw(&Vain::answer(request, timeout.again));
     }

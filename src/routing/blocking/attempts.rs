@@ -1,6 +1,6 @@
 //! Forwards the attempts of a blocking request, so that its connection sees one request with one answer.
 
-use super::{Asker, Ended, protocol7, shape};
+use super::{Asker, Ended, shape};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::engine::admit::permission;
 use crate::engine::client::ReplyMode;
@@ -192,7 +192,7 @@ impl Attempts<'_, '_> {
         for (part, asked) in all.parts.iter().zip(asked) {
             let answer = pending.resolve(part, asked).await;
             numbers.note_answer(&answer);
-            answers.push(protocol7::translate(part.requests[0].as_args(), answer));
+            answers.push(answer);
         }
         answers
     }

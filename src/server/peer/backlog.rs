@@ -24,11 +24,11 @@ pub(super) struct Backlog {
     counts: HashMap<u64, usize>,
 }
 
-pub(super) struct Deferred {
+struct Deferred {
     /// The peer's connection.
-    pub(super) client: u64,
+    client: u64,
     sender: Sender,
-    pub(super) frame: Frame,
+    frame: Frame,
     /// This node's horizon when it came.
     horizon: Place,
 }
@@ -38,10 +38,6 @@ impl Backlog {
     #[inline]
     pub(super) fn has(&self, client: u64) -> bool {
         self.counts.contains_key(&client)
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Deferred> {
-        self.queue.iter()
     }
 }
 
@@ -61,7 +57,7 @@ impl Peer {
 
     /// Ends the searches of a connection that is gone, and the attempts of its blocking request.
     pub(super) fn abandon(&mut self, client: u64) {
-        for deferred in self.backlog.iter().filter(|deferred| deferred.client == client) {
+        for deferred in self.backlog.queue.iter().filter(|deferred| deferred.client == client) {
             self.progress.entry(deferred.frame.id).and_modify(|progress| progress.is_abandoned = true);
         }
         self.withdraw(|Deferred { client: own, frame, .. }| {
@@ -73,7 +69,7 @@ impl Peer {
     }
 
     /// Refuses the requests that are `meant`.
-    pub(super) fn withdraw(&mut self, meant: impl Fn(&Deferred) -> bool) {
+    fn withdraw(&mut self, meant: impl Fn(&Deferred) -> bool) {
         while let Some(at) = self.backlog.queue.iter().position(&meant)
             && let Some(Deferred { client, sender, frame, .. }) = self.backlog.queue.remove(at)
         {

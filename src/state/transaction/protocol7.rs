@@ -2,12 +2,11 @@
 
 use super::{Caller, End, Locks, Patience, TransactionId, Work};
 use crate::cluster::link::Peer;
-use crate::cluster::metadata::{Member, Metadata, NodeId};
+use crate::cluster::metadata::{Metadata, NodeId};
 use crate::ordered::VecMap;
 use crate::state::keyspace::partition::PartitionSet;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A [`super::Step`] that locks whole partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,9 +65,6 @@ impl From<Step> for super::Step {
 #[derive(Default)]
 pub struct Peers {
     known: RwLock<VecMap<NodeId, Peer>>,
-    /// Set once all other members, of which there must be one, have been seen to speak a later protocol. None of them
-    /// can be downgraded.
-    is_upgraded: AtomicBool,
 }
 
 impl Peers {
@@ -84,23 +80,6 @@ impl Peers {
 
     /// Whether a member of `map` that serves, other than `me`, may speak only protocol 7.
     pub fn may_be_old(&self, map: &Metadata, me: NodeId) -> bool {
-        let peers = self.known.read();
-        let is_new = |member: &Member| {
-            peers
-                .get(&member.id)
-                .is_some_and(|peer| peer.version > 7 && peer.incarnation == member.incarnation)
-        };
-        // A member that is down may return at any time and become a replica, so its last known protocol counts.
-        let was_old = |node| peers.get(&node).is_some_and(|peer| peer.version == 7);
-        let mut others = map.members.values().filter(|member| member.id != me && !member.witness);
-        // A restarted member's protocol is unknown until its first link. That must not bring protocol 7 back, which
-        // does not keep messages in order.
-        if self.is_upgraded.load(Ordering::Relaxed) {
-            return others.any(|member| was_old(member.id));
-        }
-        if map.serves(me) && others.clone().next().is_some() && others.clone().all(is_new) {
-            self.is_upgraded.store(true, Ordering::Relaxed);
-        }
-        others.any(|member| if map.serves(member.id) { !is_new(member) } else { was_old(member.id) })
+        map.members.keys().any(|node| *node != me && self.is_old(*node))
     }
 }
