@@ -47,10 +47,9 @@ pub(crate) fn holds_events(context: &RequestContext, parts: &[Part]) -> bool {
     context.state.are_events_heard()
         && parts.iter().any(|part| !part.is_repeatable && part.form.token().is_none())
         && (context.client.has_unheard() || parts.iter().any(|part| !part.places.is_empty()))
-        && context.state.orders_messages()
 }
 
 /// Whether the messages of a script or transaction that is about to be forwarded are to be held.
 pub(super) fn holds_published(context: &RequestContext) -> bool {
-    context.client.has_unheard() && context.state.has_subscribers() && context.state.orders_messages()
+    context.client.has_unheard() && context.state.has_subscribers()
 }

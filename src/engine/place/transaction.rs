@@ -240,12 +240,11 @@ fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
         return Turn::Now;
     }
     let mut commands: SmallVec<[_; 4]> = queued(multi).collect();
-    // Its messages are held until the earlier requests are answered, unless a node cannot do that.
+    // Its messages are held until the earlier requests are answered.
     commands.retain(|(row, _)| !row.command.flags.has(flag::PUBSUB));
-    let would_be_heard = commands.len() < multi.queue.len() && !context.state.orders_messages();
     // The waves know nothing of watched keys.
     let watches = context.client.watching.has_keys();
-    if would_be_heard || (watches && context.client.pipeline.waves.last > 0) {
+    if watches && context.client.pipeline.waves.last > 0 {
         return Turn::Afterwards;
     }
     match waves::turn(context, &commands, held) {
