@@ -1,8 +1,10 @@
-# What people do with this repository. `make test` is for every change, and `make test-long` has the long tests.
+# What people do with this repository. `make test` is for every change, `make test-long` has the long tests, and
+# `make test-release` tests what is shipped.
 
 .PHONY: run cluster dist deb release check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
 	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts lint-clients lint-packages test-packages test-platforms bench-compare bench-compare-quick \
-	bench-targets bench-sweep bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri
+	bench-targets bench-sweep bench-counts instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
+	test-release test-long-pool test-long-sim test-release-pool prepare-clients prepare-upgrade
 
 # Where `.ci/run` and this file install tools. Its Go comes first, as it is only there if the system's is too old.
 export PATH := $(CURDIR)/target/tools/go/bin:$(PATH):$(CURDIR)/target/tools/bin
@@ -36,12 +38,26 @@ test:
 	SHOAL_SIM_SEEDS=4 SHOAL_DIFF_SECONDS=2 $(MAKE) --jobs 1 --keep-going test-docs test-rust test-clients test-packages PACKAGES=npm/test \
 		SUITES='c/hiredis@3 perl/memcached@3 ruby/dalli@3'
 
-# All that `test` leaves out or cuts short. The upgrade has a step of its own.
-LONG := (not default() or binary(sim) or binary(diff)) and not test(/^upgrade::/)
+# Between them, these two run all that `test` leaves out or cuts short. Tests on clusters often wait, so the work that needs no
+# clock runs beside them.
+test-long: build-tests nextest
+	tests/parts test-long-pool+test-long-sim+prepare-clients test-clients+prepare-upgrade test-upgrade
 
-test-long:
-	$(MAKE) --jobs 1 --keep-going test-rust test-clients test-packages test-upgrade test-sessions test-host test-platforms fuzz-if-possible \
-		POOL="--profile long --ignore-default-filter --filterset '$(LONG)'"
+test-release: build-tests nextest
+	tests/parts test-release-pool test-packages test-sessions test-host test-platforms fuzz-if-possible
+
+# The long pool takes whatever no other part does, so no test can be left out.
+SHIPPED := binary(it) & test(/^packages::/)
+LONG := (not default() | binary(diff)) & not (binary(sim) | binary(it) & test(/^upgrade::/) | $(SHIPPED))
+
+test-long-pool:
+	$(MAKE) test-rust POOL="--profile long --ignore-default-filter --filterset '$(LONG)'"
+
+test-long-sim: nextest
+	cargo nextest run --workspace --profile sim --ignore-default-filter --filterset 'binary(sim)'
+
+test-release-pool:
+	$(MAKE) test-rust POOL="--profile release --ignore-default-filter --filterset '$(SHIPPED)'"
 
 # Plain `cargo test` has the same profile and features, so it shares this build.
 build-tests:
@@ -50,8 +66,7 @@ build-tests:
 nextest:
 	command -v cargo-nextest >/dev/null || cargo install --locked --debug --root target/tools cargo-nextest@0.9.132
 
-# The tests of all binaries in one pool. .config/nextest.toml says which of them are long. Many wait for time to pass, so three run
-# for every two cores.
+# The tests of all binaries in one pool. Many wait for time to pass, so three run for every two cores.
 export NEXTEST_TEST_THREADS ?= $(shell echo $$((($$(nproc) * 3 + 1) / 2)))
 
 test-rust: build-tests nextest
@@ -66,6 +81,9 @@ test-docs:
 # Real clients: the SUITES, or all.
 test-clients: build-tests
 	tests/clients/run $(SUITES)
+
+prepare-clients:
+	tests/clients/run --prepare $(SUITES)
 
 # $(call with,PROGRAMS,COMMAND) runs the command, or says which program it lacks. With SHOAL_TEST_ALL that is a failure, unless
 # SHOAL_TEST_WITHOUT names the program.
@@ -102,6 +120,9 @@ test-upgrade:
 		$(MAKE) target/previous/$(PREVIOUS)/shoal && \
 		SHOAL_PREVIOUS=$(CURDIR)/target/previous/$(PREVIOUS)/shoal cargo test --test it -- upgrade:: by_restarts_in_turn; \
 	else echo "not tested: the upgrade, as this clone lacks the previous release"; fi
+
+prepare-upgrade:
+	if git cat-file -e $(PREVIOUS)^{commit}; then $(MAKE) target/previous/$(PREVIOUS)/shoal; fi
 
 # It gets this tree's profiles, and so shares the dependencies. Its own crates are unoptimised and its binary has another name,
 # or cargo would take them for those of this tree.
@@ -186,7 +207,7 @@ lint:
 
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff, mypy and eslint.
 lint-scripts: target/tools/python/bin/ruff
-	shellcheck -x .ci/run benches/build-dist tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
+	shellcheck -x .ci/run benches/build-dist tests/parts tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
 	$< check --no-cache tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
 	$< format --no-cache --check --line-length 110 tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
 	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py packages/licences.py
@@ -203,7 +224,7 @@ ifeq ($(filter go,$(SHOAL_TEST_WITHOUT)),)
 	CGO_ENABLED=0 go -C $(GO_DRIVER) vet -gcflags 'all=-N -l -dwarf=false'
 endif
 
-# The packages for npm, pip and NuGet, and the scripts and the workflow of a release.
+# The packages for npm, pip and NuGet, the scripts of a release, and the workflows.
 lint-packages:
 	shellcheck -x packages/release packages/test-release packages/cross/install packages/*/build packages/*/test packages/*/lint packages/*/*.sh
 	packages/npm/lint
