@@ -125,13 +125,15 @@ prepare-upgrade:
 	if git cat-file -e $(PREVIOUS)^{commit}; then $(MAKE) target/previous/$(PREVIOUS)/shoal; fi
 
 # It gets this tree's profiles, and so shares the dependencies. Its own crates are unoptimised and its binary has another name,
-# or cargo would take them for those of this tree.
+# or cargo would take them for those of this tree. It loses its examples, so `--examples` only gives the dependencies the features
+# that they have in the tests' build.
 target/previous/%/shoal:
 	mkdir -p $(@D)/source
 	git archive $* | tar -x -m -C $(@D)/source
-	sed -i '/^\[\[bin\]\]/,/^path/s/^name = .*/name = "shoal-previous"/; /^\[profile\./,$$d' $(@D)/source/Cargo.toml
+	rm -r $(@D)/source/examples
+	sed -i '/^\[\[bin\]\]/,/^path/s/^name = .*/name = "shoal-previous"/; /^\[\[example\]\]/,/^$$/d; /^\[profile\./,$$d' $(@D)/source/Cargo.toml
 	sed -n '/^\[profile\./,$$p' Cargo.toml >>$(@D)/source/Cargo.toml
-	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal-previous $(UNOPTIMISED) \
+	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal-previous --examples $(UNOPTIMISED) \
 		--config profile.dev.package.shoal-protocol.opt-level=0 --config profile.dev.package.shoal-commit.debug=true
 	mv target/debug/shoal-previous $@
 
