@@ -18,6 +18,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, TempDir, missing};
 
+use crate::asking::ask_node;
 use crate::harness::cluster::{Cluster, SETTLES};
 use crate::harness::{self, text};
 use crate::tls::Authority;
@@ -88,10 +89,6 @@ fn source(program: &str, args: &[&str]) -> Option<Server> {
     }
 }
 
-fn ask(server: &Server, line: &str) -> String {
-    server.connect().line(line).expect("a reply").to_string()
-}
-
 fn read(server: &Server, line: &str) -> String {
     text(&server.connect().line(line).expect("a reply"))
 }
@@ -120,7 +117,7 @@ fn await_that(node: &Server, what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 fn follow(node: &Server, source: &Server) {
-    assert_eq!(ask(node, &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port())), "+OK");
+    assert_eq!(ask_node(node, &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port())), "+OK");
 }
 
 fn cut_over(node: &Server) {
@@ -203,16 +200,17 @@ fn one_node_follows_each_server_and_cuts_over() {
         let Some(source) = source(program, &["--repl-diskless-sync", diskless]) else { continue };
         source.connect().call(&["FUNCTION", "LOAD", LIBRARY]).expect("a reply");
         let (node, load) = (harness::node(&["--rename-command", "flushall", ""]), Load::start(&source));
-        ask(&node, "SET old 1");
+        ask_node(&node, "SET old 1");
         follow(&node, &source);
-        assert_eq!(ask(&node, "SET a 1"), "-READONLY You can't write against a read only replica.");
-        assert!(ask(&node, "EVAL \"return redis.call('set', 'a', 1)\" 0").starts_with("-READONLY"));
+        assert_eq!(ask_node(&node, "SET a 1"), "-READONLY You can't write against a read only replica.");
+        assert!(ask_node(&node, "EVAL \"return redis.call('set', 'a', 1)\" 0").starts_with("-READONLY"));
         await_info(&node, "master_link_status", "up");
         assert_eq!([info(&node, "role"), info(&node, "slave_priority")], ["slave", "0"]);
         assert!(
-            ask(&node, "ROLE").contains("connected") && read(&node, "CLUSTER STATUS").contains("following")
+            ask_node(&node, "ROLE").contains("connected")
+                && read(&node, "CLUSTER STATUS").contains("following")
         );
-        assert_eq!([ask(&node, "EXISTS old"), ask(&node, "FCALL one 0")], [":0", ":1"]);
+        assert_eq!([ask_node(&node, "EXISTS old"), ask_node(&node, "FCALL one 0")], [":0", ":1"]);
         let mut subscriber = node.connect();
         subscriber.line("SUBSCRIBE news").expect("a reply");
         let mut client = source.connect();
@@ -223,10 +221,10 @@ fn one_node_follows_each_server_and_cuts_over() {
         }
         assert_eq!(client.line("WAIT 1 9000").expect("a reply").int(), Some(1), "{program}: {}", log(&node));
         assert!(subscriber.recv().expect("a message").to_string().contains("hello"));
-        assert!(ask(&node, "FCALL one 0").contains("not found"));
+        assert!(ask_node(&node, "FCALL one 0").contains("not found"));
         load.go_on();
         load.end(&source, &node);
-        assert_eq!([ask(&node, "SET a 1"), info(&node, "role")], ["+OK", "master"]);
+        assert_eq!([ask_node(&node, "SET a 1"), info(&node, "role")], ["+OK", "master"]);
     }
 }
 
@@ -236,13 +234,13 @@ fn three_nodes_follow_and_any_of_them_cuts_over() {
     let (cluster, load) = (Cluster::start_with(3, &["--cluster-lease-time", "3000"]), Load::start(&source));
     follow(&cluster.nodes[1], &source);
     for node in &cluster.nodes {
-        assert!(ask(node, "SET a 1").starts_with("-READONLY"));
+        assert!(ask_node(node, "SET a 1").starts_with("-READONLY"));
         await_info(node, "master_link_status", "up");
         assert!(read(node, "CLUSTER STATUS").contains("following: offset"));
     }
     load.go_on();
     load.end(&source, &cluster.nodes[2]);
-    assert!(cluster.nodes.iter().all(|node| ask(node, "SET a 1") == "+OK"));
+    assert!(cluster.nodes.iter().all(|node| ask_node(node, "SET a 1") == "+OK"));
 }
 
 /// A command that was run at the source before a key expired must find the key here, at its copies too, however late
@@ -284,12 +282,12 @@ fn the_directives_log_in_over_tls_and_show_no_password() {
     let files = ["--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-ca-cert-file", &ca];
     let port = free_port().expect("a free port").to_string();
     let Some(source) = source("redis-server", &[&files[..], &["--tls-port", &port]].concat()) else { return };
-    ask(&source, "ACL SETUSER mover on >s3cret ~* &* +@all");
-    ask(&source, "SET k v");
+    ask_node(&source, "ACL SETUSER mover on >s3cret ~* &* +@all");
+    ask_node(&source, "SET k v");
     let login = ["--tls-replication", "yes", "--masteruser", "mover", "--masterauth", "s3cret-wrong"];
     let node = harness::node(&[&files[..], &login, &["--replicaof", "127.0.0.1", &port]].concat());
     await_info(&node, "shoal_import_error", "WRONGPASS");
-    assert_eq!(ask(&node, "CONFIG SET masterauth s3cret"), "+OK");
+    assert_eq!(ask_node(&node, "CONFIG SET masterauth s3cret"), "+OK");
     await_info(&node, "master_link_status", "up");
     let url = format!("rediss://mover:s3cret@localhost:{port}");
     let compared =
@@ -308,7 +306,7 @@ fn the_directives_log_in_over_tls_and_show_no_password() {
 fn a_source_without_psync_is_scanned() {
     let Some(source) = source("redis-server", &["--rename-command", "psync", ""]) else { return };
     let node = harness::node(&[]);
-    ask(&source, "DEBUG POPULATE 2000");
+    ask_node(&source, "DEBUG POPULATE 2000");
     follow(&node, &source);
     let mut client = source.connect();
     for round in 0..300 {
@@ -337,8 +335,8 @@ fn a_node_does_not_follow_itself() {
     let node = host.server();
     await_info(node, "role", "master");
     assert!(host.log().contains("--join"));
-    assert!(ask(node, &format!("REPLICAOF 127.0.0.1 {port}")).contains("--join"));
-    assert_eq!(ask(node, "SET a 1"), "+OK");
+    assert!(ask_node(node, &format!("REPLICAOF 127.0.0.1 {port}")).contains("--join"));
+    assert_eq!(ask_node(node, "SET a 1"), "+OK");
 }
 
 #[test]
@@ -438,7 +436,7 @@ fn compare_covers_functions() {
         "0 keys compared: 0 differ\n",
     ];
     assert_eq!(run(), (Some(1), expected.join("\n")));
-    ask(&source, "ACL SETUSER default -function");
+    ask_node(&source, "ACL SETUSER default -function");
     let (code, said) = run();
     assert!(code == Some(0) && said.starts_with("functions are not compared"), "{said}");
 }
@@ -477,7 +475,7 @@ mod long {
 
         let cluster = start_all();
         await_that(&cluster.nodes[2], "the keys are served", || {
-            ask(&cluster.nodes[2], "DBSIZE").starts_with(':')
+            ask_node(&cluster.nodes[2], "DBSIZE").starts_with(':')
         });
         assert_same(&redis, &cluster.nodes[2]);
         assert_eq!(info(&cluster.nodes[0], "role"), "master");

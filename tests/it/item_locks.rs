@@ -4,9 +4,9 @@ mod caches;
 mod stored;
 mod tagged;
 
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, key_at, member, signal};
 use crate::harness::{self, eventually, text};
-use crate::tags::ask;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 

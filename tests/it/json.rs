@@ -1,8 +1,8 @@
 //! JSON commands, where `transcripts/json.txt` has no reply of Redis to go by: limits, caches, replicas, and intended differences.
 
+use crate::asking::ask;
 use crate::harness;
 use crate::harness::cluster::{Cluster, key_at};
-use crate::tags::ask;
 use shoal_testkit::resp::Client;
 
 /// Sends requests, and checks how their replies begin. Single quotes in a reply stand for the double ones of JSON.

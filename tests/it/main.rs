@@ -3,6 +3,7 @@
 mod admin_port;
 mod admission;
 mod append_log;
+mod asking;
 mod batches;
 mod caches;
 mod check_config;

@@ -19,6 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
+pub use crate::asking::ask;
 use crate::harness::cluster::{Cluster, key_at, member_with};
 use crate::harness::{eventually, text};
 use shapes::{load_function, pipeline};
@@ -77,14 +78,6 @@ fn on_redis_and_three_nodes(directives: &[&str], checks: &[Check]) {
         Err(_) => shoal_testkit::missing("redis-server"),
     }
     Site::of(&Cluster::start_with(3, &[&CALM, directives].concat())).run("three nodes", checks);
-}
-
-/// The reply to a request that must succeed.
-#[track_caller]
-pub fn ask(client: &mut Client, line: &str) -> Value {
-    let reply = client.line(line).expect("a reply");
-    assert!(!reply.is_error(), "{line}: {reply}");
-    reply
 }
 
 #[track_caller]

@@ -11,11 +11,8 @@ use shoal_testkit::memcache_binary::{self, Packet};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, missing};
 
+use crate::asking::ask_node;
 use crate::harness::{self, BINARY, eventually, eventually_within};
-
-fn ask(node: &Server, line: &str) -> String {
-    node.connect().line(line).expect("a reply").to_string()
-}
 
 fn title(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/cmdline")).expect("it runs").trim_end_matches('\0').into()
@@ -26,11 +23,11 @@ fn the_process_list_shows_no_arguments() {
     let node = harness::node(&["--masterauth", "hush", "--user", "app", "on", ">hush"]);
     assert_eq!(title(node.pid()), format!("{BINARY} {}", node.resp_addr()));
     let longer = "x".repeat(500);
-    ask(&node, &("CONFIG SET proc-title-template {{{port}".to_string() + &longer));
+    ask_node(&node, &("CONFIG SET proc-title-template {{{port}".to_string() + &longer));
     assert_eq!(title(node.pid()), format!("{{{}{longer}", node.resp_addr().port()));
     assert!(title(harness::node(&["--set-proc-title", "no"]).pid()).ends_with("\0--set-proc-title\0no"));
 
-    ask(&node, "SAVE");
+    ask_node(&node, "SAVE");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://:hush@{}", silent.local_addr().unwrap());
     for [tool, source] in [["compare", &url], ["restore", node.dir().join("dump.rdb").to_str().unwrap()]] {
@@ -85,9 +82,9 @@ fn what_cannot_be_enforced_is_refused() {
         ("ldap.servers", "", "ldap://directory"),
     ] {
         assert!(check(&format!("--{name} {usual}")) && !check(&format!("--{name} {other}")), "{name}");
-        assert!(ask(&node, &format!("CONFIG SET {name} {other}")).starts_with("-ERR"), "{name}");
+        assert!(ask_node(&node, &format!("CONFIG SET {name} {other}")).starts_with("-ERR"), "{name}");
     }
-    assert_eq!(ask(&node, "CONFIG SET aof-timestamp-enabled yes cluster-replica-no-failover no"), "+OK");
+    assert_eq!(ask_node(&node, "CONFIG SET aof-timestamp-enabled yes cluster-replica-no-failover no"), "+OK");
     for option in ["-k", "-e file", "-o drop_privileges", "-o sock_cookie_id=1", "-o ssl_min_version=4"] {
         assert!(!check(option), "{option}");
     }
@@ -103,19 +100,19 @@ fn what_cannot_be_enforced_is_refused() {
 #[test]
 fn a_follower_uses_its_source_address_and_serves_no_stale_data() {
     let source = harness::node(&[]);
-    ask(&source, "SET k v");
+    ask_node(&source, "SET k v");
     let node = harness::node(&["--replica-serve-stale-data", "no", "--bind-source-addr", "127.0.0.7"]);
-    ask(&node, &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port()));
+    ask_node(&node, &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port()));
     eventually_within(Duration::from_secs(60), "it follows", || {
-        let reply = ask(&node, "GET k");
+        let reply = ask_node(&node, "GET k");
         assert!(reply.starts_with("-MASTERDOWN") || reply == "\"v\"", "{reply}");
         reply == "\"v\""
     });
-    assert!(ask(&source, "CLIENT LIST").contains(" addr=127.0.0.7:"));
+    assert!(ask_node(&source, "CLIENT LIST").contains(" addr=127.0.0.7:"));
     let mut queued = node.connect();
     assert!(["MULTI", "GET k"].iter().all(|line| !queued.line(line).unwrap().is_error()));
     drop(source);
-    eventually("the link is down", || ask(&node, "GET k").starts_with("-MASTERDOWN"));
+    eventually("the link is down", || ask_node(&node, "GET k").starts_with("-MASTERDOWN"));
     assert!(queued.line("EXEC").unwrap().to_string().contains("MASTERDOWN"));
     for (line, start) in [
         ("SET k w", "-READONLY"),
@@ -128,24 +125,24 @@ fn a_follower_uses_its_source_address_and_serves_no_stale_data() {
             "-ERR Can not execute",
         ),
     ] {
-        assert!(ask(&node, line).starts_with(start), "{line}: {}", ask(&node, line));
+        assert!(ask_node(&node, line).starts_with(start), "{line}: {}", ask_node(&node, line));
     }
     assert!(node.connect_memcached().line("get k").unwrap().starts_with("SERVER_ERROR MASTERDOWN"));
     let mut binary = memcache_binary::Client::connect(node.memcached_addr()).unwrap();
     assert_eq!(binary.exchange(&Packet::request(0, b"", b"k", b"").bytes()).unwrap()[0].status, 0x86);
-    ask(&node, "CONFIG SET replica-serve-stale-data yes");
-    assert_eq!(ask(&node, "GET k"), "\"v\"");
+    ask_node(&node, "CONFIG SET replica-serve-stale-data yes");
+    assert_eq!(ask_node(&node, "GET k"), "\"v\"");
 }
 
 #[test]
 fn keys_are_logged_only_if_asked() {
     let node = harness::node(&[]);
     // Once it answers, it has looked for a file to start from.
-    assert_eq!(ask(&node, "PING"), "+PONG");
+    assert_eq!(ask_node(&node, "PING"), "+PONG");
     fs::write(node.dir().join("dump.rdb"), b"REDIS0004\x00\x04hush\x01v\x00\x04hush\x01w\xff").unwrap();
     for hides in ["yes", "no"] {
-        ask(&node, &format!("CONFIG SET hide-user-data-from-log {hides}"));
-        ask(&node, "DEBUG RELOAD NOSAVE");
+        ask_node(&node, &format!("CONFIG SET hide-user-data-from-log {hides}"));
+        ask_node(&node, "DEBUG RELOAD NOSAVE");
         let log = fs::read_to_string(node.dir().join("log")).unwrap();
         assert!(
             log.contains("key *redacted* is there twice") && log.contains("hush") == (hides == "no"),
@@ -157,13 +154,14 @@ fn keys_are_logged_only_if_asked() {
 #[test]
 fn the_slow_log_keeps_no_more_than_allowed() {
     let node = harness::node(&[]);
-    ask(
+    ask_node(
         &node,
         "CONFIG SET slowlog-log-slower-than 0 slowlog-entry-max-argc 3 slowlog-entry-max-string-len 3",
     );
-    ask(&node, "SET token hush NX");
+    ask_node(&node, "SET token hush NX");
     assert!(
-        ask(&node, "SLOWLOG GET").contains(r#"["SET" "tok... (2 more bytes)" "... (2 more arguments)"]"#)
+        ask_node(&node, "SLOWLOG GET")
+            .contains(r#"["SET" "tok... (2 more bytes)" "... (2 more arguments)"]"#)
     );
 }
 
@@ -220,12 +218,12 @@ fn a_limited_user_speaks_the_binary_protocol() {
 fn no_script_reads_stale_data_in_a_cluster() {
     let cluster = harness::cluster::Cluster::start_with(2, &["--cluster-lease-time", "5000"]);
     let (node, script) = (&cluster.nodes[0], "EVAL \"return redis.call('exists', 'k')\" 0");
-    assert_eq!(ask(node, script), ":0");
+    assert_eq!(ask_node(node, script), ":0");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    ask(node, "CONFIG SET replica-serve-stale-data no");
-    ask(node, &format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
-    cluster.await_that("the link is down", || ask(node, "GET k").starts_with("-MASTERDOWN"));
-    assert!(ask(node, script).starts_with("-MASTERDOWN"));
+    ask_node(node, "CONFIG SET replica-serve-stale-data no");
+    ask_node(node, &format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
+    cluster.await_that("the link is down", || ask_node(node, "GET k").starts_with("-MASTERDOWN"));
+    assert!(ask_node(node, script).starts_with("-MASTERDOWN"));
 }
 
 #[test]
@@ -233,7 +231,7 @@ fn a_limit_below_the_queue_of_a_link_is_refused() {
     let node = harness::node(&["--cluster-link-sendbuf-limit", "1gb"]);
     for (limit, reply) in [("4mb", "+OK"), ("0", "+OK"), ("1mb", "queues 4mb")] {
         assert!(
-            ask(&node, &format!("CONFIG SET cluster-link-sendbuf-limit {limit}")).contains(reply),
+            ask_node(&node, &format!("CONFIG SET cluster-link-sendbuf-limit {limit}")).contains(reply),
             "{limit}"
         );
     }
@@ -245,23 +243,23 @@ fn writes_beyond_the_buffer_of_a_full_sync_wait_at_the_source() {
     else {
         return missing("redis-server");
     };
-    assert_eq!(ask(&source, "DEBUG POPULATE 200000"), "+OK");
+    assert_eq!(ask_node(&source, "DEBUG POPULATE 200000"), "+OK");
     let (node, patience) =
         (harness::node(&["--replica-full-sync-buffer-limit", "100kb"]), Duration::from_secs(120));
-    ask(&node, &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port()));
+    ask_node(&node, &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port()));
     eventually_within(patience, "the snapshot is cut", || {
-        ask(&source, "INFO stats").contains("total_forks:1")
+        ask_node(&source, "INFO stats").contains("total_forks:1")
     });
     for nth in 0..8 {
-        assert_eq!(ask(&source, &format!("SET later{nth} {}", "v".repeat(1 << 20))), "+OK");
+        assert_eq!(ask_node(&source, &format!("SET later{nth} {}", "v".repeat(1 << 20))), "+OK");
     }
     eventually_within(patience, "it has loaded", || {
-        let info = ask(&node, "INFO replication");
+        let info = ask_node(&node, "INFO replication");
         if let Some((_, rest)) = info.split_once("state=loading,received=") {
             assert!(rest.split(',').next().unwrap().parse::<u64>().unwrap() < 2 << 20, "{info}");
         }
         info.contains("state=following")
     });
-    eventually_within(patience, "it has all", || ask(&node, "DBSIZE") == ":200008");
-    assert!(ask(&node, "INFO replication").contains("shoal_import_full_syncs:1"));
+    eventually_within(patience, "it has all", || ask_node(&node, "DBSIZE") == ":200008");
+    assert!(ask_node(&node, "INFO replication").contains("shoal_import_full_syncs:1"));
 }

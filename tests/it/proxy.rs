@@ -15,6 +15,7 @@ use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value, missing, notation};
 
 use crate::harness::cluster::Cluster;
+use crate::harness::disk::says;
 use crate::harness::{self, eventually, text};
 
 /// Starts `count` servers; `None` if their `program` is missing.
@@ -61,10 +62,6 @@ fn proxy(upstream: &str, args: &[&str]) -> Server {
     harness::node(&[&["--upstream", upstream], &own[..], args].concat())
 }
 
-fn ask(client: &mut Client, line: &str) -> String {
-    client.line(line).unwrap_or_else(|error| panic!("{line}: {error}")).to_string()
-}
-
 #[track_caller]
 fn assert_has(reply: &str, part: &str) {
     assert!(reply.contains(part), "{reply} lacks {part}");
@@ -83,7 +80,7 @@ fn assert_same_replies(node: &Server, reference: &Server, lines: &str) {
     for resp in [2, 3] {
         let [own, right] = [node, reference].map(|server| {
             let mut client = Client::connect_resp(server.resp_addr(), resp).expect("connected");
-            assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
+            assert_eq!(says(&mut client, "FLUSHALL"), "+OK");
             pipeline(&mut client, lines)
         });
         for ((own, right), line) in own.iter().zip(right).zip(lines.split(';')) {
@@ -95,8 +92,8 @@ fn assert_same_replies(node: &Server, reference: &Server, lines: &str) {
 /// A key that a node has placed at this one of its servers.
 fn key_at(node: &Server, server: &Server) -> String {
     let is_there = |key: &String| {
-        ask(&mut node.connect(), &format!("SET {key} here"));
-        ask(&mut server.connect(), &format!("EXISTS {key}")) == ":1"
+        says(&mut node.connect(), &format!("SET {key} here"));
+        says(&mut server.connect(), &format!("EXISTS {key}")) == ":1"
     };
     (0..10_000).map(|n| format!("{n}:key")).find(is_there).expect("every server has keys")
 }
@@ -127,7 +124,10 @@ fn a_pool_answers_as_one_redis() {
     client
         .send_raw(b"CLIENT REPLY SKIP\r\nINCR n\r\nCLIENT REPLY OFF\r\nINCR n\r\nCLIENT REPLY ON\r\n")
         .unwrap();
-    assert_eq!((client.recv().unwrap().to_string(), ask(&mut client, "INCR n")), ("+OK".into(), ":3".into()));
+    assert_eq!(
+        (client.recv().unwrap().to_string(), says(&mut client, "INCR n")),
+        ("+OK".into(), ":3".into())
+    );
 
     pipeline(&mut client, &(0..300).map(|n| format!("SET {n}:scanned v")).collect::<Vec<_>>().join(";"));
     assert!(all[1..].iter().all(|server| server.connect().line("DBSIZE").unwrap().int() > Some(10)));
@@ -161,7 +161,7 @@ fn what_cannot_be_done_is_refused_by_name_and_rights_come_first() {
         ("CLIENT TRACKING on".into(), "'client|tracking'"),
         ("SCRIPT KILL".into(), "'script|kill'"),
     ] {
-        assert_has(&ask(&mut client, &line), name);
+        assert_has(&says(&mut client, &line), name);
     }
     assert_has(&pipeline(&mut client, &format!("MULTI;DEL {a};DEL {b};EXEC"))[3].to_string(), "CROSSSLOT");
     let replies = pipeline(&mut client, &format!("MULTI;DEL {a};DBSIZE;EXEC"));
@@ -173,14 +173,14 @@ fn what_cannot_be_done_is_refused_by_name_and_rights_come_first() {
     assert_eq!(replies[2].int(), Some(1));
     replies[3..5].iter().for_each(|reply| assert_has(&reply.to_string(), "not available in proxy mode"));
 
-    ask(&mut client, &format!("ACL SETUSER app on >pw +@all -del ~{a}"));
-    ask(&mut client, "AUTH app pw");
+    says(&mut client, &format!("ACL SETUSER app on >pw +@all -del ~{a}"));
+    says(&mut client, "AUTH app pw");
     for line in
         [format!("MGET {a} {b}"), format!("DEL {a}"), format!("EVAL \"redis.call('DEL',KEYS[1])\" 1 {a}")]
     {
-        assert_has(&ask(&mut client, &line), "-NOPERM");
+        assert_has(&says(&mut client, &line), "-NOPERM");
     }
-    assert_eq!(ask(&mut node.connect(), &format!("EXISTS {a} {b} own")), ":2");
+    assert_eq!(says(&mut node.connect(), &format!("EXISTS {a} {b} own")), ":2");
 }
 
 #[test]
@@ -199,14 +199,14 @@ fn a_blocked_client_holds_up_nobody_and_takes_nothing_once_it_has_gone() {
     waits.send(&["LLEN", "queue"]).unwrap();
     drop(gone);
     await_blocked(1);
-    assert_eq!(ask(&mut other, "RPUSH queue a b"), ":2");
+    assert_eq!(says(&mut other, "RPUSH queue a b"), ":2");
     assert_eq!(format!("{} {}", waits.recv().unwrap(), waits.recv().unwrap()), r#"["queue" "a"] :1"#);
 
     // A watch ends with its connection.
-    assert_eq!(ask(&mut other, "WATCH queue"), "+OK");
-    ask(&mut all[0].connect(), "CLIENT KILL TYPE normal");
+    assert_eq!(says(&mut other, "WATCH queue"), "+OK");
+    says(&mut all[0].connect(), "CLIENT KILL TYPE normal");
     assert!(pipeline(&mut other, "MULTI;DEL queue;EXEC")[2].items().is_empty());
-    assert_eq!(ask(&mut all[0].connect(), "LLEN queue"), ":1");
+    assert_eq!(says(&mut all[0].connect(), "LLEN queue"), ":1");
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn a_cluster_shares_the_settings_and_shows_no_password() {
         format!("CACHE SET pages db=2 upstream={second} upstream-auth=default,Hunter2 upstream-db=7"),
         "CACHE SET own db=1 upstream=none".into(),
     ] {
-        assert_eq!(ask(&mut clients[0], &line), "+OK", "{line}");
+        assert_eq!(says(&mut clients[0], &line), "+OK", "{line}");
     }
     for (before, client) in clients.iter_mut().enumerate() {
         let replies =
@@ -234,17 +234,17 @@ fn a_cluster_shares_the_settings_and_shows_no_password() {
     }
     assert_eq!(text(&pipeline(&mut all[1].connect(), "AUTH Hunter2;SELECT 7;GET n")[2]), "3");
     let shown =
-        ["CACHE INFO pages", "SLOWLOG GET -1", "INFO everything"].map(|line| ask(&mut clients[0], line));
+        ["CACHE INFO pages", "SLOWLOG GET -1", "INFO everything"].map(|line| says(&mut clients[0], line));
     assert!(!(shown.concat() + &cluster.logs()).contains("Hunter2"));
 
-    assert_eq!(ask(&mut clients[1], "CONFIG SET upstream-auth Wrong2"), "+OK");
-    assert_has(&ask(&mut clients[2], "GET n"), "WRONGPASS");
-    assert_eq!(ask(&mut clients[1], "CONFIG SET upstream ''"), "+OK");
-    assert_eq!(ask(&mut clients[2], "EXISTS n"), ":0");
+    assert_eq!(says(&mut clients[1], "CONFIG SET upstream-auth Wrong2"), "+OK");
+    assert_has(&says(&mut clients[2], "GET n"), "WRONGPASS");
+    assert_eq!(says(&mut clients[1], "CONFIG SET upstream ''"), "+OK");
+    assert_eq!(says(&mut clients[2], "EXISTS n"), ":0");
     let mut direct = all[0].connect();
-    ask(&mut direct, "AUTH Hunter2");
+    says(&mut direct, "AUTH Hunter2");
     eventually("the connections are closed", || {
-        ask(&mut direct, "INFO clients").contains(r"connected_clients:1\r")
+        says(&mut direct, "INFO clients").contains(r"connected_clients:1\r")
     });
 }
 
@@ -265,7 +265,7 @@ fn wrong_settings_are_refused() {
         ("CACHE SET c db=1 upstream=memcached,h:1 upstream-db=1", "must be 0"),
         ("CACHE SET c db=1 upstream-auth=user secret", "a word is not"),
     ] {
-        assert_has(&ask(&mut node.connect(), line), why);
+        assert_has(&says(&mut node.connect(), line), why);
     }
     let replies = pipeline(
         &mut node.connect(),
@@ -284,7 +284,7 @@ fn servers_are_reached_with_tls() {
     let server = harness::node(&[&files[..], &["--tls-port", &port]].concat());
     let node = proxy(&format!("redis 127.0.0.1:{port}"), &[&files[..], &["--upstream-tls", "yes"]].concat());
     let replies = pipeline(&mut node.connect(), "SET k \"x\"*3000000;GET k");
-    assert_eq!((text(&replies[1]).len(), ask(&mut server.connect(), "DBSIZE")), (3_000_000, ":1".into()));
+    assert_eq!((text(&replies[1]).len(), says(&mut server.connect(), "DBSIZE")), (3_000_000, ":1".into()));
 }
 
 #[tokio::test]
@@ -314,10 +314,10 @@ fn scripts_obey_rename_command() {
         );
         let mut client = node.connect();
         let counts = r##""#!lua\nreturn redis.call('pLUS', KEYS[1])""##;
-        let digest = ask(&mut client, &format!("SCRIPT LOAD {counts}"));
+        let digest = says(&mut client, &format!("SCRIPT LOAD {counts}"));
         let replies = pipeline(&mut client, &format!("MULTI;EVALSHA {digest} 1 n;EVAL {counts} 1 n;EXEC"));
         assert_eq!(replies[3].to_string(), "[:1 :2]", "{program}");
-        assert_eq!(ask(&mut client, "EVAL \"return redis.status_reply(redis.call('get', 'n'))\" 0"), "+2");
+        assert_eq!(says(&mut client, "EVAL \"return redis.status_reply(redis.call('get', 'n'))\" 0"), "+2");
         for call in [
             "redis.call('Flush' .. 'All')",
             "redis.pcall('incr', 'n')",
@@ -332,13 +332,13 @@ fn scripts_obey_rename_command() {
             let replies = pipeline(&mut client, &format!("{line};MULTI;{line};EXEC"));
             assert!(replies[0].is_error() && replies[3].items()[0].is_error(), "{program}: {call}");
         }
-        let unguarded = ask(&mut all[0].connect(), "SCRIPT LOAD \"redis.call('flushall')\"");
-        assert_has(&ask(&mut client, &format!("EVALSHA {unguarded} 0")), "-NOSCRIPT");
-        assert_eq!(ask(&mut client, &format!("SCRIPT EXISTS {digest} {unguarded}")), "[:1 :0]");
-        assert_has(&ask(&mut client, "FCALL f 0"), "rename-command");
-        assert_eq!(ask(&mut client, "GET n"), "\"2\"");
+        let unguarded = says(&mut all[0].connect(), "SCRIPT LOAD \"redis.call('flushall')\"");
+        assert_has(&says(&mut client, &format!("EVALSHA {unguarded} 0")), "-NOSCRIPT");
+        assert_eq!(says(&mut client, &format!("SCRIPT EXISTS {digest} {unguarded}")), "[:1 :0]");
+        assert_has(&says(&mut client, "FCALL f 0"), "rename-command");
+        assert_eq!(says(&mut client, "GET n"), "\"2\"");
 
         let node = proxy(&upstream("redis", &all), &["--rename-command", "CONFIG", ""]);
-        assert_has(&ask(&mut node.connect(), "FCALL f 0"), "Function not found");
+        assert_has(&says(&mut node.connect(), "FCALL f 0"), "Function not found");
     }
 }

@@ -2,6 +2,7 @@
 
 mod foreign;
 
+use crate::asking::ask_node;
 use crate::harness::cluster::{Cluster, member_with, signal};
 use crate::harness::disk::says;
 use crate::harness::slow_way::{SlowWay, Speed};
@@ -19,10 +20,6 @@ const CALM: [&str; 2] = ["--cluster-lease-time", "2000"];
 
 fn directory() -> TempDir {
     TempDir::new().expect("a directory")
-}
-
-fn ask(server: &Server, line: &str) -> String {
-    says(&mut server.connect(), line)
 }
 
 /// A field of INFO; empty if there is none.
@@ -73,7 +70,7 @@ fn assert_restore(options: &[&str], files: &[&Path], target: &Server, code: i32,
 
 fn started_in(dir: &Path, args: &[&str]) -> Server {
     let node = member_with(None, &[&["--dir", &*dir.to_string_lossy()], args].concat());
-    eventually("the data is loaded", || !ask(&node, "PING").starts_with("-LOADING"));
+    eventually("the data is loaded", || !ask_node(&node, "PING").starts_with("-LOADING"));
     node
 }
 
@@ -135,7 +132,7 @@ fn all_that_a_backup_holds_arrives_and_is_copied() {
     let small = ["--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb"];
     let mut target = Cluster::start_with(2, &[&CALM[..], &small].concat());
     assert_restore(&[], &[&file], &target.nodes[0], 0, "; 1 tombstone restored");
-    assert!(ask(&target.nodes[0], "CONFIG GET client-query-buffer-limit").contains("1048576"));
+    assert!(ask_node(&target.nodes[0], "CONFIG GET client-query-buffer-limit").contains("1048576"));
     // What the first node has served comes from its replica then.
     signal(&target.nodes[0], "TERM");
     target.nodes[0].wait(Duration::from_secs(30)).expect("it stops");
@@ -145,14 +142,14 @@ fn all_that_a_backup_holds_arrives_and_is_copied() {
         second.connect_memcached().line("get flagged").expect("a reply").starts_with("VALUE flagged 77 1")
     );
     for key in ["tagged", "missing"] {
-        assert!(ask(second, &format!("ITEM.LOCK {key} 1000 CREATE")).starts_with("-LOCKED"), "{key}");
+        assert!(ask_node(second, &format!("ITEM.LOCK {key} 1000 CREATE")).starts_with("-LOCKED"), "{key}");
     }
 }
 
 #[test]
 fn keys_of_the_target_are_replaced_unless_they_are_to_be_kept() {
     let (source, dir) = (node(&["--cache", "pages", "db=0", "ttl=1h"]), directory());
-    ask(&source, "MSET a saved b saved c saved");
+    ask_node(&source, "MSET a saved b saved c saved");
     let (file, target) = (back_up(&source, &dir), node(&["--cache", "pages", "db=0", "tombstone=1h"]));
     pipeline(&mut target.connect(), ["MSET a own b own other own", "DEL b"]);
     assert_restore(&["--keep-existing"], &[&file], &target, 0, "cache 'pages' is kept");
@@ -164,8 +161,8 @@ fn keys_of_the_target_are_replaced_unless_they_are_to_be_kept() {
         "; 2 keys kept as on the target; 1 key left deleted",
     );
     assert_eq!(
-        ask(&target, "MGET a b c other"),
-        ask(&source, "EVAL \"return {'own', false, 'saved', 'own'}\" 0")
+        ask_node(&target, "MGET a b c other"),
+        ask_node(&source, "EVAL \"return {'own', false, 'saved', 'own'}\" 0")
     );
     let mut piped = begin_restore(&[], &[Path::new("-")], &target.resp_addr().to_string());
     piped
@@ -175,13 +172,13 @@ fn keys_of_the_target_are_replaced_unless_they_are_to_be_kept() {
         .write_all(&std::fs::read(&file).expect("a file"))
         .expect("it is read");
     assert_ends(piped, 0, "3 keys restored");
-    assert_eq!(ask(&target, "MGET a b c"), ask(&source, "MGET a b c"));
-    assert_eq!(ask(&target, "DBSIZE"), ":4");
+    assert_eq!(ask_node(&target, "MGET a b c"), ask_node(&source, "MGET a b c"));
+    assert_eq!(ask_node(&target, "DBSIZE"), ":4");
     for parcel in
         ["", "\\x09", "\\x00\\x0a\\x00\\x00\\x00\\x00", "\\x00\\x0a\\x00\\x00\\x00\\x00\\x00\\x01b\\x01v"]
     {
         assert!(
-            ask(&target, &format!("ITEM.RESTORE a REPLACE \"{parcel}\"")).starts_with("-ERR"),
+            ask_node(&target, &format!("ITEM.RESTORE a REPLACE \"{parcel}\"")).starts_with("-ERR"),
             "{parcel}"
         );
     }
@@ -201,7 +198,7 @@ fn the_exit_code_is_0_only_if_all_was_restored() {
     {
         std::fs::write(&damaged, bytes).expect("it is written");
         assert_restore(&[], &[&file, &damaged], &target, 1, why);
-        assert_eq!(ask(&target, "DBSIZE"), ":0");
+        assert_eq!(ask_node(&target, "DBSIZE"), ":0");
     }
     let mut client = target.connect();
     says(&mut client, "CONFIG SET maxmemory 8mb maxmemory-policy noeviction");
@@ -245,9 +242,9 @@ fn copy_snapshots(cluster: &Cluster, stem: &Path) -> Vec<PathBuf> {
 fn a_cluster_saves_when_keys_have_moved_and_files_from_before_do_not_mix_with_those() {
     let (source, dir) = (Cluster::start_with(3, &CALM), directory());
     fill(&source.nodes[0], 1000, 1);
-    assert_eq!(ask(&source.nodes[0], "SAVE"), "+OK");
+    assert_eq!(ask_node(&source.nodes[0], "SAVE"), "+OK");
     let old = copy_snapshots(&source, &dir.join("old"));
-    assert_eq!(ask(&source.nodes[0], "CLUSTER REGION ADD 0 key:"), "+OK");
+    assert_eq!(ask_node(&source.nodes[0], "CLUSTER REGION ADD 0 key:"), "+OK");
     // Only the two copies of the region's home have keys now.
     source.await_that("the cluster does not save", || {
         let size = |node: &Server| node.dir().join("dump.rdb").metadata().expect("a snapshot").len();
@@ -262,7 +259,7 @@ fn a_cluster_saves_when_keys_have_moved_and_files_from_before_do_not_mix_with_th
     let without_home = new.iter().min_by_key(|path| path.metadata().unwrap().len()).expect("three files");
     let mixed: Vec<&Path> = old.iter().chain([without_home]).map(PathBuf::as_path).collect();
     assert_restore(&[], &mixed, &target, 1, "do not have the same regions");
-    assert_eq!(ask(&target, "DBSIZE"), ":0");
+    assert_eq!(ask_node(&target, "DBSIZE"), ":0");
     let all: Vec<&Path> = old.iter().chain(&new).map(PathBuf::as_path).collect();
     assert_restore(&[], &all, &target, 0, "1000 keys restored");
 }
@@ -272,7 +269,7 @@ fn each_partition_comes_from_its_latest_copy_among_the_files_of_members() {
     let (source, dir) = (Cluster::start_with(3, &CALM), directory());
     let (first, mut client) = (&source.nodes[0], source.nodes[0].connect());
     let save = |name: &str| {
-        assert_eq!(ask(first, "SAVE"), "+OK");
+        assert_eq!(ask_node(first, "SAVE"), "+OK");
         copy_snapshots(&source, &dir.join(name))
     };
     fill(first, 1000, 1);
@@ -282,11 +279,11 @@ fn each_partition_comes_from_its_latest_copy_among_the_files_of_members() {
     pipeline(&mut client, ["CACHE SET pages db=1 replicated=no", "SELECT 1", "MSET a 1 b 2 c 3 d 4 e 5 f 6"]);
     let (new, target) = (save("new"), node(&[]));
     assert_restore(&[], &[&new[0]], &target, 1, "partitions are in none of the files");
-    assert_eq!(ask(&target, "DBSIZE"), ":0");
+    assert_eq!(ask_node(&target, "DBSIZE"), ":0");
     assert_restore(&["--partial"], &[&new[0]], &target, 1, "keys restored");
     let all: Vec<&Path> = new.iter().chain(&old).chain(&new).map(PathBuf::as_path).collect();
     assert_restore(&[], &all, &target, 0, "106 keys restored");
-    assert_eq!(ask(&target, "DBSIZE"), ":100");
+    assert_eq!(ask_node(&target, "DBSIZE"), ":100");
 }
 
 /// A snapshot had only the first 100,000.
@@ -342,9 +339,9 @@ mod long {
 
         let lone = node(&[]);
         assert_restore(&[], &[&file], &lone, 0, "once there are 3 nodes");
-        assert_eq!(ask(&lone, "DBSIZE"), ":2000");
-        ask(&lone, "CACHE SET sessions maxmemory=1mb");
-        eventually("another quota applies at once", || ask(&lone, "DBSIZE").len() < ":1000".len());
+        assert_eq!(ask_node(&lone, "DBSIZE"), ":2000");
+        ask_node(&lone, "CACHE SET sessions maxmemory=1mb");
+        eventually("another quota applies at once", || ask_node(&lone, "DBSIZE").len() < ":1000".len());
 
         let mut command = harness::command();
         let port = shoal_testkit::server::free_port().expect("a port").to_string();
@@ -362,8 +359,8 @@ mod long {
         }
         let first = &cluster.nodes[0];
         cluster.await_that("the quota applies again", || {
-            !ask(first, "CONFIG GET cache-allowance").contains("sessions")
+            !ask_node(first, "CONFIG GET cache-allowance").contains("sessions")
         });
-        assert_eq!(ask(first, "DBSIZE"), ":2000", "{}", cluster.logs());
+        assert_eq!(ask_node(first, "DBSIZE"), ":2000", "{}", cluster.logs());
     }
 }

@@ -6,10 +6,10 @@ mod limits;
 mod model;
 mod stored;
 
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, member};
 use crate::harness::{self, eventually, text};
 use crate::scripts::pipeline;
-use crate::tags::ask;
 use shoal_testkit::resp::{Client, encode};
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -3,16 +3,11 @@
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
+use crate::asking::ask;
 use crate::harness::cluster::Cluster;
 
 const CLIENTS: usize = 6;
 const ROUNDS: usize = 20;
-
-fn ask(client: &mut Client, line: &str) -> String {
-    let reply = client.line(line).expect("a reply");
-    assert!(!reply.is_error(), "{line}: {reply}");
-    reply.to_string()
-}
 
 fn cluster() -> Cluster {
     Cluster::start_with(3, &["--cluster-lease-time", "5000"])
@@ -42,7 +37,10 @@ fn requirepass_keeps_the_rules_that_others_give_the_default_user() {
     });
     for mut client in cluster.nodes.iter().map(Server::connect) {
         ask(&mut client, &format!("AUTH word{}", ROUNDS - 1));
-        assert_eq!(ask(&mut client, "ACL GETUSER default").matches("~key").count(), (CLIENTS - 1) * ROUNDS);
+        assert_eq!(
+            ask(&mut client, "ACL GETUSER default").to_string().matches("~key").count(),
+            (CLIENTS - 1) * ROUNDS
+        );
     }
 }
 
@@ -62,7 +60,7 @@ mod long {
                 );
             });
             for mut client in cluster.nodes.iter().map(Server::connect) {
-                let rules = ask(&mut client, &format!("ACL GETUSER {user}"));
+                let rules = ask(&mut client, &format!("ACL GETUSER {user}")).to_string();
                 assert_eq!(rules.matches("~key").count(), CLIENTS * ROUNDS, "{user}");
                 for (number, round) in (0..CLIENTS).flat_map(|number| (0..ROUNDS).map(move |it| (number, it)))
                 {
@@ -91,7 +89,7 @@ mod long {
                 ),
             };
             let mut watcher = cluster.nodes[number % 3].connect();
-            let mut is_changed = || ask(&mut watcher, &read.join(" ")).contains(&value);
+            let mut is_changed = || ask(&mut watcher, &read.join(" ")).to_string().contains(&value);
             client.send(&change).expect("sent");
             let seen = Vec::from_iter((0..50).map(|_| is_changed()));
             assert!(seen.is_sorted(), "{change:?} is undone: {seen:?}");
@@ -104,7 +102,10 @@ mod long {
             }
         });
         for mut client in cluster.nodes.iter().map(Server::connect) {
-            assert_eq!(ask(&mut client, "CONFIG GET cache").matches("pages").count(), 2 * CLIENTS);
+            assert_eq!(
+                ask(&mut client, "CONFIG GET cache").to_string().matches("pages").count(),
+                2 * CLIENTS
+            );
         }
     }
 

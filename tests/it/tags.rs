@@ -1,18 +1,12 @@
 //! Tags agree with a model under random commands, are deleted in slices, and outlast moves and failures.
 
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, member};
 use crate::harness::{self, eventually, text};
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// The reply to a request, which must be no error.
-pub fn ask(client: &mut Client, line: &str) -> Value {
-    let reply = client.line(line).expect("a reply");
-    assert!(!reply.is_error(), "{line}: {reply}");
-    reply
-}
 
 /// The strings of an array, sorted.
 fn sorted(reply: &Value) -> Vec<String> {

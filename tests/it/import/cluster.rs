@@ -3,7 +3,8 @@
 use shoal_testkit::Server;
 use shoal_testkit::server::free_port;
 
-use super::{ask, assert_same, await_info, await_that, cut_over, follow, info, read, source};
+use super::{assert_same, await_info, await_that, cut_over, follow, info, read, source};
+use crate::asking::ask_node;
 use crate::harness;
 
 /// Starts two primaries, of which the first has the slots up to 8191, and a replica of the first.
@@ -13,14 +14,14 @@ pub fn redis_cluster(program: &str, args: &[&str]) -> Option<Vec<Server>> {
         let bus = free_port().expect("a free port").to_string();
         let own = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-node-timeout", "3000"];
         let node = source(program, &[&own[..], args].concat())?;
-        ask(&node, &format!("CLUSTER ADDSLOTSRANGE {slots}"));
+        ask_node(&node, &format!("CLUSTER ADDSLOTSRANGE {slots}"));
         for other in &nodes {
-            ask(other, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", node.resp_addr().port()));
+            ask_node(other, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", node.resp_addr().port()));
         }
         nodes.push(node);
     }
     let replicate = format!("CLUSTER REPLICATE {}", read(&nodes[0], "CLUSTER MYID"));
-    await_that(&nodes[2], "it is a replica", || ask(&nodes[2], &replicate) == "+OK");
+    await_that(&nodes[2], "it is a replica", || ask_node(&nodes[2], &replicate) == "+OK");
     for node in &nodes {
         let is_ready = || {
             read(node, "CLUSTER INFO").contains("state:ok") && read(node, "CLUSTER NODES").contains("slave")
@@ -48,7 +49,7 @@ fn migrate(from: &Server, to: &Server) {
         (to, format!("CLUSTER SETSLOT 3300 NODE {taker}")),
         (from, format!("CLUSTER SETSLOT 3300 NODE {taker}")),
     ] {
-        assert_eq!(ask(node, &line), "+OK", "{line}");
+        assert_eq!(ask_node(node, &line), "+OK", "{line}");
     }
 }
 
@@ -66,19 +67,19 @@ fn all_shards_are_followed_through_a_migration_and_a_failover() {
     write(&nodes);
     harness::cluster::signal(&node, "CONT");
     await_info(&nodes[2], "master_link_status", "up");
-    assert_eq!(ask(&nodes[2], "CLUSTER FAILOVER"), "+OK");
+    assert_eq!(ask_node(&nodes[2], "CLUSTER FAILOVER"), "+OK");
     await_info(&nodes[0], "role", "slave");
     write(&nodes);
     let following = format!("{},state=following", nodes[2].resp_addr());
     await_that(&node, "the new primary is followed", || read(&node, "INFO replication").contains(&following));
     assert_eq!(info(&node, "shoal_import_full_syncs"), "2");
     await_that(&node, "the keys are the same", || {
-        read(&node, "GET n0") == "4" && ask(&node, "LLEN {b}0") == ":40"
+        read(&node, "GET n0") == "4" && ask_node(&node, "LLEN {b}0") == ":40"
     });
-    ask(&nodes[2], "FLUSHALL");
+    ask_node(&nodes[2], "FLUSHALL");
     write(&nodes);
     cut_over(&node);
-    assert_eq!(ask(&node, "LLEN {b}0"), ":50");
+    assert_eq!(ask_node(&node, "LLEN {b}0"), ":50");
     assert_same(&nodes[1], &node);
 }
 
@@ -86,7 +87,7 @@ fn all_shards_are_followed_through_a_migration_and_a_failover() {
 fn all_shards_are_scanned_if_they_refuse_psync() {
     let Some(nodes) = redis_cluster("valkey-server", &[]) else { return };
     await_info(&nodes[2], "master_link_status", "up");
-    nodes.iter().for_each(|node| drop(ask(node, "ACL SETUSER default -psync")));
+    nodes.iter().for_each(|node| drop(ask_node(node, "ACL SETUSER default -psync")));
     let node = harness::node(&[]);
     write(&nodes);
     follow(&node, &nodes[0]);
@@ -95,6 +96,6 @@ fn all_shards_are_scanned_if_they_refuse_psync() {
     migrate(&nodes[0], &nodes[1]);
     write(&nodes);
     cut_over(&node);
-    assert_eq!(ask(&node, "DBSIZE"), ":44");
+    assert_eq!(ask_node(&node, "DBSIZE"), ":44");
     assert_same(&nodes[0], &node);
 }

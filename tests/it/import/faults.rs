@@ -7,7 +7,8 @@ use std::time::Duration;
 use shoal_testkit::Server;
 use shoal_testkit::resp::encode;
 
-use super::{Load, ask, await_info, await_that, follow, info, log, read, source};
+use super::{Load, await_info, await_that, follow, info, log, read, source};
+use crate::asking::ask_node;
 use crate::harness;
 use crate::harness::cluster::{Cluster, signal};
 
@@ -21,7 +22,7 @@ fn a_broken_link_and_a_failover_of_the_source_need_no_full_sync() {
     await_info(&node, "master_link_status", "up");
     await_info(&second, "master_link_status", "up");
     for resumed in 1..=3 {
-        ask(&first, "CLIENT KILL TYPE replica");
+        ask_node(&first, "CLIENT KILL TYPE replica");
         await_info(&node, "shoal_import_resumed", &resumed.to_string());
         load.go_on();
     }
@@ -41,42 +42,42 @@ fn a_broken_link_and_a_failover_of_the_source_need_no_full_sync() {
 #[test]
 fn data_that_does_not_fit_stops_the_import() {
     let Some(source) = source("redis-server", &[]) else { return };
-    ask(&source, "DEBUG POPULATE 400 key 100000");
-    ask(&source, "CONFIG SET rdbcompression no");
+    ask_node(&source, "DEBUG POPULATE 400 key 100000");
+    ask_node(&source, "CONFIG SET rdbcompression no");
     let node = harness::node(&["--maxmemory", "24mb"]);
     follow(&node, &source);
     await_info(&node, "shoal_import_error", "does not fit into maxmemory");
-    ask(&node, "CONFIG SET maxmemory 0");
+    ask_node(&node, "CONFIG SET maxmemory 0");
     follow(&node, &source);
     await_info(&node, "master_link_status", "up");
-    assert_eq!(ask(&node, "DBSIZE"), ":400");
+    assert_eq!(ask_node(&node, "DBSIZE"), ":400");
 }
 
 /// The import failed while it fetched the last changes, and the cut-over answered OK all the same.
 #[test]
 fn a_cut_over_that_misses_data_is_an_error() {
     let Some(source) = source("redis-server", &[]) else { return };
-    ask(&source, "SET k text");
+    ask_node(&source, "SET k text");
     let node = harness::node(&[]);
     follow(&node, &source);
     await_info(&node, "master_link_status", "up");
     // The next change cannot be applied, and the source makes it only once the cut-over has begun.
-    ask(&node, "CONFIG SET maxmemory 1");
+    ask_node(&node, "CONFIG SET maxmemory 1");
     let mut writer = source.connect();
     writer.line("PING").expect("a reply");
     harness::cluster::signal(&source, "STOP");
     writer.send(&["SET", "other", "text"]).expect("sent");
     std::thread::scope(|scope| {
-        let cut_over = scope.spawn(|| ask(&node, "REPLICAOF NO ONE"));
+        let cut_over = scope.spawn(|| ask_node(&node, "REPLICAOF NO ONE"));
         await_info(&node, "shoal_import_state", "ending");
         harness::cluster::signal(&source, "CONT");
         let reply = cut_over.join().unwrap();
         assert!(reply.contains("the import has stopped before it had all data"), "{reply}");
     });
-    ask(&node, "CONFIG SET maxmemory 0");
-    assert!(ask(&node, "SET k new").starts_with("-READONLY"));
-    assert_eq!(ask(&node, "REPLICAOF NO ONE"), "+OK");
-    assert_eq!(ask(&node, "SET k new"), "+OK");
+    ask_node(&node, "CONFIG SET maxmemory 0");
+    assert!(ask_node(&node, "SET k new").starts_with("-READONLY"));
+    assert_eq!(ask_node(&node, "REPLICAOF NO ONE"), "+OK");
+    assert_eq!(ask_node(&node, "SET k new"), "+OK");
 }
 
 /// An answer to PSYNC.
@@ -114,8 +115,8 @@ pub(super) fn scripted(answers: Vec<(&'static str, Vec<u8>)>) -> u16 {
 /// A node with the key `old` that follows the server at `port`.
 pub(super) fn following_port(port: u16, directives: &[&str]) -> Server {
     let node = harness::node(directives);
-    ask(&node, "SET old 1");
-    assert_eq!(ask(&node, &format!("REPLICAOF 127.0.0.1 {port}")), "+OK");
+    ask_node(&node, "SET old 1");
+    assert_eq!(ask_node(&node, &format!("REPLICAOF 127.0.0.1 {port}")), "+OK");
     node
 }
 
@@ -150,8 +151,8 @@ fn what_cannot_be_followed_stops_the_import_with_its_cause() {
             [info(&node, "shoal_import_state"), info(&node, "master_link_status")],
             ["stopped", "down"]
         );
-        assert_eq!([ask(&node, "DBSIZE"), read(&node, &format!("GET {key}"))], [":1", "1"], "{cause}");
-        assert_eq!([ask(&node, "REPLICAOF NO ONE"), ask(&node, "SET a 1")], ["+OK", "+OK"]);
+        assert_eq!([ask_node(&node, "DBSIZE"), read(&node, &format!("GET {key}"))], [":1", "1"], "{cause}");
+        assert_eq!([ask_node(&node, "REPLICAOF NO ONE"), ask_node(&node, "SET a 1")], ["+OK", "+OK"]);
         assert!(
             log(&node).contains(&cause.replace("\"new\"", "*redacted*")) && log(&node).contains("incomplete")
         );
@@ -166,10 +167,10 @@ mod long {
     fn another_node_goes_on_and_nothing_is_applied_twice() {
         for is_killed in [true, false] {
             let Some(source) = source("redis-server", &[]) else { return };
-            ask(&source, "DEBUG POPULATE 3000");
-            ask(&source, "ACL SETUSER mover on >s3cret ~* &* +@all");
+            ask_node(&source, "DEBUG POPULATE 3000");
+            ask_node(&source, "ACL SETUSER mover on >s3cret ~* &* +@all");
             let (mut cluster, load) = (Cluster::start(3), Load::start(&source));
-            ask(&cluster.nodes[2], "CONFIG SET masteruser mover masterauth s3cret");
+            ask_node(&cluster.nodes[2], "CONFIG SET masteruser mover masterauth s3cret");
             follow(&cluster.nodes[2], &source);
             let delay = Duration::from_millis(fastrand::u64(..800));
             eprintln!("killed: {is_killed}, after {delay:?}");

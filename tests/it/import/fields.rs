@@ -2,7 +2,8 @@
 
 use shoal_testkit::Server;
 
-use super::{ask, assert_same, await_info, await_that, cut_over, follow, info, read, source};
+use super::{assert_same, await_info, await_that, cut_over, follow, info, read, source};
+use crate::asking::ask_node;
 use crate::harness;
 
 /// Commands on a hash `%` with an expiry, whose field `old` has expired and whose field `live` has not.
@@ -21,9 +22,9 @@ const STORIES: &[&[&str]] = &[
 ];
 
 fn tell(source: &Server, prefix: &str, stories: &[&[&str]]) {
-    ask(source, "DEBUG SET-ACTIVE-EXPIRE 0");
+    ask_node(source, "DEBUG SET-ACTIVE-EXPIRE 0");
     for (at, story) in stories.iter().enumerate() {
-        let run = |line: &str| ask(source, &line.replace('%', &format!("{prefix}{at}")));
+        let run = |line: &str| ask_node(source, &line.replace('%', &format!("{prefix}{at}")));
         run("HSETEX % EX 1000 FIELDS 2 old 100 live 1");
         run("EXPIRE % 9000");
         run("HPEXPIRE % 2 FIELDS 1 old");
@@ -41,7 +42,7 @@ fn commands_that_meet_expired_fields_have_the_result_of_the_source() {
         [("valkey-server", "+psync"), ("redis-server-8", "+psync"), ("valkey-server", "-psync")]
     {
         let Some(source) = source(program, &[]) else { continue };
-        ask(&source, &format!("ACL SETUSER default {right}"));
+        ask_node(&source, &format!("ACL SETUSER default {right}"));
         let node = harness::node(&[]);
         // The last story leaves an empty hash, on which the forked save of Valkey 9.1 crashes.
         tell(&source, "before", &STORIES[..STORIES.len() - usize::from(right == "+psync")]);
@@ -50,10 +51,10 @@ fn commands_that_meet_expired_fields_have_the_result_of_the_source() {
         if right == "+psync" {
             // The copy of this hash must neither lose an increment nor double one.
             tell(&source, "during", &STORIES[..1]);
-            ask(&source, "SET told 1");
+            ask_node(&source, "SET told 1");
             await_that(&node, "the hash is mended", || {
-                ask(&source, "HINCRBY during0 live 1");
-                ask(&node, "EXISTS told") == ":1" && ask(&node, "HEXISTS during0 old") == ":0"
+                ask_node(&source, "HINCRBY during0 live 1");
+                ask_node(&node, "EXISTS told") == ":1" && ask_node(&node, "HEXISTS during0 old") == ":0"
             });
             tell(&source, "last", STORIES);
             assert_eq!(info(&node, "shoal_import_warning"), "");
@@ -66,7 +67,7 @@ fn commands_that_meet_expired_fields_have_the_result_of_the_source() {
 #[test]
 fn a_user_who_may_not_read_such_hashes_is_warned() {
     let Some(source) = source("valkey-server", &[]) else { return };
-    ask(&source, "ACL SETUSER default -dump");
+    ask_node(&source, "ACL SETUSER default -dump");
     let node = harness::node(&[]);
     follow(&node, &source);
     await_info(&node, "master_link_status", "up");

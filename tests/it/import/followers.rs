@@ -50,7 +50,7 @@ fn an_application_moves_to_three_nodes_and_back_without_a_lost_write() {
     follow(node, &redis);
     await_info(node, "master_link_status", "up");
     load.end(&redis, node);
-    ask(node, "DEL rounds");
+    ask_node(node, "DEL rounds");
     let load = Load::start(&cluster.nodes[0]);
     follow(&redis, node);
     await_info(&redis, "master_link_status", "up");
@@ -65,7 +65,7 @@ fn an_application_moves_to_three_nodes_and_back_without_a_lost_write() {
     let rounds = load.stop();
     await_offset(node, &redis);
     cut_over(&redis);
-    assert_eq!([read(&redis, "GET rounds"), ask(&redis, "FCALL one 0")], [rounds, ":1".into()]);
+    assert_eq!([read(&redis, "GET rounds"), ask_node(&redis, "FCALL one 0")], [rounds, ":1".into()]);
     assert_same(node, &redis);
     assert_eq!(syncs(node), ["1", "0"], "{}", log(node));
 }
@@ -101,13 +101,13 @@ fn a_short_break_is_resumed_and_a_long_one_is_not() {
     let mut client = node.connect();
     follow(&redis, &node);
     await_info(&node, "slave0", &format!("port={},state=online", redis.resp_addr().port()));
-    assert!(ask(&node, "ROLE").contains(&redis.resp_addr().port().to_string()));
+    assert!(ask_node(&node, "ROLE").contains(&redis.resp_addr().port().to_string()));
     client.line("SELECT 2").expect("a reply");
     for (keys, expected) in [(1, ["1", "1"]), (30, ["2", "1"])] {
         client.line("INCR n").expect("a reply");
         assert_eq!(client.line("WAIT 1 9000").expect("a reply").int(), Some(1));
         signal(&redis, "STOP");
-        assert_eq!(ask(&node, "CLIENT KILL TYPE replica"), ":1");
+        assert_eq!(ask_node(&node, "CLIENT KILL TYPE replica"), ":1");
         await_info(&node, "shoal_follower0", "state=away");
         fill(&mut client, keys, 100_000);
         await_that(&node, "the backlog", || {
@@ -148,7 +148,7 @@ fn what_a_follower_cannot_hold_is_counted() {
     follow(&redis, &node);
     await_info(&redis, "master_link_status", "up");
     write("late");
-    ask(&node, "RPUSH earlylist a");
+    ask_node(&node, "RPUSH earlylist a");
     await_offset(&node, &redis);
     let counted = "left_out_caches=1,left_out_tags=2,left_out_flags=2,left_out_field_lifetimes=2,";
     assert!(info(&node, "shoal_follower0").contains(counted), "{}", info(&node, "shoal_follower0"));
@@ -157,7 +157,10 @@ fn what_a_follower_cannot_hold_is_counted() {
             .iter()
             .all(|said| log(&node).contains(said))
     );
-    assert_eq!([ask(&redis, "DBSIZE"), ask(&redis, "LLEN earlylist"), info(&redis, "db1")], [":7", ":1", ""]);
+    assert_eq!(
+        [ask_node(&redis, "DBSIZE"), ask_node(&redis, "LLEN earlylist"), info(&redis, "db1")],
+        [":7", ":1", ""]
+    );
     assert_eq!([read(&redis, "HGET earlyhash f"), read(&redis, "GET lateitem")], ["v", "v"]);
 }
 
@@ -165,11 +168,11 @@ fn what_a_follower_cannot_hold_is_counted() {
 fn a_follower_that_reads_nothing_holds_up_neither_clients_nor_saving() {
     let node =
         harness::node(&["--repl-backlog-size", "1mb", "--rdbcompression", "no", "--rdbchecksum", "no"]);
-    ask(&node, "CONFIG SET client-output-buffer-limit \"replica 4mb 0 0\"");
-    (0..20).for_each(|number| drop(ask(&node, &format!("SETRANGE large{number} 1000000 x"))));
+    ask_node(&node, "CONFIG SET client-output-buffer-limit \"replica 4mb 0 0\"");
+    (0..20).for_each(|number| drop(ask_node(&node, &format!("SETRANGE large{number} 1000000 x"))));
     let (_socket, first) = stalled_replica(&node);
     assert!(first.starts_with("+FULLRESYNC"), "{first}");
-    await_that(&node, "a snapshot", || ask(&node, "BGSAVE").contains("started"));
+    await_that(&node, "a snapshot", || ask_node(&node, "BGSAVE").contains("started"));
     await_info(&node, "rdb_saves", "1");
     assert!(info(&node, "shoal_follower0").contains("state=syncing"));
     fill(&mut node.connect(), 50, 100_000);
@@ -206,7 +209,7 @@ fn the_sample_of_a_log_that_was_written_for_a_follower_is_loaded() {
     host.restore_log("log-1-followed");
     host.start();
     let found =
-        ["DBSIZE", "LLEN list", "HINCRBY hash f 0", "EXISTS a b"].map(|line| ask(host.server(), line));
+        ["DBSIZE", "LLEN list", "HINCRBY hash f 0", "EXISTS a b"].map(|line| ask_node(host.server(), line));
     assert_eq!(found, [":4", ":2", ":2", ":2"]);
 }
 
@@ -222,7 +225,7 @@ mod long {
         await_info(&valkey, "master_link_status", "up");
         cluster.nodes.push(member_with(Some(&cluster.nodes[0]), CALM));
         cluster.settle(4);
-        assert_eq!(ask(&cluster.nodes[1], "CLUSTER REGION ADD 0 list"), "+OK");
+        assert_eq!(ask_node(&cluster.nodes[1], "CLUSTER REGION ADD 0 list"), "+OK");
         load.go_on();
         drop(cluster.nodes.remove(1));
         cluster.settle(3);
@@ -251,7 +254,7 @@ mod long {
         signal(&cluster.nodes[2], "STOP");
         await_info(&cluster.nodes[0], "shoal_follower0", "lag_bytes=1,");
         cluster.nodes[1..].iter().for_each(|node| signal(node, "CONT"));
-        cluster.await_that("a write", || ask(&cluster.nodes[0], &format!("SET {key} last")) == "+OK");
+        cluster.await_that("a write", || ask_node(&cluster.nodes[0], &format!("SET {key} last")) == "+OK");
         await_offset(&cluster.nodes[0], &valkey);
         assert_eq!(read(&valkey, &format!("GET {key}")), "last");
     }

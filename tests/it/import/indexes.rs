@@ -74,7 +74,7 @@ fn await_log(node: &Server, parts: &[&str]) {
 }
 
 fn await_index(node: &Server, name: &str) {
-    await_that(node, name, || ask(node, &format!("FT.INFO {name}")).starts_with('['));
+    await_that(node, name, || ask_node(node, &format!("FT.INFO {name}")).starts_with('['));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn indexes_of_an_unknown_version_are_asked_for_or_left_out_with_a_warning() {
     let (target, warning) = (harness::node(&[]), "only those of Redis 8.8 can be read");
     await_that(host.server(), "the warning", || host.log().contains(warning));
     assert!(restore(&host.dir.join("dump.rdb"), &target, 0).contains(warning));
-    assert_eq!([host.server(), &target].map(|node| ask(node, "DBSIZE")), [":3"; 2]);
+    assert_eq!([host.server(), &target].map(|node| ask_node(node, "DBSIZE")), [":3"; 2]);
 
     let importer = following(full_sync(&file, LOG), &[]);
     await_index(&importer, "end");
@@ -179,7 +179,7 @@ fn indexes_of_an_unknown_version_are_asked_for_or_left_out_with_a_warning() {
         ("SCAN", b"*2\r\n$1\r\n0\r\n*0\r\n".into()),
     ]);
     let importer = following_port(port, &[]);
-    await_that(&importer, "the document", || ask(&importer, "FT.SEARCH people ann").starts_with("[:1 "));
+    await_that(&importer, "the document", || ask_node(&importer, "FT.SEARCH people ann").starts_with("[:1 "));
     run(&target, &["FLUSHALL", "FT.CREATE people PREFIX 1 p: SCHEMA name TEXT WEIGHT 2"]);
     let (code, said) =
         compare(&[&format!("redis://127.0.0.1:{port}/0"), &format!("redis://{}/0", target.resp_addr())]);
@@ -200,8 +200,9 @@ fn a_source_without_psync_is_asked_for_its_indexes() {
     cut_over(&node);
     assert_same(&source, &node);
     // The comparison relies on the same reader as the import.
-    let shown =
-        |server, name| ask(server, name).split("num_docs").next().map(|head| head.replace("+NOFREQS", ""));
+    let shown = |server, name| {
+        ask_node(server, name).split("num_docs").next().map(|head| head.replace("+NOFREQS", ""))
+    };
     for request in ["FT.INFO people", "FT.INFO docs"] {
         assert_eq!(shown(&source, request), shown(&node, request));
     }
@@ -241,7 +242,9 @@ fn a_standby_has_the_indexes_of_its_source_after_each_kind_of_flush() {
     expect(&mut reader.connect(), &[("FT.DROPINDEX old", "-READONLY")]);
 
     run(writer, &["FT.ALTER people SCHEMA ADD city TAG", "FT.ALIASADD altered people"]);
-    await_that(reader, "the new field", || ask(reader, "FT.SEARCH altered @city:{oslo}").starts_with("[:1 "));
+    await_that(reader, "the new field", || {
+        ask_node(reader, "FT.SEARCH altered @city:{oslo}").starts_with("[:1 ")
+    });
     run(
         writer,
         &["FLUSHDB", SAVED[2], "HSET o:2 t a", "FT.CREATE brief PREFIX 1 b SCHEMA t TAG", "HSET b t x"],

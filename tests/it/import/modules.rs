@@ -51,7 +51,7 @@ fn the_snapshots_logs_and_stream_of_redis_8_give_what_it_had() {
     assert_same(end.server(), logged.server());
 
     let importer = following(full_sync(&sample(".rdb"), &sample(".aof")), &[]);
-    await_that(&importer, "the last command", || ask(&importer, "EXISTS end") == ":1");
+    await_that(&importer, "the last command", || ask_node(&importer, "EXISTS end") == ":1");
     assert_same(end.server(), &importer);
 
     let target = harness::node(&[]);
@@ -76,8 +76,8 @@ fn the_filters_of_valkey_are_refused_or_left_out_with_their_later_items() {
     let answer = full_sync(snapshot, &stream.map(|line| encode(&Vec::from_iter(line.split(' ')))).concat());
     await_info(&following(answer.clone(), &[]), "shoal_import_error", "module type bloomfltr");
     let node = following(answer, &["--skip-unknown-types", "yes"]);
-    await_that(&node, "the last command", || ask(&node, "EXISTS end") == ":1");
-    assert_eq!([ask(&node, "DBSIZE"), info(&node, "shoal_skipped_types")], [":1", "bloomfltr=1"]);
+    await_that(&node, "the last command", || ask_node(&node, "EXISTS end") == ":1");
+    assert_eq!([ask_node(&node, "DBSIZE"), info(&node, "shoal_skipped_types")], [":1", "bloomfltr=1"]);
 }
 
 /// The filters that the stream made had the importer's `bf-*` values, and so other bits than at the source.
@@ -98,12 +98,12 @@ fn new_filters_get_the_directives_of_the_source_or_are_copied() {
     let (model, mut answers) = (harness::node(&[]), vec![("PSYNC", sync(&lines).0)]);
     for (name, value) in [("bf-initial-size", "3"), ("bf-error-rate", "0.0001"), ("bf-expansion-factor", "5")]
     {
-        assert_eq!(ask(&model, &format!("CONFIG SET {name} {value}")), "+OK");
+        assert_eq!(ask_node(&model, &format!("CONFIG SET {name} {value}")), "+OK");
         answers.push((name, encode(&[name, value])));
     }
-    lines.iter().for_each(|line| assert!(!ask(&model, line).starts_with('-')));
+    lines.iter().for_each(|line| assert!(!ask_node(&model, line).starts_with('-')));
     let node = following_port(scripted(answers), &[]);
-    await_that(&node, "all filters", || ask(&node, "DBSIZE") == ":6");
+    await_that(&node, "all filters", || ask_node(&node, "DBSIZE") == ":6");
     assert_same(&model, &node);
 
     let (answer, offset) = sync(&lines[..1]);
@@ -114,7 +114,7 @@ fn new_filters_get_the_directives_of_the_source_or_are_copied() {
         [&b"*3\r\n"[..], &bulk(dump.text().expect("a dump")), b":-1\r\n", &bulk(info.as_bytes())].concat();
     let answers = vec![("PSYNC", answer), ("CONFIG", b"-NOPERM\r\n".into()), ("EXEC", copy)];
     let node = following_port(scripted(answers), &[]);
-    await_that(&node, "the copy", || ask(&node, "DUMP a") == ask(&model, "DUMP a"));
+    await_that(&node, "the copy", || ask_node(&node, "DUMP a") == ask_node(&model, "DUMP a"));
 }
 
 /// No key event tells of an item.
@@ -123,17 +123,17 @@ fn a_source_without_psync_is_asked_for_new_items() {
     // Without INFO and REPLCONF, the source is not recognised as Shoal.
     let hidden = ["psync", "replconf", "info"].map(|name| ["--rename-command", name, ""]);
     let (source, node) = (harness::node(hidden.as_flattened()), harness::node(&[]));
-    ask(&source, "BF.ADD early first");
+    ask_node(&source, "BF.ADD early first");
     follow(&node, &source);
     await_info(&node, "shoal_import_state", "following");
     assert_eq!(info(&node, "shoal_import_method"), "scan");
     for item in ["early second", "late first", "late second"] {
-        ask(&source, &format!("BF.ADD {item}"));
-        await_that(&node, item, || ask(&node, &format!("BF.EXISTS {item}")) == ":1");
+        ask_node(&source, &format!("BF.ADD {item}"));
+        await_that(&node, item, || ask_node(&node, &format!("BF.EXISTS {item}")) == ":1");
     }
-    ask(&source, "BF.ADD early last");
+    ask_node(&source, "BF.ADD early last");
     cut_over(&node);
-    assert_eq!(ask(&node, "DUMP early"), ask(&source, "DUMP early"));
+    assert_eq!(ask_node(&node, "DUMP early"), ask_node(&source, "DUMP early"));
 }
 
 /// The nodes send the parts of their large values in turn, which must not be mixed.
@@ -145,7 +145,7 @@ fn a_standby_gets_the_large_values_of_all_nodes_and_a_redis_without_modules_gets
     for own in &cluster.nodes {
         fill(&mut node.connect(), &key_at(own, "doc"), &key_at(own, "filter"));
     }
-    ask(node, "MSET {a}plain 1 {a}replaced 1");
+    ask_node(node, "MSET {a}plain 1 {a}replaced 1");
     for follower in [&standby, &redis] {
         follow(follower, node);
         await_info(follower, "master_link_status", "up");
@@ -159,9 +159,9 @@ fn a_standby_gets_the_large_values_of_all_nodes_and_a_redis_without_modules_gets
             ("SET {a}end 1", "+OK"),
         ],
     );
-    await_that(&redis, "the last write", || ask(&redis, "EXISTS {a}end") == ":1");
-    await_that(&standby, "all writes", || ask(&standby, "EXISTS {a}end new") == ":2");
+    await_that(&redis, "the last write", || ask_node(&redis, "EXISTS {a}end") == ":1");
+    await_that(&standby, "all writes", || ask_node(&standby, "EXISTS {a}end new") == ":2");
     assert_same(node, &standby);
-    assert_eq!([ask(&redis, "DBSIZE"), info(&redis, "unexpected_error_replies")], [":2", "0"]);
+    assert_eq!([ask_node(&redis, "DBSIZE"), info(&redis, "unexpected_error_replies")], [":2", "0"]);
     assert!(log(node).contains("gets no JSON documents and Bloom filters"), "{}", log(node));
 }

@@ -12,7 +12,9 @@ const ONE_WAY: Duration = Duration::from_millis(40);
 /// Waits until the standby of `node` has all writes so far. The node's own cluster has so many `replicas`.
 fn await_standby(node: &Server, replicas: usize) {
     let wanted = replicas + 1;
-    await_that(node, "the standby", || ask(node, &format!("WAIT {wanted} 3000")) == format!(":{wanted}"));
+    await_that(node, "the standby", || {
+        ask_node(node, &format!("WAIT {wanted} 3000")) == format!(":{wanted}")
+    });
 }
 
 fn lag_ms(standby: &Server) -> u64 {
@@ -25,8 +27,8 @@ fn sites_change_roles_with_their_tags_flags_caches_and_functions() {
     let first = harness::node(&["--cache", "sessions", "db=1", "ttl=1h", &port]);
     let second = harness::node(&[]);
     let write = |node: &Server, name: &str| {
-        ask(node, &format!("SET {name} v TAGS 1 red"));
-        ask(node, &format!("ITEM.LOCK {name} 100000"));
+        ask_node(node, &format!("SET {name} v TAGS 1 red"));
+        ask_node(node, &format!("ITEM.LOCK {name} 100000"));
         node.connect_memcached()
             .exchange(format!("set {name}item 7 0 1\r\nv\r\n").as_bytes())
             .expect("a reply");
@@ -41,16 +43,16 @@ fn sites_change_roles_with_their_tags_flags_caches_and_functions() {
         assert!(!client.line(line).expect("a reply").is_error(), "{line}");
     }
     // The command that meets the expired key fails.
-    await_that(&first, "its end", || ask(&first, "LSET gone 0 b").contains("no such key"));
-    ask(&first, "ASPNET.SET visit cart 2000");
+    await_that(&first, "its end", || ask_node(&first, "LSET gone 0 b").contains("no such key"));
+    ask_node(&first, "ASPNET.SET visit cart 2000");
     assert!(!client.line("ASPNET.GET visit LOCK").expect("a reply").is_error());
-    let session_tag = ask(&first, "TAG.GET visit");
-    ask(&second, "CONFIG SET maxmemory 1gb");
-    ask(&first, "CACHE SET pages db=2 maxmemory=2gb");
+    let session_tag = ask_node(&first, "TAG.GET visit");
+    ask_node(&second, "CONFIG SET maxmemory 1gb");
+    ask_node(&first, "CACHE SET pages db=2 maxmemory=2gb");
     await_info(&second, "shoal_import_warning", "quotas");
-    ask(&second, "CONFIG SET maxmemory 0");
+    ask_node(&second, "CONFIG SET maxmemory 0");
     await_that(&second, "the cache", || info(&second, "shoal_import_warning").is_empty());
-    ask(&first, "CACHE SET pages db=2 maxmemory=8mb sharded=no");
+    ask_node(&first, "CACHE SET pages db=2 maxmemory=8mb sharded=no");
     first.connect().call(&["FUNCTION", "LOAD", LIBRARY]).expect("a reply");
     cut_over(&second);
     follow(&first, &second);
@@ -58,11 +60,15 @@ fn sites_change_roles_with_their_tags_flags_caches_and_functions() {
     Load::start(&second).end(&second, &first);
     for (node, port) in [(&first, format!(" {port}")), (&second, String::new())] {
         let caches = format!("sessions db=1 ttl=1h{port} pages db=2 maxmemory=8mb sharded=no");
-        assert!(ask(node, "CONFIG GET cache").contains(&caches), "{}", ask(node, "CONFIG GET cache"));
-        assert_eq!([ask(node, "FCALL one 0"), ask(node, "ITEM.LOCKS")], [":1", "[]"]);
-        assert_eq!(ask(node, "TAG.GET visit"), session_tag);
+        assert!(
+            ask_node(node, "CONFIG GET cache").contains(&caches),
+            "{}",
+            ask_node(node, "CONFIG GET cache")
+        );
+        assert_eq!([ask_node(node, "FCALL one 0"), ask_node(node, "ITEM.LOCKS")], [":1", "[]"]);
+        assert_eq!(ask_node(node, "TAG.GET visit"), session_tag);
         for name in ["early", "late"] {
-            assert!(ask(node, "TAG.KEYS ANY red").contains(name));
+            assert!(ask_node(node, "TAG.KEYS ANY red").contains(name));
             assert!(
                 node.connect_memcached().line(&format!("get {name}item")).expect("a reply").contains(" 7 1")
             );
@@ -82,7 +88,7 @@ fn a_standby_keeps_its_keys_when_all_nodes_of_a_cluster_come_back_empty() {
     await_info(&standby, "shoal_import_error", "restarted empty");
     let at_first_ms = lag_ms(&standby);
     await_that(&standby, "a growing lag", || lag_ms(&standby) > at_first_ms);
-    assert_eq!([ask(&standby, "DBSIZE"), ask(site[0].server(), "DBSIZE")], [":100", ":0"]);
+    assert_eq!([ask_node(&standby, "DBSIZE"), ask_node(site[0].server(), "DBSIZE")], [":100", ":0"]);
 }
 
 mod long {
@@ -93,7 +99,7 @@ mod long {
         let (site, standby) = (Cluster::start_with(3, CALM), Cluster::start_with(3, CALM));
         let (node, speed) = (&site.nodes[0], Speed::new(ONE_WAY));
         let (way, load) = (SlowWay::to(node.resp_addr().port(), &speed), Load::start(&site.nodes[1]));
-        assert_eq!(ask(&standby.nodes[0], &format!("REPLICAOF 127.0.0.1 {}", way.port)), "+OK");
+        assert_eq!(ask_node(&standby.nodes[0], &format!("REPLICAOF 127.0.0.1 {}", way.port)), "+OK");
         await_info(&standby.nodes[1], "master_link_status", "up");
         load.go_on();
         way.cut();
@@ -105,7 +111,7 @@ mod long {
         assert_eq!(syncs(node), ["1", "1"], "{}", log(node));
 
         let writer = Writer::start("kept".into(), site.nodes[2].resp_addr(), 50);
-        await_that(node, "a read at the standby", || ask(&standby.nodes[1], "EXISTS kept:0") == ":1");
+        await_that(node, "a read at the standby", || ask_node(&standby.nodes[1], "EXISTS kept:0") == ":1");
         let written = writer.stop();
         await_standby(node, 1);
         // From here on, nothing arrives before the test has ended.
@@ -117,7 +123,7 @@ mod long {
         cut_over(&standby.nodes[2]);
         assert_nothing_lost(&mut standby.nodes[0].connect(), "kept", &written);
         assert_eq!(
-            [ask(&standby.nodes[1], "EXISTS filler0"), ask(&standby.nodes[1], "SET a 1")],
+            [ask_node(&standby.nodes[1], "EXISTS filler0"), ask_node(&standby.nodes[1], "SET a 1")],
             [":0", "+OK"]
         );
     }
@@ -126,8 +132,8 @@ mod long {
     fn a_standby_goes_to_another_node_when_its_own_is_lost() {
         let (mut site, standby) = (Cluster::start_with(3, CALM), harness::node(&[]));
         let own = format!("REPLICAOF 127.0.0.1 {}", site.nodes[2].resp_addr().port());
-        assert!(ask(&site.nodes[0], &own).contains("one of its cluster"));
-        ask(&site.nodes[0], "SET early 1");
+        assert!(ask_node(&site.nodes[0], &own).contains("one of its cluster"));
+        ask_node(&site.nodes[0], "SET early 1");
         follow(&standby, &site.nodes[2]);
         await_info(&standby, "master_link_status", "up");
         drop(site.nodes.pop());
@@ -156,16 +162,16 @@ mod long {
         // The verdict outlasts the evidence, and a restart.
         standby.stop();
         fill(&mut site.server().connect(), 20, 1);
-        ask(site.server(), "SAVE");
+        ask_node(site.server(), "SAVE");
         site.kill();
         site.start();
         standby.start();
         await_info(standby.server(), "shoal_import_error", "restarted empty");
-        assert_eq!(ask(standby.server(), "DBSIZE"), ":10");
+        assert_eq!(ask_node(standby.server(), "DBSIZE"), ":10");
         assert!(lag_ms(standby.server()) > 2000, "the lag has begun anew");
         follow(standby.server(), site.server());
         await_standby(site.server(), 0);
-        assert_eq!(ask(standby.server(), "DBSIZE"), ":20");
+        assert_eq!(ask_node(standby.server(), "DBSIZE"), ":20");
     }
 
     #[test]
@@ -173,16 +179,16 @@ mod long {
         let mut site = Cluster::start_with(3, CALM);
         let standby = harness::node(&[]);
         fill(&mut site.nodes[0].connect(), 100, 1);
-        assert_eq!(ask(&site.nodes[0], "CLUSTER COPIES 1"), "+OK");
+        assert_eq!(ask_node(&site.nodes[0], "CLUSTER COPIES 1"), "+OK");
         site.await_that("one copy", || {
             site.nodes.iter().all(|node| info(node, "shoal_partitions_copied") == "0")
         });
         follow(&standby, &site.nodes[0]);
         await_standby(&site.nodes[0], 0);
         let forget = format!("CLUSTER FORGET {} FORCE", site.nodes.remove(2).resp_addr());
-        site.await_that("it is forgotten", || ask(&site.nodes[0], &forget) == "+OK");
+        site.await_that("it is forgotten", || ask_node(&site.nodes[0], &forget) == "+OK");
         await_info(&standby, "shoal_import_error", "lost partitions");
-        assert_eq!([ask(&standby, "REPLICAOF NO ONE"), ask(&standby, "DBSIZE")], ["+OK", ":100"]);
+        assert_eq!([ask_node(&standby, "REPLICAOF NO ONE"), ask_node(&standby, "DBSIZE")], ["+OK", ":100"]);
     }
 
     #[test]
@@ -193,7 +199,7 @@ mod long {
         await_standby(&site.nodes[0], 1);
         site.nodes.truncate(1);
         cut_over(&standby);
-        assert_eq!(ask(&standby, "DBSIZE"), ":100");
+        assert_eq!(ask_node(&standby, "DBSIZE"), ":100");
         assert!(
             log(&standby).contains("ends with what it has received")
                 && !log(&site.nodes[0]).contains("repl-timeout")

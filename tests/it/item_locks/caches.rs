@@ -1,9 +1,10 @@
 //! Tags and locks under the rules of named caches.
 
 use super::{lock, said};
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::{self, eventually};
-use crate::tags::{ask, fill};
+use crate::tags::fill;
 
 #[test]
 fn the_lock_of_a_missing_key_leaves_its_tombstone_and_its_stale_value() {

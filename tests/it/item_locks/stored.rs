@@ -1,10 +1,11 @@
 //! Tags, versions and locks are there again after a restart.
 
 use super::{lock, said, version};
+use crate::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::disk::{Host, LOGGED, await_rewrite};
 use crate::harness::{self, eventually};
-use crate::tags::{ask, fill};
+use crate::tags::fill;
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, TempDir};
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! A removal by tag ends the lock of a missing key, so that a value that was computed before it is not stored.
 
 use super::{lock, queue_up, said};
+use crate::asking::ask;
 use crate::harness;
 use crate::harness::cluster::{Cluster, key_at, member};
-use crate::tags::ask;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 

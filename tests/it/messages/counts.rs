@@ -3,7 +3,8 @@
 use shoal_testkit::Value;
 
 use super::shapes::Shape;
-use super::{Site, after, ask, hear, increments_and, on_redis_and_three_nodes};
+use super::{Site, after, hear, increments_and, on_redis_and_three_nodes};
+use crate::asking::ask;
 use crate::harness::eventually;
 
 /// In a script or transaction they counted those of one node. Redisson stops announcing when PUBLISH returns 0.

@@ -5,7 +5,8 @@ use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::shapes::{Shape, load_function};
-use super::{FAILING, after, ask, hear, increments_and, receive, says, send};
+use super::{FAILING, after, hear, increments_and, receive, says, send};
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::eventually;
 use crate::once::{FOR_EVER, PRIMARY, Roles};

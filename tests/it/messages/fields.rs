@@ -1,7 +1,8 @@
 //! Events that name the fields of a hash, as in Redis 8.8. The listeners of Redisson's maps learn their fields from them.
 
 use super::shapes::Shape;
-use super::{CALM, Check, Site, after, ask, hear, receive};
+use super::{CALM, Check, Site, after, hear, receive};
+use crate::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
 

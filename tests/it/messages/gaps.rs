@@ -7,7 +7,8 @@ use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::shapes::Shape;
-use super::{FAILING, Site, after, ask, increments_and, payload, says};
+use super::{FAILING, Site, after, increments_and, payload, says};
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, SETTLES, signal};
 use crate::harness::eventually;
 

@@ -2,7 +2,8 @@
 
 use super::shapes::Shape;
 use super::tracking::keys_in;
-use super::{Site, after, ask, hear, increments_and, says};
+use super::{Site, after, hear, increments_and, says};
+use crate::asking::ask;
 use crate::harness::cluster::Cluster;
 
 /// Tries each of three nodes as that of the writer, of the key and of the listener.

@@ -1,7 +1,8 @@
 //! A script's error is only text, also if it reads like a redirection or an outage. `script_errors.rs` has plain EVALSHA with
 //! NOSCRIPT and UNKNOWN.
 
-use super::{Site, after, ask, exchange, hear, on_redis_and_three_nodes};
+use super::{Site, after, exchange, hear, on_redis_and_three_nodes};
+use crate::asking::ask;
 use crate::harness::text;
 
 const ERRORS: [&str; 9] = [

@@ -4,7 +4,8 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
 use super::tracking::keys_in;
-use super::{Site, after, ask, on_redis_and_three_nodes, says};
+use super::{Site, after, on_redis_and_three_nodes, says};
+use crate::asking::ask;
 use crate::harness::{eventually, text};
 
 #[test]

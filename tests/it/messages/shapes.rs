@@ -3,7 +3,8 @@
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Value, notation};
 
-use super::{ask, exchange};
+use super::exchange;
+use crate::asking::ask;
 
 /// Runs each argument as a command, and returns all replies.
 const SCRIPT: &str = "local replies = {} for at, line in ipairs(ARGV) do \

@@ -6,7 +6,8 @@ use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::shapes::Shape;
-use super::{Site, after, ask, on_redis_and_three_nodes, send};
+use super::{Site, after, on_redis_and_three_nodes, send};
+use crate::asking::ask;
 use crate::harness::text;
 
 /// The invalidation came later, from the key's node. Meanwhile the client read the old value from its cache.

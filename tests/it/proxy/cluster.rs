@@ -5,7 +5,8 @@ use shoal_testkit::server::free_port;
 
 use super::failover::await_replica_read;
 use super::pubsub::{assert_messages_pass, await_news, next_message};
-use super::{COMMANDS, ask, assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
+use super::{COMMANDS, assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
+use crate::harness::disk::says;
 use crate::harness::{eventually, text};
 use crate::import::cluster::redis_cluster;
 
@@ -33,8 +34,8 @@ fn clients_see_no_redirection_and_no_failover() {
     let node = proxy(&seeds, &[]);
     assert_same_replies(&node, &reference[0], COMMANDS);
     let mut client = node.connect();
-    assert_has(&ask(&mut client, "RENAME a b"), "needs all keys in one slot");
-    assert_eq!(ask(&mut client, "INFO upstream").matches("address=localhost:").count(), 3);
+    assert_has(&says(&mut client, "RENAME a b"), "needs all keys in one slot");
+    assert_eq!(says(&mut client, "INFO upstream").matches("address=localhost:").count(), 3);
     assert_messages_pass(&node, &nodes[..2]);
     let mut subscriber = node.connect();
     pipeline(&mut subscriber, "SUBSCRIBE news;SSUBSCRIBE {b}");
@@ -61,11 +62,11 @@ fn clients_see_no_redirection_and_no_failover() {
         count = even;
     }
 
-    eventually("the subscription has moved, too", || ask(&mut client, "SPUBLISH {b} moved") == ":1");
+    eventually("the subscription has moved, too", || says(&mut client, "SPUBLISH {b} moved") == ":1");
     assert_eq!(next_message(&mut subscriber), "moved");
 
     // The slot of {f} is the first primary's.
-    ask(&mut client, "SET {f} 1");
+    says(&mut client, "SET {f} 1");
     let has_copy = || text(&pipeline(&mut nodes[2].connect(), "READONLY;GET {f}")[1]) == "1";
     eventually("the replica has the key", has_copy);
     await_replica_read(&mut proxy(&seeds, &["--upstream-read-replicas", "yes"]).connect(), "{f}", &nodes[2]);
@@ -73,7 +74,7 @@ fn clients_see_no_redirection_and_no_failover() {
     client.send(&["GET", "{f}"]).unwrap();
     tell(&nodes[1], "CLUSTER FAILOVER TAKEOVER");
     let reply = client.recv_within(std::time::Duration::from_secs(70)).unwrap();
-    assert_eq!((reply.as_ref().map(text), ask(&mut client, "INCR {f}")), (Some("1".into()), ":2".into()));
+    assert_eq!((reply.as_ref().map(text), says(&mut client, "INCR {f}")), (Some("1".into()), ":2".into()));
     await_news(&mut subscriber, &nodes[1]);
 }
 
@@ -83,14 +84,14 @@ fn a_node_that_is_back_as_a_replica_stops_failing() {
     let Some(mut nodes) = redis_cluster("redis-server", &[]) else { return };
     let node = proxy(&upstream("redis-cluster", &nodes[1..2]), &["--upstream-timeout", "500"]);
     let mut client = node.connect();
-    eventually("it is used", || ask(&mut client, "SET {f} 1") == "+OK");
+    eventually("it is used", || says(&mut client, "SET {f} 1") == "+OK");
     let mut former = nodes.remove(0);
     crate::harness::cluster::signal(&former, "KILL");
     former.wait(std::time::Duration::from_secs(20)).unwrap();
-    ask(&mut client, "GET {f}");
+    says(&mut client, "GET {f}");
     tell(&nodes[1], "CLUSTER FAILOVER TAKEOVER");
-    eventually("it is replaced", || ask(&mut client, "SET {f} 2") == "+OK");
-    assert_has(&ask(&mut client, "INFO upstream"), "failing");
+    eventually("it is replaced", || says(&mut client, "SET {f} 2") == "+OK");
+    assert_has(&says(&mut client, "INFO upstream"), "failing");
     let _back = former.start_again().unwrap();
-    eventually("all are well", || ask(&mut client, "INFO upstream").matches("state=ok").count() == 3);
+    eventually("all are well", || says(&mut client, "INFO upstream").matches("state=ok").count() == 3);
 }

@@ -11,21 +11,22 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
 use super::pubsub::await_news;
-use super::{COMMANDS, ask, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
+use super::{COMMANDS, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
 use crate::harness::cluster::signal;
+use crate::harness::disk::says;
 use crate::harness::{eventually, eventually_within, text};
 
 /// A primary and its replica, each also on the socket `s`.
 fn pair() -> Option<Vec<Server>> {
     let all = servers("redis-server", 2, &["--repl-diskless-sync-delay", "0", "--unixsocket", "s"])?;
     follow(&all[1], &all[0]);
-    eventually("it follows", || ask(&mut all[1].connect(), "ROLE").contains("connected"));
+    eventually("it follows", || says(&mut all[1].connect(), "ROLE").contains("connected"));
     Some(all)
 }
 
 fn follow(replica: &Server, primary: &Server) {
     assert_eq!(
-        ask(&mut replica.connect(), &format!("REPLICAOF 127.0.0.1 {}", primary.resp_addr().port())),
+        says(&mut replica.connect(), &format!("REPLICAOF 127.0.0.1 {}", primary.resp_addr().port())),
         "+OK"
     );
 }
@@ -47,7 +48,7 @@ fn sentinel(dir: &TempDir, primary: &Server, line: &str) -> Server {
 /// Checks that a SCAN finds all keys, although this `failover` to the `replica` comes after its first step.
 fn assert_scan_is_whole(client: &mut Client, replica: &Server, failover: impl FnOnce()) {
     pipeline(client, &Vec::from_iter((0..300).map(|n| format!("SET {n}:scanned v"))).join(";"));
-    eventually("the replica has them", || ask(&mut replica.connect(), "EXISTS 299:scanned") == ":1");
+    eventually("the replica has them", || says(&mut replica.connect(), "EXISTS 299:scanned") == ":1");
     let (mut cursor, mut keys, mut failover) = ("0".to_string(), BTreeSet::new(), Some(failover));
     while keys.is_empty() || cursor != "0" {
         let step = client.line(&format!("SCAN {cursor} MATCH *:scanned COUNT 100")).unwrap();
@@ -62,7 +63,7 @@ fn assert_scan_is_whole(client: &mut Client, replica: &Server, failover: impl Fn
 pub(super) fn await_replica_read(client: &mut Client, key: &str, replica: &Server) {
     eventually("the replica is read", || {
         assert!(client.line(&format!("STRLEN {key}")).unwrap().int().is_some());
-        ask(&mut replica.connect(), "INFO commandstats").contains("strlen:calls=1")
+        says(&mut replica.connect(), "INFO commandstats").contains("strlen:calls=1")
     });
 }
 
@@ -78,14 +79,14 @@ fn the_primary_that_the_sentinels_name_is_followed() {
     );
     assert_same_replies(&node, &reference[0], &format!("{COMMANDS};RENAME only b;SELECT 3;GET b"));
     let (mut client, mut subscriber, mut blocked) = (node.connect(), node.connect(), node.connect());
-    ask(&mut subscriber, "SUBSCRIBE news");
+    says(&mut subscriber, "SUBSCRIBE news");
     blocked.send(&["BLPOP", "queue", "0"]).unwrap();
-    eventually("it waits", || ask(&mut all[0].connect(), "INFO clients").contains("blocked_clients:1"));
+    eventually("it waits", || says(&mut all[0].connect(), "INFO clients").contains("blocked_clients:1"));
     assert_scan_is_whole(&mut client, &all[1], || {
         // A Sentinel looks for replicas every 10 s, and does nothing for 30 s after the machine has stalled.
         let limit = Duration::from_secs(60);
         eventually_within(limit, "it fails over", || {
-            ask(&mut sentinels[0].connect(), "SENTINEL FAILOVER main") == "+OK"
+            says(&mut sentinels[0].connect(), "SENTINEL FAILOVER main") == "+OK"
         });
         eventually_within(limit, "it is followed", || {
             // The Sentinel closes the connections of the server that it promotes.
@@ -94,11 +95,11 @@ fn the_primary_that_the_sentinels_name_is_followed() {
         await_news(&mut subscriber, &all[1]);
     });
     assert!(blocked.recv().unwrap().is_error());
-    assert_eq!([&mut client, &mut all[1].connect()].map(|client| ask(client, "INCR after")), [":1", ":2"]);
-    assert!(!ask(&mut client, "INFO upstream").contains(&format!("{},", all[0].resp_addr())));
+    assert_eq!([&mut client, &mut all[1].connect()].map(|client| says(client, "INCR after")), [":1", ":2"]);
+    assert!(!says(&mut client, "INFO upstream").contains(&format!("{},", all[0].resp_addr())));
 
-    ask(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis-sentinel other", &sentinels)));
-    assert_has(&ask(&mut client, "GET k"), "knows no primary named 'other'");
+    says(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis-sentinel other", &sentinels)));
+    assert_has(&says(&mut client, "GET k"), "knows no primary named 'other'");
 }
 
 #[test]
@@ -112,18 +113,18 @@ fn an_outdated_sentinel_is_ignored_and_each_gets_the_password_if_it_asks() {
     pipeline(&mut all[1].connect(), "AUTH pw;SET k v");
     let node = proxy(&upstream("redis-sentinel main", &sentinels), &["--upstream-auth", "pw"]);
     let mut client = node.connect();
-    assert_eq!(ask(&mut client, "EXISTS k"), ":1");
+    assert_eq!(says(&mut client, "EXISTS k"), ":1");
     // Each of these asks the next Sentinel.
-    (0..4).for_each(|_| assert_eq!(ask(&mut client, "DBSIZE"), ":1"));
-    assert!(!ask(&mut client, "INFO upstream").contains("failing"));
+    (0..4).for_each(|_| assert_eq!(says(&mut client, "DBSIZE"), ":1"));
+    assert!(!says(&mut client, "INFO upstream").contains("failing"));
     // A new pool does not wait for a silent Sentinel, but takes its late answer.
     signal(&sentinels[1], "STOP");
-    ask(&mut client, "CONFIG SET upstream-timeout 50000");
-    assert_eq!(ask(&mut client, "EXISTS k"), ":0");
+    says(&mut client, "CONFIG SET upstream-timeout 50000");
+    assert_eq!(says(&mut client, "EXISTS k"), ":0");
     signal(&sentinels[1], "CONT");
-    eventually("it is heard", || ask(&mut client, "EXISTS k") == ":1");
+    eventually("it is heard", || says(&mut client, "EXISTS k") == ":1");
     drop(sentinels);
-    assert_eq!(ask(&mut client, "DBSIZE"), ":1");
+    assert_eq!(says(&mut client, "DBSIZE"), ":1");
 }
 
 #[test]
@@ -136,14 +137,14 @@ fn after_readonly_the_address_leads_to_the_new_primary() {
     let (mut client, watched) = (node.connect(), "WATCH n;MULTI;INCR n;EXEC");
     pipeline(&mut client, watched);
     let mut subscriber = node.connect();
-    ask(&mut subscriber, "SUBSCRIBE news");
+    says(&mut subscriber, "SUBSCRIBE news");
     assert_scan_is_whole(&mut client, &all[1], || {
-        ask(&mut all[1].connect(), "REPLICAOF NO ONE");
+        says(&mut all[1].connect(), "REPLICAOF NO ONE");
         follow(&all[0], &all[1]);
         std::fs::remove_file(&address).unwrap();
         symlink(all[1].dir().join("s"), &address).unwrap();
-        assert_has(&ask(&mut node.connect(), "INCR n"), "-READONLY");
-        assert_eq!(ask(&mut node.connect(), "INCR n"), ":2");
+        assert_has(&says(&mut node.connect(), "INCR n"), "-READONLY");
+        assert_eq!(says(&mut node.connect(), "INCR n"), ":2");
     });
     assert_eq!(pipeline(&mut client, watched)[3].to_string(), "[:3]");
     await_news(&mut subscriber, &all[1]);
@@ -153,17 +154,17 @@ fn after_readonly_the_address_leads_to_the_new_primary() {
 fn a_server_that_hangs_gets_no_further_request_and_is_checked_in_the_background() {
     let Some(all) = servers("memcached", 1, &[]) else { return };
     let node = proxy(&upstream("memcached", &all), &["--upstream-timeout", "200", "--workers", "2"]);
-    let connects = || ask(&mut node.connect(), "INFO upstream").rsplit("connects=").next().map(String::from);
+    let connects = || says(&mut node.connect(), "INFO upstream").rsplit("connects=").next().map(String::from);
     signal(&all[0], "STOP");
-    eventually("it hangs", || ask(&mut node.connect(), "GET k").contains("no answer"));
+    eventually("it hangs", || says(&mut node.connect(), "GET k").contains("no answer"));
     for _ in 0..3 {
         let before = connects();
         eventually("it is checked", || connects() != before);
         // A write that had been sent would get UNKNOWN.
-        assert_has(&ask(&mut node.connect(), "SET k v"), "-ERR upstream");
+        assert_has(&says(&mut node.connect(), "SET k v"), "-ERR upstream");
     }
     signal(&all[0], "CONT");
-    eventually("it is back", || ask(&mut node.connect(), "INFO upstream").contains("state=ok"));
+    eventually("it is back", || says(&mut node.connect(), "INFO upstream").contains("state=ok"));
 }
 
 #[test]
@@ -175,14 +176,14 @@ fn a_failing_server_is_ejected_until_it_answers_but_not_in_warm_mode() {
         ["proxy", "warm"].map(|mode| proxy(&listed, &["--upstream-eject", "yes", "--upstream-mode", mode]));
     let (key, mut client) = (key_at(&node, &all[0]), node.connect());
     std::fs::rename(&socket, &away).unwrap();
-    ask(&mut all[0].connect(), "CLIENT KILL TYPE normal");
-    eventually("it is ejected", || ask(&mut client, &format!("SET {key} moved")) == "+OK");
-    assert_eq!(ask(&mut all[1].connect(), &format!("GET {key}")), "\"moved\"");
+    says(&mut all[0].connect(), "CLIENT KILL TYPE normal");
+    eventually("it is ejected", || says(&mut client, &format!("SET {key} moved")) == "+OK");
+    assert_eq!(says(&mut all[1].connect(), &format!("GET {key}")), "\"moved\"");
     (0..3).for_each(|_| assert!(warm.connect().line(&format!("GET {key}")).unwrap().is_error()));
     let replies = pipeline(&mut client, "DBSIZE;SCAN 0;SCRIPT LOAD return;FLUSHDB");
     assert_eq!(Vec::from_iter(replies.iter().map(|reply| reply.is_error())), [false, false, false, true]);
     std::fs::rename(&away, &socket).unwrap();
-    eventually("it is back", || ask(&mut client, &format!("GET {key}")) == "\"here\"");
+    eventually("it is back", || says(&mut client, &format!("GET {key}")) == "\"here\"");
 }
 
 #[test]
@@ -192,16 +193,16 @@ fn replicas_answer_only_reads_that_may_be_stale() {
         proxy(&upstream("redis", &all[..1]), &["--upstream-read-replicas", "yes", "--upstream-mode", mode])
     });
     let mut client = node.connect();
-    ask(&mut warm.connect(), "GET other");
+    says(&mut warm.connect(), "GET other");
     await_replica_read(&mut client, "k", &all[1]);
     for lines in ["SET k v;GET k", "WATCH k", "GET k", "UNWATCH", "HSCAN h 0"] {
         pipeline(&mut client, lines);
     }
-    let calls = ask(&mut all[1].connect(), "INFO commandstats");
+    let calls = says(&mut all[1].connect(), "INFO commandstats");
     assert!(!calls.contains("_get:") && !calls.contains("_hscan:"), "{calls}");
-    assert_has(&ask(&mut warm.connect(), "INFO upstream"), "servers=1");
+    assert_has(&says(&mut warm.connect(), "INFO upstream"), "servers=1");
     drop(all.pop());
-    assert_eq!(ask(&mut client, "GET k"), "\"v\"");
+    assert_eq!(says(&mut client, "GET k"), "\"v\"");
 }
 
 /// An outdated Sentinel named a replica, whose old values were served.
@@ -219,18 +220,18 @@ fn a_demoted_server_is_not_used() {
             )
         });
         let mut client = Client::connect_resp(node.resp_addr(), 3).unwrap();
-        eventually("it is used", || ask(&mut client, "GET k") == "\"old\"");
+        eventually("it is used", || says(&mut client, "GET k") == "\"old\"");
         // This closes no connection.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        ask(&mut all[0].connect(), &format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
-        eventually("it is left", || ask(&mut client, "GET k").contains("it is a replica"));
+        says(&mut all[0].connect(), &format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
+        eventually("it is left", || says(&mut client, "GET k").contains("it is a replica"));
         for line in ["GET k", "DBSIZE", "WATCH k", "XREAD BLOCK 1 STREAMS s 0", "SUBSCRIBE news"] {
-            assert_has(&ask(&mut node.connect(), line), "-ERR ");
+            assert_has(&says(&mut node.connect(), line), "-ERR ");
         }
-        assert_has(&ask(&mut warm.connect(), "GET k"), "-ERR ");
-        ask(&mut all[0].connect(), "REPLICAOF NO ONE");
-        eventually("it is well", || !ask(&mut client, "INFO upstream").contains("failing"));
-        eventually("it is used again", || ask(&mut client, "GET k") == "\"old\"");
+        assert_has(&says(&mut warm.connect(), "GET k"), "-ERR ");
+        says(&mut all[0].connect(), "REPLICAOF NO ONE");
+        eventually("it is well", || !says(&mut client, "INFO upstream").contains("failing"));
+        eventually("it is used again", || says(&mut client, "GET k") == "\"old\"");
     }
 }
 
@@ -242,16 +243,16 @@ fn sentinels_have_a_login_of_their_own_and_their_replicas_are_read() {
     let listed = upstream("redis-sentinel main", &sentinels);
     let node = proxy(&listed, &["--upstream-timeout", "300", "--upstream-read-replicas", "yes"]);
     let mut client = node.connect();
-    eventually("it says so", || ask(&mut client, "GET k").contains("set upstream-sentinel-auth"));
-    ask(&mut client, "CONFIG SET upstream-sentinel-auth wrong");
-    eventually("it names the login", || ask(&mut client, "GET k").contains("check upstream-sentinel-auth"));
-    ask(&mut client, "CONFIG SET upstream-sentinel-auth 'watcher hush' upstream-timeout 60000");
-    assert_eq!(ask(&mut client, "SET k v"), "+OK");
+    eventually("it says so", || says(&mut client, "GET k").contains("set upstream-sentinel-auth"));
+    says(&mut client, "CONFIG SET upstream-sentinel-auth wrong");
+    eventually("it names the login", || says(&mut client, "GET k").contains("check upstream-sentinel-auth"));
+    says(&mut client, "CONFIG SET upstream-sentinel-auth 'watcher hush' upstream-timeout 60000");
+    assert_eq!(says(&mut client, "SET k v"), "+OK");
     await_replica_read(&mut client, "k", &all[1]);
-    assert!(!ask(&mut client, "INFO upstream").contains("failing"));
+    assert!(!says(&mut client, "INFO upstream").contains("failing"));
 
-    ask(&mut client, "CONFIG SET upstream ''");
-    ask(
+    says(&mut client, "CONFIG SET upstream ''");
+    says(
         &mut client,
         &format!(
             "CACHE SET c db=1 upstream={} upstream-sentinel-auth=watcher,hush",
@@ -259,9 +260,9 @@ fn sentinels_have_a_login_of_their_own_and_their_replicas_are_read() {
         ),
     );
     assert_eq!(pipeline(&mut node.connect(), "SELECT 1;APPEND k w")[1].to_string(), ":2");
-    assert_eq!(ask(&mut client, "SAVE"), "+OK");
+    assert_eq!(says(&mut client, "SAVE"), "+OK");
     let saved = std::fs::read(node.dir().join("dump.rdb")).unwrap();
-    assert!(!format!("{} {}", saved.escape_ascii(), ask(&mut client, "CACHE LIST")).contains("hush"));
+    assert!(!format!("{} {}", saved.escape_ascii(), says(&mut client, "CACHE LIST")).contains("hush"));
 }
 
 /// A primary that was too busy to tell its role was taken for demoted, and all connections to it were replaced.
@@ -277,12 +278,12 @@ fn a_primary_that_stalls_keeps_its_idle_connections() {
     // The role is asked for in RESP2, so on another connection than this client's.
     let mut client = Client::connect_resp(node.resp_addr(), 3).unwrap();
     let mut connection = || {
-        eventually("it is read", || ask(&mut client, "STRLEN k") == ":0");
+        eventually("it is read", || says(&mut client, "STRLEN k") == ":0");
         let list = text(&all[0].connect().line("CLIENT LIST").unwrap());
         list.lines().rfind(|line| line.contains("cmd=strlen")).unwrap().split(' ').next().map(String::from)
     };
     let before = connection();
-    let is_failing = || ask(&mut node.connect(), "INFO upstream").contains("failing");
+    let is_failing = || says(&mut node.connect(), "INFO upstream").contains("failing");
     signal(&all[0], "STOP");
     eventually_within(Duration::from_secs(60), "the question fails", is_failing);
     signal(&all[0], "CONT");

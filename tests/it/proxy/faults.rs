@@ -5,8 +5,9 @@ use std::net::TcpListener;
 use std::sync::mpsc;
 use std::thread;
 
-use super::{ask, assert_has, key_at, pipeline, proxy, servers, upstream};
+use super::{assert_has, key_at, pipeline, proxy, servers, upstream};
 use crate::harness::cluster::signal;
+use crate::harness::disk::says;
 use crate::harness::{eventually, text};
 
 #[test]
@@ -18,17 +19,17 @@ fn a_server_that_hangs_or_dies_costs_only_its_own_keys() {
     signal(&all[0], "STOP");
     let mut waiting = node.connect();
     waiting.send(&["GET", &sick]).unwrap();
-    eventually("it is passed on", || ask(&mut client, "CLIENT LIST").contains("cmd=get"));
-    assert_eq!(ask(&mut client, &format!("GET {well}")), "\"here\"");
-    ask(&mut client, "CONFIG SET upstream-timeout 100");
+    eventually("it is passed on", || says(&mut client, "CLIENT LIST").contains("cmd=get"));
+    assert_eq!(says(&mut client, &format!("GET {well}")), "\"here\"");
+    says(&mut client, "CONFIG SET upstream-timeout 100");
     let unknown = format!("-UNKNOWN upstream {}: cannot receive: no answer for 100ms", all[0].resp_addr());
     // On a machine that stalls, the time may be up before anything is sent.
-    eventually("a write is sent", || ask(&mut client, &format!("APPEND {sick} !")).starts_with(&unknown));
+    eventually("a write is sent", || says(&mut client, &format!("APPEND {sick} !")).starts_with(&unknown));
     assert_has(&text(&client.line("INFO upstream").unwrap()), "state=failing");
-    ask(&mut client, "CONFIG SET upstream-timeout 60000");
+    says(&mut client, "CONFIG SET upstream-timeout 60000");
     signal(&all[0], "CONT");
     assert!(text(&waiting.recv().unwrap()).starts_with("here"));
-    eventually("the write has run, once", || ask(&mut client, &format!("GET {sick}")) == "\"here!\"");
+    eventually("the write has run, once", || says(&mut client, &format!("GET {sick}")) == "\"here!\"");
 
     let port = all.remove(0).resp_addr().port();
     let lines = format!("GET {sick};GET {well};MGET {well} {sick}");
@@ -98,7 +99,7 @@ fn garbage_from_a_redis_reaches_no_client_and_no_write_is_sent_twice() {
         ":1",
         ":2",
     ];
-    assert_replies(&requests, &replies, |number| ask(&mut client, &format!("INCR k{number}")));
+    assert_replies(&requests, &replies, |number| says(&mut client, &format!("INCR k{number}")));
 }
 
 #[test]
@@ -121,7 +122,7 @@ fn garbage_from_a_memcached_reaches_no_client() {
 fn an_item_of_another_key_is_an_error_for_a_resp_client() {
     let (address, _requests) = scripted(&["VALUE other 0 1\r\nx\r\nEND\r\n"]);
     let node = proxy(&format!("memcached {address}"), &[]);
-    assert_has(&ask(&mut node.connect(), "GET k"), "another key");
+    assert_has(&says(&mut node.connect(), "GET k"), "another key");
 }
 
 #[test]
@@ -133,8 +134,8 @@ fn servers_that_are_no_cluster_get_no_request() {
         assert_has(&reply.to_string(), "-ERR upstream 127.0.0.1:");
         assert_has(&reply.to_string(), "cluster support disabled");
     }
-    all.iter().for_each(|server| assert_eq!(ask(&mut server.connect(), "DBSIZE"), ":0"));
-    eventually("both fail", || ask(&mut client, "INFO upstream").matches("state=failing").count() == 2);
+    all.iter().for_each(|server| assert_eq!(says(&mut server.connect(), "DBSIZE"), ":0"));
+    eventually("both fail", || says(&mut client, "INFO upstream").matches("state=failing").count() == 2);
 }
 
 #[test]
@@ -146,7 +147,7 @@ fn a_missing_login_is_named() {
     for lines in ["SET k v", "GET k", "MULTI;INCR k;EXEC", "SELECT 1;GET k", "SELECT 2;HELLO 3;GET k"] {
         assert_eq!(pipeline(&mut client, lines).pop().unwrap().to_string(), error, "{lines}");
     }
-    assert_has(&ask(&mut node.connect(), "INFO upstream"), "state=failing");
+    assert_has(&says(&mut node.connect(), "INFO upstream"), "state=failing");
 }
 
 #[test]
@@ -166,7 +167,7 @@ fn a_blocked_client_is_counted_and_ends_with_its_upstream() {
 
     waits.send(&["BLPOP", "q", "0"]).unwrap();
     await_blocked(&all[0], 1);
-    ask(&mut other, &format!("CONFIG SET upstream '{}'", upstream("redis", &all[1..])));
+    says(&mut other, &format!("CONFIG SET upstream '{}'", upstream("redis", &all[1..])));
     assert_has(&waits.recv().unwrap().to_string(), "the upstream has been changed");
     await_blocked(&all[0], 0);
     await_blocked(&node, 0);
@@ -204,9 +205,9 @@ fn the_failure_of_a_private_connection_only_starts_a_check() {
         }
     });
     let mut client = node.connect();
-    assert_has(&ask(&mut client, "BLPOP k 0"), "closed the connection");
+    assert_has(&says(&mut client, "BLPOP k 0"), "closed the connection");
     eventually("it is checked", || {
-        ask(&mut client, "INFO upstream").contains("state=ok,answered=0,failed=1,connects=2")
+        says(&mut client, "INFO upstream").contains("state=ok,answered=0,failed=1,connects=2")
     });
-    assert_eq!(ask(&mut client, "GET k"), "+served");
+    assert_eq!(says(&mut client, "GET k"), "+served");
 }

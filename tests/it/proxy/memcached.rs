@@ -5,7 +5,8 @@ use std::thread;
 use shoal_testkit::Server;
 use shoal_testkit::memcache_binary::{Client, Packet};
 
-use super::{ask, assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
+use super::{assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
+use crate::harness::disk::says;
 use crate::harness::{self, text};
 
 /// Requests whose replies have no versions. A bar stands for a line end.
@@ -114,8 +115,8 @@ fn resp_clients_use_a_memcached_pool() {
         SET n 10;DECR n;GET n;SET n 18446744073709551615;INCR n;SET e '';GET e;FLUSHDB;GET e";
     assert_same_replies(&node, &redis[0], lines);
     let mut client = node.connect();
-    ask(&mut client, "SET n 0 EX 5000000");
-    count_together(|| drop(ask(&mut node.connect(), "INCR n")));
+    says(&mut client, "SET n 0 EX 5000000");
+    count_together(|| drop(says(&mut node.connect(), "INCR n")));
     let replies = pipeline(&mut client, "GET n;TTL n");
     assert!(text(&replies[0]) == "200" && replies[1].int().unwrap().abs_diff(5_000_000) < 100, "{replies:?}");
     assert_eq!(node.connect_memcached().line("get n").unwrap(), "VALUE n 0 3\r\n200\r\nEND\r\n");
@@ -126,7 +127,7 @@ fn resp_clients_use_a_memcached_pool() {
         ("SET \"a 0 0 0\\r\\n\\r\\nflush_all\" v", "without blanks"),
         ("SET big \"x\"*2000000", "too large"),
     ] {
-        assert_has(&ask(&mut client, line), why);
+        assert_has(&says(&mut client, line), why);
     }
 }
 
@@ -138,7 +139,7 @@ fn both_of_memcacheds_logins_work() {
     assert_eq!(node.connect_memcached().line("set k 0 0 1\r\nv").unwrap(), "STORED\r\n");
     let get = Packet::request(0, b"", b"k", b"").bytes();
     assert_eq!(Client::connect(node.memcached_addr()).unwrap().exchange(&get).unwrap()[0].value, b"v");
-    ask(&mut node.connect(), "CONFIG SET upstream-auth wrong");
+    says(&mut node.connect(), "CONFIG SET upstream-auth wrong");
     assert_has(&node.connect_memcached().line("get k").unwrap(), "password is not accepted");
 }
 
@@ -147,7 +148,7 @@ fn a_login_does_no_harm_to_a_memcached_that_wants_none() {
     let Some(all) = servers("memcached", 1, &[]) else { return };
     all[0].connect_memcached().line("set auth 0 0 1\r\nv").unwrap();
     let node = proxy(&upstream("memcached", &all), &["--upstream-auth", "pw"]);
-    assert_eq!(ask(&mut node.connect(), "GET auth"), "\"v\"");
+    assert_eq!(says(&mut node.connect(), "GET auth"), "\"v\"");
     let get = Packet::request(0, b"", b"auth", b"").bytes();
     assert_eq!(Client::connect(node.memcached_addr()).unwrap().exchange(&get).unwrap()[0].value, b"v");
 }
@@ -157,7 +158,7 @@ fn arithmetic_accepts_a_number_that_memcached_has_padded() {
     let Some(all) = servers("memcached", 1, &[]) else { return };
     let node = proxy(&upstream("memcached", &all), &[]);
     for (line, result) in [("INCR n", "100"), ("decrby n 9", "90"), ("INCRBYFLOAT n 0.5", "99.5")] {
-        ask(&mut node.connect(), "SET n 1000");
+        says(&mut node.connect(), "SET n 1000");
         assert_eq!(node.connect_memcached().line("decr n 901").unwrap(), "99\r\n");
         let replies = pipeline(&mut node.connect(), &format!("{line};GET n"));
         assert_eq!(text(&replies[1]), result, "{replies:?}");

@@ -6,7 +6,8 @@ use shoal::config::{Startup, parse_command_line};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
-use super::{ask, assert_has, pipeline, servers, twemproxy};
+use super::{assert_has, pipeline, servers, twemproxy};
+use crate::harness::disk::says;
 use crate::harness::{self, text};
 
 const POOL: &str = "a:\n  listen: 127.0.0.1:7001\n  redis: true\n  servers:\n   - 127.0.0.1:7002:1\n";
@@ -58,7 +59,7 @@ fn a_node_takes_the_place_of_twemproxy() {
     );
     node.connect_memcached().line("set page 0 0 1\r\nx").unwrap();
     assert_has(&memcached[0].connect_memcached().line("get page").unwrap(), "VALUE page");
-    assert_has(&ask(&mut node.connect(), "CONFIG REWRITE"), "-ERR");
+    assert_has(&says(&mut node.connect(), "CONFIG REWRITE"), "-ERR");
 }
 
 #[test]

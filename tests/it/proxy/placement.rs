@@ -7,7 +7,8 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, missing};
 
-use super::{ask, installed, proxy, servers, twemproxy};
+use super::{installed, proxy, servers, twemproxy};
+use crate::harness::disk::says;
 
 const HASHES: &str =
     "fnv1a_64 fnv1_64 fnv1a_32 fnv1_32 one_at_a_time md5 crc16 crc32 crc32a hsieh murmur jenkins";
@@ -24,7 +25,7 @@ fn keys() -> Vec<String> {
 /// Gives the node these settings, and checks that it finds all `keys` with this `value`.
 fn assert_found(node: &Server, settings: &str, keys: &[String], value: &str) {
     let mut client = node.connect();
-    assert_eq!(ask(&mut client, &format!("CONFIG SET {settings}")), "+OK", "{settings}");
+    assert_eq!(says(&mut client, &format!("CONFIG SET {settings}")), "+OK", "{settings}");
     let found = if settings.contains("'redis ") {
         let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         client

@@ -3,8 +3,9 @@
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
-use super::{ask, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
+use super::{assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
 use crate::harness::cluster::Cluster;
+use crate::harness::disk::says;
 use crate::harness::{self, eventually, text};
 
 /// The text of a subscriber's next message.
@@ -14,8 +15,8 @@ pub(super) fn next_message(subscriber: &mut Client) -> String {
 
 /// Waits until the `subscriber` of `news` listens at a `server`.
 pub(super) fn await_news(subscriber: &mut Client, server: &Server) {
-    eventually("it subscribes", || ask(&mut server.connect(), "PUBSUB NUMSUB news").ends_with(":1]"));
-    ask(&mut server.connect(), "PUBLISH news again");
+    eventually("it subscribes", || says(&mut server.connect(), "PUBSUB NUMSUB news").ends_with(":1]"));
+    says(&mut server.connect(), "PUBLISH news again");
     assert_eq!(next_message(subscriber), "again");
 }
 
@@ -25,7 +26,7 @@ pub(super) fn assert_messages_pass(node: &Server, primaries: &[Server]) {
     pipeline(&mut subscriber, "SUBSCRIBE news;PSUBSCRIBE __keyevent@0__:lp*;SSUBSCRIBE shard");
     for server in primaries {
         let key = key_at(node, server);
-        ask(&mut server.connect(), "CONFIG SET notify-keyspace-events El");
+        says(&mut server.connect(), "CONFIG SET notify-keyspace-events El");
         for (lines, message) in [
             // Celery stores its results so.
             (format!("MULTI;SETEX {key} 60 v;PUBLISH news queued;EXEC"), "queued"),
@@ -45,7 +46,7 @@ pub(super) fn assert_messages_pass(node: &Server, primaries: &[Server]) {
     );
     assert_eq!(next_message(&mut subscriber), "last");
     drop(subscriber);
-    eventually("the servers know that it has gone", || ask(&mut client, "PUBSUB CHANNELS") == "[]");
+    eventually("the servers know that it has gone", || says(&mut client, "PUBSUB CHANNELS") == "[]");
 }
 
 #[test]
@@ -63,17 +64,17 @@ fn subscriptions_follow_the_settings_and_outlast_their_connections() {
     let Some(all) = servers("redis-server", 2, &[]) else { return };
     let node = proxy("", &[]);
     let (mut subscriber, mut client) = (node.connect(), node.connect());
-    ask(&mut subscriber, "SUBSCRIBE news");
+    says(&mut subscriber, "SUBSCRIBE news");
     for server in all.chunks(1) {
-        ask(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis", server)));
+        says(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis", server)));
         await_news(&mut subscriber, &server[0]);
     }
-    assert_eq!(ask(&mut all[1].connect(), "CLIENT KILL TYPE pubsub"), ":1");
+    assert_eq!(says(&mut all[1].connect(), "CLIENT KILL TYPE pubsub"), ":1");
     await_news(&mut subscriber, &all[1]);
     pipeline(&mut client, "CONFIG SET upstream '';PUBLISH news here");
     assert_eq!(next_message(&mut subscriber), "here");
     eventually("it leaves", || {
-        all.iter().all(|server| ask(&mut server.connect(), "PUBSUB CHANNELS") == "[]")
+        all.iter().all(|server| says(&mut server.connect(), "PUBSUB CHANNELS") == "[]")
     });
 }
 
@@ -81,12 +82,12 @@ fn subscriptions_follow_the_settings_and_outlast_their_connections() {
 fn a_subscription_that_no_server_has_is_not_confirmed() {
     let Some(all) = servers("redis-server", 1, &[]) else { return };
     let node = proxy(&upstream("redis", &all), &[]);
-    ask(&mut all[0].connect(), "ACL SETUSER default resetchannels &open");
+    says(&mut all[0].connect(), "ACL SETUSER default resetchannels &open");
     let mut client = node.connect();
-    assert_has(&ask(&mut client, "SUBSCRIBE open secret"), "NOPERM");
-    eventually("it has neither", || ask(&mut client, "PUBLISH open m") == ":0");
+    assert_has(&says(&mut client, "SUBSCRIBE open secret"), "NOPERM");
+    eventually("it has neither", || says(&mut client, "PUBLISH open m") == ":0");
     drop(all);
-    assert_has(&ask(&mut node.connect(), "SUBSCRIBE open"), "cannot connect");
+    assert_has(&says(&mut node.connect(), "SUBSCRIBE open"), "cannot connect");
 }
 
 #[test]
@@ -95,15 +96,15 @@ fn a_message_waits_for_the_writes_before_it() {
     let node = proxy(&upstream("redis", &all), &["--workers", "1"]);
     let (key, mut admin) = (key_at(&node, &all[1]), all[1].connect());
     let mut subscriber = node.connect();
-    ask(&mut subscriber, "SUBSCRIBE news");
+    says(&mut subscriber, "SUBSCRIBE news");
     for lines in ["PUBLISH news written", "MULTI\r\nPUBLISH news written\r\nEXEC"] {
         let mut writer = node.connect();
-        ask(&mut admin, "CLIENT PAUSE 60000 WRITE");
+        says(&mut admin, "CLIENT PAUSE 60000 WRITE");
         writer.send_raw(format!("SET {key} new\r\n{lines}\r\n").as_bytes()).unwrap();
-        eventually("the write waits", || ask(&mut admin, "INFO clients").contains("blocked_clients:1"));
-        ask(&mut node.connect(), "PUBLISH news paused");
+        eventually("the write waits", || says(&mut admin, "INFO clients").contains("blocked_clients:1"));
+        says(&mut node.connect(), "PUBLISH news paused");
         assert_eq!(next_message(&mut subscriber), "paused");
-        ask(&mut admin, "CLIENT UNPAUSE");
+        says(&mut admin, "CLIENT UNPAUSE");
         assert_eq!(next_message(&mut subscriber), "written");
     }
 }
@@ -114,10 +115,10 @@ fn a_subscription_that_a_living_server_lacks_is_not_confirmed() {
     let socket = all[0].dir().join("s");
     let node = proxy(&upstream(&format!("redis {}", socket.display()), &all[1..]), &["--workers", "1"]);
     let mut client = node.connect();
-    assert_eq!(ask(&mut client, "PUBLISH news m"), ":0");
+    assert_eq!(says(&mut client, "PUBLISH news m"), ":0");
     std::fs::remove_file(socket).unwrap();
-    assert_has(&ask(&mut client, "SUBSCRIBE news"), "cannot connect");
-    assert_eq!(ask(&mut client, "INFO upstream").matches("failed=0").count(), 1);
+    assert_has(&says(&mut client, "SUBSCRIBE news"), "cannot connect");
+    assert_eq!(says(&mut client, "INFO upstream").matches("failed=0").count(), 1);
 }
 
 #[test]
@@ -125,11 +126,11 @@ fn messages_avoid_a_dead_server() {
     let Some(mut all) = servers("redis-server", 2, &[]) else { return };
     let node = proxy(&upstream("redis", &all), &[]);
     let (mut subscriber, mut client) = (node.connect(), node.connect());
-    assert_eq!(ask(&mut client, "PUBLISH news m"), ":0");
+    assert_eq!(says(&mut client, "PUBLISH news m"), ":0");
     drop(all.remove(0));
     // RESP3 needs a new connection, so this message is the first to find the server dead.
     assert_eq!(pipeline(&mut client, "HELLO 3;PUBLISH news m")[1].to_string(), ":0");
-    assert_has(&ask(&mut subscriber, "PSUBSCRIBE *"), ":1]");
+    assert_has(&says(&mut subscriber, "PSUBSCRIBE *"), ":1]");
     pipeline(&mut client, &Vec::from_iter((0..20).map(|n| format!("PUBLISH {n}:news {n}"))).join(";"));
     (0..20).for_each(|n| assert_eq!(next_message(&mut subscriber), n.to_string()));
 }
@@ -140,22 +141,22 @@ fn members_that_share_their_messages_are_heard_once() {
     let lone = [(); 2].map(|()| harness::node(&[]));
     let node = proxy(&upstream(&upstream("redis", &cluster.nodes), &lone), &[]);
     let mut subscriber = node.connect();
-    ask(&mut subscriber, "SUBSCRIBE news");
+    says(&mut subscriber, "SUBSCRIBE news");
     for (n, server) in cluster.nodes.iter().chain(&lone).chain([&node]).enumerate() {
-        assert_eq!(ask(&mut server.connect(), &format!("PUBLISH news {n}")), ":1");
+        assert_eq!(says(&mut server.connect(), &format!("PUBLISH news {n}")), ":1");
         assert_eq!(next_message(&mut subscriber), n.to_string());
     }
     // A spare link takes over.
     let listens = |server: &&Server| {
-        ask(&mut server.connect(), "CLIENT LIST TYPE pubsub")
+        says(&mut server.connect(), "CLIENT LIST TYPE pubsub")
             .contains(&format!("laddr={} ", server.resp_addr()))
     };
     let others = cluster.nodes.iter().filter(|server| !listens(server)).map(|it| it.resp_addr().to_string());
     let line = format!("CONFIG SET upstream 'redis {}'", Vec::from_iter(others).join(" "));
     let first = cluster.nodes.iter().find(listens).unwrap();
-    assert_eq!(ask(&mut node.connect(), &line), "+OK");
+    assert_eq!(says(&mut node.connect(), &line), "+OK");
     eventually("it leaves", || !listens(&first));
-    eventually("it listens again", || ask(&mut node.connect(), "PUBLISH news again") == ":1");
+    eventually("it listens again", || says(&mut node.connect(), "PUBLISH news again") == ":1");
     assert_eq!(next_message(&mut subscriber), "again");
 }
 
@@ -165,10 +166,10 @@ fn connections_end_with_the_last_subscription() {
     let node = proxy(&upstream("redis", &all), &[]);
     let (mut client, mut admin) = (node.connect(), all[0].connect());
     for end in ["UNSUBSCRIBE", "RESET", "UNSUBSCRIBE news"] {
-        ask(&mut client, "SUBSCRIBE news");
+        says(&mut client, "SUBSCRIBE news");
         let link = text(&admin.line("CLIENT LIST TYPE pubsub").unwrap());
         let id = link.split(['=', ' ']).nth(1).expect("it listens");
-        ask(&mut client, end);
-        eventually(end, || !ask(&mut admin, &format!("CLIENT LIST ID {id}")).contains("addr="));
+        says(&mut client, end);
+        eventually(end, || !says(&mut admin, &format!("CLIENT LIST ID {id}")).contains("addr="));
     }
 }

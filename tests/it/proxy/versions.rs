@@ -7,8 +7,9 @@ use shoal_testkit::Value;
 
 use super::pubsub::next_message;
 use super::{
-    COMMANDS, ask, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, twemproxy, upstream,
+    COMMANDS, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, twemproxy, upstream,
 };
+use crate::harness::disk::says;
 use crate::harness::eventually;
 
 /// Commands whose replies have other types in RESP3.
@@ -60,8 +61,8 @@ fn unknown_commands_pass_if_the_server_names_their_keys() {
     }
     let mut client = node.connect();
     pipeline(&mut client, "MULTI;M.INCR n");
-    ask(&mut node.connect(), "CONFIG SET upstream ''");
-    assert_has(&ask(&mut client, "EXEC"), "EXECABORT");
+    says(&mut node.connect(), "CONFIG SET upstream ''");
+    assert_has(&says(&mut client, "EXEC"), "EXECABORT");
 }
 
 #[test]
@@ -69,18 +70,18 @@ fn unknown_commands_hold_up_nobody_and_reveal_nothing() {
     let Some(all) = servers("redis-server", 1, &["--rename-command", "INCR", "m.incr"]) else { return };
     let node = proxy(&upstream("redis", &all), &["--workers", "1"]);
     let (mut client, mut monitor, mut admin) = (node.connect(), node.connect(), all[0].connect());
-    ask(&mut monitor, "MONITOR");
+    says(&mut monitor, "MONITOR");
     pipeline(&mut client, "AUHT secret;M.INCR n;GET n");
     for name in ["M.INCR", "GET"] {
         assert_has(&monitor.recv().unwrap().to_string(), name);
     }
-    ask(&mut admin, "CLIENT PAUSE 60000 WRITE");
+    says(&mut admin, "CLIENT PAUSE 60000 WRITE");
     client.send(&["M.INCR", "n"]).unwrap();
-    eventually("it blocks", || ask(&mut admin, "INFO clients").contains("blocked_clients:1"));
-    assert_eq!(ask(&mut node.connect(), "GET n"), "\"1\"");
+    eventually("it blocks", || says(&mut admin, "INFO clients").contains("blocked_clients:1"));
+    assert_eq!(says(&mut node.connect(), "GET n"), "\"1\"");
     pipeline(&mut admin, "CLIENT UNPAUSE;ACL SETUSER default -command");
     assert_eq!(client.recv().unwrap().to_string(), ":2");
-    assert_has(&ask(&mut client, "M.OTHER n"), "-NOPERM");
+    assert_has(&says(&mut client, "M.OTHER n"), "-NOPERM");
     let lines = format!(
         "CONFIG SET upstream '';CLIENT TRACKING ON;CONFIG SET upstream '{}';M.INCR n",
         upstream("redis", &all)
@@ -106,7 +107,7 @@ fn meta_commands_work_with_memcached_1_6_0() {
             (&stream).write_all(answer.as_bytes()).unwrap();
         }
     });
-    assert_eq!(["INCR n", "GETDEL n"].map(|line| ask(&mut node.connect(), line)), [":2", "\"1\""]);
+    assert_eq!(["INCR n", "GETDEL n"].map(|line| says(&mut node.connect(), line)), [":2", "\"1\""]);
     assert_eq!(node.connect_memcached().exchange(b"ms k 2\r\nhi\r\nms k 2 q\r\nhi\r\n").unwrap(), b"HD\r\n");
 }
 
@@ -120,9 +121,9 @@ fn before_twemproxy_resp3_works_and_messages_stay_here() {
     let Some(old) = twemproxy(&file, port) else { return };
     let node = proxy(&format!("redis {}", old.resp_addr()), &[]);
     let mut subscriber = node.connect();
-    ask(&mut subscriber, "SUBSCRIBE news");
+    says(&mut subscriber, "SUBSCRIBE news");
     let lines = "HELLO 3;HSET h f v;HGETALL h;NOSUCH k";
     assert_eq!(pipeline(&mut node.connect(), lines)[2..], pipeline(&mut all[0].connect(), lines)[2..]);
-    assert_eq!(ask(&mut node.connect(), "PUBLISH news here"), ":1");
+    assert_eq!(says(&mut node.connect(), "PUBLISH news here"), ":1");
     assert_eq!(next_message(&mut subscriber), "here");
 }

@@ -1,6 +1,7 @@
 //! Files, logs and streams of Redis 8.8 and Valkey 9.1, with their newest commands and with values that Shoal cannot hold.
 
-use super::{ask, assert_restore, directory, figure, log, started_in};
+use super::{assert_restore, directory, figure, log, started_in};
+use crate::asking::ask_node;
 use crate::harness::disk::says;
 use crate::harness::{self, eventually, node};
 use crate::scripts::pipeline;
@@ -122,12 +123,12 @@ fn a_snapshot_loads_and_is_restored_without_its_unknown_types() {
     let dir = directory();
     let Some(source) = other("redis-server-8", &dir, &[]) else { return };
     write_unknown(&source);
-    ask(&source, "SAVE");
+    ask_node(&source, "SAVE");
     assert!(refusal(&dir, &[]).contains("skip-unknown-types yes"));
     let (file, target) = (dir.join("dump.rdb"), node(&[]));
     assert_restore(&[], &[&file], &target, 1, "skip-unknown-types yes");
     assert_restore(&["--skip-unknown-types"], &[&file], &target, 0, "(array=2,vectorset=1)");
-    ask(&target, "CONFIG SET skip-unknown-types yes");
+    ask_node(&target, "CONFIG SET skip-unknown-types yes");
     assert_restore(&[], &[&file], &target, 0, "key \"vectors\" of database 0 is left out");
     let loaded = started_in(&dir, &["--skip-unknown-types", "yes", "--hide-user-data-from-log", "no"]);
     assert_eq!(figure(&mut loaded.connect(), "shoal_skipped_types"), "array=2,vectorset=1");

@@ -1,11 +1,11 @@
 //! The cursors of aggregations: at other nodes, through a failover, and when nobody reads them.
 
 use super::{CREATE, fill};
+use crate::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::{self, eventually, text};
 use crate::limits::capped;
 use crate::scripts::pipeline;
-use crate::tags::ask;
 use shoal_testkit::resp::Client;
 
 const OPEN: &str = "FT.AGGREGATE docs * LOAD 1 n WITHCURSOR COUNT 7";

@@ -1,12 +1,12 @@
 //! Indexes and searches take only the memory that there is, and end with their clients.
 
 use super::{CREATE, count, fill};
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, SETTLES};
 use crate::harness::{self, eventually, eventually_within, text};
 use crate::keyspace::info;
 use crate::limits::capped;
 use crate::scripts::pipeline;
-use crate::tags::ask;
 use shoal_testkit::Server;
 use shoal_testkit::resp::{Client, encode};
 use std::io::Write;

@@ -1,9 +1,9 @@
 //! Random commands change hashes and JSON documents, and every search is compared with what a reader of the keys finds.
 
 use super::page;
+use crate::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::{self, text};
-use crate::tags::ask;
 use fastrand::Rng;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;

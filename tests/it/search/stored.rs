@@ -1,11 +1,11 @@
 //! Indexes and aliases are there again after a restart, and those that were dropped are not.
 
 use super::{CREATE, fill};
+use crate::asking::ask;
 use crate::harness::cluster::{member, slots};
 use crate::harness::disk::await_rewrite;
 use crate::harness::{self, eventually};
 use crate::scripts::pipeline;
-use crate::tags::ask;
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 

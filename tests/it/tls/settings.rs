@@ -11,11 +11,8 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, memcache, missing};
 
 use super::{Authority, connect, tunnel};
+use crate::asking::ask_node;
 use crate::harness::{eventually, text};
-
-fn ask(node: &Server, line: &str) -> String {
-    node.connect().line(line).expect("a reply").to_string()
-}
 
 fn log(node: &Server) -> String {
     fs::read_to_string(node.dir().join("log")).expect("a log")
@@ -38,7 +35,7 @@ fn a_certificate_logs_its_user_in() {
     let (node, addr) =
         authority.node(&["--tls-auth-clients-user", "CN", "--memcached-tls-port", &port.to_string()]);
     eventually("it warns", || log(&node).contains("any client can become the default user"));
-    ask(&node, "ACL SETUSER reader on ~* +@read +acl|whoami");
+    ask_node(&node, "ACL SETUSER reader on ~* +@read +acl|whoami");
     authority.sign("reader");
     authority.sign_with("longer", |params| {
         params.distinguished_name.push(rcgen::DnType::CommonName, "reader\0x");
@@ -51,16 +48,19 @@ fn a_certificate_logs_its_user_in() {
     let user = |at| text(&Client::connect(at).unwrap().line("ACL WHOAMI").unwrap());
     // The second connection resumes the session of the first.
     assert_eq!([reader, reader, longer].map(user), ["reader", "reader", "default"]);
-    assert!(ask(&node, "ACL LOG").contains("tls-cert") && ask(&node, "INFO").contains("denied_tls_cert:1"));
+    assert!(
+        ask_node(&node, "ACL LOG").contains("tls-cert")
+            && ask_node(&node, "INFO").contains("denied_tls_cert:1")
+    );
     assert!(Client::connect(reader).unwrap().line("FLUSHALL").unwrap().to_string().starts_with("-NOPERM"));
     let mut memcached = memcache::Client::connect(reach(SocketAddr::new(addr.ip(), port), "reader")).unwrap();
     assert_eq!(memcached.line("get k").unwrap(), "END\r\n");
     assert!(memcached.line("flush_all").unwrap().contains("permission denied"));
 
-    ask(&node, "ACL SETUSER reader off");
+    ask_node(&node, "ACL SETUSER reader off");
     assert_eq!(user(reader), "default");
-    ask(&node, "ACL SETUSER urn:app on +@all");
-    ask(&node, "CONFIG SET tls-auth-clients-user URI requirepass word");
+    ask_node(&node, "ACL SETUSER urn:app on +@all");
+    ask_node(&node, "CONFIG SET tls-auth-clients-user URI requirepass word");
     assert_eq!(user(longer), "urn:app");
 }
 
@@ -94,7 +94,7 @@ fn a_cipher_list_means_what_it_means_to_openssl() {
         "aRSA",
     ] {
         let Some(expected) = openssl(&authority, &format!("ciphers {list}")) else { return };
-        assert_eq!(ask(&node, &format!("CONFIG SET tls-ciphers {list}")), "+OK");
+        assert_eq!(ask_node(&node, &format!("CONFIG SET tls-ciphers {list}")), "+OK");
         let (mut offered, mut agreed) = (OWN.to_vec(), Vec::new());
         while !offered.is_empty() {
             let said = openssl(
@@ -112,7 +112,7 @@ fn a_cipher_list_means_what_it_means_to_openssl() {
         );
     }
     for list in ["AES128-SHA", "nonsense", "ALL:@SECLEVEL=4"] {
-        assert!(ask(&node, &format!("CONFIG SET tls-ciphers {list}")).starts_with("-ERR"), "{list}");
+        assert!(ask_node(&node, &format!("CONFIG SET tls-ciphers {list}")).starts_with("-ERR"), "{list}");
     }
 }
 
@@ -134,7 +134,7 @@ fn a_key_may_have_a_passphrase() {
         };
         fs::write(&both, key + &fs::read_to_string(authority.path("node.crt")).unwrap()).unwrap();
         let set = |word| {
-            ask(
+            ask_node(
                 &node,
                 &format!("CONFIG SET tls-cert-file {both} tls-key-file {both} tls-key-file-pass {word}"),
             )
@@ -145,8 +145,8 @@ fn a_key_may_have_a_passphrase() {
     }
     let for_links =
         format!("CONFIG SET tls-cluster yes tls-client-cert-file {both} tls-client-key-file {both}");
-    assert!(ask(&node, &for_links).starts_with("-ERR"));
-    assert_eq!(ask(&node, &format!("{for_links} tls-client-key-file-pass hush-hush")), "+OK");
+    assert!(ask_node(&node, &for_links).starts_with("-ERR"));
+    assert_eq!(ask_node(&node, &format!("{for_links} tls-client-key-file-pass hush-hush")), "+OK");
     assert!(log(&node).contains("the passphrase is wrong") && !log(&node).contains("hush"));
 }
 
@@ -157,7 +157,7 @@ fn a_session_is_resumed_only_until_its_timeout() {
     let client = authority.client(None);
     let kinds = [(); 2].map(|()| connect(addr, &client).unwrap().conn.handshake_kind());
     assert_eq!(kinds[1], Some(HandshakeKind::Resumed));
-    ask(&node, "CONFIG SET tls-session-cache-timeout 1");
+    ask_node(&node, "CONFIG SET tls-session-cache-timeout 1");
     let Some(_) = openssl(&authority, &format!("s_client -tls1_2 -connect {addr} -sess_out session")) else {
         return;
     };
@@ -171,7 +171,7 @@ fn a_certificate_is_logged_when_it_expires() {
     let (node, _) = authority.node(&[]);
     assert!(!log(&node).contains("expired"));
     authority.sign_with("node", |params| params.not_after = SystemTime::now().into());
-    assert_eq!(ask(&node, &format!("CONFIG SET tls-cert-file {}", authority.path("node.crt"))), "+OK");
+    assert_eq!(ask_node(&node, &format!("CONFIG SET tls-cert-file {}", authority.path("node.crt"))), "+OK");
     eventually("it is logged", || log(&node).contains("the certificate of tls-cert-file has expired"));
     let mut check = crate::harness::command();
     check.args(["--check-config", "--memcached-port", "0", "--tls-cluster", "yes"]);
@@ -191,7 +191,7 @@ fn migrate_is_encrypted_with_tls_cluster() {
     let authority = Authority::new("migrate");
     let (target, addr) = authority.node(&[]);
     let (source, _) = authority.node(&["--tls-cluster", "yes"]);
-    ask(&source, "SET k v");
-    assert_eq!(ask(&source, &format!("MIGRATE 127.0.0.1 {} k 0 20000", addr.port())), "+OK");
-    assert_eq!(ask(&target, "EXISTS k"), ":1");
+    ask_node(&source, "SET k v");
+    assert_eq!(ask_node(&source, &format!("MIGRATE 127.0.0.1 {} k 0 20000", addr.port())), "+OK");
+    assert_eq!(ask_node(&target, "EXISTS k"), ":1");
 }
