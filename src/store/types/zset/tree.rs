@@ -604,30 +604,6 @@ mod tests {
 
     const MANY: u64 = if cfg!(miri) { 120 } else { 30_000 };
 
-    #[test]
-    fn in_order_growth_fills_the_leaves_and_empties_again() {
-        for descending in [false, true] {
-            let mut fixture = Fixture::new();
-            (0..MANY).for_each(|n| fixture.insert(if descending { MANY - n } else { n }));
-            fixture.check();
-            let least = MANY as usize * size_of::<Entry>();
-            let tree = &fixture.tree;
-            assert!(
-                cfg!(miri) || tree.allocated_bytes() < least * 6 / 5,
-                "{} for {least}",
-                tree.allocated_bytes()
-            );
-            while fixture.tree.len() > 0 {
-                let (len, from) = (fixture.tree.len(), if descending { fixture.tree.len() - 1 } else { 0 });
-                fixture.remove(from..from + 1);
-                if len % 1_000 == 0 || (len < 100 && len % 7 == 0) {
-                    fixture.check();
-                }
-            }
-            assert!(matches!(&fixture.tree.root, Node::Leaf(entries) if entries.is_empty()));
-        }
-    }
-
     /// After a full leaf, each entry got a leaf of its own, of 160 bytes, if it preceded the previous one.
     #[test]
     fn descending_growth_above_others_fills_the_leaves() {
@@ -638,30 +614,6 @@ mod tests {
             fixture.check();
             let least = fixture.tree.len() * size_of::<Entry>();
             assert!(cfg!(miri) || fixture.tree.allocated_bytes() < least * 6 / 5);
-        }
-    }
-
-    #[test]
-    fn the_tree_stays_sorted_while_it_grows_and_shrinks() {
-        for (seed, widest) in [(1, 1), (2, 3), (3, 200), (4, MANY as usize / 2)] {
-            let mut rng = fastrand::Rng::with_seed(seed);
-            let mut fixture = Fixture::new();
-            for round in 0..MANY * 2 {
-                // The tree grows, then shrinks, and again.
-                if rng.u64(..10) < [8, 3][(round / (MANY / 4) % 2) as usize] {
-                    (0..widest.min(200)).for_each(|_| fixture.insert(rng.u64(..MANY * 4)));
-                } else {
-                    let start = rng.usize(..=fixture.tree.len());
-                    fixture.remove(start..start + rng.usize(..=widest));
-                }
-                if round % (MANY / 10) == 0 {
-                    fixture.check();
-                }
-                if widest > 3 && round > MANY / 10 {
-                    break;
-                }
-            }
-            fixture.check();
         }
     }
 
@@ -695,5 +647,58 @@ mod tests {
         }
         assert_eq!(tree.iter(0..usize::MAX).nth(usize::MAX).map(number), None);
         assert_eq!(tree.iter(order.len() + 1..order.len() + 2).len(), 0);
+    }
+
+    mod long {
+        use super::*;
+
+        #[test]
+        fn in_order_growth_fills_the_leaves_and_empties_again() {
+            for descending in [false, true] {
+                let mut fixture = Fixture::new();
+                (0..MANY).for_each(|n| fixture.insert(if descending { MANY - n } else { n }));
+                fixture.check();
+                let least = MANY as usize * size_of::<Entry>();
+                let tree = &fixture.tree;
+                assert!(
+                    cfg!(miri) || tree.allocated_bytes() < least * 6 / 5,
+                    "{} for {least}",
+                    tree.allocated_bytes()
+                );
+                while fixture.tree.len() > 0 {
+                    let (len, from) =
+                        (fixture.tree.len(), if descending { fixture.tree.len() - 1 } else { 0 });
+                    fixture.remove(from..from + 1);
+                    if len % 1_000 == 0 || (len < 100 && len % 7 == 0) {
+                        fixture.check();
+                    }
+                }
+                assert!(matches!(&fixture.tree.root, Node::Leaf(entries) if entries.is_empty()));
+            }
+        }
+
+        #[test]
+        fn the_tree_stays_sorted_while_it_grows_and_shrinks() {
+            for (seed, widest) in [(1, 1), (2, 3), (3, 200), (4, MANY as usize / 2)] {
+                let mut rng = fastrand::Rng::with_seed(seed);
+                let mut fixture = Fixture::new();
+                for round in 0..MANY * 2 {
+                    // The tree grows, then shrinks, and again.
+                    if rng.u64(..10) < [8, 3][(round / (MANY / 4) % 2) as usize] {
+                        (0..widest.min(200)).for_each(|_| fixture.insert(rng.u64(..MANY * 4)));
+                    } else {
+                        let start = rng.usize(..=fixture.tree.len());
+                        fixture.remove(start..start + rng.usize(..=widest));
+                    }
+                    if round % (MANY / 10) == 0 {
+                        fixture.check();
+                    }
+                    if widest > 3 && round > MANY / 10 {
+                        break;
+                    }
+                }
+                fixture.check();
+            }
+        }
     }
 }
