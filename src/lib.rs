@@ -83,6 +83,7 @@ mod tls;
 #[doc(hidden)]
 pub mod transaction;
 mod transport;
+mod upgrade;
 mod upstream;
 #[doc(hidden)]
 pub mod worker;

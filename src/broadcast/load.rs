@@ -57,12 +57,8 @@ async fn measure_disk(state: Arc<State>) {
 
 /// Takes in what `node` has sent. What follows the known parts is ignored, so a later version may add more.
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
-    if let Ok((load, rest)) = postcard::take_from_bytes(payload) {
-        let (storage, rest) = postcard::take_from_bytes(rest).ok().unzip();
-        let (activity, rest) = rest.and_then(|rest| postcard::take_from_bytes(rest).ok()).unzip();
-        let (room, rest) = rest.and_then(|rest| postcard::take_from_bytes(rest).ok()).unzip();
-        let error_codes = rest.and_then(|rest| postcard::from_bytes(rest).ok()).unwrap_or_default();
-        let activity = activity.map(|activity: Activity| Activity { error_codes, ..activity });
+    if let Ok((load, storage, activity, room, error_codes)) = postcard::from_bytes(payload) {
+        let activity = Activity { error_codes, ..activity };
         state.cluster.loads.learn(node, load, storage, activity, room, state.cluster.now_ns());
     }
 }

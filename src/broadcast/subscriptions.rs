@@ -3,8 +3,6 @@
 //! A node opens a link for this to each member that is up, and sends on that. A member that is down, as while it loads its files,
 //! is reached by the link that it has opened itself. Each batch of items is a request, whose answer acknowledges it.
 
-mod protocol7;
-
 use crate::cluster::link::{CallError, Frame, Reply, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::ordered::VecMap;
@@ -45,10 +43,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         let map = state.cluster.map();
         for node in upkeep.look(state, &map) {
             tasks.entry(node.outbox.node).or_insert_with(|| {
-                [
-                    spawn_local(keep_link(Rc::clone(&worker), Arc::clone(&node))),
-                    spawn_local(send(Arc::clone(state), node)),
-                ]
+                [spawn_local(keep_link(Rc::clone(&worker), Arc::clone(&node))), spawn_local(send(node))]
             });
         }
         tasks.retain(|node, tasks| {
@@ -99,7 +94,7 @@ async fn keep_link(worker: Rc<Worker>, node: Arc<Neighbour>) {
 }
 
 /// Sends `node` its items, on whichever link there is.
-async fn send(state: Arc<State>, node: Arc<Neighbour>) {
+async fn send(node: Arc<Neighbour>) {
     loop {
         let seen = node.linked.get();
         let relinked = node.linked.wait_for(|now| now != seen);
@@ -108,10 +103,6 @@ async fn send(state: Arc<State>, node: Arc<Neighbour>) {
             continue;
         };
         node.outbox.rewind();
-        if sender.peer().version == 7 {
-            protocol7::send(&state, &node, &sender).await;
-            continue;
-        }
         tokio::select! {
             biased;
             _ = sender.ended() => {}
@@ -163,14 +154,9 @@ pub(crate) fn take(state: &State, sender: &Sender, frame: &Frame, opener: Opener
     else {
         return sender.close();
     };
-    let items = match frame.kind {
-        kind::NOTICES => postcard::from_bytes::<Vec<(u64, Item)>>(&frame.payload)
-            .map(|items| items.into_iter().map(|(number, item)| (Some(number), item)).collect()),
-        _ => protocol7::read(&node, frame),
-    };
-    match items {
+    match postcard::from_bytes::<Vec<(u64, Item)>>(&frame.payload) {
         Ok(items) => {
-            node.receive(state, peer.incarnation, items.into_iter());
+            node.receive(state, peer.incarnation, items);
             sender.reply(frame.id, &[]);
         }
         Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),

@@ -153,8 +153,9 @@ impl Cache {
         }
         let hold = self.lock_duration();
         let lock = match self.acquire(key, hold, Duration::MAX, tags).await {
-            // Locks take no tags during an upgrade from 0.2.0.
-            Err(Error::Refused(_)) if !tags.is_empty() => self.acquire(key, hold, Duration::MAX, &[]).await?,
+            Err(Error::Refused(why)) if crate::upgrade::refuses_lock_tags(&why) => {
+                self.acquire(key, hold, Duration::MAX, &[]).await?
+            }
             lock => lock?,
         };
         Ok(match lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {

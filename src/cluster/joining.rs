@@ -48,9 +48,8 @@ const PATIENCE: usize = 10;
 pub struct BootstrapState {
     me: Waiting,
     first: Waiting,
-    /// The backups of these two. `None` once it has heard of a node that does not tell them, as version 0.2.0 does not: nodes
-    /// that went by different orders would found two clusters.
-    backups: Option<Backups>,
+    own_backup: Backup,
+    first_backup: Backup,
     /// How many calls in a row the first node has not answered.
     failures: usize,
     /// Nodes that are gone, which others may still report.
@@ -58,12 +57,6 @@ pub struct BootstrapState {
     /// Since when it has known the first node, and all nodes it names have been waiting.
     since_ns: u64,
     among_waiting: bool,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Backups {
-    own: Backup,
-    first: Backup,
 }
 
 impl BootstrapState {
@@ -77,7 +70,8 @@ impl BootstrapState {
         BootstrapState {
             first: me.clone(),
             me,
-            backups: Some(Backups { own, first: own }),
+            own_backup: own,
+            first_backup: own,
             failures: 0,
             gone: VecSet::new(),
             since_ns: now_ns,
@@ -85,9 +79,9 @@ impl BootstrapState {
         }
     }
 
-    /// The backup of the first node, unless the order ignores backups.
-    pub(crate) fn first_backup(&self) -> Option<Backup> {
-        self.backups.map(|backups| backups.first)
+    /// The backup of the first node.
+    pub(crate) fn first_backup(&self) -> Backup {
+        self.first_backup
     }
 
     /// The waiting node that is to found the cluster.
@@ -95,18 +89,14 @@ impl BootstrapState {
         &self.first
     }
 
-    /// Takes note of another waiting node, whose backup was not told.
+    /// Takes note of another waiting node, which has started without data.
     pub fn hear(&mut self, other: Waiting, now_ns: u64) {
-        self.hear_with(other, None, now_ns);
+        self.hear_with(other, Backup::default(), now_ns);
     }
 
-    /// Takes note of another waiting node, and of its `backup` if that was told.
-    pub(crate) fn hear_with(&mut self, other: Waiting, backup: Option<Backup>, now_ns: u64) {
-        if backup.is_none() && self.backups.take().is_some() {
-            self.put_first(self.me.clone(), Backup::default(), now_ns);
-        }
-        let backup = backup.filter(|_| self.backups.is_some()).unwrap_or_default();
-        let first = (Reverse(self.first_backup().unwrap_or_default()), self.first.0);
+    /// Takes note of another waiting node, and of its `backup`.
+    pub(crate) fn hear_with(&mut self, other: Waiting, backup: Backup, now_ns: u64) {
+        let first = (Reverse(self.first_backup), self.first.0);
         if (Reverse(backup), other.0) < first && !self.gone.contains(&other.0) {
             self.put_first(other, backup, now_ns);
         }
@@ -116,9 +106,7 @@ impl BootstrapState {
         self.first = node;
         self.failures = 0;
         self.since_ns = now_ns;
-        if let Some(backups) = &mut self.backups {
-            backups.first = backup;
-        }
+        self.first_backup = backup;
     }
 
     /// Records whether the first node answered.
@@ -126,7 +114,7 @@ impl BootstrapState {
         self.failures = if answers { 0 } else { self.failures + 1 };
         if self.failures == PATIENCE {
             self.gone.insert(self.first.0);
-            self.put_first(self.me.clone(), self.backups.unwrap_or_default().own, now_ns);
+            self.put_first(self.me.clone(), self.own_backup, now_ns);
         }
     }
 
@@ -213,13 +201,11 @@ mod tests {
         assert!(founders.iter().all(|(round, node)| *node == 1 && *round >= 40), "{founders:?}");
     }
 
-    /// The node that all would have found the cluster, after each has asked the next for some rounds. Nodes without an entry in
-    /// `backups` do not tell any.
-    fn agreed_founder(backups: [Option<Backup>; 3]) -> NodeId {
+    /// The node that all would have found the cluster, after each has asked the next for some rounds.
+    fn agreed_founder(backups: [Backup; 3]) -> NodeId {
         let mut all = Vec::new();
         for (node, backup) in (1..).zip(backups) {
-            let state = BootstrapState::with_backup((node, String::new()), backup.unwrap_or_default(), 0);
-            all.push(BootstrapState { backups: state.backups.filter(|_| backup.is_some()), ..state });
+            all.push(BootstrapState::with_backup((node, String::new()), backup, 0));
         }
         for at in 0..12 {
             for (from, to) in [(at % 3, (at + 1) % 3), ((at + 1) % 3, at % 3)] {
@@ -233,15 +219,12 @@ mod tests {
 
     #[test]
     fn the_node_with_the_latest_keys_founds_the_cluster() {
-        let none = Some(Backup::default());
-        let saved = |has_keys, saved_s| Some(Backup { has_keys, saved_s, fingerprint: 7 });
+        let none = Backup::default();
+        let saved = |has_keys, saved_s| Backup { has_keys, saved_s, fingerprint: 7 };
         assert_eq!(agreed_founder([none, none, none]), 1);
         assert_eq!(agreed_founder([none, none, saved(true, 5)]), 3);
         assert_eq!(agreed_founder([saved(true, 5), saved(true, 6), saved(false, 9)]), 2);
         assert_eq!(agreed_founder([none, saved(true, 5), saved(true, 5)]), 2);
-        // All follow a node that knows only the order of identifiers.
-        assert_eq!(agreed_founder([None, none, saved(true, 5)]), 1);
-        assert_eq!(agreed_founder([none, saved(true, 5), None]), 1);
     }
 
     #[test]

@@ -14,7 +14,7 @@
 //! member's monotonic clock was 0; all clocks and times here are converted to bases.
 
 use super::metadata::{Metadata, NodeId};
-use crate::ordered::{ColdSort, VecMap, VecSet};
+use crate::ordered::{ColdSort, VecMap};
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
@@ -68,8 +68,6 @@ impl Span {
 pub struct Round {
     clocks: VecMap<NodeId, Span>,
     times: Vec<Span>,
-    /// Members of an earlier release. They go by their own clocks, and do not count.
-    unable: VecSet<NodeId>,
 }
 
 impl Round {
@@ -80,19 +78,9 @@ impl Round {
         self.times.extend(reading.time_ns.map(span));
     }
 
-    /// Records that `node` does not know the question.
-    pub(crate) fn note_unable(&mut self, node: NodeId) {
-        self.unable.insert(node);
-    }
-
     /// This member's clock and those of the others, each as near to `base` as it may be.
     fn clocks_near(&self, base: i64, own: i64) -> Vec<i64> {
         self.clocks.values().map(|span| span.nearest(base)).chain([own]).collect()
-    }
-
-    /// How many members there are that could tell their clocks.
-    fn able(&self, map: &Metadata) -> usize {
-        map.members.keys().filter(|node| !self.unable.contains(node)).count()
     }
 }
 
@@ -177,7 +165,7 @@ impl Timekeeper {
         }
         let mut times: Vec<i64> = round.times.iter().map(|span| span.nearest(own)).collect();
         let (middle, agreeing) = agreement(round, own);
-        let confirmed = (agreeing >= 2 && 2 * agreeing > round.able(map)).then_some(middle);
+        let confirmed = (agreeing >= 2 && 2 * agreeing > map.members.len()).then_some(middle);
         let Some(base) = medians(&mut times).map(|(_, upper)| upper).or(confirmed) else { return false };
         self.start_at(base, own);
         true
@@ -214,13 +202,13 @@ impl Timekeeper {
             let is_admitted = map.members.get(&self.me).is_some_and(|me| me.incarnation == self.incarnation);
             let is_alone =
                 is_admitted && map.members.keys().all(|node| *node == self.me || !map.is_up(*node));
-            return (is_alone || !round.unable.is_empty()).then_some(own);
+            return is_alone.then_some(own);
         }
         let (middle, agreeing) = agreement(round, own);
         if agreeing >= 2 {
             return Some(middle);
         }
-        let are_all_heard = round.clocks.len() + 1 >= round.able(map);
+        let are_all_heard = round.clocks.len() + 1 >= map.members.len();
         let waited_ns = now_ns.saturating_sub(*self.disputed_ns.get_or_insert(now_ns));
         // Of two clocks this is the earlier: keys that expire late do less harm than keys that are lost.
         (are_all_heard || waited_ns >= DISPUTE_TIMEOUT_NS).then_some(middle)
@@ -231,14 +219,12 @@ impl Timekeeper {
         // The later of two times counts, as a monotonic clock may stand still but does not leap.
         let mut times: Vec<i64> = round.times.iter().map(|span| span.nearest(base)).chain([base]).collect();
         let so_far = medians(&mut times).map_or(base, |(_, upper)| upper);
-        let is_missed = |node: &&NodeId| {
-            let has_answered = round.clocks.contains_key(node) || round.unable.contains(node);
-            **node != self.me && map.is_up(**node) && !has_answered
-        };
+        let is_missed =
+            |node: &&NodeId| **node != self.me && map.is_up(**node) && !round.clocks.contains_key(node);
         let mut clocks = round.clocks_near(base, own);
         let count = clocks.len() + map.members.keys().filter(is_missed).count();
         // The last running member of several has nobody to confirm its clock.
-        clocks.resize(count.max(round.able(map).min(2)), so_far);
+        clocks.resize(count.max(map.members.len().min(2)), so_far);
         let median = medians(&mut clocks).map_or(so_far, |(lower, upper)| so_far.clamp(lower, upper));
         let wanted = own_if_near(median, own);
         let is_ahead = wanted > base;
@@ -249,7 +235,7 @@ impl Timekeeper {
         self.wanted_ahead = None;
         self.base = Some(wanted);
         let offset_ms = |clock: i64| clock.saturating_sub(wanted) / 1_000_000;
-        self.offsets_ms.retain(|node, _| map.is_up(*node) && !round.unable.contains(node));
+        self.offsets_ms.retain(|node, _| map.is_up(*node));
         self.offsets_ms
             .extend(round.clocks.iter().map(|(node, span)| (*node, offset_ms(span.nearest(wanted)))));
         self.offsets_ms.insert(self.me, offset_ms(own));

@@ -55,8 +55,8 @@ impl Unfinished {
     }
 }
 
-/// When a node has last seen a change under way. Nodes of version 0.2.0 ignore the record, so they may have dropped a cache
-/// and defined it again since. Nothing in the metadata would show that.
+/// When a node has last seen a change under way. A stored record may date from when members ran 0.2.0, which ignores it. They
+/// may have dropped a cache and defined it again since, and nothing in the metadata would show that.
 #[derive(Default)]
 pub(crate) struct Sighting {
     /// The task, and the Unix time in ms.

@@ -185,12 +185,9 @@ fn run_digest(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> 
 }
 
 /// Refuses a forwarded call of a script that this node lacks, so that its sender passes the source along. A transaction has brought
-/// its scripts, and a node of 0.2.0 expects the error.
+/// its scripts.
 fn ask_for_source(cx: &mut Cx) {
-    let sender = cx.client.author.node;
-    let may_ask = sender != 0
-        && !cx.state.cluster.peers.is_old(sender)
-        && !crate::engine::record::report::is_nested(cx.client);
+    let may_ask = cx.client.author.node != 0 && !crate::engine::record::report::is_nested(cx.client);
     if may_ask && let Some(peer) = cx.client.peer_mut() {
         peer.refused = true;
         peer.lacks_script = true;

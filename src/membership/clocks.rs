@@ -1,13 +1,11 @@
 //! Compares the members' clocks, and sets this node's time as `cluster/time.rs` decides.
 
 use super::{Failure, Membership, decode, encode, kind};
-use crate::cluster::link::CallError;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::time::{Round, is_wrong};
 use crate::state::cluster::clocks::warning;
 use crate::state::time::system_base_ns;
 use crate::worker::tasks::erased;
-use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -54,10 +52,8 @@ impl Membership {
             asking.spawn_local(erased(async move { (node, this.ask(node, kind::CLOCK, &[]).await) }));
         }
         while let Ok(Some(Ok((node, answer)))) = timeout_at(deadline, asking.join_next()).await {
-            match answer.and_then(|bytes| decode(&bytes)) {
-                Ok(reading) => round.hear(node, reading, asked_ns, self.now_ns()),
-                Err(why) if is_unknown_kind(&why) => round.note_unable(node),
-                Err(_) => {}
+            if let Ok(reading) = answer.and_then(|bytes| decode(&bytes)) {
+                round.hear(node, reading, asked_ns, self.now_ns());
             }
             if self.timekeeper.borrow_mut().conclude_early(map, &round, system_base_ns()) {
                 return;
@@ -86,11 +82,4 @@ impl Membership {
     pub(super) fn read_clock(&self) -> Result<Vec<u8>, Failure> {
         encode(&self.timekeeper.borrow().reading(system_base_ns(), self.now_ns()))
     }
-}
-
-/// Whether a request has failed because the member is of a release that does not know its kind.
-fn is_unknown_kind(failure: &Failure) -> bool {
-    let cause = failure.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-    let refusal = cause.and_then(|cause| cause.downcast_ref::<CallError>());
-    matches!(refusal, Some(CallError::Refused(why)) if why == kind::UNKNOWN)
 }

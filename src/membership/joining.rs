@@ -12,8 +12,6 @@ use crate::persistence::origin;
 use crate::text::error_code::ErrorCode;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,18 +39,6 @@ fn is_itself(error: &std::io::Error) -> bool {
     source.is_some_and(|error| matches!(**error, LinkError::Itself))
 }
 
-/// A `message` about the first waiting node, followed by that node's `backup`. Version 0.2.0 ignores what follows.
-fn encode_with(message: &impl Serialize, backup: Option<Backup>) -> Result<Vec<u8>, Failure> {
-    let bytes = encode(message)?;
-    Ok(if let Some(backup) = backup { postcard::to_extend(&backup, bytes)? } else { bytes })
-}
-
-/// Reads what [`encode_with`] has written.
-fn decode_with<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Option<Backup>), Failure> {
-    let (message, rest) = postcard::take_from_bytes(bytes)?;
-    Ok((message, decode(rest).ok()))
-}
-
 impl Membership {
     /// Answers another node that wants to join with the cluster's name. A node without a cluster founds one.
     pub(super) async fn prepare(self: &Rc<Self>, asker: &[u8]) -> Result<Vec<u8>, Failure> {
@@ -63,10 +49,10 @@ impl Membership {
         if self.state.cluster.is_on() {
             let mut bootstrap = self.bootstrap.borrow_mut();
             let bootstrap = bootstrap.as_mut().ok_or("this node is about to join a cluster itself")?;
-            if let Ok((Some(other), backup)) = decode_with::<Option<Waiting>>(asker) {
+            if let Ok((Some(other), backup)) = decode::<(Option<Waiting>, Backup)>(asker) {
                 bootstrap.hear_with(other, backup, self.now_ns());
             }
-            return encode_with(&bootstrap.answer(), bootstrap.first_backup());
+            return encode(&(bootstrap.answer(), bootstrap.first_backup()));
         }
         // The asking node shows this to whoever started it.
         let founded = self.found().await.map_err(|why| format!("that node cannot found a cluster: {why}"))?;
@@ -306,8 +292,8 @@ impl Membership {
             let bootstrap = bootstrap.get_or_insert_with(new_vigil);
             (bootstrap.first().clone(), bootstrap.first_backup())
         };
-        let question = encode_with(&Some(first), first_backup)?;
-        let (answer, backup) = match self.links.ask(address, meant, kind::PREPARE, &question).await {
+        let question = encode(&(Some(first), first_backup))?;
+        let answer = match self.links.ask(address, meant, kind::PREPARE, &question).await {
             Err(error) if is_itself(&error) => {
                 if is_new {
                     // Other nodes may not reach this one at the address where it reaches itself.
@@ -315,12 +301,14 @@ impl Membership {
                 }
                 return Ok(Tried::Itself);
             }
-            answer => decode_with(&answer?)?,
+            answer => answer?,
         };
+        let (answer, rest) = postcard::take_from_bytes(&answer)?;
         self.me.borrow_mut().host.clone_from(&me.host);
         let (cluster, key) = match answer {
             Prepared::Cluster(cluster, key) => (cluster, key),
             Prepared::Waits { first, among_waiting } => {
+                let backup = decode(rest)?;
                 self.bootstrap.borrow_mut().get_or_insert_with(new_vigil).hear_with(
                     first,
                     backup,
@@ -333,7 +321,7 @@ impl Membership {
         if self.consensus().is_none() {
             // Without word of another node, the first one is this node itself.
             let has_heard = self.bootstrap.borrow().as_ref().is_some_and(|it| it.first().0 != me.id);
-            origin::tell_of_dropped(&self.state, first_backup.filter(|_| has_heard));
+            origin::tell_of_dropped(&self.state, has_heard.then_some(first_backup));
             origin::note(&self.state, cluster, false)?;
             self.open(Owner { cluster, node: me.id, key }).await?;
         } else if known != 0 && known != cluster {

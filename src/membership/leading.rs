@@ -167,7 +167,6 @@ impl Membership {
         // With a slow disk, a leader may not appear as one in its own status. What it has proved counts.
         let leads = consensus.status().borrow().role == consensus::Role::Leader;
         let ask = async {
-            // Leaders of earlier releases ignore what follows the asker.
             let payload = encode(&(asker, stalls))?;
             decode(&if leads {
                 self.grant(&payload)?
@@ -186,12 +185,10 @@ impl Membership {
 
     /// Grants a lease, if this node leads.
     pub(super) fn grant(&self, payload: &[u8]) -> Result<Vec<u8>, Failure> {
-        let (asker, rest) = postcard::take_from_bytes::<Asker>(payload)?;
+        let (asker, stalls) = decode::<(Asker, Stalls)>(payload)?;
         let mut leader = self.leader.borrow_mut();
-        if let Ok(stalls) = postcard::from_bytes::<Stalls>(rest) {
-            leader.note_stalls(asker.node, stalls);
-            self.mind_stalls(stalls);
-        }
+        leader.note_stalls(asker.node, stalls);
+        self.mind_stalls(stalls);
         encode(&leader.grant(&self.map(), asker, self.now_ns())?)
     }
 

@@ -80,9 +80,6 @@ mod kind {
     pub const RECOVER: u8 = 0x1f;
     /// Asks a member for its clock, and for the cluster's time.
     pub const CLOCK: u8 = 0x2c;
-
-    /// The refusal of any other kind, in all versions.
-    pub const UNKNOWN: &str = "unknown kind of request";
 }
 
 /// How often a primary checks its replicas while something is in flight.

@@ -93,7 +93,7 @@ impl Membership {
             kind::POSITIONS => self.positions(&payload).await,
             kind::FORGOTTEN => self.answer_forgotten(sender.peer().node),
             kind::RECOVER => self.answer_recovery(&payload).await,
-            _ => Err(kind::UNKNOWN.into()),
+            _ => Err("unknown kind of request".into()),
         };
         match answer {
             Ok(bytes) => sender.reply(id, &bytes),

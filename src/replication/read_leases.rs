@@ -72,7 +72,7 @@ async fn renew(net: &Net, primary: NodeId) {
         let early_renewal = cluster.read_leases.haste.next();
         let copies = Copies::of(state, &map, primary);
         let is_wanted = asked_ns - used_ns < LINGER_NS || is_always_leased(state, &map);
-        let is_possible = cluster.read_leases.databases() != 0 && !cluster.may_have_old_nodes();
+        let is_possible = cluster.read_leases.databases() != 0;
         if copies.epochs.is_empty() || !is_wanted || !is_possible {
             return copies.end_leases(net).await;
         }

@@ -12,7 +12,7 @@ use crate::cluster::link::{Frame, Sender};
 use crate::engine::admit::disk::saves_key;
 use crate::engine::replay::ahead;
 use crate::state::log::{Goal, Log};
-use crate::state::replication::{Acknowledgement, Head, REFUSALS_SINCE, Record, Refused, effect};
+use crate::state::replication::{Acknowledgement, Head, Record, Refused, effect};
 use crate::store::hasher::hash;
 use crate::worker::prefetch::Expected;
 use crate::worker::tasks::spawn_local;
@@ -112,11 +112,9 @@ impl Applier {
                 this.stream.set(first.head().stream);
                 this.refused.borrow_mut().clear();
             }
-            // An older primary cannot read refusals of single partitions, so it is refused the whole frame.
             if this.stream.get() > this.broken_stream.get()
                 && wait_for_log_room(log).await
                 && let Some(ends_sync) = this.apply(&frame.payload).await
-                && (this.refused.borrow().is_empty() || sender.peer().version >= REFUSALS_SINCE)
             {
                 let applied = Applied { sender, id: frame.id, refused: this.refused.borrow().clone() };
                 Applier::acknowledge_logged(&this, applied, ends_sync);

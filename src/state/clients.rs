@@ -114,8 +114,6 @@ pub mod client_flag {
     pub const INTERNAL: u32 = 1 << 12;
     /// Runs the commands of a request to `admin-port`, which SLOWLOG and COMMANDLOG leave out.
     pub(crate) const ADMIN_PORT: u32 = 1 << 13;
-    /// Waits for a key on behalf of a client of another node, which counts the request.
-    pub(crate) const REPORTS: u32 = 1 << 20;
     /// Is about to close, so its request takes nothing further at other nodes.
     pub(crate) const LEAVES: u32 = 1 << 19;
     /// Has made an attempt of its blocking request, and not gone back to waiting.

@@ -37,7 +37,6 @@ use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use super::transaction::contention::Contention;
 use super::transaction::coordinated::Coordinated;
-use super::transaction::protocol7::Peers;
 use super::transaction::queue::Queue;
 use super::transaction::{Place, Sequencer};
 use crate::cluster::link::{Identity, Steering, Tls};
@@ -75,8 +74,6 @@ pub struct Cluster {
     pub(crate) sequencer: Sequencer,
     /// The keys at which the transactions of this node's clients have met others.
     pub(crate) contention: Contention,
-    /// Which nodes speak only link protocol 7.
-    pub peers: Peers,
     /// Whether a stream has broken and this has not been handled yet.
     broken: AtomicBool,
     breaking: AtomicWaker,
@@ -516,11 +513,6 @@ impl Cluster {
     /// Whether this node is the primary of `partition`, according to its map.
     pub fn leads(&self, partition: u8) -> bool {
         !self.is_on() || self.local_map().primary(partition) == Some(self.me())
-    }
-
-    /// Whether a member with keys may speak only link protocol 7.
-    pub(crate) fn may_have_old_nodes(&self) -> bool {
-        self.peers.may_be_old(&self.local_map(), self.me())
     }
 
     /// The nodes that serve clients.

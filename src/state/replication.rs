@@ -30,7 +30,6 @@ pub(crate) mod tail;
 pub(crate) mod unreplicated;
 mod waits;
 
-pub(crate) use acknowledgement::REFUSALS_SINCE;
 pub use acknowledgement::{Acknowledgement, Refused};
 pub use link::ReplicaLink;
 pub use record::{Head, Record, append_entries, entries};

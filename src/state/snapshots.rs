@@ -111,7 +111,7 @@ pub(crate) enum Ask {
     Read,
     /// Give it up.
     Close,
-    /// Go on waiting, as another node is being read. Older releases refuse this, which does no harm.
+    /// Go on waiting, as another node is being read.
     Wait,
 }
 

@@ -11,7 +11,6 @@ mod ledger;
 mod locks;
 mod messages;
 mod order;
-pub mod protocol7;
 pub mod queue;
 pub(crate) mod regions;
 mod step;

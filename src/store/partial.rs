@@ -35,7 +35,7 @@ pub struct Part {
     pub(crate) extent: Extent,
 }
 
-/// The kinds of [`Part`]. Link protocol 7 has only the first three.
+/// The kinds of [`Part`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Extent {
     /// Enough to add an element, or to move the named members of a set.

@@ -36,7 +36,6 @@ use crate::state::acl::User;
 use crate::state::cluster::awaited::Ticket;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
-use crate::state::replication::completions;
 use crate::state::transaction::{Caller, Locks, Mode, Output, TransactionId, Use, Work};
 use crate::state::{State, unix_ms};
 use fetched::FetchedCopies;
@@ -100,8 +99,6 @@ pub(super) enum Way {
     Ordered,
     /// At once: this node is the decider of a delegated transaction that has its turn.
     Delegated,
-    /// As [`Way::Locking`], but with locks on whole partitions and a two-phase commit (`protocol7.rs`).
-    Protocol7,
 }
 
 /// What has to be cleaned up if an attempt is dropped now.
@@ -158,8 +155,8 @@ pub(super) struct Attempt {
     /// The keys that its commands have named.
     pub used: UsedKeys,
     pub messages: Messages,
-    /// If the attempt has changed search indexes: the partition that is asked whether those changes are committed.
-    pub index_decider: Option<u8>,
+    /// Whether the attempt has changed search indexes, so that it must vote even if no key has changed.
+    has_changed_indexes: bool,
     /// Whether the attempt moves the keys of regions (`refile.rs`).
     refiles: bool,
     /// `None` if another attempt coordinates the transaction.
@@ -224,13 +221,9 @@ impl Attempt {
         let net = Rc::clone(&origin.net);
         let cluster = &net.worker().state.cluster;
         let ticket = cluster.awaited.begin(net.worker().index, 1);
-        let (way, number) = if cluster.may_have_old_nodes() {
-            (Way::Protocol7, completions::foreign_number())
-        } else {
-            (Way::Locking, ticket.number(0, false))
-        };
+        let number = ticket.number(0, false);
         cluster.coordinated.begin(number);
-        let mut attempt = Attempt::empty(origin, TransactionId { node: cluster.me(), number }, way);
+        let mut attempt = Attempt::empty(origin, TransactionId { node: cluster.me(), number }, Way::Locking);
         attempt.messages = Messages::new(&net.worker().state);
         attempt.running = Some(Rc::new(Running { net, number, ticket }));
         attempt
@@ -262,7 +255,7 @@ impl Attempt {
             budget: None,
             used: UsedKeys::default(),
             messages: Messages::default(),
-            index_decider: None,
+            has_changed_indexes: false,
             refiles: false,
             running: None,
             origin,
@@ -317,7 +310,7 @@ impl Attempt {
         for lock in locks {
             self.reached.insert(lock.partition);
             match self.way {
-                Way::Locking | Way::Protocol7 => self.want(*lock).await?,
+                Way::Locking => self.want(*lock).await?,
                 Way::Ordered | Way::Delegated if self.locks.allow(*lock) => {}
                 Way::Ordered | Way::Delegated => return Err(Abort::Unplanned),
             }
@@ -333,10 +326,10 @@ impl Attempt {
 
     /// Adds `lock` to the next step for its node, unless it has already been asked for.
     async fn want(&mut self, lock: Use) -> Result<(), Abort> {
-        let lock = match self.way {
-            Way::Protocol7 => Use::whole(lock.partition),
-            Way::Locking if self.is_exclusive => Use { mode: Mode::Write, ..lock },
-            _ => lock,
+        let lock = if self.way == Way::Locking && self.is_exclusive {
+            Use { mode: Mode::Write, ..lock }
+        } else {
+            lock
         };
         if !self.locks.add(lock) {
             return Ok(());

@@ -4,7 +4,7 @@
 //! notice as it commits, and the subscribers' nodes hold them all until the coordinator's connection releases them
 //! (`engine/settle/messages.rs`).
 
-use super::attempt::{Abort, Attempt, Way};
+use super::attempt::{Abort, Attempt};
 use crate::engine::client::Client;
 use crate::engine::keys::messages::add_fingerprints;
 use crate::engine::table::command::Command;
@@ -96,7 +96,7 @@ impl Attempt {
         let messages = &mut self.messages;
         let is_held = messages.keys.is_some() || !messages.published.is_empty() || may_publish;
         let is_needed = is_held || self.origin.caches;
-        if self.way == Way::Protocol7 || !is_needed {
+        if !is_needed {
             return;
         }
         let mut announcement = messages.announce(state, self.origin.caller.client, is_held);

@@ -21,7 +21,6 @@ mod messages;
 mod outcome;
 pub mod participant;
 mod plan;
-mod protocol7;
 mod replies;
 mod script;
 

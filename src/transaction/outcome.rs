@@ -122,9 +122,7 @@ pub(super) async fn raise(
     let shares = primaries(net, partitions);
     let map = cluster.local_map();
     let is_bystander = |node: &NodeId| {
-        !shares.contains_key(node)
-            && !cluster.peers.is_old(*node)
-            && (0..=u8::MAX).any(|number| map.primary(number) == Some(*node))
+        !shares.contains_key(node) && (0..=u8::MAX).any(|number| map.primary(number) == Some(*node))
     };
     let bystanders = Vec::from_iter(map.serving_nodes().filter(is_bystander));
     drop(map);

@@ -6,6 +6,7 @@
 //! | `lock.rs`, `work.rs`, `vote.rs` | take its locks, run its commands, and make its changes durable |
 //! | `finish.rs` | tells how far a transaction has come, and commits or aborts it |
 //! | `overdue.rs` | ends the transactions whose coordinator is gone |
+//! | `two_phase.rs` | ends those that an earlier release has prepared without votes |
 //!
 //! The partitions' ledgers (`state/transaction/ledger.rs`) decide, under the partitions' locks, what is allowed when.
 //! An answer that a commit relies on is sent only once all in-sync replicas have the state that it reports.
@@ -19,6 +20,7 @@ mod measure;
 mod overdue;
 mod read_leases;
 mod step;
+mod two_phase;
 mod vote;
 mod warm;
 mod watch;
@@ -26,13 +28,14 @@ pub(super) mod work;
 
 pub use overdue::keep;
 
-use super::{Net, delegate, protocol7, within};
+use super::{Net, delegate, within};
 use crate::process::until_due_at;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
 use crate::state::replication::{Haste, Waits};
 use crate::state::transaction::{Answer, Ask};
 use crate::state::{State, unix_ms};
+use crate::upgrade;
 use std::future::poll_fn;
 use std::time::Duration;
 
@@ -69,12 +72,19 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::IsRunning(_) if state.scripts.is_busy() => Answer::Slow,
         Ask::IsRunning(_) => Answer::Done,
         Ask::Look { partition, db, keys } => watch::look(net, partition, db, &keys).await,
-        Ask::WideStep(_)
-        | Ask::Decide { .. }
-        | Ask::Finish { .. }
-        | Ask::Forget { .. }
-        | Ask::Outcome { .. }
-        | Ask::Recall { .. } => Box::pin(protocol7::answer(net, ask)).await,
+        Ask::Finish { id, partitions, commit: true } => {
+            Box::pin(two_phase::apply(net, id, partitions.into_iter().collect())).await
+        }
+        Ask::Outcome { id, decider } => {
+            Box::pin(two_phase::report(net, decider, |partition| two_phase::outcome_at(partition, id))).await
+        }
+        Ask::TwoPhaseStep | Ask::Decide => upgrade::RETRY_LATER,
+        Ask::Recall { id, decider, is_alone, age_ns } => {
+            let recall = |partition: &mut Partition| {
+                upgrade::recall(partition, id, is_alone, age_ns, cluster.now_ns())
+            };
+            Box::pin(two_phase::report(net, decider, recall)).await
+        }
         Ask::Measure { partitions, db, prefix, enough } => {
             measure::measure(net, &partitions, (db, &prefix), enough).await
         }
@@ -92,12 +102,11 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             guests::leave(net.worker(), id);
             Answer::Done
         }
-        Ask::Await { id, partitions, .. } => Box::pin(protocol7::pause_blocked(net, id, partitions)).await,
         Ask::Renew(renewal) => {
             let grant = Box::pin(read_leases::grant(net, *renewal)).await;
             grant.map_or(Answer::Refused, |grant| Answer::Granted(Box::new(grant)))
         }
-        Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Answer::Refused,
+        Ask::Unused0 | Ask::Unused1 | Ask::Unused3 | Ask::Unused6 | Ask::Unused8 => Answer::Refused,
     }
 }
 

@@ -60,10 +60,6 @@ pub(crate) mod kind {
     pub const SYNC_LOG: u8 = 0x64;
     /// Subscriptions, messages and invalidations; answered once they are taken in. See `broadcast/subscriptions.rs`.
     pub const NOTICES: u8 = 0xd0;
-    /// In protocol 7: what the clients of a node are interested in; answered once the receiver has recorded it.
-    pub const LISTEN: u8 = 0x87;
-    /// In protocol 7: notifications for a node that has sent [`LISTEN`].
-    pub const HEARD: u8 = 0x88;
     /// Answered once the settings of the given version of the map are applied.
     pub const SETTLED: u8 = 0x45;
     /// Asks the primary to evict this many bytes of what the sender holds copies of, as the sender is out of

@@ -233,7 +233,6 @@ pub(crate) async fn admit(
 /// Begins a link, which the peer may name in further connections.
 pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
     let (node, name, is_ours) = (connection.peer.node, connection.name, connection.is_ours);
-    state.cluster.peers.note(connection.peer);
     let link = Link::new(connection, purpose.limits(state));
     match purpose {
         Purpose::Control => state.cluster.control_traffic.lock().add(link.sender()),

@@ -71,14 +71,14 @@ fn a_stranger_gets_no_proof_whatever_version_it_claims() {
         let node = member_with(None, &[directive, "password"]);
         let address = SocketAddr::new(node.resp_addr().ip(), cluster_port(&node));
         eventually("it listens for nodes", || std::net::TcpStream::connect(address).is_ok());
-        for last in [4, 5, 6, 7, 200] {
+        for last in [4, 5, 6, 7, 8, 200] {
             let mut stream = harness::raw(address);
             let hello = [b"CSHOAL1\r\n".as_slice(), &[4, 0, last, 0], &[7; 56]].concat();
             stream.write_all(&hello).expect("sent");
             let mut answer = [1; 101];
             stream.read_exact(&mut answer).expect("an answer");
             assert_eq!(answer[69..], [0; 32], "{directive}, version {last}");
-            if last >= 7 {
+            if last >= 8 {
                 stream.write_all(&[9; 32]).expect("sent");
                 let mut rest = Vec::new();
                 stream.read_to_end(&mut rest).expect("a verdict");
@@ -89,7 +89,7 @@ fn a_stranger_gets_no_proof_whatever_version_it_claims() {
 }
 
 /// What a node of protocol 5 is told.
-const TWO_STEPS: &str = "the peer 4 to 5; upgrade through commit 199ca145 and 0.2.0 (commit 0effc3c7)";
+const THREE_STEPS: &str = "the peer 4 to 5; upgrade through the second 0.1.0, 0.2.0 and 0.3.0:";
 
 /// Waits until both the log and CLUSTER STATUS of `node` have this `advice` on how to upgrade.
 fn await_advice(node: &Server, advice: &str) {
@@ -101,18 +101,16 @@ fn await_advice(node: &Server, advice: &str) {
 
 #[test]
 fn a_node_that_is_too_old_is_refused_with_advice() {
-    let node = member_with(None, &["--cluster-secret", "s"]);
-    let older = Identity { secret: "s".into(), versions: (4, 5), ..stranger(0) };
-    assert!(matches!(link(&node, &older), Err(LinkError::Version { theirs: (7, _), .. })));
-    await_advice(&node, TWO_STEPS);
-}
-
-#[test]
-fn a_node_of_protocol_6_is_told_to_upgrade_through_the_previous_release() {
-    let node = member_with(None, &["--cluster-secret", "s"]);
-    let older = Identity { secret: "s".into(), versions: (4, 6), ..stranger(0) };
-    assert!(matches!(link(&node, &older), Err(LinkError::Version { theirs: (7, _), .. })));
-    await_advice(&node, "the peer 4 to 6; upgrade through 0.2.0 (commit 0effc3c7)");
+    for (versions, advice) in [
+        ((4, 5), THREE_STEPS),
+        ((4, 6), "the peer 4 to 6; upgrade through 0.2.0 and 0.3.0:"),
+        ((6, 7), "the peer 6 to 7; upgrade through 0.3.0:"),
+    ] {
+        let node = member_with(None, &["--cluster-secret", "s"]);
+        let older = Identity { secret: "s".into(), versions, ..stranger(0) };
+        assert!(matches!(link(&node, &older), Err(LinkError::Version { theirs: (8, _), .. })));
+        await_advice(&node, advice);
+    }
 }
 
 #[test]
@@ -127,13 +125,13 @@ fn a_node_that_asks_a_cluster_that_is_too_old_gives_advice() {
             let (mut stream, _) = listener.accept().await.expect("it asks");
             tokio::io::AsyncReadExt::read_u8(&mut stream).await.expect("the link's purpose");
             let met = Connection::accept(stream, &older, Duration::from_secs(20)).await;
-            assert!(matches!(met, Err(LinkError::Version { theirs: (7, _), .. })));
+            assert!(matches!(met, Err(LinkError::Version { theirs: (8, _), .. })));
         }
     };
     runtime.block_on(async {
         tokio::select! {
             () = refusing => {}
-            advised = tokio::task::spawn_blocking(move || await_advice(&node, TWO_STEPS)) => advised.expect("the advice"),
+            advised = tokio::task::spawn_blocking(move || await_advice(&node, THREE_STEPS)) => advised.expect("the advice"),
         }
     });
 }

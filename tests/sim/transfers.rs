@@ -12,7 +12,7 @@
 
 use crate::consensus::place;
 use crate::data::Said;
-use crate::world::{MS, Setting, World};
+use crate::world::{Setting, World};
 use crate::{checks, distribute};
 use shoal::engine::client::Watching;
 use shoal::engine::place::distributed::Distributed;

@@ -51,10 +51,10 @@ fn as_object<S: serde::Serializer>(rates: &[(String, f32)], serializer: S) -> Re
     serializer.collect_map(rates.iter().map(|(code, rate)| (code, rate)))
 }
 
-/// What a node has told. Earlier releases tell no activity.
+/// What a node has told.
 pub(super) struct Reading {
     load: Load,
-    activity: Option<Activity>,
+    activity: Activity,
 }
 
 /// The members by address, which is empty for a lone node. One that has been silent lately has no reading.
@@ -81,10 +81,7 @@ pub(super) fn read(state: &State) -> Readings {
         *known = told.map(|(load, activity)| Reading { load, activity }).or(known.take());
     }
     let my_address = map.members.get(&cluster.me()).map(members::address).unwrap_or_default();
-    all.insert(
-        my_address.into(),
-        Some(Reading { load: Load::of(state), activity: Some(Activity::of(state)) }),
-    );
+    all.insert(my_address.into(), Some(Reading { load: Load::of(state), activity: Activity::of(state) }));
     all
 }
 
@@ -108,17 +105,17 @@ pub(super) fn advance(known: &mut Readings, fresh: Readings, time_ms: i64) -> St
 
 impl Step {
     fn add_node(&mut self, address: &Arc<str>, before: Option<&Reading>, now: &Reading) {
-        match (before.and_then(|before| before.activity.as_ref()), &now.activity) {
-            (Some(before), Some(now)) if before.run == now.run => self.add_growth(before, now),
-            (Some(_), Some(now)) => {
+        match before.map(|before| &before.activity) {
+            Some(before) if before.run == now.activity.run => self.add_growth(before, &now.activity),
+            Some(_) => {
                 self.restarted.push(Arc::clone(address));
-                self.add_growth(&Activity::default(), now);
+                self.add_growth(&Activity::default(), &now.activity);
             }
-            _ => {}
+            None => {}
         }
         let exact = || {
-            let (old, new) = (before?.activity.as_ref()?, now.activity.as_ref()?);
-            Some(now.load.requests.checked_sub(before?.load.requests)? as f32 / seconds(old, new)?)
+            let requests = now.load.requests.checked_sub(before?.load.requests)?;
+            Some(requests as f32 / seconds(&before?.activity, &now.activity)?)
         };
         let requests = exact().unwrap_or(now.load.requests_per_s as f32).round();
         self.point.nodes.push(NodePoint {
@@ -196,7 +193,7 @@ mod tests {
         let load = Load { used_bytes: 1, max_bytes: 0, clients: 0, requests: count, requests_per_s: 7 };
         let waits = [(10, count - count / 50), (900, count / 50)].into();
         let activity = Activity { run: run.into(), uptime_ms, errors: count, waits, ..Activity::default() };
-        [("a:1".into(), Some(Reading { load, activity: Some(activity) }))].into()
+        [("a:1".into(), Some(Reading { load, activity }))].into()
     }
 
     #[test]
@@ -205,7 +202,7 @@ mod tests {
             let node = || {
                 let mut reading = told("run", 1000 * seconds, 0).remove("a:1")??;
                 let counts = (1..=7).map(|rate| (format!("E{rate}").into_bytes(), rate * seconds));
-                reading.activity.as_mut()?.error_codes.extend(counts);
+                reading.activity.error_codes.extend(counts);
                 Some(reading)
             };
             Readings::from([("a:1".into(), node()), ("b:1".into(), node())])

@@ -60,7 +60,6 @@ function digestCaches(nodes) {
       quota,
       memory,
       share: quota ? memory / quota : 0,
-      // Nodes of earlier releases do not tell.
       evicts: perNode.every((figures) => figures.evicts !== 0),
       refused: rate("refused_writes"),
       keys: sum(perNode, (figures) => figures.keys),

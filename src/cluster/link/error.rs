@@ -6,13 +6,16 @@ use std::io;
 const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requirepass are accepted, and none if the \
     default user lacks a right or clients need more than its password";
 
-/// The remedy for a peer that is too old, and speaks no version after `last`. Commit 199ca145 speaks versions 4 to 6, and 0.2.0
-/// speaks 6 and 7.
+/// The remedy for a peer that is too old, and speaks no version after `last`.
 fn upgrade_path(last: u16) -> &'static str {
-    if last < 6 {
-        "upgrade through commit 199ca145 and 0.2.0 (commit 0effc3c7): bring all nodes to each of them in turn, and then to this version"
-    } else {
-        "upgrade through 0.2.0 (commit 0effc3c7): first bring all nodes to that release, and then to this version"
+    match last {
+        ..6 => {
+            "upgrade through the second 0.1.0, 0.2.0 and 0.3.0: bring all nodes to each of them in turn, and then to this version"
+        }
+        6 => {
+            "upgrade through 0.2.0 and 0.3.0: bring all nodes to each of them in turn, and then to this version"
+        }
+        _ => "upgrade through 0.3.0: first bring all nodes to that release, and then to this version",
     }
 }
 

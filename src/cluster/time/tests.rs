@@ -137,14 +137,3 @@ fn a_slow_answer_is_no_wrong_clock() {
     assert_eq!(members.keepers[0].base(), Some(0));
     assert!(members.keepers[0].offsets_ms().values().all(|offset_ms| *offset_ms == 0));
 }
-
-#[test]
-fn among_members_of_an_earlier_release_a_member_obeys_its_clock() {
-    let (map, mut round) = (Members::start(&[None; 3]).map, Round::default());
-    (2..=3).for_each(|node| round.note_unable(node));
-    let mut keeper = Timekeeper::new(1, 99);
-    for own in [0, HOUR * SECOND] {
-        (0..2).for_each(|_| keeper.conclude(&map, &round, own, 0));
-        assert_eq!(keeper.base(), Some(own));
-    }
-}

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 const HEADINGS: [&str; 5] = ["log", "snapshots", "last save", "disk free", "disk"];
 
-/// Writes the table of a cluster. Members that have not told lately, or run an earlier version, have dashes.
+/// Writes the table of a cluster. Members that have not told lately have dashes.
 pub(super) fn describe(state: &State, health: &Health, now_s: i64, text: &mut String) {
     let (cluster, map, failing) = (&state.cluster, &health.map, disks::failing(&health.map));
     let (mut kinds, mut warnings) = (BTreeMap::<String, Vec<String>>::new(), String::new());

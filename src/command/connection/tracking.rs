@@ -67,11 +67,6 @@ fn target(cx: &Cx, id: i64) -> Result<Redirect, CmdError> {
         return Ok(Redirect::Here(client));
     }
     let node = other_clients::node_of(cx, id).ok_or(error::NO_SUCH_TARGET)?;
-    if cx.state.cluster.peers.is_old(node) {
-        return Err(CmdError::new(
-            "ERR The client ID you want redirect to does not exist at this node: open both connections to the same node, or use RESP3",
-        ));
-    }
     Ok(Redirect::There(id, cx.state.outbox_of(node).ok_or(error::NO_SUCH_TARGET)?))
 }
 

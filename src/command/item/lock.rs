@@ -136,10 +136,6 @@ fn item_lock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             if at + 1 < args.len() {
                 return Err(error::SYNTAX);
             }
-            // A node of 0.2.0 would take a snapshot with such a lock for damaged.
-            if cx.state.cluster.may_have_old_nodes() {
-                return Err(CmdError::new("ERR a lock takes TAGS only when all nodes run 0.3.0 or later"));
-            }
         } else {
             return Err(error::SYNTAX);
         }

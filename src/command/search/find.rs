@@ -1,7 +1,6 @@
 //! A node's half of FT.SEARCH: it counts the matches in its partitions, and keeps the best.
 //!
-//! If the search needs scores, its first round takes a census instead. Nodes of 0.2.0 know no scores. While there may be any, that
-//! round does both, and the client's node uses the census only if all nodes have taken one.
+//! If the search needs scores, its first round takes a census instead.
 
 use super::hit::Hit;
 use super::property::Match;
@@ -13,43 +12,32 @@ use crate::engine::run::walk::{Request, Walk};
 use crate::memory;
 use crate::store::budget::Budget;
 use crate::store::index::census::{Census, Statistics};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use std::collections::BinaryHeap;
 
 /// The most hits in a piece of a node's answer.
 pub(super) const PIECE_HITS: usize = 16;
 
-/// A piece of what a node has found. Nodes of 0.2.0 send and read only the first two fields.
+/// A piece of what a node has found.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Found {
     pub(super) total: usize,
     pub(super) hits: Vec<Hit>,
     /// Whether the node has run out of time.
-    #[serde(deserialize_with = "default_if_missing")]
     pub(super) is_partial: bool,
     /// Those of the hits, if the reply shows them.
-    #[serde(deserialize_with = "default_if_missing")]
     pub(super) scores: Vec<u64>,
-    #[serde(deserialize_with = "default_if_missing")]
     pub(super) statistics: Option<Statistics>,
 }
 
-fn default_if_missing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    rest: D,
-) -> Result<T, D::Error> {
-    T::deserialize(rest).or_else(|_| Ok(T::default()))
-}
-
 pub(super) fn find(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
-    let cluster = &request.state.cluster;
     share::begin(request, &request.args[1], |schema| {
         let Ok(search) = Search::begin(request.state, schema, request.args)? else { return Ok(None) };
         let census = search.takes_census().then(|| Census::new(schema, &search.selection.query.filter));
         let mut scan = Scan::default();
         // For "newest first", each match would otherwise be the best so far, and be read in vain.
         scan.is_reversed = search.order.as_ref().is_some_and(|order| order.is_descending);
-        let wants_hits = census.is_none() || (cluster.is_on() && cluster.may_have_old_nodes());
-        Ok(Some(Finding { best: Best::of(&search), search, scan, census, is_counted: false, wants_hits }))
+        Ok(Some(Finding { best: Best::of(&search), search, scan, census }))
     })
 }
 
@@ -58,9 +46,6 @@ struct Finding {
     scan: Scan,
     best: Best,
     census: Option<Census>,
-    /// Whether the census is done in the present partition.
-    is_counted: bool,
-    wants_hits: bool,
 }
 
 impl Work for Finding {
@@ -70,20 +55,19 @@ impl Work for Finding {
         if self.scan.is_late(&self.search.selection, place)? {
             return Ok(true);
         }
-        if let Some(census) = self.census.as_mut().filter(|_| !self.is_counted) {
+        if let Some(census) = &mut self.census {
             self.search.selection.claim(census.bytes())?;
             if !place.read(budget, |_, index, budget| Ok(census.go_on(index, budget)))? {
                 return Ok(false);
             }
             census.leave();
+            return Ok(true);
         }
         let search = &self.search;
         // The client's node drops the hits that a scan has repeated.
-        let is_done = !self.wants_hits
-            || self.scan.step(&search.selection, place, budget, |found, budget| {
-                self.best.offer(search, found, budget)
-            })?;
-        self.is_counted = !is_done;
+        let is_done = self
+            .scan
+            .step(&search.selection, place, budget, |found, budget| self.best.offer(search, found, budget))?;
         // The hits are copied into the answer.
         self.search.selection.claim(2 * self.best.bytes)?;
         Ok(is_done)
@@ -94,7 +78,6 @@ impl Work for Finding {
     }
 
     fn take(&mut self) -> Found {
-        self.is_counted = false;
         self.best.aside.set(self.best.bytes);
         let hits = Vec::from_iter(std::iter::from_fn(|| self.best.take_worst()).take(PIECE_HITS));
         Found {

@@ -31,7 +31,7 @@ pub(super) struct Hit {
     pub(super) key: Vec<u8>,
     pub(super) sort_key: Option<Vec<u8>>,
     pub(super) fields: Vec<Named>,
-    /// The bits of its score. They travel apart, as nodes of 0.2.0 do not know this field.
+    /// The bits of its score. They travel apart, and only if the reply shows them.
     #[serde(skip)]
     pub(super) score: u64,
 }

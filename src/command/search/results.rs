@@ -93,9 +93,8 @@ impl Picking {
     }
 
     fn add(&mut self, mut piece: Found) -> Result<(), CmdError> {
-        match (&mut self.statistics, piece.statistics) {
-            (Some(sum), Some(more)) => sum.add(more),
-            _ => self.statistics = None,
+        if let (Some(sum), Some(more)) = (&mut self.statistics, piece.statistics) {
+            sum.add(more);
         }
         piece.hits.iter_mut().zip(piece.scores).for_each(|(hit, score)| hit.score = score);
         self.total += piece.total;

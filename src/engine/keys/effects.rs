@@ -120,7 +120,7 @@ impl<'a> Keys<'a> {
     /// Tells replicas of a memcached request that has left a long string as it was, but for the bytes `added` `in_front` or
     /// at its end. No command of Redis would give it its marks and its version. False if they have to be told otherwise.
     pub(crate) fn amend(&mut self, key: &[u8], added: &[u8], in_front: bool) -> bool {
-        let (state, db) = (self.state, self.db);
+        let db = self.db;
         let (partition, h) = self.enter(key);
         if partition.is_followed() || partition.may_replicas_lack_keys() {
             return false;
@@ -131,7 +131,7 @@ impl<'a> Keys<'a> {
         };
         let is_long = |entry: &&Entry| matches!(entry.value(), ValueRef::Shared(_));
         let Some(entry) = partition.dbs[db].find(h, key).filter(is_long) else { return false };
-        if is_worth_staging(added.len()) || (state.cluster.is_on() && state.cluster.may_have_old_nodes()) {
+        if is_worth_staging(added.len()) {
             return false;
         }
         own.retract();

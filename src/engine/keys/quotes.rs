@@ -62,7 +62,7 @@ impl Keys<'_> {
         let mut sources = std::mem::take(&mut self.rare.as_mut()?.read);
         let [(_, partition)] = &mut *self.held else { return None };
         let partition = &mut **partition;
-        if partition.may_replicas_lack_keys() || self.state.cluster.may_have_old_nodes() {
+        if partition.may_replicas_lack_keys() {
             return None;
         }
         let own = partition.replication.as_mut().filter(|own| !own.has_changed())?;

@@ -27,9 +27,9 @@ use crate::memory;
 use crate::state::State;
 use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
-use crate::state::clients::{ClientShared, Mail, Unblock, client_flag};
-use crate::state::keyspace::partition::{DbKey, Partition};
-use crate::state::replication::{Replication, Waits};
+use crate::state::clients::{ClientShared, Mail, Unblock};
+use crate::state::keyspace::partition::DbKey;
+use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::{Clash, Mode, fingerprint};
 use crate::store::entry::{Entry, ValueRef};
@@ -204,8 +204,7 @@ pub fn wait<'k>(
     let row = table::number_of(cx.command);
     let (client, request) = (&*cx.client, OwnedArgs::from(request));
     let mut waiter = Waiter::new(&client.shared, &client.user, cx.keys.db, cx.out.proto, row, request, all);
-    (waiter.attempt, waiter.author) =
-        (client.peer().map(|peer| peer.attempt).unwrap_or_default(), client.author);
+    waiter.author = client.author;
     waiter.pops = pops(cx.command);
     waiter.awaits_others = !waiter.keys.is_empty() || cx.command.flags.has(flag::BLOCKING);
     let waiter = Arc::new(waiter);
@@ -224,13 +223,6 @@ pub fn wait<'k>(
 fn count(state: &State, client: &Client, by: isize) {
     if !client.shared.is_detached {
         state.clients.blocked.fetch_add(by as usize, Ordering::Relaxed);
-    }
-}
-
-/// Shortens the wait of a request that was sent again by the time it had already waited.
-pub fn wait_less(client: &mut Client, by: Duration) {
-    if let Some(deadline) = client.request.blocked.as_mut().and_then(|blocked| blocked.deadline.as_mut()) {
-        *deadline = deadline.checked_sub(by).unwrap_or(*deadline).max(Instant::now());
     }
 }
 
@@ -405,16 +397,12 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
             _ => std::thread::yield_now(),
         }
     };
-    // A partition that was handed over must no longer be changed here. And nobody would get what a request takes that has
-    // come again over another link.
-    let is_late = |own: &Replication| own.completions.is_late(waiter.attempt);
-    let may_run =
-        |partition: &Partition| partition.is_led() && !partition.replication.as_deref().is_some_and(is_late);
+    // A partition that was handed over must no longer be changed here.
     // A region may have taken its key, and the waiter out of its queue, since it was chosen.
     let is_queued = |key: &[u8]| {
         held.iter().any(|(_, own)| own.waiters(waiter.db, key).any(|it| Arc::ptr_eq(it, waiter)))
     };
-    if !held.iter().all(|(_, partition)| may_run(partition))
+    if !held.iter().all(|(_, partition)| partition.is_led())
         || !is_first && !waiter.keys.iter().all(|key| is_queued(key))
     {
         waiter.wait_on();
@@ -493,16 +481,13 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         waiter.wait_on();
         return keys.leave(&mut waits);
     }
-    let is_counted = !waiter.client.has_flag(client_flag::REPORTS);
     if let Err(error) = result {
         out.clear();
         out.error(error.text());
-        if is_counted {
-            let count = if is_admitted { &counts.failed } else { &counts.rejected };
-            count.add(1);
-        }
+        let count = if is_admitted { &counts.failed } else { &counts.rejected };
+        count.add(1);
     }
-    if is_admitted && is_counted {
+    if is_admitted {
         context.clock.lap();
         let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: out.len() };
         stats.note_calls(row.id, 1, cost.nanos);
@@ -513,9 +498,6 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         keys.with_partition(keys.partition_of(key), |partition| partition.dequeue(waiter, key));
     }
     waiter.served();
-    if waiter.attempt.request != 0 {
-        keys.record(waiter.attempt, &out);
-    }
     let ready = keys.leave(&mut waits);
     *mailed += out.len();
     waiter.client.send(Mail::Unblocked { reply: out.take_bytes(), waits });

@@ -207,7 +207,7 @@ pub(super) fn end(context: &mut RequestContext, keys: &mut Keys) {
         // If its answer is lost, the record of the request is all that is left.
         Some(peer) if peer.holds && peer.attempt.request != 0 => Some(peer.attempt.request),
         Some(peer) => peer.holds.then(|| fastrand::u64(..)),
-        None => (client.has_unreleased() && state.orders_messages()).then(|| fastrand::u64(..)),
+        None => client.has_unreleased().then(|| fastrand::u64(..)),
     };
     if keys.sign_notices(hold)
         && let Some(hold) = hold

@@ -312,10 +312,7 @@ impl Reconciler {
                 }
                 None if self.syncing.contains_key(node) => continue,
                 None => {
-                    // A node of an older release cannot read votes. They end soon, as none are cast once it is known.
-                    let is_too_old = state.cluster.peers.is_old(*node)
-                        && partition.ledger().is_some_and(|ledger| ledger.has_votes());
-                    if is_too_old || !partition.ask_for_rest(state.cluster.now_ns()) {
+                    if !partition.ask_for_rest(state.cluster.now_ns()) {
                         continue;
                     }
                     partition.begin_full_sync(number, stream, assignment.given_up, version);

@@ -11,7 +11,6 @@ use super::guests::{Guest, Standing};
 use super::{ClientShared, Mail};
 use crate::state::acl::User;
 use crate::state::pubsub::tracking::{Author, NOBODY};
-use crate::state::replication::completions::Attempt;
 use shoal_protocol::resp::{OwnedArgs, Proto};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
@@ -36,8 +35,6 @@ pub struct Waiter {
     pub request: OwnedArgs,
     /// The keys it waits for.
     pub keys: Vec<Box<[u8]>>,
-    /// How its answer is recorded, if it was forwarded.
-    pub attempt: Attempt,
     /// Its client, who may be connected to another node.
     pub(crate) author: Author,
     /// Set if it is only woken, as its client's node runs the request.
@@ -69,7 +66,6 @@ impl Waiter {
             row,
             request,
             keys,
-            attempt: Attempt::default(),
             author: NOBODY,
             guest: None,
             pops: false,

@@ -26,7 +26,7 @@ pub(crate) struct Activity {
     pub refusals: BTreeMap<Cause, u64>,
     /// Numbers of requests, by the time in us within which they were answered.
     pub waits: BTreeMap<u32, u64>,
-    /// Numbers of errors, by their code. These are sent at the end of the message, where earlier releases ignore them.
+    /// Numbers of errors, by their code. These are sent at the end of the message.
     #[serde(skip)]
     pub error_codes: BTreeMap<Vec<u8>, u64>,
 }

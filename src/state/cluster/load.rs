@@ -97,9 +97,9 @@ pub(crate) fn free_disk_bytes(config: &Config) -> Option<u64> {
 /// What a node has told, and when.
 struct Told {
     load: Load,
-    storage: Option<Storage>,
-    activity: Option<Activity>,
-    room: Option<usize>,
+    storage: Storage,
+    activity: Activity,
+    room: usize,
     /// The bytes of this node's own data at that time, and at the report before.
     counted: usize,
     counted_before: usize,
@@ -121,9 +121,9 @@ impl Loads {
         &self,
         node: NodeId,
         load: Load,
-        storage: Option<Storage>,
-        activity: Option<Activity>,
-        room: Option<usize>,
+        storage: Storage,
+        activity: Activity,
+        room: usize,
         now_ns: u64,
     ) {
         let mut all = self.told.lock();
@@ -135,7 +135,7 @@ impl Loads {
 
     /// The figures of `node`, if it has told them lately.
     pub(crate) fn of(&self, node: NodeId, now_ns: u64) -> Option<Load> {
-        self.read(node, now_ns, |told| Some(told.load))
+        self.read(node, now_ns, |told| told.load)
     }
 
     /// The same for its storage.
@@ -144,8 +144,8 @@ impl Loads {
     }
 
     /// The same for its figures together with its activity.
-    pub(crate) fn activity_of(&self, node: NodeId, now_ns: u64) -> Option<(Load, Option<Activity>)> {
-        self.read(node, now_ns, |told| Some((told.load, told.activity.clone())))
+    pub(crate) fn activity_of(&self, node: NodeId, now_ns: u64) -> Option<(Load, Activity)> {
+        self.read(node, now_ns, |told| (told.load, told.activity.clone()))
     }
 
     /// The free memory of the process of `node`, if it has told that lately.
@@ -166,11 +166,11 @@ impl Loads {
                 told.counted
             })
         };
-        recent.filter_map(|told| Some(told.room?.saturating_sub(grown(told)))).min().unwrap_or(usize::MAX)
+        recent.map(|told| told.room.saturating_sub(grown(told))).min().unwrap_or(usize::MAX)
     }
 
-    fn read<T>(&self, node: NodeId, now_ns: u64, read: impl FnOnce(&Told) -> Option<T>) -> Option<T> {
-        self.told.lock().get(&node).filter(|told| now_ns.saturating_sub(told.at_ns) < LIFE_NS).and_then(read)
+    fn read<T>(&self, node: NodeId, now_ns: u64, read: impl FnOnce(&Told) -> T) -> Option<T> {
+        self.told.lock().get(&node).filter(|told| now_ns.saturating_sub(told.at_ns) < LIFE_NS).map(read)
     }
 
     /// The partitions that this node leads but does not serve yet.

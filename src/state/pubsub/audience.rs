@@ -101,11 +101,6 @@ impl State {
         }
     }
 
-    /// Whether all members know of held and recorded notices.
-    pub(crate) fn orders_messages(&self) -> bool {
-        !self.cluster.may_have_old_nodes()
-    }
-
     /// Whether all members that are up have told their subscriptions in this lease epoch.
     pub(crate) fn is_in_touch(&self) -> bool {
         let is_unheard =

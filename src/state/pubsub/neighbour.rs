@@ -2,7 +2,7 @@
 
 use super::notice::{Item, Publisher};
 use super::outbox::Outbox;
-use super::remote_subscribers::{RemoteSubscribers, Summary};
+use super::remote_subscribers::RemoteSubscribers;
 use super::tracking::{self, Mode, Tracker};
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
@@ -14,9 +14,8 @@ use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// In place of a lease epoch: none, and all of them.
+/// In place of a lease epoch: none.
 const NEVER: u64 = u64::MAX;
-const ALWAYS: u64 = u64::MAX - 1;
 
 /// Another member.
 pub(crate) struct Neighbour {
@@ -72,7 +71,7 @@ impl Neighbour {
     /// Whether it has answered a probe in this lease epoch. If not, it is sent one.
     pub(super) fn is_current(&self, state: &State) -> bool {
         let epoch = state.cluster.lease_epoch();
-        let is_current = [epoch, ALWAYS].contains(&self.echoed.load(Ordering::Acquire));
+        let is_current = self.echoed.load(Ordering::Acquire) == epoch;
         if !is_current && self.probed.load(Ordering::Acquire) != epoch {
             self.probe(state);
         }
@@ -81,10 +80,7 @@ impl Neighbour {
 
     /// Notes that it may have subscriptions that this node does not know, or the other way round.
     pub(super) fn doubt(&self) {
-        // A node of 0.2.0 would never end that doubt.
-        let _ = self
-            .echoed
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |epoch| (epoch != ALWAYS).then_some(NEVER));
+        self.echoed.store(NEVER, Ordering::Release);
     }
 
     pub(super) fn probe(&self, state: &State) {
@@ -94,7 +90,7 @@ impl Neighbour {
     }
 
     /// The open link of this `opener`.
-    pub(crate) fn link_of(&self, opener: Opener) -> Option<Sender> {
+    fn link_of(&self, opener: Opener) -> Option<Sender> {
         self.links.lock()[opener as usize].clone().filter(|sender| sender.closed().is_none())
     }
 
@@ -190,26 +186,15 @@ impl Neighbour {
         known.or_else(|| Some(Arc::clone(self.reader.write().get_or_insert_with(begin))))
     }
 
-    /// Notes the `summary` of a node that runs 0.2.0, and answers no probes.
-    pub(crate) fn sum_up(&self, summary: Summary) {
-        *self.subscribers.write() = RemoteSubscribers::summed_up(summary);
-        self.echoed.store(ALWAYS, Ordering::Release);
-    }
-
     /// Takes in the `items` of its `process`, apart from those whose numbers have come before.
-    pub(crate) fn receive(
-        self: &Arc<Self>,
-        state: &State,
-        process: u64,
-        items: impl Iterator<Item = (Option<u64>, Item)>,
-    ) {
+    pub(crate) fn receive(self: &Arc<Self>, state: &State, process: u64, items: Vec<(u64, Item)>) {
         let mut inbox = self.inbox.lock();
         if process != self.outbox.process() {
             return;
         }
         for (number, item) in items {
-            if number.is_none_or(|number| number > inbox.received) {
-                inbox.received = number.unwrap_or_default();
+            if number > inbox.received {
+                inbox.received = number;
                 self.take_in(state, &mut inbox, item);
             }
         }

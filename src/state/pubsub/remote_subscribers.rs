@@ -20,26 +20,14 @@ pub(crate) struct RemoteSubscribers {
     /// How many names may receive keyspace events.
     for_events: usize,
     eager_until_ns: u64,
-    /// Set if the names are not known.
-    summary: Option<Summary>,
-}
-
-/// What is known of a node that runs 0.2.0, or for whose subscriptions there is no memory.
-#[derive(Clone, Copy)]
-pub(crate) struct Summary {
-    pub events: bool,
-    pub messages: bool,
+    /// Set if there was no memory for the names. The node then gets all messages.
+    has_overflowed: bool,
 }
 
 impl RemoteSubscribers {
-    /// Subscriptions of which only a `summary` is known.
-    pub(super) fn summed_up(summary: Summary) -> RemoteSubscribers {
-        RemoteSubscribers { summary: Some(summary), ..RemoteSubscribers::default() }
-    }
-
     /// Whether all names and their counts are known.
     pub(super) fn is_exact(&self) -> bool {
-        self.summary.is_none()
+        !self.has_overflowed
     }
 
     /// Notes that `count` clients have this subscription at `now_ns`.
@@ -66,7 +54,7 @@ impl RemoteSubscribers {
             tracing::warn!(
                 "the process has no memory for the subscriptions of another node, which now gets all messages"
             );
-            *self = RemoteSubscribers::summed_up(Summary { events: true, messages: true });
+            *self = RemoteSubscribers { has_overflowed: true, ..RemoteSubscribers::default() };
             return;
         }
         counts.insert(name.into(), count);
@@ -99,10 +87,10 @@ impl RemoteSubscribers {
         self.counts[kind as usize].keys().map(|name| &**name)
     }
 
-    /// How many clients get a message on `channel`. If that is unknown but some may, it is one: programs stop publishing at 0.
+    /// How many clients get a message on `channel`. If that is unknown, it is one: programs stop publishing at 0.
     pub(super) fn receivers(&self, kind: Kind, channel: &[u8]) -> usize {
-        if let Some(summary) = self.summary {
-            return summary.messages.into();
+        if self.has_overflowed {
+            return 1;
         }
         let mut receivers = self.listeners(kind, channel);
         if kind == Kind::Channel {
@@ -128,12 +116,12 @@ impl RemoteSubscribers {
 
     /// Whether any subscription may receive keyspace events.
     pub(super) fn hears_events(&self) -> bool {
-        self.summary.map_or(self.for_events > 0, |summary| summary.events)
+        self.has_overflowed || self.for_events > 0
     }
 
     /// Whether there may be any subscription.
     pub(super) fn hears_any(&self) -> bool {
-        self.summary.map_or_else(|| self.counts.iter().any(|all| !all.is_empty()), |summary| summary.messages)
+        self.has_overflowed || self.counts.iter().any(|all| !all.is_empty())
     }
 }
 

@@ -6,9 +6,6 @@
 use crate::state::State;
 use crate::state::keyspace::evict::copies;
 
-/// The first version of the link protocol whose primaries read refusals. Older ones would treat the frame as applied.
-pub(crate) const REFUSALS_SINCE: u16 = 8;
-
 /// The room of a node that has no limit.
 const UNLIMITED: [u64; 2] = [u64::MAX; 2];
 

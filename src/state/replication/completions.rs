@@ -9,8 +9,8 @@
 //! until the client's node has said that it no longer waits (`state/cluster/awaited.rs`). So no clock decides whether a
 //! request may run.
 //!
-//! No such report comes for *foreign* records: those of processes that have ended, and of transactions in link protocol
-//! 7. They are kept for some seconds, and a retry states the age of its request.
+//! No such report comes for *foreign* records: those of processes that have ended, and of two-phase commits
+//! (`upgrade.rs`). They are kept for some seconds, and a retry states the age of its request.
 //!
 //! Requests that may block have odd numbers, and all others even ones.
 
@@ -32,11 +32,6 @@ const LATE_NS: u64 = 60_000_000_000;
 const MARGIN_NS: u64 = 10_000_000;
 /// In a full sync, the record with this number has [`Completions::complete_since`] as its answer.
 const COMPLETE_SINCE_RECORD: u64 = 0;
-
-/// A number for a foreign record of a request that does not block.
-pub(crate) fn foreign_number() -> u64 {
-    fastrand::u64(2..) & !1
-}
 
 /// One of the times that a request is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

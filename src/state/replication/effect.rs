@@ -258,7 +258,7 @@ pub fn write_swap(out: &mut Vec<u8>, a: usize, b: usize) {
 }
 
 /// Writes the effect that stores the prepared `change` of a transaction until its outcome is known. Only a
-/// transaction of protocol 7 has a `decider` here.
+/// two-phase commit has a `decider` here.
 pub fn write_prepare(out: &mut Vec<u8>, id: TransactionId, decider: u8, change: &PartitionChange) {
     out.push(PREPARE);
     transaction(out, id);

@@ -44,8 +44,6 @@ pub(super) struct Notices {
 pub(crate) struct Draft {
     pub notice: Notice,
     pub targets: Targets,
-    /// Whether the replicas understand the effect that records a notice.
-    may_record: bool,
 }
 
 /// A recorded notice that may not have arrived.
@@ -124,7 +122,7 @@ impl Replication {
     pub(crate) fn draft(&mut self, state: &State) -> &mut Draft {
         let notices = self.notices.get_or_insert_default();
         notices.me = state.cluster.me();
-        notices.draft.get_or_insert_with(|| Draft { may_record: state.orders_messages(), ..Draft::default() })
+        notices.draft.get_or_insert_default()
     }
 
     /// The notice of the current command, if it has one.
@@ -163,8 +161,7 @@ impl Replication {
         let fits = |draft: &Draft| {
             crate::memory::has_room(bytes_of(&draft.notice.messages) * (EXTRA_COPIES + replicas))
         };
-        let Some(mut draft) = notices.draft.take_if(|draft| replicas > 0 && draft.may_record && fits(draft))
-        else {
+        let Some(mut draft) = notices.draft.take_if(|draft| replicas > 0 && fits(draft)) else {
             return;
         };
         draft.notice.entry = Some((partition, entry));

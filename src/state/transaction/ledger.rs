@@ -94,8 +94,8 @@ pub(crate) enum Terms {
     /// The votes of all partitions in the ballot, or its decider.
     Vote(Vote),
     /// It is committed once all `partners` have prepared it. Without partners, the `decider` commits it
-    /// (`transaction/protocol7.rs`).
-    Protocol7 { decider: u8, partners: Vec<u8> },
+    /// (`transaction/participant/two_phase.rs`).
+    TwoPhase { decider: u8, partners: Vec<u8> },
 }
 
 /// A committed transaction.
@@ -103,7 +103,7 @@ pub(crate) enum Terms {
 pub(crate) struct Decision {
     /// The partitions that must learn of the commit before this one forgets it.
     pub(crate) partitions: PartitionSet,
-    /// `None` for a transaction of protocol 7.
+    /// `None` for a two-phase commit.
     pub(crate) record: Option<Record>,
     /// When this node learned of the commit, or last asked the coordinator about it.
     pub(crate) since_ns: u64,
@@ -172,7 +172,7 @@ impl Claim {
                     None => effect::write_vote(out, self.id, &terms),
                 }
             }
-            Terms::Protocol7 { decider, partners } => {
+            Terms::TwoPhase { decider, partners } => {
                 effect::write_prepare(out, self.id, *decider, change);
                 if !partners.is_empty() {
                     effect::write_partners(out, partners);
@@ -266,7 +266,7 @@ impl Ledger {
         self.claims.push(claim);
     }
 
-    /// At a replica: stores a prepared change. Unless a vote follows, it is of protocol 7.
+    /// At a replica: stores a prepared change. Unless a vote follows, it belongs to a two-phase commit.
     pub(crate) fn follow_prepare(
         &mut self,
         id: TransactionId,
@@ -274,15 +274,15 @@ impl Ledger {
         change: PartitionChange,
         now_ns: u64,
     ) {
-        let prepared = Prepared { change, terms: Terms::Protocol7 { decider, partners: Vec::new() } };
+        let prepared = Prepared { change, terms: Terms::TwoPhase { decider, partners: Vec::new() } };
         self.add(id, u64::MAX, KeyLocks::WHOLE, Stage::Prepared(Box::new(prepared)), now_ns);
     }
 
     /// At a replica: gives the change that has just been prepared its `partners`; `None` if there is none.
     pub(crate) fn follow_partners(&mut self, partners: Vec<u8>) -> Option<()> {
         let Stage::Prepared(prepared) = &mut self.claims.last_mut()?.stage else { return None };
-        let Terms::Protocol7 { decider, .. } = prepared.terms else { return None };
-        prepared.terms = Terms::Protocol7 { decider, partners };
+        let Terms::TwoPhase { decider, .. } = prepared.terms else { return None };
+        prepared.terms = Terms::TwoPhase { decider, partners };
         Some(())
     }
 
@@ -354,12 +354,6 @@ impl Ledger {
             }
         }
         partitions
-    }
-
-    /// Whether the ledger has a vote, or the commit of one. A node of protocol 7 cannot decode these.
-    pub(crate) fn has_votes(&self) -> bool {
-        self.claims.iter().any(|claim| claim.vote().is_some())
-            || self.decisions.values().any(|decision| decision.record.is_some())
     }
 
     /// The keys on which `id` takes turns with other transactions, except those that all of them only read.

@@ -192,11 +192,6 @@ impl KeyLocks {
 pub struct Locks(pub(crate) VecMap<u8, KeyLocks>);
 
 impl Locks {
-    /// The locks on these whole `partitions`.
-    pub(crate) fn whole(partitions: PartitionSet) -> Locks {
-        partitions.iter().map(Use::whole).collect()
-    }
-
     /// The partitions in which anything is locked.
     pub fn partitions(&self) -> PartitionSet {
         self.0.keys().copied().collect()

@@ -2,9 +2,7 @@
 //!
 //! Links and the log identify variants and fields by their position. So unused ones stay, and new ones go at the end.
 
-use super::{
-    Delegation, Place, Queued, Queueing, Status, Step, Stepped, TransactionId, WaitId, protocol7, wire,
-};
+use super::{Delegation, Place, Queued, Queueing, Status, Step, Stepped, TransactionId, WaitId, wire};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::read_leases::{Grant, Renewal};
 use crate::store::partial::Part;
@@ -60,8 +58,7 @@ pub struct Event {
 pub struct Wanted {
     /// The partition.
     pub partition: u8,
-    /// Always true, and only read by a participant of 0.2.0, which would otherwise renew the TTLs of the keys itself.
-    pub(crate) applies_rules: bool,
+    pub(crate) unused_flag: bool,
     /// The keys, in every database.
     pub keys: Vec<Vec<u8>>,
     pub(crate) unused: u8,
@@ -127,20 +124,9 @@ pub enum Ask {
     },
     /// Unused.
     Unused3,
-    /// In protocol 7: commit a transaction.
-    Decide {
-        /// The transaction.
-        id: TransactionId,
-        /// Its decider.
-        decider: u8,
-        /// Always empty: the decider has made its changes in place.
-        change: PartitionChange,
-        /// The prepared partitions.
-        prepared: Vec<u8>,
-        /// Always `u64::MAX`: a reservation has no time limit.
-        within_ns: u64,
-    },
-    /// Drop the changes of an aborted transaction or, in protocol 7, apply those of a committed one.
+    /// From 0.3.0: decide a two-phase commit. It is refused, so its fields are not read.
+    Decide,
+    /// Drop the changes of an aborted transaction or, in a two-phase commit, apply those of a committed one.
     Finish {
         /// The transaction.
         id: TransactionId,
@@ -149,33 +135,17 @@ pub enum Ask {
         /// Whether the transaction is committed.
         commit: bool,
     },
-    /// In protocol 7: forget a decision that all participants know.
-    Forget {
-        /// The transaction.
-        id: TransactionId,
-        /// Its decider.
-        decider: u8,
-    },
-    /// In protocol 7: return the outcome of a transaction.
+    /// Unused.
+    Unused6,
+    /// Return the outcome of a two-phase commit.
     Outcome {
         /// The transaction.
         id: TransactionId,
         /// Its decider.
         decider: u8,
     },
-    /// In protocol 7: release locks, and answer when a blocked request should look at these keys again.
-    Await {
-        /// The transaction.
-        id: TransactionId,
-        /// The partitions.
-        partitions: Vec<u8>,
-        /// The database.
-        db: usize,
-        /// The keys.
-        keys: Vec<Vec<u8>>,
-        /// Identifies this request, so that it can be cancelled.
-        token: u64,
-    },
+    /// Unused.
+    Unused8,
     /// Return the state of keys of a partition.
     Look {
         /// The partition.
@@ -185,8 +155,7 @@ pub enum Ask {
         /// The keys.
         keys: Vec<Vec<u8>>,
     },
-    /// In protocol 7: return the answer to the [`Ask::Decide`] or the committing step of a transaction, or at least its
-    /// outcome.
+    /// From 0.3.0: return the outcome of a two-phase commit whose [`Ask::Decide`] got no answer.
     Recall {
         /// The transaction.
         id: TransactionId,
@@ -197,8 +166,8 @@ pub enum Ask {
         /// The time since the decider was first asked to decide, in ns.
         age_ns: u64,
     },
-    /// In protocol 7: lock whole partitions and run commands on them.
-    WideStep(protocol7::Step),
+    /// From 0.3.0: a step of a two-phase commit. It is refused, so its fields are not read.
+    TwoPhaseStep,
     /// To a coordinator: is this transaction still running?
     IsRunning(TransactionId),
     /// Forget these decisions of these partitions, which all participants know.

@@ -148,12 +148,13 @@ impl Drop for Waiting<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::transaction::Use;
 
     fn join<'q>(queue: &'q Queue, number: u64, partitions: &[u8]) -> Waiting<'q> {
         queue.join_by_age(
             TransactionId { node: 1, number },
             1,
-            Locks::whole(partitions.iter().copied().collect()),
+            partitions.iter().copied().map(Use::whole).collect(),
         )
     }
 

@@ -217,19 +217,10 @@ pub enum Expect {
 pub enum End {
     /// Further steps may follow.
     Continue,
-    /// In protocol 7: prepare the partitions that have changed, and release the others. The `decider` stays as it is.
-    Prepare {
-        /// The partition that will know the outcome.
-        decider: Option<u8>,
-    },
-    /// In protocol 7: [`End::Prepare`] for a transaction that has no other node.
-    Commit {
-        /// The partition that will know the outcome.
-        #[serde(with = "wire::partition")]
-        decider: u8,
-        /// Its epoch.
-        epoch: u64,
-    },
+    /// Unused.
+    Unused1,
+    /// Unused.
+    Unused2,
     /// The transaction has only read, and has all its locks. Confirm that those of this node have held, and release
     /// them.
     Release,

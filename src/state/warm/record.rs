@@ -13,8 +13,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The first character of an encoded [`Remark`]. No real server's name begins with one of these three characters. Version 0.2.0
-/// treats an unknown remark as damage, but ignores the other two kinds.
+/// The first character of an encoded [`Remark`]. No real server's name begins with one of these three characters.
 const REMARK: char = '+';
 const TRUST: char = '?';
 const SUSPECTS: char = '!';

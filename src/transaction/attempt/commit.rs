@@ -11,9 +11,7 @@ use crate::cluster::metadata::NodeId;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, Ballot, End, Record, Stepped};
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
-use crate::transaction::{
-    ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, join_all, protocol7, within,
-};
+use crate::transaction::{ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, join_all, within};
 use std::rc::Rc;
 use tokio::sync::oneshot;
 
@@ -62,7 +60,6 @@ impl Attempt {
         let result = match self.way {
             Way::Locking => self.commit_locked().await,
             Way::Ordered => Box::pin(self.commit_shares()).await,
-            Way::Protocol7 => Box::pin(protocol7::commit(self)).await,
             Way::Delegated => unreachable!("its decider commits it"),
         };
         let committed = match result {
@@ -86,7 +83,7 @@ impl Attempt {
         }
         let may_change =
             self.nodes.values().any(|member| !member.changed.is_empty() || !member.changing.is_empty());
-        if !may_change && self.index_decider.is_none() {
+        if !may_change && !self.has_changed_indexes {
             return Ok(self.release().await?);
         }
         let ballot = Ballot { partitions: self.locks.partitions(), decider: None, is_ordered: false };

@@ -5,7 +5,7 @@
 //! Invariant: an excerpt is never stored in place of its value.
 
 use super::operands::Operands;
-use super::{Abort, Attempt, Pending, Reply, Request, Slot, Way};
+use super::{Abort, Attempt, Pending, Reply, Request, Slot};
 use crate::cluster::metadata::NodeId;
 use crate::command::stream::read;
 use crate::engine::client::Client;
@@ -78,10 +78,10 @@ pub(super) struct OnCopies<'a> {
 }
 
 impl<'a> OnCopies<'a> {
-    pub(super) fn new(request: Request<'a>, way: Way) -> OnCopies<'a> {
+    pub(super) fn new(request: Request<'a>) -> OnCopies<'a> {
         OnCopies {
             request,
-            operands: Operands::of(request, way == Way::Protocol7),
+            operands: Operands::of(request),
             repeats: Vec::new(),
             copies: Vec::new(),
             asked: Vec::new(),
@@ -93,7 +93,7 @@ impl<'a> OnCopies<'a> {
         // The source must be the same, as only a source may be on a full node. For SMOVE, equal operands do not prove
         // that.
         let repeats =
-            next.args.get(1) == self.request.args.get(1) && self.operands.extend(&Operands::of(next, false));
+            next.args.get(1) == self.request.args.get(1) && self.operands.extend(&Operands::of(next));
         if repeats {
             self.repeats.push(next.args);
         }
@@ -115,7 +115,7 @@ impl<'a> OnCopies<'a> {
 impl Attempt {
     /// Runs a command on copies of its keys.
     pub(super) async fn run_on_copies(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
-        let mut command = OnCopies::new(request, self.way);
+        let mut command = OnCopies::new(request);
         loop {
             self.ask_for_operands(&mut command).await?;
             self.flush(|node| command.has_asked(node)).await?;
@@ -229,7 +229,6 @@ impl Attempt {
         }
         for (partition, wanted) in &mut by_partition {
             wanted.partition = *partition;
-            wanted.applies_rules = true;
             wanted.reads.db = db;
             wanted.reads.no_touch = self.origin.caller.no_touch;
         }

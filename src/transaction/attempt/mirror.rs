@@ -82,7 +82,7 @@ impl Attempt {
         }
         let limit = limit.min(MAX_BYTES / keys.len().max(1));
         let ask = |(partition, keys)| {
-            let mut wanted = Wanted { partition, keys, applies_rules: true, ..Wanted::default() };
+            let mut wanted = Wanted { partition, keys, ..Wanted::default() };
             wanted.reads.db = db;
             wanted.reads.no_touch = self.origin.caller.no_touch;
             self.queue(

@@ -24,12 +24,10 @@ pub(super) struct Operands<'a> {
     parts: HashMap<Box<[u8]>, Part>,
     /// The keys whose values the command may replace.
     destinations: HashSet<&'a [u8]>,
-    /// Whether a node may speak only link protocol 7.
-    has_old_nodes: bool,
 }
 
 impl<'a> Operands<'a> {
-    pub(super) fn of(request: Request<'a>, has_old_nodes: bool) -> Operands<'a> {
+    pub(super) fn of(request: Request<'a>) -> Operands<'a> {
         let command = request.row.command;
         let args = request.args;
         let mut operands = Operands {
@@ -38,7 +36,6 @@ impl<'a> Operands<'a> {
             reads_streams: command.group == Group::Stream && command.flags.has(flag::BLOCKING),
             parts: HashMap::default(),
             destinations: HashSet::default(),
-            has_old_nodes,
         };
         let mut named = Needed::default();
         if table::is_whole(command) {
@@ -77,9 +74,7 @@ impl<'a> Operands<'a> {
 
     /// The part to ask for; `None` for the whole value of `key`.
     pub(super) fn part_of(&self, key: &[u8]) -> Option<&Part> {
-        let part = self.parts.get(key)?;
-        let is_understood = part.is_for_moving() || !self.has_old_nodes;
-        (is_understood && part.extent != Extent::Whole).then_some(part)
+        self.parts.get(key).filter(|part| part.extent != Extent::Whole)
     }
 
     /// Whether only parts of values are fetched, so that the copies are small.

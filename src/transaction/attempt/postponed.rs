@@ -57,7 +57,7 @@ impl Attempt {
         let locks = locks_in(self);
         postponed.is_latest = true;
         self.postponed_replies.push(Reply::default());
-        postponed.commands.push((index, OnCopies::new(request, self.way)));
+        postponed.commands.push((index, OnCopies::new(request)));
         postponed.keys += locks.len();
         postponed.locks.extend(locks);
         Ok(Pending::Postponed(index))

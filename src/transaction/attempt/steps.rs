@@ -102,11 +102,7 @@ impl Attempt {
         let is_first = !self.holds_anything() || self.is_plan_pending;
         let steps: SmallVec<[Step; 1]> =
             nodes.iter().map(|node| self.next_step(*node, patience, is_first, end)).collect();
-        let send = |(node, step): (&NodeId, Step)| {
-            let message =
-                if self.way == Way::Protocol7 { Ask::WideStep(step.into()) } else { Ask::Step(step) };
-            ask(self.net(), *node, message)
-        };
+        let send = |(node, step): (&NodeId, Step)| ask(self.net(), *node, Ask::Step(step));
         join_all(nodes.iter().zip(steps).map(send)).await
     }
 

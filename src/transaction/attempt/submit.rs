@@ -231,7 +231,7 @@ impl Attempt {
         }
         let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
         let reply = rounds.lead(&mut nodes, request.args, answer).await;
-        nodes.attempt.index_decider = changes.owner().map(|owner| owner.decider);
+        nodes.attempt.has_changed_indexes = changes.owner().is_some();
         origin.changes.set(changes);
         Ok(Pending::Ready(Reply { bytes: reply?, nanos: nodes.nanos }))
     }

@@ -27,8 +27,8 @@ impl Coordinator<'_> {
     ) -> Result<Option<u8>, Abort> {
         let state = &*self.origin.net.worker().state;
         // Copies and deferred commands support neither warm mode nor importing clients.
-        let is_plain = attempt.way == Way::Locking && !state.warm.is_on() && !self.client.imports;
-        attempt.is_optimistic = attempt.way == Way::Locking && !self.has_conflicted && !plan.has_unnamed;
+        let is_plain = !state.warm.is_on() && !self.client.imports;
+        attempt.is_optimistic = !self.has_conflicted && !plan.has_unnamed;
         attempt.is_exclusive = self.has_lost_locks;
         // A function call may wait for its library only while it holds no locks, so libraries are borrowed first.
         for (row, args) in request.requests.iter().filter(|(row, _)| row.is(Fact::CallsFunction)) {
@@ -55,10 +55,7 @@ impl Coordinator<'_> {
             None => attempt.plan(plan.locks().chain(self.learned.iter())).await?,
         }
         // What cannot be undone must not happen before the watches are known to hold.
-        let is_undoable = attempt.way != Way::Protocol7
-            && !plan.has_keyless
-            && plan.indivisible == 0
-            && !state.monitors.any();
+        let is_undoable = !plan.has_keyless && plan.indivisible == 0 && !state.monitors.any();
         let checks = watches::queue(attempt, &request.watching, is_undoable);
         let saves_rounds = !plan.joined.is_empty() && (plan.has_scripts || plan.indivisible > 1);
         if is_plain && saves_rounds && self.may_copy() && self.foresight.queues() {

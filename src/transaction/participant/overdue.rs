@@ -2,7 +2,7 @@
 //!
 //! The delays here only save messages: a transaction may be ended by anybody at any time.
 
-use super::finish;
+use super::{finish, two_phase};
 use crate::cluster::metadata::NodeId;
 use crate::engine::place::rounds::{Changes, DELAY};
 use crate::ordered::VecMap;
@@ -11,7 +11,7 @@ use crate::state::State;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::search::Owner;
 use crate::state::transaction::{Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
-use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, protocol7, refile, within};
+use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, refile, within};
 use crate::worker::Worker;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +44,8 @@ struct Overdue {
     partners: PartitionSet,
     /// Set if the transaction has changed search indexes, and this node has to keep or undo those changes.
     indexes: Option<Owner>,
-    /// The state of a transaction of protocol 7.
-    old: protocol7::Overdue,
+    /// The state of a two-phase commit.
+    two_phase: two_phase::Overdue,
 }
 
 /// What the coordinator of a transaction says of it.
@@ -139,7 +139,7 @@ async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
     if coordinator == Coordinator::Done && !overdue.decided.is_empty() {
         conclude(net, id, overdue.decided, overdue.partners).await;
     }
-    overdue.old.settle(net, id).await;
+    overdue.two_phase.settle(net, id).await;
 }
 
 /// Makes sure that all `partners` have committed `id`, and then removes its decision from this node's `decided`
@@ -268,8 +268,8 @@ fn collect(
         match claim.prepared().map(|prepared| &prepared.terms) {
             None => overdue.open.insert(number),
             Some(Terms::Vote(vote)) => overdue.ballot = Some(vote.ballot),
-            Some(Terms::Protocol7 { decider, partners }) => {
-                overdue.old.add_prepared(number, *decider, partners)
+            Some(Terms::TwoPhase { decider, partners }) => {
+                overdue.two_phase.add_prepared(number, *decider, partners)
             }
         }
     }
@@ -277,9 +277,11 @@ fn collect(
         let age_ns = now_ns.saturating_sub(decision.since_ns);
         match &decision.record {
             _ if age_ns <= DECISION_DELAY_NS => {}
-            None => {
-                transactions.entry(*id).or_default().old.add_decision(number, decision.partitions, age_ns)
-            }
+            None => transactions.entry(*id).or_default().two_phase.add_decision(
+                number,
+                decision.partitions,
+                age_ns,
+            ),
             Some(_) => {
                 decision.since_ns = now_ns;
                 let overdue = transactions.entry(*id).or_default();

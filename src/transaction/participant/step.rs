@@ -10,7 +10,7 @@ use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Call, End, Step, Work};
 use crate::state::{State, unix_ms};
-use crate::transaction::{Net, protocol7};
+use crate::transaction::Net;
 use crate::worker::Worker;
 use std::collections::BTreeMap;
 
@@ -54,9 +54,7 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
             vote::propose(&mut response, &step, ballot, &mut held, deferred, stepped)
         }
         End::Vote(ballot) => vote::cast(&mut response, &step, ballot, &mut held, stepped),
-        End::Prepare { .. } | End::Commit { .. } => {
-            protocol7::prepare(&mut response, &step, &mut held, stepped)
-        }
+        End::Unused1 | End::Unused2 => Answer::Refused,
     };
     drop(held);
     response.confirm(answer).await

@@ -61,7 +61,7 @@ pub(super) fn cast(
             results: std::mem::take(&mut results),
             announcement: announcement_of(step, &ballot, *number),
         };
-        response.prepare(step, (*number, partition), Terms::Vote(vote));
+        response.prepare(step, (*number, partition), vote);
     }
     Answer::Voted(stepped)
 }
@@ -101,7 +101,7 @@ pub(super) fn propose(
             let share = deferred.remove(number).map(|calls| Share { caller: step.caller, calls });
             let announcement = announcement_of(step, &ballot, *number);
             let vote = Vote { ballot, share, results: Vec::new(), announcement };
-            response.prepare(step, (*number, partition), Terms::Vote(vote));
+            response.prepare(step, (*number, partition), vote);
         }
         if let Some(proposals) = &mut proposals {
             proposals.add(place, &response.waits);
@@ -139,16 +139,14 @@ fn announcement_of(step: &Step, ballot: &Ballot, number: u8) -> Option<Box<Annou
 
 impl Response<'_> {
     /// Prepares what the open transaction of `step` has changed in a partition.
-    pub(in crate::transaction) fn prepare(
-        &mut self,
-        step: &Step,
-        (number, partition): (u8, &mut Partition),
-        terms: Terms,
-    ) {
+    fn prepare(&mut self, step: &Step, (number, partition): (u8, &mut Partition), vote: Vote) {
         let mut claim = partition.ledger_mut().remove(step.id).expect("it is open");
         let change =
             claim.uncommitted.as_mut().map(|uncommitted| uncommitted.take_change(step.caller.client));
-        claim.stage = Stage::Prepared(Box::new(Prepared { change: change.unwrap_or_default(), terms }));
+        claim.stage = Stage::Prepared(Box::new(Prepared {
+            change: change.unwrap_or_default(),
+            terms: Terms::Vote(vote),
+        }));
         claim.since_ns = self.state().cluster.now_ns();
         claim.age = u64::MAX;
         claim.is_slow = false;

@@ -64,7 +64,7 @@ fn a_log_with_messages() {
 /// - three commits in two phases that only their deciders have applied;
 /// - one that is prepared and not decided, and does not count.
 #[test]
-fn a_log_with_prepared_changes_of_protocol_7() {
+fn a_log_with_two_phase_commits() {
     let committed = [
         ("left0", "right0", 20),
         ("left1", "right1", 14),

@@ -16,6 +16,7 @@ const LAYERS: &[&str] = &[
     "store",
     "script",
     "state",
+    "upgrade",
     "engine",
     "command",
     "worker",

@@ -138,7 +138,7 @@ fn a_full_sync_carries_votes_shares_and_decisions() {
 }
 
 #[test]
-fn a_full_sync_carries_the_transactions_of_protocol_7() {
+fn a_full_sync_carries_two_phase_commits() {
     let source = node(Role::Primary, None);
     let mut partition = source.keyspace.enter(number());
     let ledger = partition.ledger_mut();

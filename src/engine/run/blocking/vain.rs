@@ -3,7 +3,7 @@
 use shoal_protocol::resp::{Args, Limits, OwnedArgs, RequestParser};
 use std::time::Duration;
 
-/// No reply in RESP begins with this byte, and no answer of link protocol 7 does.
+/// No reply in RESP begins with this byte.
 const MARK: u8 = 2;
 
 /// An attempt that was in vain.

@@ -98,47 +98,13 @@ fn a_commit_keeps_its_bytes() {
     assert_eq!(written, [&[18, 1, 4, 32][..], &bits, &[stored.len() as u8], &stored].concat());
 }
 
-#[test]
-fn a_step_of_protocol_7_keeps_its_bytes_and_locks_whole_partitions() {
-    let fields: &[&[u8]] = &[
-        &[11, 1, 4, 9],            // kind, identifier and age
-        &[6, 0, 0, 0, 1, 0, 0, 0], // held and wanted partitions
-        &[20, 1, 10],              // patience and time
-        CALLER_BYTES,
-        b"\x01\x01u\x00\x01", // user, needs memory, writes
-        &[1, 0],              // work
-        CALL_BYTES,
-        &[1, 1, 200], // end
-    ];
-    let stored = fields.concat();
-    let step = Step {
-        announcement: None,
-        id: id(4),
-        age: 9,
-        known: u64::MAX,
-        held: PartitionSet::from_iter([1, 2]),
-        wanted: Locks::from_iter([lock(7, Read)]),
-        patience: Patience { older_ns: 20, younger_ns: u64::MAX },
-        is_first: false,
-        now_ms: Some(5),
-        caller: CALLER,
-        user: Some(b"u".to_vec()),
-        needs_memory: false,
-        writes: true,
-        work: vec![Work::Call(call())],
-        end: End::Prepare { decider: Some(200) },
-    };
-    assert_eq!(postcard::to_stdvec(&Ask::WideStep(step.clone().into())).unwrap(), stored);
-    let Ok(Ask::WideStep(read)) = postcard::from_bytes::<Ask>(&stored) else { panic!("no step") };
-    assert_eq!(Step::from(read), Step { wanted: Locks::from_iter([Use::whole(0)]), ..step });
-}
-
-/// The bytes are those that nodes of 0.2.0 send and expect.
+/// The bytes are those that nodes of 0.3.0 send and expect.
 #[test]
 fn messages_keep_their_encoding() {
     let release = Ask::Release { id: id(1), partitions: vec![9] };
     assert_eq!(postcard::to_stdvec(&release).unwrap(), [2, 1, 1, 1, 9]);
     assert_eq!(postcard::to_stdvec(&Ask::IsRunning(id(1))).unwrap(), [12, 1, 1]);
+    assert_eq!(postcard::to_stdvec(&End::Release).unwrap(), [3]);
     let answers = [Answer::Busy, Answer::Done, Answer::Refused, Answer::Forgotten, Answer::Unsaved];
     assert_eq!(postcard::to_stdvec(&answers).unwrap(), [2, 5, 7, 14, 17]);
     let wanted = Wanted { partition: 9, keys: vec![b"k".into()], ..Wanted::default() };

@@ -37,7 +37,7 @@ pub(crate) struct Budget {
     bytes: usize,
     /// The passes over the latest document.
     passes: usize,
-    /// A bound of `allowed` that counts regular expressions at their worst. Replicas of 0.2.0 refuse a write beyond it.
+    /// A bound of `allowed` that counts regular expressions at their worst.
     nominal: usize,
     /// How often the present path has gone through a long list for a join, and the visits for that.
     long_lists: usize,

@@ -1,0 +1,107 @@
+//! All that is needed only beside running nodes of the previous release, 0.3.0. Whatever reads old files is not here, as that
+//! stays for good.
+//!
+//! Both releases speak link protocol 8. But a process of 0.3.0 assumes that a member may run 0.2.0 until it has had a link with
+//! every serving member. Until then, it does the following:
+//!
+//! | 0.3.0 | this release |
+//! |---|---|
+//! | runs transactions as two-phase commits | refuses their steps with [`RETRY_LATER`] |
+//! | completes those that need only primaries of 0.3.0 | may take over from one of these, and then answers with [`recall`] |
+//! | refuses locks with tags | tries again without them in the typed API: [`refuses_lock_tags`] |
+//!
+//! Its blocking requests and subscriptions go by the protocol of each link, so they need nothing here.
+
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::completions::{Attempt, Began, Completions, Found};
+use crate::state::transaction::{Answer, TransactionId};
+
+/// The answer to a step of a two-phase commit. The coordinator undoes its attempt, and chooses the protocol anew after 50 ms.
+///
+/// It does so without a time limit. After any other refusal it would retry without a pause, or give up after ten seconds, which may
+/// be before the member that it cannot reach is marked down.
+pub(crate) const RETRY_LATER: Answer = Answer::Paused;
+
+/// Minimum time for which the decision of a two-phase commit is kept, in ns. Its coordinator relies on that when it
+/// asks for a [`recall`].
+pub(crate) const KEEP_DECISION_NS: u64 = 20_000_000_000;
+
+/// Tells a coordinator whether the former primary has committed `id`, which it was asked to do `age_ns` ago.
+pub(crate) fn recall(
+    decider: &mut Partition,
+    id: TransactionId,
+    is_alone: bool,
+    age_ns: u64,
+    now_ns: u64,
+) -> Answer {
+    if decider.ledger().is_some_and(|ledger| ledger.decisions.contains_key(&id)) {
+        return Answer::Committed;
+    }
+    let Some(replication) = &mut decider.replication else { return Answer::Elsewhere };
+    recorded(&mut replication.completions, id, is_alone, age_ns, now_ns)
+}
+
+/// The outcome of `id` if there is no decision. A commit that `is_alone` in its partition leaves only a record.
+fn recorded(
+    completions: &mut Completions,
+    id: TransactionId,
+    is_alone: bool,
+    age_ns: u64,
+    now_ns: u64,
+) -> Answer {
+    let attempt = Attempt { request: id.number, before: 1, is_followed: false };
+    match completions.find(attempt, Began { version: None, age_ns }, now_ns) {
+        Found::Answer(_) => Answer::Committed,
+        Found::Unknown if is_alone => Answer::Forgotten,
+        Found::Unknown | Found::Nothing => Answer::Aborted,
+    }
+}
+
+/// Whether `error` is the reply to `ITEM.LOCK ... TAGS` of a node that has just started.
+pub(crate) fn refuses_lock_tags(error: &str) -> bool {
+    error.contains("a lock takes TAGS only when")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::transaction::{Ask, encode};
+
+    const ID: TransactionId = TransactionId { node: 1, number: 4 };
+    const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn the_messages_of_a_two_phase_commit_are_recognised() {
+        let step: &[&[u8]] = &[
+            &[11, 1, 4, 9],                               // kind, identifier and age
+            &[6, 0, 0, 0, 1, 0, 0, 0],                    // held and wanted partitions
+            &[20, 1, 10, 8, 1, 0, 1],                     // patience, time and caller
+            b"\x01\x01u\x00\x01",                         // user, needs memory, writes
+            b"\x01\x00\x03\x02\x04INCR\x01k\x01\x00\x00", // work
+            &[1, 1, 200],                                 // end
+        ];
+        let decide: &[&[u8]] = &[&[4, 1, 4, 200], &[0; 9], &[1, 7], &[255; 9], &[1]];
+        for (bytes, ask) in [
+            (step.concat(), Ask::TwoPhaseStep),
+            (decide.concat(), Ask::Decide),
+            (vec![5, 1, 4, 1, 7, 1], Ask::Finish { id: ID, partitions: vec![7], commit: true }),
+            (vec![7, 1, 4, 200], Ask::Outcome { id: ID, decider: 200 }),
+            (vec![10, 1, 4, 200, 1, 9], Ask::Recall { id: ID, decider: 200, is_alone: true, age_ns: 9 }),
+        ] {
+            assert_eq!(postcard::from_bytes::<Ask>(&bytes), Ok(ask));
+        }
+        assert_eq!(encode(&RETRY_LATER), [27]);
+    }
+
+    #[test]
+    fn a_commit_without_a_decision_is_recalled_from_its_record() {
+        let mut completions = Completions::default();
+        completions.restart(5 * SECOND);
+        assert_eq!(recorded(&mut completions, ID, true, SECOND, 9 * SECOND), Answer::Aborted);
+        // This copy is younger than the transaction, so it may lack the record.
+        assert_eq!(recorded(&mut completions, ID, true, 8 * SECOND, 9 * SECOND), Answer::Forgotten);
+        assert_eq!(recorded(&mut completions, ID, false, 8 * SECOND, 9 * SECOND), Answer::Aborted);
+        completions.add(ID.number, Some(&encode(&Answer::Done)));
+        assert_eq!(recorded(&mut completions, ID, true, SECOND, 9 * SECOND), Answer::Committed);
+    }
+}
