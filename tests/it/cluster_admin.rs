@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use shoal_testkit::resp::Client;
+use shoal_testkit::stalls::repeat_if_stalled;
 use shoal_testkit::{Server, Value};
 
 use crate::harness;
-use crate::harness::cluster::{Cluster, Writer, assert_nothing_lost, key_at, member_with, signal, slots};
+use crate::harness::cluster::{
+    Cluster, Writer, assert_no_errors, assert_nothing_lost, key_at, member_with, signal, slots,
+};
 
 /// Maximum time for a requested change.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -52,49 +55,48 @@ fn is_placed(node: &Server) -> bool {
 
 #[test]
 fn a_node_is_drained_under_load_stopped_and_forgotten() {
-    let mut cluster = Cluster::start(3);
-    let names = ["a", "b"];
-    let writers: Vec<Writer> = names
-        .iter()
-        .zip(&cluster.nodes)
-        .map(|(name, node)| Writer::start(name.to_string(), node.resp_addr(), 100))
-        .collect();
-    let third = id(&cluster.nodes[2]);
-    let told = ask(&cluster.nodes[0], &format!("CLUSTER DRAIN {third} DRYRUN"));
-    assert!(told.starts_with("dry run, nothing is changed: "), "{told}");
-    assert!(!ask(&cluster.nodes[1], "CLUSTER STATUS").contains("draining"), "a dry run changes nothing");
-    // Any node accepts the command, and nodes can be named in any form.
-    let address = cluster.nodes[2].resp_addr().to_string();
-    assert_eq!(ask(&cluster.nodes[1], &format!("CLUSTER DRAIN {address}")), "+OK");
-    cluster.await_that("a drained node is empty", || {
-        ask(&cluster.nodes[1], "CLUSTER STATUS").contains("drained: ")
-            && slots(&cluster.nodes[0]).is_ok_and(|slots| {
-                slots.iter().all(|(holders, _)| holders.len() == 2 && !holders.contains(&third))
-            })
+    repeat_if_stalled(|| {
+        let mut cluster = Cluster::start(3);
+        let names = ["a", "b"];
+        let writers: Vec<Writer> = names
+            .iter()
+            .zip(&cluster.nodes)
+            .map(|(name, node)| Writer::start(name.to_string(), node.resp_addr(), 100))
+            .collect();
+        let third = id(&cluster.nodes[2]);
+        let told = ask(&cluster.nodes[0], &format!("CLUSTER DRAIN {third} DRYRUN"));
+        assert!(told.starts_with("dry run, nothing is changed: "), "{told}");
+        assert!(!ask(&cluster.nodes[1], "CLUSTER STATUS").contains("draining"), "a dry run changes nothing");
+        // Any node accepts the command, and nodes can be named in any form.
+        let address = cluster.nodes[2].resp_addr().to_string();
+        assert_eq!(ask(&cluster.nodes[1], &format!("CLUSTER DRAIN {address}")), "+OK");
+        cluster.await_that("a drained node is empty", || {
+            ask(&cluster.nodes[1], "CLUSTER STATUS").contains("drained: ")
+                && slots(&cluster.nodes[0]).is_ok_and(|slots| {
+                    slots.iter().all(|(holders, _)| holders.len() == 2 && !holders.contains(&third))
+                })
+        });
+        let refused = ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}"));
+        assert!(refused.starts_with("-ERR that node is up"), "{refused}");
+        let victim = cluster.nodes.remove(2);
+        signal(&victim, "TERM");
+        cluster.await_that("a stopped node is forgotten", || {
+            ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")) == "+OK"
+        });
+        cluster.await_that("nobody speaks of it any more", || {
+            cluster.nodes.iter().all(|node| !ask(node, "CLUSTER NODES").contains(&third))
+        });
+        assert_eq!(
+            ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")),
+            format!("-ERR Unknown node {third}")
+        );
+        drop(victim);
+        let written = Vec::from_iter(writers.into_iter().map(Writer::stop));
+        for (name, written) in names.iter().zip(&written) {
+            assert_nothing_lost(&mut cluster.nodes[0].connect(), name, written);
+        }
+        assert_no_errors(&cluster, &written);
     });
-    let refused = ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}"));
-    assert!(refused.starts_with("-ERR that node is up"), "{refused}");
-    let victim = cluster.nodes.remove(2);
-    signal(&victim, "TERM");
-    cluster.await_that("a stopped node is forgotten", || {
-        ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")) == "+OK"
-    });
-    cluster.await_that("nobody speaks of it any more", || {
-        cluster.nodes.iter().all(|node| !ask(node, "CLUSTER NODES").contains(&third))
-    });
-    assert_eq!(
-        ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")),
-        format!("-ERR Unknown node {third}")
-    );
-    drop(victim);
-    for (name, writer) in names.iter().zip(writers) {
-        let written = writer.stop();
-        // The limit does not apply if the machine stalled for so long that a node may have lost its lease.
-        let stood_still =
-            cluster.logs().contains("is marked down") || written.longest > Duration::from_millis(500);
-        assert!(written.errors.is_empty() || stood_still, "{:?}{}", written.errors, cluster.logs());
-        assert_nothing_lost(&mut cluster.nodes[0].connect(), name, &written);
-    }
 }
 
 /// An operator whose `join` line had host names was told "Unknown node" for these same names.
@@ -176,119 +178,6 @@ fn slots_go_where_they_are_moved_and_stay_until_the_plan_has_them_back() {
     }
     let myself = id(asked);
     assert!(ask(asked, &format!("CLUSTER FORGET {myself}")).starts_with("-ERR I tried hard"));
-}
-
-#[test]
-fn blocked_client_is_served_after_its_key_moves() {
-    let cluster = Cluster::start(3);
-    let blocked = || -> i64 {
-        let count = |node| {
-            let info = ask(node, "INFO clients");
-            let line = info.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
-            line.and_then(|count| count.parse::<i64>().ok()).expect("a count")
-        };
-        cluster.nodes.iter().map(count).sum()
-    };
-    for (i, to) in cluster.nodes.iter().cycle().take(4).enumerate() {
-        let (key, stream, ranked, never) =
-            (format!("q{i}"), format!("{{q{i}}}s"), format!("{{q{i}}}z"), format!("{{q{i}}}n"));
-        let slot: i64 = ask(to, &format!("CLUSTER KEYSLOT {key}"))[1..].parse().expect("a slot");
-        let range = slot / 64 * 64..=slot / 64 * 64 + 63;
-        let mut waiting = Vec::new();
-        for node in &cluster.nodes {
-            for (line, answer) in [
-                (format!("BLPOP other{{{key}}} {key} 50"), format!("[{key} job]")),
-                (
-                    format!("XREAD COUNT 1 BLOCK 50000 STREAMS {stream} $"),
-                    format!("[[{stream} [[1-1 [a b]]]]]"),
-                ),
-                (format!("BZMPOP 50 1 {ranked} MIN"), format!("[{ranked} [[m 1]]]")),
-                (format!("BRPOP {never} 2"), "nil[]".to_owned()),
-            ] {
-                let mut client = node.connect();
-                client.send(&line.split(' ').collect::<Vec<_>>()).expect("sent");
-                waiting.push((client, line, answer));
-            }
-        }
-        cluster.await_that("all wait", || blocked() == waiting.len() as i64);
-        let target = id(to);
-        assert_eq!(ask(to, &format!("CLUSTER MOVE {}-{} {target}", range.start(), range.end())), "+OK");
-        cluster.await_that("a moved slot is served by its node", || {
-            primary_of(to, range.clone()).as_ref() == Some(&target)
-        });
-        // The clients are woken immediately, whichever node receives the push.
-        let mut client = cluster.nodes[i % 2].connect();
-        for line in [format!("XADD {stream} 1-1 a b"), format!("RPUSH {key} job job job")] {
-            client.line(&line).expect("a reply");
-        }
-        for _ in 0..3 {
-            client.line(&format!("ZADD {ranked} 1 m")).expect("a reply");
-            cluster.await_that("one is served", || {
-                client.line(&format!("ZCARD {ranked}")).is_ok_and(|left| left.int() == Some(0))
-            });
-        }
-        for (client, line, answer) in &mut waiting {
-            let reply = client
-                .recv_within(PATIENCE)
-                .expect("connected")
-                .map(|reply| reply.to_string().replace('"', ""));
-            assert_eq!(reply.as_ref(), Some(&*answer), "{line}{}", cluster.logs());
-        }
-        assert_eq!(client.line(&format!("EXISTS {key} {ranked}")).expect("a reply").int(), Some(0));
-        cluster.await_that("nobody waits", || blocked() == 0);
-    }
-}
-
-#[test]
-fn wait_counts_the_copies_of_what_was_written() {
-    let cluster = Cluster::start(3);
-    for (turn, ack) in ["copy", "primary", "copy 0 primary"].into_iter().enumerate() {
-        for node in &cluster.nodes {
-            assert_eq!(
-                node.connect().call(&["CONFIG", "SET", "ack", ack]).expect("a reply").to_string(),
-                "+OK"
-            );
-        }
-        for node in &cluster.nodes {
-            let mut client = node.connect();
-            // Before the client has written anything, all in-sync copies count.
-            assert_eq!(client.line("WAIT 1 60000").expect("a reply").int(), Some(1), "{ack}");
-            for i in 0..20 {
-                client.line(&format!("SET {turn}:{i} x")).expect("a reply");
-                assert_eq!(
-                    client.line("WAIT 1 60000").expect("a reply").int(),
-                    Some(1),
-                    "{ack}\n{}",
-                    cluster.status()
-                );
-            }
-            assert!(client.line("WAIT 0 0").expect("a reply").int().is_some_and(|count| count < 2), "{ack}");
-            if node.pid() == cluster.nodes[0].pid() {
-                // There are no more copies, however long the client waits.
-                assert_eq!(client.line("WAIT 2 1500").expect("a reply").int(), Some(1), "{ack}");
-            }
-        }
-    }
-    // A standalone server has no replicas; in a cluster, each key has one.
-    for (view, count) in [("standalone", 0), ("cluster", 1)] {
-        ask(&cluster.nodes[0], &format!("CONFIG SET cluster-view {view}"));
-        let info = ask(&cluster.nodes[0], "INFO replication");
-        assert!(
-            info.contains("role:master") && info.contains(&format!("connected_slaves:{count}\r")),
-            "{info}"
-        );
-        assert_eq!(info.matches(":ip=127.0.0.1,port=").count(), count, "{info}");
-        let role = cluster.nodes[0].connect().line("ROLE").expect("a reply");
-        assert_eq!(role.items()[2].items().len(), count, "{role}");
-    }
-    ask(&cluster.nodes[0], "CONFIG SET cluster-view standalone");
-    let info = ask(&cluster.nodes[0], "INFO cluster");
-    assert!(info.contains("cluster_enabled:0") && info.contains("shoal_cluster_nodes_up:3"), "{info}");
-    let mut client = cluster.nodes[0].connect();
-    // A client that disconnects must not leave a pending WAIT behind.
-    client.send(&["WAIT", "5", "0"]).expect("sent");
-    drop(client);
-    cluster.settle(3);
 }
 
 #[test]
@@ -493,50 +382,6 @@ fn copies_are_what_their_primaries_are() {
     }
 }
 
-/// CLUSTERSCAN returns every key once, whichever node is asked, and can be restricted to a slot; CLUSTER
-/// SLOT-STATS counts the keys that each node serves.
-#[test]
-fn a_scan_by_slots_meets_every_key() {
-    let cluster = Cluster::start(3);
-    let mut client = cluster.nodes[0].connect();
-    let mut wanted: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
-    for key in &wanted {
-        assert_eq!(client.call(&["SET", key, "v"]).expect("a reply").to_string(), "+OK");
-    }
-    let mut others: Vec<_> = cluster.nodes.iter().map(|node| node.connect()).collect();
-    let mut asked = 0;
-    let mut scan = |options: &[&str]| {
-        let (mut cursor, mut keys) = ("0".to_string(), Vec::new());
-        loop {
-            asked += 1;
-            let request = [&["CLUSTERSCAN", &*cursor], options].concat();
-            let reply = others[asked % 3].call(&request).expect("a reply");
-            let text = |value: &Value| String::from_utf8_lossy(value.text().expect("text")).into_owned();
-            let [next, found] = reply.items() else { panic!("{reply}") };
-            keys.extend(found.items().iter().map(text));
-            cursor = text(next);
-            if cursor == "0" {
-                keys.sort();
-                return keys;
-            }
-        }
-    };
-    wanted.sort();
-    assert_eq!(scan(&[]), wanted);
-    let slot = client.line("CLUSTER KEYSLOT k7").expect("a reply").to_string()[1..].to_string();
-    assert_eq!(scan(&["SLOT", &slot]), ["k7"]);
-    assert_eq!(scan(&["MATCH", "k7"]), ["k7"]);
-    assert_eq!(scan(&["MATCH", "k7", "SLOT", "0"]), [""; 0]);
-    assert_eq!(scan(&["TYPE", "list"]), [""; 0]);
-    let mut count = 0;
-    for node in &cluster.nodes {
-        let reply = node.connect().line("CLUSTER SLOT-STATS ORDERBY key-count ASC").expect("a reply");
-        let counts = reply.items().iter().map(|slot| slot.items()[1].items()[1].int().expect("a count"));
-        count += counts.sum::<i64>();
-    }
-    assert_eq!(count, 500);
-}
-
 /// A standalone node that presents itself as a cluster replies like a Valkey node.
 #[test]
 fn a_lone_node_can_be_scanned_by_slots() {
@@ -588,34 +433,199 @@ fn requests_stay_behind_a_blocked_one_whose_key_comes_to_their_node() {
     assert_eq!(client.recv().expect("a reply"), Value::Int(1));
 }
 
-/// The node used to keep a setting that only it knew, and to answer a second attempt with OK although it had told nobody.
-#[test]
-fn a_setting_that_the_cluster_has_not_agreed_on_is_undone() {
-    let mut cluster = Cluster { nodes: vec![member_with(None, &["--cluster-lease-time", "5000"])] };
-    for _ in 0..2 {
-        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &["--witness", "yes"]));
+mod long {
+    use super::*;
+
+    #[test]
+    fn blocked_client_is_served_after_its_key_moves() {
+        let cluster = Cluster::start(3);
+        let blocked = || -> i64 {
+            let count = |node| {
+                let info = ask(node, "INFO clients");
+                let line = info.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
+                line.and_then(|count| count.parse::<i64>().ok()).expect("a count")
+            };
+            cluster.nodes.iter().map(count).sum()
+        };
+        for (i, to) in cluster.nodes.iter().cycle().take(4).enumerate() {
+            let (key, stream, ranked, never) =
+                (format!("q{i}"), format!("{{q{i}}}s"), format!("{{q{i}}}z"), format!("{{q{i}}}n"));
+            let slot: i64 = ask(to, &format!("CLUSTER KEYSLOT {key}"))[1..].parse().expect("a slot");
+            let range = slot / 64 * 64..=slot / 64 * 64 + 63;
+            let mut waiting = Vec::new();
+            for node in &cluster.nodes {
+                for (line, answer) in [
+                    (format!("BLPOP other{{{key}}} {key} 50"), format!("[{key} job]")),
+                    (
+                        format!("XREAD COUNT 1 BLOCK 50000 STREAMS {stream} $"),
+                        format!("[[{stream} [[1-1 [a b]]]]]"),
+                    ),
+                    (format!("BZMPOP 50 1 {ranked} MIN"), format!("[{ranked} [[m 1]]]")),
+                    (format!("BRPOP {never} 2"), "nil[]".to_owned()),
+                ] {
+                    let mut client = node.connect();
+                    client.send(&line.split(' ').collect::<Vec<_>>()).expect("sent");
+                    waiting.push((client, line, answer));
+                }
+            }
+            cluster.await_that("all wait", || blocked() == waiting.len() as i64);
+            let target = id(to);
+            assert_eq!(ask(to, &format!("CLUSTER MOVE {}-{} {target}", range.start(), range.end())), "+OK");
+            cluster.await_that("a moved slot is served by its node", || {
+                primary_of(to, range.clone()).as_ref() == Some(&target)
+            });
+            // The clients are woken immediately, whichever node receives the push.
+            let mut client = cluster.nodes[i % 2].connect();
+            for line in [format!("XADD {stream} 1-1 a b"), format!("RPUSH {key} job job job")] {
+                client.line(&line).expect("a reply");
+            }
+            for _ in 0..3 {
+                client.line(&format!("ZADD {ranked} 1 m")).expect("a reply");
+                cluster.await_that("one is served", || {
+                    client.line(&format!("ZCARD {ranked}")).is_ok_and(|left| left.int() == Some(0))
+                });
+            }
+            for (client, line, answer) in &mut waiting {
+                let reply = client
+                    .recv_within(PATIENCE)
+                    .expect("connected")
+                    .map(|reply| reply.to_string().replace('"', ""));
+                assert_eq!(reply.as_ref(), Some(&*answer), "{line}{}", cluster.logs());
+            }
+            assert_eq!(client.line(&format!("EXISTS {key} {ranked}")).expect("a reply").int(), Some(0));
+            cluster.await_that("nobody waits", || blocked() == 0);
+        }
     }
-    cluster.await_that("all vote", || {
-        cluster.status().contains("3 up, 2 needed") && !cluster.status().contains("applies once")
-    });
-    let (node, witnesses) = cluster.nodes.split_first().expect("three nodes");
-    witnesses.iter().for_each(|witness| signal(witness, "STOP"));
-    let mut first = node.connect();
-    first.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
-    harness::eventually("it holds here", || ask(node, "CONFIG GET cache").contains("pages"));
-    let mut other = node.connect();
-    other.send(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"]).expect("sent");
-    let mut second = node.connect();
-    second.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
-    let [replies @ .., second] = [first, other, second]
-        .map(|mut client| client.recv_within(PATIENCE).expect("it stays").expect("a reply").to_string());
-    let left = ask(node, "CONFIG GET cache maxmemory-policy");
-    witnesses.iter().for_each(|witness| signal(witness, "CONT"));
-    assert!(
-        replies.iter().all(|reply| reply.starts_with("-UNKNOWN")) && second.starts_with('-'),
-        "{replies:?} {second}"
-    );
-    assert!(!left.contains("pages") && left.contains("noeviction"), "{left}");
-    cluster.await_that("changes work again", || ask(node, "CACHE SET later db=2") == "+OK");
-    cluster.await_that("the others get them", || ask(&witnesses[0], "CONFIG GET cache").contains("later"));
+
+    #[test]
+    fn wait_counts_the_copies_of_what_was_written() {
+        let cluster = Cluster::start(3);
+        for (turn, ack) in ["copy", "primary", "copy 0 primary"].into_iter().enumerate() {
+            for node in &cluster.nodes {
+                assert_eq!(
+                    node.connect().call(&["CONFIG", "SET", "ack", ack]).expect("a reply").to_string(),
+                    "+OK"
+                );
+            }
+            for node in &cluster.nodes {
+                let mut client = node.connect();
+                // Before the client has written anything, all in-sync copies count.
+                assert_eq!(client.line("WAIT 1 60000").expect("a reply").int(), Some(1), "{ack}");
+                for i in 0..20 {
+                    client.line(&format!("SET {turn}:{i} x")).expect("a reply");
+                    assert_eq!(
+                        client.line("WAIT 1 60000").expect("a reply").int(),
+                        Some(1),
+                        "{ack}\n{}",
+                        cluster.status()
+                    );
+                }
+                assert!(
+                    client.line("WAIT 0 0").expect("a reply").int().is_some_and(|count| count < 2),
+                    "{ack}"
+                );
+                if node.pid() == cluster.nodes[0].pid() {
+                    // There are no more copies, however long the client waits.
+                    assert_eq!(client.line("WAIT 2 1500").expect("a reply").int(), Some(1), "{ack}");
+                }
+            }
+        }
+        // A standalone server has no replicas; in a cluster, each key has one.
+        for (view, count) in [("standalone", 0), ("cluster", 1)] {
+            ask(&cluster.nodes[0], &format!("CONFIG SET cluster-view {view}"));
+            let info = ask(&cluster.nodes[0], "INFO replication");
+            assert!(
+                info.contains("role:master") && info.contains(&format!("connected_slaves:{count}\r")),
+                "{info}"
+            );
+            assert_eq!(info.matches(":ip=127.0.0.1,port=").count(), count, "{info}");
+            let role = cluster.nodes[0].connect().line("ROLE").expect("a reply");
+            assert_eq!(role.items()[2].items().len(), count, "{role}");
+        }
+        ask(&cluster.nodes[0], "CONFIG SET cluster-view standalone");
+        let info = ask(&cluster.nodes[0], "INFO cluster");
+        assert!(info.contains("cluster_enabled:0") && info.contains("shoal_cluster_nodes_up:3"), "{info}");
+        let mut client = cluster.nodes[0].connect();
+        // A client that disconnects must not leave a pending WAIT behind.
+        client.send(&["WAIT", "5", "0"]).expect("sent");
+        drop(client);
+        cluster.settle(3);
+    }
+
+    /// CLUSTERSCAN returns every key once, whichever node is asked, and can be restricted to a slot; CLUSTER
+    /// SLOT-STATS counts the keys that each node serves.
+    #[test]
+    fn a_scan_by_slots_meets_every_key() {
+        let cluster = Cluster::start(3);
+        let mut client = cluster.nodes[0].connect();
+        let mut wanted: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
+        for key in &wanted {
+            assert_eq!(client.call(&["SET", key, "v"]).expect("a reply").to_string(), "+OK");
+        }
+        let mut others: Vec<_> = cluster.nodes.iter().map(|node| node.connect()).collect();
+        let mut asked = 0;
+        let mut scan = |options: &[&str]| {
+            let (mut cursor, mut keys) = ("0".to_string(), Vec::new());
+            loop {
+                asked += 1;
+                let request = [&["CLUSTERSCAN", &*cursor], options].concat();
+                let reply = others[asked % 3].call(&request).expect("a reply");
+                let text = |value: &Value| String::from_utf8_lossy(value.text().expect("text")).into_owned();
+                let [next, found] = reply.items() else { panic!("{reply}") };
+                keys.extend(found.items().iter().map(text));
+                cursor = text(next);
+                if cursor == "0" {
+                    keys.sort();
+                    return keys;
+                }
+            }
+        };
+        wanted.sort();
+        assert_eq!(scan(&[]), wanted);
+        let slot = client.line("CLUSTER KEYSLOT k7").expect("a reply").to_string()[1..].to_string();
+        assert_eq!(scan(&["SLOT", &slot]), ["k7"]);
+        assert_eq!(scan(&["MATCH", "k7"]), ["k7"]);
+        assert_eq!(scan(&["MATCH", "k7", "SLOT", "0"]), [""; 0]);
+        assert_eq!(scan(&["TYPE", "list"]), [""; 0]);
+        let mut count = 0;
+        for node in &cluster.nodes {
+            let reply = node.connect().line("CLUSTER SLOT-STATS ORDERBY key-count ASC").expect("a reply");
+            let counts = reply.items().iter().map(|slot| slot.items()[1].items()[1].int().expect("a count"));
+            count += counts.sum::<i64>();
+        }
+        assert_eq!(count, 500);
+    }
+
+    /// The node used to keep a setting that only it knew, and to answer a second attempt with OK although it had told nobody.
+    #[test]
+    fn a_setting_that_the_cluster_has_not_agreed_on_is_undone() {
+        let mut cluster = Cluster { nodes: vec![member_with(None, &["--cluster-lease-time", "5000"])] };
+        for _ in 0..2 {
+            cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &["--witness", "yes"]));
+        }
+        cluster.await_that("all vote", || {
+            cluster.status().contains("3 up, 2 needed") && !cluster.status().contains("applies once")
+        });
+        let (node, witnesses) = cluster.nodes.split_first().expect("three nodes");
+        witnesses.iter().for_each(|witness| signal(witness, "STOP"));
+        let mut first = node.connect();
+        first.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
+        harness::eventually("it holds here", || ask(node, "CONFIG GET cache").contains("pages"));
+        let mut other = node.connect();
+        other.send(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"]).expect("sent");
+        let mut second = node.connect();
+        second.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
+        let [replies @ .., second] = [first, other, second]
+            .map(|mut client| client.recv_within(PATIENCE).expect("it stays").expect("a reply").to_string());
+        let left = ask(node, "CONFIG GET cache maxmemory-policy");
+        witnesses.iter().for_each(|witness| signal(witness, "CONT"));
+        assert!(
+            replies.iter().all(|reply| reply.starts_with("-UNKNOWN")) && second.starts_with('-'),
+            "{replies:?} {second}"
+        );
+        assert!(!left.contains("pages") && left.contains("noeviction"), "{left}");
+        cluster.await_that("changes work again", || ask(node, "CACHE SET later db=2") == "+OK");
+        cluster
+            .await_that("the others get them", || ask(&witnesses[0], "CONFIG GET cache").contains("later"));
+    }
 }

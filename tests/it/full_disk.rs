@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
+use shoal_testkit::stalls::repeat_if_stalled;
 
 use crate::harness;
-use crate::harness::cluster::{Cluster, Writer, assert_nothing_lost, member};
+use crate::harness::cluster::{Cluster, Writer, assert_no_errors, assert_nothing_lost, member};
 
 /// Maximum time for a node to detect the problem or to restart.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -170,50 +171,51 @@ mod long {
 
     #[test]
     fn a_full_disk_takes_one_node_out_and_nothing_else() {
-        let Some(disk) = Disk::new(4096) else {
-            return shoal_testkit::skip("this user may not make mount namespaces");
-        };
-        let mut cluster = Cluster { nodes: vec![member(None)] };
-        let second = member(Some(&cluster.nodes[0]));
-        let tenant = Tenant::new(&disk, &cluster.nodes[0]);
-        cluster.nodes.extend([second, tenant.start()]);
-        cluster.settle(3);
-        let writers: Vec<Writer> =
-            (0..2).map(|at| Writer::start(format!("d{at}"), cluster.nodes[at].resp_addr(), 100)).collect();
-        let mut third = cluster.nodes.remove(2);
-        disk.fill();
-        let users = set_until_it_ends(&cluster, &mut third, 0);
-        assert_ended_for_want_of_space(&mut third);
-        // The other nodes continue and can agree on further changes.
-        let target = cluster.nodes[1].connect().line("CLUSTER MYID").expect("a reply");
-        let target = String::from_utf8_lossy(target.text().expect("a name")).into_owned();
-        let moved = cluster.nodes[0].connect().line(&format!("CLUSTER MOVE 0-63 {target}")).expect("a reply");
-        assert_eq!(moved.to_string(), "+OK");
-        cluster.settle(2);
-        // After a restart the node ends again, immediately or when more must be stored.
-        let mut again = tenant.attempt();
-        let users = set_until_it_ends(&cluster, &mut again, users);
-        assert_ended_for_want_of_space(&mut again);
-        disk.clear();
-        cluster.nodes.push(tenant.start());
-        cluster.settle(3);
-        for node in &cluster.nodes {
-            let mut client = node.connect();
-            for user in 0..users {
-                let known = client.line(&format!("ACL GETUSER user{user}")).expect("a reply");
-                assert!(!known.items().is_empty(), "user{user}: {known}");
-            }
-        }
-        for (at, writer) in writers.into_iter().enumerate() {
-            let written = writer.stop();
-            // As with any failed node, writes to it may have been in progress.
-            let only_unknown = written.errors.iter().all(|error| error.starts_with("-UNKNOWN"));
-            assert!(only_unknown, "{:?}{}", written.errors, cluster.logs());
-            assert!(written.errors.len() <= 10, "{:?}{}", written.errors, cluster.logs());
+        repeat_if_stalled(|| {
+            let Some(disk) = Disk::new(4096) else {
+                return shoal_testkit::skip("this user may not make mount namespaces");
+            };
+            let mut cluster = Cluster { nodes: vec![member(None)] };
+            let second = member(Some(&cluster.nodes[0]));
+            let tenant = Tenant::new(&disk, &cluster.nodes[0]);
+            cluster.nodes.extend([second, tenant.start()]);
+            cluster.settle(3);
+            let writers: Vec<Writer> = (0..2)
+                .map(|at| Writer::start(format!("d{at}"), cluster.nodes[at].resp_addr(), 100))
+                .collect();
+            let mut third = cluster.nodes.remove(2);
+            disk.fill();
+            let users = set_until_it_ends(&cluster, &mut third, 0);
+            assert_ended_for_want_of_space(&mut third);
+            // The other nodes continue and can agree on further changes.
+            let target = cluster.nodes[1].connect().line("CLUSTER MYID").expect("a reply");
+            let target = String::from_utf8_lossy(target.text().expect("a name")).into_owned();
+            let moved =
+                cluster.nodes[0].connect().line(&format!("CLUSTER MOVE 0-63 {target}")).expect("a reply");
+            assert_eq!(moved.to_string(), "+OK");
+            cluster.settle(2);
+            // After a restart the node ends again, immediately or when more must be stored.
+            let mut again = tenant.attempt();
+            let users = set_until_it_ends(&cluster, &mut again, users);
+            assert_ended_for_want_of_space(&mut again);
+            disk.clear();
+            cluster.nodes.push(tenant.start());
+            cluster.settle(3);
             for node in &cluster.nodes {
-                assert_nothing_lost(&mut node.connect(), &format!("d{at}"), &written);
+                let mut client = node.connect();
+                for user in 0..users {
+                    let known = client.line(&format!("ACL GETUSER user{user}")).expect("a reply");
+                    assert!(!known.items().is_empty(), "user{user}: {known}");
+                }
             }
-        }
+            let written = Vec::from_iter(writers.into_iter().map(Writer::stop));
+            for (at, written) in written.iter().enumerate() {
+                for node in &cluster.nodes {
+                    assert_nothing_lost(&mut node.connect(), &format!("d{at}"), written);
+                }
+            }
+            assert_no_errors(&cluster, &written);
+        });
     }
 
     /// Nodes must store every decision, for example that another node is down. If they stopped as soon as their

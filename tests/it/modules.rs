@@ -5,6 +5,7 @@ use crate::harness::cluster::{Cluster, key_at, member_with, signal};
 use crate::harness::disk::{Host, await_rewrite, says};
 use crate::harness::{self, eventually, node, text};
 use shoal_testkit::resp::Client;
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, TempDir};
 
 const CALM: &[&str] = &["--cluster-lease-time", "3000"];
@@ -256,36 +257,41 @@ mod long {
 
     #[test]
     fn large_values_keep_changing_while_nodes_join_and_outlive_their_primary() {
-        let mut cluster = Cluster { nodes: vec![member_with(None, CALM)] };
-        let mut client = cluster.nodes[0].connect();
-        fill(&mut client, "{a}doc", "{a}filter");
-        for _ in 0..2 {
-            cluster.nodes.push(member_with(cluster.nodes.first(), CALM));
-        }
-        let mut round = 0;
-        cluster.await_that("the partitions are spread", || {
-            round += 1;
-            // A write that fails on a stalled machine must leave the copies alike, too.
-            says(&mut client, &format!("JSON.ARRAPPEND {{a}}doc .log {round}"));
-            says(&mut client, &format!("BF.ADD {{a}}filter round{round}"));
-            cluster.is_spread(3)
+        repeat_if_stalled(|| {
+            let mut cluster = Cluster { nodes: vec![member_with(None, CALM)] };
+            let mut client = cluster.nodes[0].connect();
+            fill(&mut client, "{a}doc", "{a}filter");
+            for _ in 0..2 {
+                cluster.nodes.push(member_with(cluster.nodes.first(), CALM));
+            }
+            let mut round = 0;
+            let mut replies = Vec::new();
+            cluster.await_that("the partitions are spread", || {
+                round += 1;
+                replies.push(says(&mut client, &format!("JSON.ARRAPPEND {{a}}doc .log {round}")));
+                replies.push(says(&mut client, &format!("BF.ADD {{a}}filter round{round}")));
+                cluster.is_spread(3)
+            });
+            cluster.settle(3);
+            let dumps = |node: &Server| {
+                ["doc", "filter"].map(|key| says(&mut node.connect(), &format!("DUMP {{a}}{key}")))
+            };
+            let before = dumps(&cluster.nodes[0]);
+            let primary = cluster
+                .nodes
+                .iter()
+                .position(|node| harness::cluster::serves(node, "{a}"))
+                .expect("one serves it");
+            signal(&cluster.nodes[primary], "KILL");
+            cluster.nodes.remove(primary);
+            cluster.settle(2);
+            assert!(before.iter().all(|dump| dump.len() > 1 << 20) && dumps(&cluster.nodes[0]) == before);
+            if let Some(error) = replies.iter().find(|reply| reply.starts_with('-')) {
+                disturbed(error);
+            }
+            let moved = key_at(&cluster.nodes[1], "moved");
+            let steps = [format!("RENAME {{a}}filter {moved}"), format!("BF.EXISTS {moved} 1999")];
+            expect(&mut cluster.nodes[0].connect(), &[(&steps[0], "+OK"), (&steps[1], ":1")]);
         });
-        cluster.settle(3);
-        let dumps = |node: &Server| {
-            ["doc", "filter"].map(|key| says(&mut node.connect(), &format!("DUMP {{a}}{key}")))
-        };
-        let before = dumps(&cluster.nodes[0]);
-        let primary = cluster
-            .nodes
-            .iter()
-            .position(|node| harness::cluster::serves(node, "{a}"))
-            .expect("one serves it");
-        signal(&cluster.nodes[primary], "KILL");
-        cluster.nodes.remove(primary);
-        cluster.settle(2);
-        assert!(before.iter().all(|dump| dump.len() > 1 << 20) && dumps(&cluster.nodes[0]) == before);
-        let moved = key_at(&cluster.nodes[1], "moved");
-        let steps = [format!("RENAME {{a}}filter {moved}"), format!("BF.EXISTS {moved} 1999")];
-        expect(&mut cluster.nodes[0].connect(), &[(&steps[0], "+OK"), (&steps[1], ":1")]);
     }
 }

@@ -37,87 +37,6 @@ fn eventually(addr: SocketAddr, request: &str, is_it: impl Fn(&str) -> bool) -> 
     }
 }
 
-/// Two of three nodes failed at once. The survivor did not reply to some requests, CLUSTER STATUS among them,
-/// or only after several deadlines, and reported that all was well. When one node returned, partitions that
-/// only the other one had held prevented the others from being copied.
-#[test]
-fn lone_survivor_reports_outage_and_recovers() {
-    let mut cluster = Cluster::start(3);
-    let addr = cluster.nodes[0].resp_addr();
-    let mut client = cluster.nodes[0].connect();
-    for i in 0..100 {
-        assert_eq!(client.line(&format!("SET k{i} {i}")).expect("a reply").to_string(), "+OK");
-    }
-    let mut gone = cluster.nodes.split_off(1);
-    gone.iter().for_each(|node| signal(node, "KILL"));
-    for node in &mut gone {
-        node.wait(PATIENCE).expect("it ends");
-    }
-
-    // Every request gets a reply, whether it was sent before or after the failure was detected.
-    let many: Vec<String> = (0..100).map(|i| format!("k{i}")).collect();
-    let requests: Vec<String> =
-        ["SET k1 v", "GET k2", "DBSIZE", "KEYS *", "MSET k1 a k2 b k3 c k4 d", "WATCH k1 k2"]
-            .into_iter()
-            .chain([
-                "PUBLISH c m",
-                "SCRIPT LOAD return",
-                "FLUSHALL",
-                "RANDOMKEY",
-                "CONFIG SET requirepass \"\"",
-            ])
-            .map(String::from)
-            .chain([format!("MGET {}", many.join(" "))])
-            .collect();
-    let asked = requests
-        .iter()
-        .cycle()
-        .take(2 * requests.len())
-        .cloned()
-        .map(|request| thread::spawn(move || ask(addr, &request)));
-    let asked: Vec<_> = asked.collect();
-    let status = eventually(addr, "CLUSTER STATUS", |status| {
-        status.contains("NO LEASE") && status.matches("not reached: node ").count() == 2
-    });
-    assert_eq!(status.matches("  unreached ").count(), 2, "{status}");
-    assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:fail"));
-    assert!(ask(addr, "CLUSTER NODES").contains("master,fail? "));
-    eventually(addr, "INFO replication", |info| info.contains("connected_slaves:0"));
-    asked.into_iter().for_each(|asked| assert!(!asked.join().expect("answered").is_empty()));
-    let refused = eventually(addr, "GET k1", |answer| answer.starts_with('-'));
-    assert!(refused.starts_with("-CLUSTERDOWN") && refused.contains("cannot reach a leader"), "{refused}");
-
-    // One node returns: all data of the survivor is served again and copied to it.
-    let back = &gone[0];
-    let place =
-        Place { addr: back.resp_addr(), cluster_port: cluster_port(back), dir: back.dir().to_owned() };
-    let mut again = harness::command();
-    again.args(["--workers", "2"]);
-    place.tell(&mut again);
-    let back = Server::other(again, Some(place.addr), None).expect("it starts again");
-    let lost = gone[1].resp_addr();
-    let status = eventually(addr, "CLUSTER STATUS", |status| {
-        status.contains("served by nobody, as all copies are at")
-    });
-    assert!(!status.contains("NO LEASE") && status.contains(&format!("({lost})")), "{status}");
-    assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:fail"));
-    let refused = ask(addr, &format!("CLUSTER FORGET {lost}"));
-    assert!(refused.contains("only copy of some partitions"), "{refused}");
-    assert_eq!(ask(addr, &format!("CLUSTER FORGET {lost} FORCE")), "+OK");
-    eventually(addr, "CLUSTER STATUS", |status| {
-        status.contains(" 0 with fewer, 0 moving or being copied, 0 that nobody serves")
-            && !status.contains(&lost.to_string())
-    });
-    assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:ok"));
-    for node in [addr, back.resp_addr()] {
-        let mut client = Client::connect(node).expect("it listens");
-        for i in 0..100 {
-            assert_eq!(client.line(&format!("SET k{i} again")).expect("a reply").to_string(), "+OK");
-        }
-        assert_eq!(client.line("DBSIZE").expect("a reply"), Value::Int(100));
-    }
-}
-
 /// Replies do not wait for a silent replica once a third node keeps what it lacks, and it gets that if it takes
 /// over from the primary.
 #[test]
@@ -297,29 +216,117 @@ fn node_without_its_directory_replaces_its_former_member() {
     cluster.settle(3);
 }
 
-/// The error took the place of what was left of an earlier reply, so a client read it as part of a value.
-#[test]
-fn an_error_does_not_end_up_in_a_value() {
-    let cluster = Cluster::start(3);
-    let node = &cluster.nodes[0];
-    let (big, other) = (key_at(node, "big"), key_at(node, "other"));
-    let value = "v".repeat(32 << 20);
-    assert_eq!(node.connect().call(&["SET", &big, &value]).expect("a reply").to_string(), "+OK");
-    let mut stream = harness::raw(node.resp_addr());
-    stream.write_all(&encode(&["GET", &big])).expect("sent");
-    // The node has sent as much as the sockets take.
-    let mut got = vec![0; 16];
-    stream.read_exact(&mut got).expect("the start of the value");
-    cluster.nodes[1..].iter().for_each(|node| signal(node, "STOP"));
-    stream.write_all(&encode(&["SET", &other, "x"])).expect("sent");
-    // On a busy machine the lease may end before the write begins. Then the node answers CLUSTERDOWN and keeps the
-    // connection.
-    stream.write_all(&encode(&["QUIT"])).expect("sent");
-    thread::sleep(Duration::from_millis(200));
-    let end = stream.read_to_end(&mut got);
-    cluster.nodes[1..].iter().for_each(|node| signal(node, "CONT"));
-    end.expect("the value, an error, the end");
-    let reply = format!("${}\r\n{value}\r\n", value.len());
-    let rest = got.strip_prefix(reply.as_bytes()).expect("the whole value");
-    assert!(rest.starts_with(b"-") && rest.ends_with(b"\r\n"), "{}", String::from_utf8_lossy(rest));
+mod long {
+    use super::*;
+
+    /// Two of three nodes failed at once. The survivor did not reply to some requests, CLUSTER STATUS among them,
+    /// or only after several deadlines, and reported that all was well. When one node returned, partitions that
+    /// only the other one had held prevented the others from being copied.
+    #[test]
+    fn lone_survivor_reports_outage_and_recovers() {
+        let mut cluster = Cluster::start(3);
+        let addr = cluster.nodes[0].resp_addr();
+        let mut client = cluster.nodes[0].connect();
+        for i in 0..100 {
+            assert_eq!(client.line(&format!("SET k{i} {i}")).expect("a reply").to_string(), "+OK");
+        }
+        let mut gone = cluster.nodes.split_off(1);
+        gone.iter().for_each(|node| signal(node, "KILL"));
+        for node in &mut gone {
+            node.wait(PATIENCE).expect("it ends");
+        }
+
+        // Every request gets a reply, whether it was sent before or after the failure was detected.
+        let many: Vec<String> = (0..100).map(|i| format!("k{i}")).collect();
+        let requests: Vec<String> =
+            ["SET k1 v", "GET k2", "DBSIZE", "KEYS *", "MSET k1 a k2 b k3 c k4 d", "WATCH k1 k2"]
+                .into_iter()
+                .chain([
+                    "PUBLISH c m",
+                    "SCRIPT LOAD return",
+                    "FLUSHALL",
+                    "RANDOMKEY",
+                    "CONFIG SET requirepass \"\"",
+                ])
+                .map(String::from)
+                .chain([format!("MGET {}", many.join(" "))])
+                .collect();
+        let asked = requests
+            .iter()
+            .cycle()
+            .take(2 * requests.len())
+            .cloned()
+            .map(|request| thread::spawn(move || ask(addr, &request)));
+        let asked: Vec<_> = asked.collect();
+        let status = eventually(addr, "CLUSTER STATUS", |status| {
+            status.contains("NO LEASE") && status.matches("not reached: node ").count() == 2
+        });
+        assert_eq!(status.matches("  unreached ").count(), 2, "{status}");
+        assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:fail"));
+        assert!(ask(addr, "CLUSTER NODES").contains("master,fail? "));
+        eventually(addr, "INFO replication", |info| info.contains("connected_slaves:0"));
+        asked.into_iter().for_each(|asked| assert!(!asked.join().expect("answered").is_empty()));
+        let refused = eventually(addr, "GET k1", |answer| answer.starts_with('-'));
+        assert!(
+            refused.starts_with("-CLUSTERDOWN") && refused.contains("cannot reach a leader"),
+            "{refused}"
+        );
+
+        // One node returns: all data of the survivor is served again and copied to it.
+        let back = &gone[0];
+        let place =
+            Place { addr: back.resp_addr(), cluster_port: cluster_port(back), dir: back.dir().to_owned() };
+        let mut again = harness::command();
+        again.args(["--workers", "2"]);
+        place.tell(&mut again);
+        let back = Server::other(again, Some(place.addr), None).expect("it starts again");
+        let lost = gone[1].resp_addr();
+        let status = eventually(addr, "CLUSTER STATUS", |status| {
+            status.contains("served by nobody, as all copies are at")
+        });
+        assert!(!status.contains("NO LEASE") && status.contains(&format!("({lost})")), "{status}");
+        assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:fail"));
+        let refused = ask(addr, &format!("CLUSTER FORGET {lost}"));
+        assert!(refused.contains("only copy of some partitions"), "{refused}");
+        assert_eq!(ask(addr, &format!("CLUSTER FORGET {lost} FORCE")), "+OK");
+        eventually(addr, "CLUSTER STATUS", |status| {
+            status.contains(" 0 with fewer, 0 moving or being copied, 0 that nobody serves")
+                && !status.contains(&lost.to_string())
+        });
+        assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:ok"));
+        for node in [addr, back.resp_addr()] {
+            let mut client = Client::connect(node).expect("it listens");
+            for i in 0..100 {
+                assert_eq!(client.line(&format!("SET k{i} again")).expect("a reply").to_string(), "+OK");
+            }
+            assert_eq!(client.line("DBSIZE").expect("a reply"), Value::Int(100));
+        }
+    }
+
+    /// The error took the place of what was left of an earlier reply, so a client read it as part of a value.
+    #[test]
+    fn an_error_does_not_end_up_in_a_value() {
+        let cluster = Cluster::start(3);
+        let node = &cluster.nodes[0];
+        let (big, other) = (key_at(node, "big"), key_at(node, "other"));
+        let value = "v".repeat(32 << 20);
+        assert_eq!(node.connect().call(&["SET", &big, &value]).expect("a reply").to_string(), "+OK");
+        let mut stream = harness::raw(node.resp_addr());
+        stream.write_all(&encode(&["GET", &big])).expect("sent");
+        // The node has sent as much as the sockets take.
+        let mut got = vec![0; 16];
+        stream.read_exact(&mut got).expect("the start of the value");
+        cluster.nodes[1..].iter().for_each(|node| signal(node, "STOP"));
+        stream.write_all(&encode(&["SET", &other, "x"])).expect("sent");
+        // On a busy machine the lease may end before the write begins. Then the node answers CLUSTERDOWN and keeps the
+        // connection.
+        stream.write_all(&encode(&["QUIT"])).expect("sent");
+        thread::sleep(Duration::from_millis(200));
+        let end = stream.read_to_end(&mut got);
+        cluster.nodes[1..].iter().for_each(|node| signal(node, "CONT"));
+        end.expect("the value, an error, the end");
+        let reply = format!("${}\r\n{value}\r\n", value.len());
+        let rest = got.strip_prefix(reply.as_bytes()).expect("the whole value");
+        assert!(rest.starts_with(b"-") && rest.ends_with(b"\r\n"), "{}", String::from_utf8_lossy(rest));
+    }
 }

@@ -1,14 +1,14 @@
 //! Tests of settings, scripts, subscriptions and client-side caches that span the nodes of a cluster.
 
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind, panic_any, resume_unwind};
 use std::time::Duration;
 
 use shoal_testkit::resp::Client;
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, Value};
 
 use crate::harness::cluster::{
-    Cluster, LAPSES, key_at, member, member_with, member_without_password, signal, write_through_all,
+    Cluster, key_at, member, member_with, member_without_password, signal, write_through_all,
 };
 use crate::harness::text;
 
@@ -18,22 +18,6 @@ const ARRIVES: Duration = Duration::from_secs(60);
 /// Without it, no new nodes are let in where clients need a password.
 const SECRET: [&str; 2] = ["--cluster-secret", "a secret of this test"];
 
-/// The panic payload of a test in which a node did not reply.
-struct Unanswered;
-
-/// Runs a test, and repeats it with a new cluster if a node did not reply and the logs say that the nodes
-/// [had no time to serve](Server::lapses).
-fn patiently(test: impl Fn()) {
-    for _ in 0..3 {
-        match catch_unwind(AssertUnwindSafe(&test)) {
-            Ok(()) => return,
-            Err(why) if why.is::<Unanswered>() => assert!(LAPSES.take() > 0, "a node does not answer"),
-            Err(why) => resume_unwind(why),
-        }
-    }
-    panic!("no node is given the time to keep its lease");
-}
-
 fn line(client: &mut Client, request: &str) -> Value {
     answered(client.line(request))
 }
@@ -41,7 +25,7 @@ fn line(client: &mut Client, request: &str) -> Value {
 fn answered(reply: std::io::Result<Value>) -> Value {
     match reply {
         Ok(reply) if !is_unanswered(&reply) => reply,
-        _ => panic_any(Unanswered),
+        other => disturbed(other.map_or_else(|error| error.to_string(), |reply| reply.to_string())),
     }
 }
 
@@ -50,12 +34,9 @@ fn is_unanswered(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with(b"UNKNOWN ") || text.starts_with(b"CLUSTERDOWN"))
 }
 
-/// Sets keys, retrying as often as necessary.
+/// Sets keys through the first node.
 fn set(cluster: &Cluster, request: &[&str]) {
-    cluster.await_that("nothing can be set", || {
-        let reply = Client::connect(cluster.nodes[0].resp_addr()).and_then(|mut client| client.call(request));
-        reply.is_ok_and(|reply| reply.to_string() == "+OK")
-    });
+    assert_eq!(answered(cluster.nodes[0].connect().call(request)).to_string(), "+OK");
 }
 
 /// Sends a request to a node that may not have joined the cluster yet, in which case it closes the
@@ -80,7 +61,7 @@ fn names(word: &str) -> Vec<String> {
 
 #[test]
 fn users_hold_at_every_node_for_whatever_is_passed_on() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let mut cluster = Cluster::start_with(3, &SECRET);
         let mut admins: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
         let set = "ACL SETUSER ann on >pw ~a:* +get +set +eval +exec +multi";
@@ -156,7 +137,7 @@ fn users_hold_at_every_node_for_whatever_is_passed_on() {
 
 #[test]
 fn scripts_and_functions_are_known_everywhere() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let mut cluster = Cluster::start(3);
         let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
         let library = "#!lua name=lib\nredis.register_function('add', function(keys, args) return redis.call('incrby', keys[1], args[1]) end)";
@@ -209,7 +190,7 @@ fn scripts_and_functions_are_known_everywhere() {
 
 #[test]
 fn events_and_messages_reach_subscribers_of_any_node() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let cluster = Cluster::start(3);
         let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
         assert_eq!(line(&mut clients[0], "CONFIG SET notify-keyspace-events KA").to_string(), "+OK");
@@ -274,7 +255,7 @@ fn caching(node: &Server, how: &str) -> Client {
 
 #[test]
 fn clients_that_cache_hear_of_changes_at_any_node() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let cluster = Cluster::start(3);
         let mut writer = cluster.nodes[1].connect();
         let (mut reader, mut listener) =
@@ -321,7 +302,7 @@ fn clients_that_cache_hear_of_changes_at_any_node() {
 
 #[test]
 fn cached_keys_of_a_dead_node_are_invalidated() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let cluster = Cluster::start(3);
         let mut left: Vec<String> = names("d");
         left.iter().for_each(|name| set(&cluster, &["SET", name, "1"]));
@@ -344,7 +325,7 @@ fn cached_keys_of_a_dead_node_are_invalidated() {
 
 #[test]
 fn a_scan_goes_on_behind_the_death_of_a_node() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         // The hash seed is derived from the secret, so that cursors are valid on all nodes.
         let cluster = Cluster::start_with(3, &["--cluster-secret", "none of yours"]);
         let mut all = BTreeSet::new();
@@ -380,7 +361,7 @@ fn a_scan_goes_on_behind_the_death_of_a_node() {
 /// CLIENT UNBLOCK did not find it.
 #[test]
 fn client_blocked_elsewhere_is_counted_and_unblocked_at_its_own_node() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let cluster = Cluster::start(3);
         let mut admin = cluster.nodes[0].connect();
         let blocked = |node: &Server| {
@@ -420,7 +401,7 @@ fn client_blocked_elsewhere_is_counted_and_unblocked_at_its_own_node() {
 /// worker for everything else, including SCRIPT KILL and the shutdown of the node.
 #[test]
 fn a_script_without_end_can_be_ended_wherever_it_runs() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let cluster = Cluster::start_with(3, &["--workers", "1", "--busy-reply-threshold", "100"]);
         let mut client = cluster.nodes[0].connect();
         for name in names("s").iter().take(6) {
@@ -471,7 +452,7 @@ fn a_slow_script_that_starts_again_does_not_find_itself_busy() {
 
 #[test]
 fn data_settings_apply_to_all_nodes() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let mut cluster = Cluster::start(2);
         let mut client = cluster.nodes[1].connect();
         assert_eq!(line(&mut client, "CONFIG SET hash-max-listpack-entries 1 timeout 77").to_string(), "+OK");
@@ -518,7 +499,7 @@ fn a_node_with_fewer_databases_is_no_member() {
 /// CLIENT NO-TOUCH and CLIENT IMPORT-SOURCE had no effect on forwarded requests and in transactions.
 #[test]
 fn client_options_travel_with_forwarded_requests() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let cluster = Cluster::start(3);
         let mut client = cluster.nodes[0].connect();
         line(&mut client, "CONFIG SET import-mode yes");
@@ -558,7 +539,7 @@ fn client_options_travel_with_forwarded_requests() {
 /// and the request was rejected after ten.
 #[test]
 fn many_keys_can_be_watched_from_another_node() {
-    patiently(|| {
+    repeat_if_stalled(|| {
         let cluster = Cluster::start(2);
         for node in &cluster.nodes {
             let mut client = node.connect();
@@ -586,7 +567,7 @@ mod long {
     /// busy-reply-threshold was longer.
     #[test]
     fn a_slow_script_is_waited_for_at_another_node() {
-        patiently(|| {
+        repeat_if_stalled(|| {
             let cluster = Cluster::start_with(2, &["--workers", "1", "--busy-reply-threshold", "6500"]);
             let key = key_at(&cluster.nodes[1], "s");
             let mut client = cluster.nodes[0].connect();
@@ -604,7 +585,7 @@ mod long {
     /// acknowledged under the node's next lease, and was lost.
     #[test]
     fn a_script_may_take_longer_than_a_lease_while_others_write() {
-        patiently(|| {
+        repeat_if_stalled(|| {
             let cluster = Cluster::start(3);
             let (_, writers) = write_through_all(&cluster, "w", 4);
             let mut client = cluster.nodes[0].connect();

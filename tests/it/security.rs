@@ -14,6 +14,7 @@ use std::thread::{self, JoinHandle};
 use shoal::cluster::link::{Identity, LinkError};
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::Place;
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, TempDir};
 
 use crate::harness::cluster::{SETTLES, signal};
@@ -203,10 +204,11 @@ impl Site {
     fn run(&self, lines: &str) {
         for line in self.localize(lines).lines() {
             let mut reply = String::new();
-            // On a stalled machine a node may answer too late.
-            until(line, || {
+            repeat_if_stalled(|| {
                 reply = says(&mut self.client(0), line);
-                !reply.contains("UNREACHABLE") && !reply.contains("UNKNOWN")
+                if reply.contains("UNREACHABLE") || reply.contains("UNKNOWN") {
+                    disturbed(format!("{line}: {reply}"));
+                }
             });
             let asked = if line.starts_with("CLUSTER EACH") { self.nodes.len() } else { 1 };
             assert_eq!(reply.matches("+OK").count(), asked, "{line}: {reply}");

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use shoal_testkit::resp::Client;
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, Value};
 
 use crate::distributed::{Talk, texts};
@@ -143,35 +144,35 @@ fn pipelined_requests_wait_for_a_long_script() {
 
 #[test]
 fn transactions_span_nodes() {
-    let cluster = Cluster::start(3);
-    let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
-    let keys: Vec<String> = (0..8).map(|i| format!("account{i}")).collect();
-    for (turn, client) in clients.iter_mut().enumerate() {
-        // In a single batch, like clients that use pipelines, with requests before and after it.
-        let mut batch = String::from("SET account0 0\r\nMULTI\r\n");
-        keys.iter().for_each(|key| batch.push_str(&format!("SET {key} {turn}\r\nINCR {key}\r\n")));
-        batch.push_str("SELECT 1\r\nSET account0 x\r\nLPUSH account1 a\r\nINCR account1\r\nSELECT 0\r\nEXEC\r\nGET account0\r\n");
-        client.send_raw(batch.as_bytes()).expect("sent");
-        let replies: Vec<Value> = (0..2 + 16 + 5 + 2).map(|_| client.recv().expect("a reply")).collect();
-        let [.., exec, get] = &replies[..] else { panic!("no replies") };
-        assert_eq!(exec.items().len(), 21, "{exec}\n{}", cluster.logs());
-        assert!(exec.items()[19].is_error() && exec.items()[20].to_string() == "+OK", "{exec}");
-        assert_eq!(text(get), (turn + 1).to_string());
-    }
-    for client in &mut clients {
-        for key in &keys {
-            assert_eq!(text(&client.line(&format!("GET {key}")).expect("a reply")), "3", "{key}");
+    repeat_if_stalled(|| {
+        let cluster = Cluster::start(3);
+        let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
+        let keys: Vec<String> = (0..8).map(|i| format!("account{i}")).collect();
+        for (turn, client) in clients.iter_mut().enumerate() {
+            // In a single batch, like clients that use pipelines, with requests before and after it.
+            let mut batch = String::from("SET account0 0\r\nMULTI\r\n");
+            keys.iter().for_each(|key| batch.push_str(&format!("SET {key} {turn}\r\nINCR {key}\r\n")));
+            batch.push_str("SELECT 1\r\nSET account0 x\r\nLPUSH account1 a\r\nINCR account1\r\nSELECT 0\r\nEXEC\r\nGET account0\r\n");
+            client.send_raw(batch.as_bytes()).expect("sent");
+            let replies: Vec<Value> = (0..2 + 16 + 5 + 2).map(|_| client.recv().expect("a reply")).collect();
+            let [.., exec, get] = &replies[..] else { panic!("no replies") };
+            assert_eq!(exec.items().len(), 21, "{exec}\n{}", cluster.logs());
+            assert!(exec.items()[19].is_error() && exec.items()[20].to_string() == "+OK", "{exec}");
+            assert_eq!(text(get), (turn + 1).to_string());
         }
-        client.line("SELECT 1").expect("a reply");
-        assert_eq!(text(&client.line("GET account0").expect("a reply")), "x");
-        assert_eq!(client.line("LLEN account1").expect("a reply").int(), Some(3));
-        client.line("SELECT 0").expect("a reply");
-    }
-    // A changed key on any node aborts the transaction; an unchanged one does not.
-    for (at, key) in keys.iter().enumerate() {
-        for changes in [true, false] {
-            let (one, rest) = clients.split_at_mut(1);
-            let mut attempt = || {
+        for client in &mut clients {
+            for key in &keys {
+                assert_eq!(text(&client.line(&format!("GET {key}")).expect("a reply")), "3", "{key}");
+            }
+            client.line("SELECT 1").expect("a reply");
+            assert_eq!(text(&client.line("GET account0").expect("a reply")), "x");
+            assert_eq!(client.line("LLEN account1").expect("a reply").int(), Some(3));
+            client.line("SELECT 0").expect("a reply");
+        }
+        // A changed key on any node aborts the transaction; an unchanged one does not.
+        for (at, key) in keys.iter().enumerate() {
+            for changes in [true, false] {
+                let (one, rest) = clients.split_at_mut(1);
                 for line in [format!("WATCH {key} nosuch{at}"), format!("GET {key}")] {
                     assert!(!one[0].line(&line).expect("a reply").is_error(), "{line}");
                 }
@@ -180,35 +181,38 @@ fn transactions_span_nodes() {
                 }
                 one[0].line("MULTI").expect("a reply");
                 keys.iter().for_each(|key| drop(one[0].line(&format!("SET {key} 8")).expect("a reply")));
-                one[0].line("EXEC").expect("a reply").items().len()
-            };
-            // On a busy machine a partition may get a new primary, which does not know the watched keys.
-            let ran = (0..if changes { 1 } else { 20 }).map(|_| attempt()).find(|ran| *ran > 0).unwrap_or(0);
-            assert_eq!(ran, if changes { 0 } else { keys.len() }, "{key}\n{}", cluster.logs());
-            let expected = if changes { "7" } else { "8" };
-            assert_eq!(text(&rest[0].line(&format!("GET {key}")).expect("a reply")), expected);
+                let reply = one[0].line("EXEC").expect("a reply");
+                // After a failover, the new primary does not know the watched keys.
+                if reply.is_error() || !changes && reply == Value::NullArray {
+                    disturbed(format!("EXEC after WATCH {key}: {reply}{}", cluster.logs()));
+                }
+                let ran = reply.items().len();
+                assert_eq!(ran, if changes { 0 } else { keys.len() }, "{key}\n{}", cluster.logs());
+                let expected = if changes { "7" } else { "8" };
+                assert_eq!(text(&rest[0].line(&format!("GET {key}")).expect("a reply")), expected);
+            }
         }
-    }
-    // This also applies if the watched key is on the client's node and the others are not, and vice versa.
-    // Creating a key counts as a change, even if it is gone again.
-    for i in 0..16 {
-        let (one, rest) = clients.split_at_mut(1);
-        let line = format!("WATCH absent{i}");
-        assert_eq!(one[0].line(&line).expect("a reply").to_string(), "+OK");
-        rest[i % 2].line(&format!("SET absent{i} here")).expect("a reply");
-        if i >= 8 {
-            rest[i % 2].line(&format!("DEL absent{i}")).expect("a reply");
+        // This also applies if the watched key is on the client's node and the others are not, and vice versa.
+        // Creating a key counts as a change, even if it is gone again.
+        for i in 0..16 {
+            let (one, rest) = clients.split_at_mut(1);
+            let line = format!("WATCH absent{i}");
+            assert_eq!(one[0].line(&line).expect("a reply").to_string(), "+OK");
+            rest[i % 2].line(&format!("SET absent{i} here")).expect("a reply");
+            if i >= 8 {
+                rest[i % 2].line(&format!("DEL absent{i}")).expect("a reply");
+            }
+            one[0].line("MULTI").expect("a reply");
+            one[0].line(&format!("SET other{i} 1")).expect("a reply");
+            assert_eq!(one[0].line("EXEC").expect("a reply"), Value::NullArray);
+            assert_eq!(rest[0].line(&format!("EXISTS other{i}")).expect("a reply").int(), Some(0));
         }
-        one[0].line("MULTI").expect("a reply");
-        one[0].line(&format!("SET other{i} 1")).expect("a reply");
-        assert!(one[0].line("EXEC").expect("a reply").items().is_empty());
-        assert_eq!(rest[0].line(&format!("EXISTS other{i}")).expect("a reply").int(), Some(0));
-    }
-    let mut client = cluster.nodes[0].connect();
-    client.line("MULTI").expect("a reply");
-    keys.iter().for_each(|key| drop(client.line(&format!("DEL {key}")).expect("a reply")));
-    client.line("DISCARD").expect("a reply");
-    assert_eq!(text(&client.line("GET account5").expect("a reply")), "8");
+        let mut client = cluster.nodes[0].connect();
+        client.line("MULTI").expect("a reply");
+        keys.iter().for_each(|key| drop(client.line(&format!("DEL {key}")).expect("a reply")));
+        client.line("DISCARD").expect("a reply");
+        assert_eq!(text(&client.line("GET account5").expect("a reply")), "8");
+    });
 }
 
 #[test]
@@ -263,32 +267,6 @@ fn a_message_of_a_script_is_sent_once() {
         assert_eq!(reply.to_string(), "nil", "{}", cluster.logs());
         let message = listener.recv().expect("a message");
         assert_eq!(message.items().last().map(text), Some(word), "{}", cluster.logs());
-    }
-}
-
-/// Scripts that ran for longer than a lease and only read one of their keys were restarted repeatedly and
-/// failed after ten seconds.
-#[test]
-fn transactions_longer_than_a_lease_change_several_nodes() {
-    let cluster = Cluster::start(3);
-    let mut client = cluster.nodes[0].connect();
-    client.line("SET d ok").expect("a reply");
-    let script = "for i = 1, ARGV[1] do end for i = 1, 3 do redis.call('incr', KEYS[i]) end return redis.call('get', KEYS[4])";
-    let (mut turns, mut done) = (1_000_000_u64, 0);
-    loop {
-        let began = Instant::now();
-        client.send(&["EVAL", script, "4", "a", "b", "c", "d", &turns.to_string()]).expect("sent");
-        let reply = client.recv_within(Duration::from_secs(60)).expect("a running node").expect("a reply");
-        let took = began.elapsed();
-        assert_eq!(text(&reply), "ok", "{turns} turns\n{}", cluster.logs());
-        done += 1;
-        if took > Duration::from_millis(1500) {
-            break;
-        }
-        turns *= 2;
-    }
-    for key in ["a", "b", "c"] {
-        assert_eq!(text(&client.line(&format!("GET {key}")).expect("a reply")), done.to_string());
     }
 }
 
@@ -374,4 +352,35 @@ fn a_script_that_strays_only_sometimes_never_fails() {
     client.call(&eval).expect("a reply");
     assert_eq!(client.line("EXEC").expect("a reply").to_string(), "[\"60\" :61]");
     assert_eq!(client.call(&eval).expect("a reply").int(), Some(62), "{}", cluster.logs());
+}
+
+mod long {
+    use super::*;
+
+    /// Scripts that ran for longer than a lease and only read one of their keys were restarted repeatedly and
+    /// failed after ten seconds.
+    #[test]
+    fn transactions_longer_than_a_lease_change_several_nodes() {
+        let cluster = Cluster::start(3);
+        let mut client = cluster.nodes[0].connect();
+        client.line("SET d ok").expect("a reply");
+        let script = "for i = 1, ARGV[1] do end for i = 1, 3 do redis.call('incr', KEYS[i]) end return redis.call('get', KEYS[4])";
+        let (mut turns, mut done) = (1_000_000_u64, 0);
+        loop {
+            let began = Instant::now();
+            client.send(&["EVAL", script, "4", "a", "b", "c", "d", &turns.to_string()]).expect("sent");
+            let reply =
+                client.recv_within(Duration::from_secs(60)).expect("a running node").expect("a reply");
+            let took = began.elapsed();
+            assert_eq!(text(&reply), "ok", "{turns} turns\n{}", cluster.logs());
+            done += 1;
+            if took > Duration::from_millis(1500) {
+                break;
+            }
+            turns *= 2;
+        }
+        for key in ["a", "b", "c"] {
+            assert_eq!(text(&client.line(&format!("GET {key}")).expect("a reply")), done.to_string());
+        }
+    }
 }

@@ -1,6 +1,5 @@
 //! Starts clusters, and clients that write to them.
 
-use std::cell::Cell;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
+use shoal_testkit::stalls::disturbed;
 use shoal_testkit::{Server, Value};
 
 use crate::harness;
@@ -20,17 +20,6 @@ pub const SETTLES: Duration = Duration::from_secs(60);
 pub struct Cluster {
     /// The nodes; the first one founded the cluster.
     pub nodes: Vec<Server>,
-}
-
-thread_local! {
-    /// How often nodes of this thread's previous clusters [had no time to serve](Server::lapses).
-    pub static LAPSES: Cell<usize> = const { Cell::new(0) };
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        LAPSES.set(LAPSES.get() + self.nodes.iter().map(Server::lapses).sum::<usize>());
-    }
 }
 
 impl Cluster {
@@ -110,9 +99,19 @@ impl Cluster {
 
     /// The logs of all nodes.
     pub fn logs(&self) -> String {
-        let log = |node: &Server| std::fs::read_to_string(node.dir().join("log")).unwrap_or_default();
         self.nodes.iter().map(|node| format!("\n--- {}\n{}", node.resp_addr(), log(node))).collect()
     }
+}
+
+fn log(node: &Server) -> String {
+    ["earlier-log", "log"]
+        .map(|name| std::fs::read_to_string(node.dir().join(name)).unwrap_or_default())
+        .concat()
+}
+
+/// Has [`Cluster::logs`] show the log of a process that has `ended` before that of its `successor`.
+pub fn inherit_log(successor: &Server, ended: &Server) {
+    std::fs::write(successor.dir().join("earlier-log"), log(ended)).expect("its directory is there");
 }
 
 /// Starts a node that founds a cluster or joins that of `seed`.
@@ -289,5 +288,14 @@ pub fn assert_nothing_lost(client: &mut Client, name: &str, written: &Written) {
             (*acknowledged..=*tried).contains(&found),
             "{name}:{key} is {reply}, acknowledged was {acknowledged}, tried {tried}"
         );
+    }
+}
+
+/// Checks that no writer has got an error or lost its connection. A failure counts as [`disturbed`].
+#[track_caller]
+pub fn assert_no_errors<'a>(cluster: &Cluster, written: impl IntoIterator<Item = &'a Written>) {
+    let errors = Vec::from_iter(written.into_iter().flat_map(|written| &written.errors));
+    if !errors.is_empty() {
+        disturbed(format!("writers got {errors:?}{}", cluster.logs()));
     }
 }

@@ -21,17 +21,6 @@ fn fill(client: &mut Client) {
     assert!((0..5000).any(is_refused));
 }
 
-/// Each answer was within the limit of its request, and together they ended the node.
-#[test]
-fn answers_that_wait_for_a_slow_node_end_no_node() {
-    pile_up("MGET <late> <large>");
-}
-
-#[test]
-fn answers_to_writes_that_wait_for_a_slow_node_end_no_node() {
-    pile_up("GET <late>\r\nSET <large> new NX GET");
-}
-
 /// Has many clients of a small node send these `requests`, the last of which ends its reply with a large value.
 fn pile_up(requests: &str) {
     // A read from the small node's own copy would not wait for the slow one.
@@ -191,43 +180,6 @@ fn other_commands_that_take_what_they_return_take_nothing_either() {
 }
 
 #[test]
-fn the_replies_of_a_transaction_on_several_nodes_add_up() {
-    let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
-    let client = &mut cluster.nodes[0].connect();
-    let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "set"));
-    for key in [&near, &far] {
-        assert_eq!(client.call(&["SADD", key, &"x".repeat(900_000)]).unwrap(), Value::Int(1));
-    }
-    for line in [format!("SMEMBERS {near}"), format!("SMEMBERS {far}"), format!("SUNION {near} {far}")] {
-        client.line("MULTI").unwrap();
-        for _ in 0..400 {
-            client.line(&line).unwrap();
-        }
-        client.line(&format!("EXISTS {near} {far}")).unwrap();
-        let replies = patiently(client, "EXEC");
-        // What is kept is close to the limit of the whole reply, which may have sunk meanwhile.
-        assert_out_of_memory(replies.items().get(399).unwrap_or(&replies), &line);
-        assert!(replies.is_error() || replies.items()[400] == Value::Int(2));
-    }
-}
-
-#[test]
-fn a_small_third_node_does_not_limit_the_replies_of_a_transaction() {
-    let cluster = capped_cluster(&[2000, 2000, 300], &["--cluster-lease-time", "5000"]);
-    let client = &mut cluster.nodes[0].connect();
-    let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "jobs"));
-    let job = "x".repeat(900_000);
-    client.call(&["RPUSH", &far, &job]).unwrap();
-    client.line("MULTI").unwrap();
-    client.line(&format!("INCR {near}")).unwrap();
-    for _ in 0..40 {
-        client.line(&format!("LINDEX {far} 0")).unwrap();
-    }
-    client.line(&format!("LPOP {far}")).unwrap();
-    assert_eq!(patiently(client, "EXEC").items().iter().filter(|reply| text(reply) == job).count(), 41);
-}
-
-#[test]
 fn a_long_acl_log_stays_within_the_memory() {
     let node = capped(300, &["--acllog-max-len", "1000000"]);
     let (client, name) = (&mut node.connect(), "x".repeat(16_000));
@@ -240,21 +192,79 @@ fn a_long_acl_log_stays_within_the_memory() {
     assert!(text(&patiently(client, "ACL LOG 1").items()[0].items()[9]).starts_with(&format!("{last}:")));
 }
 
-#[test]
-fn a_dump_of_more_prefixes_than_fit_is_refused() {
-    let node = capped(300, &[]);
-    let mut stream = BufReader::new(raw(node.memcached_addr()));
-    let mut ask = |line: &str| {
-        let mut reply = String::new();
-        stream.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
-        stream.read_line(&mut reply).unwrap();
-        reply
-    };
-    assert_eq!(ask("stats detail on"), "OK\r\n");
-    for first in (0..350_000).step_by(100) {
-        let keys = Vec::from_iter((first..first + 100).map(|n| format!("{n:0240}:")));
-        assert_eq!(ask(&format!("get {}", keys.join(" "))), "END\r\n");
+mod long {
+    use super::*;
+
+    /// Each answer was within the limit of its request, and together they ended the node.
+    #[test]
+    fn answers_that_wait_for_a_slow_node_end_no_node() {
+        pile_up("MGET <late> <large>");
     }
-    assert_eq!(ask("stats detail dump"), "SERVER_ERROR out of memory writing stats\r\n");
-    assert_eq!([ask("stats reset"), ask("stats detail dump")], ["RESET\r\n", "END\r\n"]);
+
+    #[test]
+    fn answers_to_writes_that_wait_for_a_slow_node_end_no_node() {
+        pile_up("GET <late>\r\nSET <large> new NX GET");
+    }
+
+    #[test]
+    fn the_replies_of_a_transaction_on_several_nodes_add_up() {
+        let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
+        let client = &mut cluster.nodes[0].connect();
+        let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "set"));
+        for key in [&near, &far] {
+            assert_eq!(client.call(&["SADD", key, &"x".repeat(900_000)]).unwrap(), Value::Int(1));
+        }
+        for line in [format!("SMEMBERS {near}"), format!("SMEMBERS {far}"), format!("SUNION {near} {far}")] {
+            client.line("MULTI").unwrap();
+            for _ in 0..400 {
+                client.line(&line).unwrap();
+            }
+            client.line(&format!("EXISTS {near} {far}")).unwrap();
+            let replies = patiently(client, "EXEC");
+            let [first, .., last, exists] = replies.items() else {
+                panic!("{line}: EXEC has failed: {replies}")
+            };
+            assert_eq!(
+                (replies.items().len(), first.items().len(), exists),
+                (401, 1, &Value::Int(2)),
+                "{line}"
+            );
+            assert_out_of_memory(last, &line);
+        }
+    }
+
+    #[test]
+    fn a_small_third_node_does_not_limit_the_replies_of_a_transaction() {
+        let cluster = capped_cluster(&[2000, 2000, 300], &["--cluster-lease-time", "5000"]);
+        let client = &mut cluster.nodes[0].connect();
+        let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "jobs"));
+        let job = "x".repeat(900_000);
+        client.call(&["RPUSH", &far, &job]).unwrap();
+        client.line("MULTI").unwrap();
+        client.line(&format!("INCR {near}")).unwrap();
+        for _ in 0..40 {
+            client.line(&format!("LINDEX {far} 0")).unwrap();
+        }
+        client.line(&format!("LPOP {far}")).unwrap();
+        assert_eq!(patiently(client, "EXEC").items().iter().filter(|reply| text(reply) == job).count(), 41);
+    }
+
+    #[test]
+    fn a_dump_of_more_prefixes_than_fit_is_refused() {
+        let node = capped(300, &[]);
+        let mut stream = BufReader::new(raw(node.memcached_addr()));
+        let mut ask = |line: &str| {
+            let mut reply = String::new();
+            stream.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
+            stream.read_line(&mut reply).unwrap();
+            reply
+        };
+        assert_eq!(ask("stats detail on"), "OK\r\n");
+        for first in (0..350_000).step_by(100) {
+            let keys = Vec::from_iter((first..first + 100).map(|n| format!("{n:0240}:")));
+            assert_eq!(ask(&format!("get {}", keys.join(" "))), "END\r\n");
+        }
+        assert_eq!(ask("stats detail dump"), "SERVER_ERROR out of memory writing stats\r\n");
+        assert_eq!([ask("stats reset"), ask("stats detail dump")], ["RESET\r\n", "END\r\n"]);
+    }
 }

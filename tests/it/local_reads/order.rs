@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 
 use super::{ask, await_lease, start};
 use crate::harness::cluster::{key_at, signal};
@@ -34,21 +35,22 @@ impl Scene<'_> {
     }
 }
 
-/// Checks that something `waits` while a replica is paused. It need not if all leases have lapsed, as they may on a busy machine.
+/// Checks that something `waits` while a replica is paused. It does not if all leases have lapsed.
 fn check(waits: impl Fn(&mut Scene) -> bool) {
-    let cluster = start(&["--workers", "1"]);
-    let [primary, other, paused] = &cluster.nodes[..] else { panic!("three nodes") };
-    let has_waited = (0..5).any(|round| {
-        let [first, second] = ["first", "second"].map(|name| key_at(primary, &format!("{name}:{round}:")));
+    repeat_if_stalled(|| {
+        let cluster = start(&["--workers", "1"]);
+        let [primary, other, paused] = &cluster.nodes[..] else { panic!("three nodes") };
+        let [first, second] = ["first", "second"].map(|name| key_at(primary, name));
         let mut scene = Scene { primary, observer: other.connect(), first, second, clients: Vec::new() };
         await_lease(other, &mut scene.observer, &scene.first);
         ask(&mut scene.observer, "READONLY");
         signal(paused, "STOP");
         let has_waited = waits(&mut scene);
         signal(paused, "CONT");
-        has_waited
+        if !has_waited {
+            disturbed(format!("it has not waited{}", cluster.logs()));
+        }
     });
-    assert!(has_waited);
 }
 
 /// A worker at a replica got the job, and did not find its data.

@@ -13,6 +13,7 @@ pub mod resp;
 pub mod server;
 pub mod shared;
 pub mod slow_way;
+pub mod stalls;
 mod temp_dir;
 pub mod transcript;
 pub mod value;

@@ -147,8 +147,8 @@ impl Server {
         }
     }
 
-    /// How often the log says that this or another node of its cluster did not get enough CPU time to serve,
-    /// on an overloaded machine.
+    /// How often the log says that this or another node of its cluster has lost its lease. That is a symptom, and does not
+    /// show that the machine has [stalled](crate::stalls).
     pub fn lapses(&self) -> usize {
         const SIGNS: [&str; 3] = ["serves no keys", "served nothing for a moment", "is marked down"];
         let log = fs::read_to_string(self.dir().join(LOG)).unwrap_or_default();

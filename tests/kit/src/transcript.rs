@@ -38,17 +38,13 @@ use std::time::{Duration, Instant};
 
 use crate::notation::{Pattern, words};
 use crate::server::Server;
-use crate::{memcache, resp};
+use crate::{memcache, resp, stalls};
 
 /// Waiting time after which "no reply comes" is accepted.
 const SILENCE: Duration = Duration::from_millis(30);
 
 /// An unoptimised node under an emulator takes many seconds for the largest steps.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Maximum number of attempts to run a section with a cluster, if its nodes [had no time to
-/// serve](Server::lapses).
-const ATTEMPTS: usize = 3;
 
 /// A parsed transcript file.
 pub struct Transcript {
@@ -175,19 +171,22 @@ impl Transcript {
                 let others: Vec<&Server> = rest.iter().chain(&nodes[..at % nodes.len()]).collect();
                 let before = failures.len();
                 let lapses = || nodes.iter().map(Server::lapses).sum::<usize>();
-                for _ in 0..ATTEMPTS {
+                for _ in 0..stalls::RUNS {
                     failures.truncate(before);
                     let lapsed = lapses();
                     let (others, resp, memcached) = (Vec::clone(&others), HashMap::new(), HashMap::new());
                     let mut run = Run { server, others, version, level, resp, memcached };
-                    let ended = self.run_section(section, &mut run, &mut failures);
+                    let (ended, delay) = stalls::watch(|| self.run_section(section, &mut run, &mut failures));
                     if let Err(e) = &ended {
                         failures.push(format!("{} in section {:?}: {e}", self.name, section.title));
                     }
-                    if failures.len() == before || nodes.len() == 1 || lapses() == lapsed {
+                    if failures.len() == before || delay < stalls::STALL || lapses() == lapsed {
                         break;
                     }
-                    println!("held again, as nodes had no time to serve: {:?}", &failures[before..]);
+                    println!(
+                        "a lease lapsed while the machine stalled for {delay:?}: {:?}",
+                        &failures[before..]
+                    );
                 }
             }
         }
