@@ -9,11 +9,13 @@ mod memory;
 mod progress;
 mod stale;
 
+use std::io;
 use std::time::Duration;
 
-use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
+use shoal_testkit::{Server, Value};
 
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, SETTLES};
 use crate::harness::patiently;
 use crate::harness::slow_way::{Speed, distant};
 use crate::keyspace::info;
@@ -47,4 +49,11 @@ fn total(cluster: &Cluster, field: &str) -> u64 {
 fn order(node: &Server, line: &str) {
     let reply = patiently(&mut node.connect(), line);
     assert!(!reply.is_error(), "{line}: {reply}");
+}
+
+/// Sends `lines` at once, and reads their replies.
+fn exchange(client: &mut Client, lines: &str) -> io::Result<Vec<Value>> {
+    client.send_raw(format!("{}\r\n", lines.replace('\n', "\r\n")).as_bytes())?;
+    let mut next = || client.recv_within(SETTLES)?.ok_or(io::Error::from(io::ErrorKind::TimedOut));
+    lines.lines().map(|_| next()).collect()
 }

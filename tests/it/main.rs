@@ -85,7 +85,6 @@ mod tags;
 mod tls;
 mod transactions;
 mod transcripts;
-mod transfers;
 mod typed;
 mod undo;
 mod unsharded;

@@ -19,7 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
-pub use crate::asking::ask;
+use crate::asking::ask;
 use crate::harness::cluster::{Cluster, key_at, member_with};
 use crate::harness::{eventually, text};
 use shapes::{load_function, pipeline};

@@ -35,9 +35,8 @@ fn plain_commands_and_scans_get_their_turn() {
         }
         load.await_progress(&cluster);
     }
-    let mut tally = load.stop(&cluster);
-    tally.others = counts;
-    tally.assert_exact(&cluster);
+    load.add_counts(counts);
+    load.stop(&cluster).assert_exact(&cluster);
 }
 
 fn scan(node: &Server) -> BTreeSet<String> {

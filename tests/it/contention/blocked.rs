@@ -19,29 +19,6 @@ fn reply_to(mut client: Client) -> String {
     client.recv_within(SETTLES).expect("it stays connected").expect("it is woken").to_string()
 }
 
-/// The list looked empty when the client's turn came, and nothing woke it when the element was back.
-#[test]
-fn a_client_gets_the_element_that_an_undone_script_had_taken() {
-    let cluster = three(&NEVER_BUSY);
-    let [list, other] = ["list", "other"].map(|name| key_at(&cluster.nodes[1], name));
-    let target = format!("{{{list}}}target");
-    let mover = block(&cluster, 1, &format!("BLMOVE {list} {target} LEFT LEFT 0"));
-    // While its target is locked, the client cannot take the element.
-    let held = Held::start(&cluster, "EVAL", "llen", [&target, &other], 0);
-    order(&cluster.nodes[1], &format!("RPUSH {list} job"));
-    let script = format!(
-        "redis.log(redis.LOG_WARNING, 'has taken ' .. redis.call('lpop', '{list}')) while true do end"
-    );
-    let mut taker = cluster.nodes[2].connect();
-    taker.send(&["EVAL", &script, "0"]).expect("sent");
-    cluster.await_that("the list is empty", || cluster.logs().contains("has taken job"));
-    assert_eq!(held.release(&cluster), ":0");
-    // This waits until the target is unlocked.
-    order(&cluster.nodes[1], &format!("DEL {target}"));
-    signal(&cluster.nodes[2], "KILL");
-    assert_eq!(reply_to(mover), r#""job""#);
-}
-
 /// The script ran on a copy of the stream, for which nobody waited.
 #[test]
 fn a_script_that_destroys_a_group_wakes_its_reader() {
@@ -55,5 +32,32 @@ fn a_script_that_destroys_a_group_wakes_its_reader() {
         order(&cluster.nodes[0], &format!("EVAL \"{SCRIPT}\" 2 {stream} {other}"));
         let reply = reply_to(reader);
         assert!(reply.starts_with("-NOGROUP"), "{reply}");
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// The list looked empty when the client's turn came, and nothing woke it when the element was back.
+    #[test]
+    fn a_client_gets_the_element_that_an_undone_script_had_taken() {
+        let cluster = three(&NEVER_BUSY);
+        let [list, other] = ["list", "other"].map(|name| key_at(&cluster.nodes[1], name));
+        let target = format!("{{{list}}}target");
+        let mover = block(&cluster, 1, &format!("BLMOVE {list} {target} LEFT LEFT 0"));
+        // While its target is locked, the client cannot take the element.
+        let held = Held::start(&cluster, "EVAL", "llen", [&target, &other], 0);
+        order(&cluster.nodes[1], &format!("RPUSH {list} job"));
+        let script = format!(
+            "redis.log(redis.LOG_WARNING, 'has taken ' .. redis.call('lpop', '{list}')) while true do end"
+        );
+        let mut taker = cluster.nodes[2].connect();
+        taker.send(&["EVAL", &script, "0"]).expect("sent");
+        cluster.await_that("the list is empty", || cluster.logs().contains("has taken job"));
+        assert_eq!(held.release(&cluster), ":0");
+        // This waits until the target is unlocked.
+        order(&cluster.nodes[1], &format!("DEL {target}"));
+        signal(&cluster.nodes[2], "KILL");
+        assert_eq!(reply_to(mover), r#""job""#);
     }
 }

@@ -2,19 +2,16 @@
 //!
 //! Each write increments the shared counter and one of its client. A transaction also increments two twins at other nodes, and
 //! pushes to a queue. So at any instant the twins are equal, and the shared counter is the sum of the clients' counters.
+//!
+//! It is a workload of the checker in `histories.rs`, for tests that change the cluster themselves.
 
-use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::thread::{self, JoinHandle};
-
-use parking_lot::Mutex;
-use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
-use crate::harness::cluster::{Cluster, SETTLES, key_at};
+use super::exchange;
+use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::text;
+use crate::histories::driver::{Role, Run, Stage, Workload, count};
+use crate::histories::nodes::{Fault, NODES};
 
 pub const CLIENTS: usize = 9;
 /// Publishes the shared count to the channel `counts`. Nothing else in the load uses INCRBY.
@@ -22,7 +19,7 @@ const SCRIPT: &str = "local own = redis.call('incrby', KEYS[2], 1) local shared 
                       redis.call('publish', 'counts', shared) return {shared, own}";
 const TURNS: [Kind; 5] = [Kind::Multi, Kind::Script, Kind::Multi, Kind::Script, Kind::Read];
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Multi,
     Script,
@@ -41,36 +38,26 @@ pub struct Keys {
     pub own: Vec<String>,
 }
 
-/// What one client has seen.
-#[derive(Default)]
-struct Seen {
-    replies: Vec<(Kind, Vec<i64>)>,
-    /// How many writes were refused for lack of memory.
-    refusals: usize,
-    may_be_refused: bool,
-    /// Whether the test ends its node, so that its last write may have run without a reply.
-    may_be_cut: bool,
+#[derive(Default, Debug)]
+pub struct History {
+    /// The numbers in the replies of each client. Those of a write begin with the shared count.
+    replies: [Vec<(Kind, Vec<i64>)>; CLIENTS],
+    /// How many writes of each client were refused for lack of memory; `None` if none may be.
+    refusals: Option<[usize; CLIENTS]>,
+    /// The replies to the test's own increments of the shared counter.
+    others: Vec<i64>,
 }
 
-struct Runner {
-    addr: SocketAddr,
-    seen: Arc<Mutex<Seen>>,
-    thread: JoinHandle<()>,
+impl History {
+    fn replies(&self, kind: Kind) -> Vec<Vec<i64>> {
+        self.replies.iter().flatten().filter(|reply| reply.0 == kind).map(|reply| reply.1.clone()).collect()
+    }
 }
 
-/// Running clients. Any error that the test has not announced fails it.
+/// The clients. Any error that the test has not announced fails it.
 pub struct Load {
     pub keys: Keys,
-    runners: Vec<Runner>,
-    stop: Arc<AtomicBool>,
-}
-
-/// What all clients of a load have seen.
-pub struct Tally {
-    pub keys: Keys,
-    /// The replies to the test's own increments of the shared counter.
-    pub others: Vec<i64>,
-    clients: Vec<Seen>,
+    run: Run<Keys>,
 }
 
 impl Load {
@@ -84,46 +71,30 @@ impl Load {
             // Clients of each node get keys of each node.
             own: (0..CLIENTS).map(|number| key(number / 3, &format!("own{number}x"))).collect(),
         };
-        let mut load = Load { keys, runners: Vec::new(), stop: Arc::default() };
-        for (number, node) in cluster.nodes.iter().cycle().take(CLIENTS).enumerate() {
-            let seen = Arc::new(Mutex::new(Seen::default()));
-            let client = node.connect();
-            let (keys, record, stop) = (load.keys.clone(), Arc::clone(&seen), Arc::clone(&load.stop));
-            let thread = thread::spawn(move || run(client, number, &keys, &record, &stop));
-            load.runners.push(Runner { addr: node.resp_addr(), seen, thread });
-        }
+        let load = Load { run: Run::start(keys.clone(), cluster), keys };
         load.await_progress(cluster);
         load
     }
 
     /// Lets the clients of `node` end when they lose their connections.
     pub fn expect_end_of(&self, node: &Server) {
-        for runner in self.runners.iter().filter(|runner| runner.addr == node.resp_addr()) {
-            runner.seen.lock().may_be_cut = true;
-        }
+        let at = (0..NODES).find(|at| self.run.stage.addr(*at) == node.resp_addr()).expect("it has clients");
+        self.run.stage.timeline.begin(Fault::Lose, at);
     }
 
     /// Lets writes be refused for lack of memory.
     pub fn expect_refusals(&self) {
-        for runner in &self.runners {
-            runner.seen.lock().may_be_refused = true;
-        }
+        self.run.stage.history().refusals = Some([0; CLIENTS]);
     }
 
     /// Whether each client has been refused several times.
     pub fn is_refused(&self) -> bool {
-        self.runners.iter().all(|runner| runner.seen.lock().refusals >= TURNS.len())
+        self.run.stage.history().refusals.is_some_and(|all| all.iter().all(|count| *count >= TURNS.len()))
     }
 
     /// Waits until each client that still runs has done each kind of work again.
     pub fn await_progress(&self, cluster: &Cluster) {
-        let done = |runner: &Runner| runner.seen.lock().replies.len();
-        let before: Vec<usize> = self.runners.iter().map(done).collect();
-        for (runner, before) in self.runners.iter().zip(before) {
-            cluster.await_that("no client starves", || {
-                runner.thread.is_finished() || done(runner) > before + TURNS.len()
-            });
-        }
+        self.run.await_progress(cluster);
     }
 
     /// Waits until further transactions have been put in order.
@@ -135,21 +106,26 @@ impl Load {
     }
 
     /// Stops the clients, once they have shown that they still make progress.
-    pub fn stop(mut self, cluster: &Cluster) -> Tally {
+    pub fn stop(self, cluster: &Cluster) -> Load {
         self.await_progress(cluster);
-        self.stop.store(true, SeqCst);
-        let mut clients = Vec::new();
-        for runner in self.runners.drain(..) {
-            assert!(runner.thread.join().is_ok(), "a client of {} has failed{}", runner.addr, cluster.logs());
-            clients.push(std::mem::take(&mut *runner.seen.lock()));
-        }
-        Tally { keys: self.keys.clone(), others: Vec::new(), clients }
+        self.run.stop(Role::Worker);
+        self.run.assert_sound(cluster);
+        self
     }
-}
 
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.stop.store(true, SeqCst);
+    /// Records the replies to the test's own increments of the shared counter.
+    pub fn add_counts(&self, counts: Vec<i64>) {
+        self.run.stage.history().others.extend(counts);
+    }
+
+    /// The numbers in each reply of this kind.
+    pub fn replies(&self, kind: Kind) -> Vec<Vec<i64>> {
+        self.run.stage.history().replies(kind)
+    }
+
+    /// Checks that each answered write has run once and whole, and in the same order at all keys.
+    pub fn assert_exact(&self, cluster: &Cluster) {
+        self.run.judge(cluster);
     }
 }
 
@@ -183,26 +159,34 @@ impl Keys {
     }
 }
 
-impl Tally {
-    /// The numbers in each reply of this kind. Those of a write begin with the shared count.
-    pub fn replies(&self, kind: Kind) -> Vec<&[i64]> {
-        let all = self.clients.iter().flat_map(|seen| &seen.replies);
-        all.filter(|reply| reply.0 == kind).map(|reply| reply.1.as_slice()).collect()
+impl Workload for Keys {
+    type History = History;
+
+    const ENOUGH: usize = TURNS.len();
+
+    fn start(run: &Run<Keys>) {
+        for client in 0..CLIENTS {
+            run.spawn(Role::Worker, move |stage, _| work(stage, client));
+        }
     }
 
-    /// Checks that each answered write has run once and whole, and in the same order at all keys.
-    pub fn assert_exact(&self, cluster: &Cluster) {
-        let counts = self.keys.read(&cluster.nodes[0]);
-        let mut shared = self.others.clone();
+    fn progress(history: &History) -> Vec<(Option<usize>, usize)> {
+        (0..CLIENTS).map(|client| (Some(client % NODES), history.replies[client].len())).collect()
+    }
+
+    fn check(run: &Run<Keys>, cluster: &Cluster) {
+        let history = run.stage.history();
+        let counts = run.stage.workload.read(&cluster.nodes[0]);
+        let mut shared = history.others.clone();
         let mut unanswered: i64 = 0;
-        for (seen, stored) in self.clients.iter().zip(&counts[3..]) {
+        for (client, stored) in counts[3..].iter().enumerate() {
             let mut answered: i64 = 0;
-            for (_, reply) in seen.replies.iter().filter(|reply| reply.0 != Kind::Read) {
+            for (_, reply) in history.replies[client].iter().filter(|reply| reply.0 != Kind::Read) {
                 answered += 1;
                 assert_eq!(reply[1], answered, "a client's own count");
                 shared.push(reply[0]);
             }
-            let most = answered + i64::from(seen.may_be_cut);
+            let most = answered + i64::from(run.stage.timeline.has_fault(client % NODES));
             assert!(
                 (answered..=most).contains(stored),
                 "{answered} writes were answered, {stored} are stored"
@@ -214,11 +198,11 @@ impl Tally {
         assert_eq!(counts[0], shared.len() as i64 + unanswered, "the shared count");
         assert!(shared.iter().all(|count| (1..=counts[0]).contains(count)), "a count was undone");
 
-        let mut multis = self.replies(Kind::Multi);
+        let mut multis = history.replies(Kind::Multi);
         multis.sort_unstable();
         assert_eq!(multis.iter().find(|reply| reply[2] != reply[3]), None, "a writer's twins differ");
         assert_eq!(multis.windows(2).find(|pair| pair[0][2] >= pair[1][2]), None, "the orders differ");
-        let reads = self.replies(Kind::Read);
+        let reads = history.replies(Kind::Read);
         assert_eq!(reads.iter().find(|reply| reply[0] != reply[1]), None, "a reader's twins differ");
         assert_eq!(counts[1], counts[2], "the twins");
         let surplus = counts[1] - multis.len() as i64;
@@ -226,39 +210,29 @@ impl Tally {
     }
 }
 
-fn run(mut client: Client, number: usize, keys: &Keys, seen: &Mutex<Seen>, stop: &AtomicBool) {
-    for kind in TURNS.into_iter().cycle().skip(number).take_while(|_| !stop.load(SeqCst)) {
-        let replies = exchange(&mut client, &keys.lines(kind, number));
-        let mut seen = seen.lock();
-        let replies = match replies {
-            Ok(replies) => replies,
-            Err(error) if seen.may_be_cut && error.kind() != io::ErrorKind::TimedOut => return,
-            Err(error) => panic!("client {number}: {error}"),
-        };
+fn work(stage: &Stage<Keys>, client: usize) -> Option<()> {
+    // A client ends with its node, so only its last write can lack a reply.
+    if stage.timeline.has_fault(client % NODES) {
+        return None;
+    }
+    let mut connection = stage.connect(client % NODES)?.accepting(|_| true);
+    for kind in TURNS.into_iter().cycle().skip(client).take_while(|_| stage.runs(Role::Worker)) {
+        let lines = stage.workload.lines(kind, client);
+        connection.send(&Vec::from_iter(lines.lines()))?;
+        let replies: Vec<Value> = lines.lines().map(|_| connection.receive()).collect::<Option<_>>()?;
         let last = replies.last().expect("a reply");
         let is_refused = last.is_error() && replies.iter().any(|reply| text(reply).contains("OOM"));
-        if is_refused && seen.may_be_refused {
-            seen.refusals += 1;
-        } else {
-            seen.replies.push((kind, numbers(last)));
+        let mut history = stage.history();
+        match &mut history.refusals {
+            Some(refusals) if is_refused => refusals[client] += 1,
+            _ => history.replies[client].push((kind, numbers(last))),
         }
     }
-}
-
-/// Sends `lines` at once, and reads their replies.
-pub(super) fn exchange(client: &mut Client, lines: &str) -> io::Result<Vec<Value>> {
-    client.send_raw(format!("{}\r\n", lines.replace('\n', "\r\n")).as_bytes())?;
-    let mut next = || client.recv_within(SETTLES)?.ok_or(io::Error::from(io::ErrorKind::TimedOut));
-    lines.lines().map(|_| next()).collect()
+    Some(())
 }
 
 /// The counts in an array, with 0 for a missing key.
 fn numbers(reply: &Value) -> Vec<i64> {
     assert!(!reply.items().is_empty(), "{reply}");
-    let number = |item: &Value| match item {
-        Value::Int(number) => *number,
-        Value::NullBulk => 0,
-        _ => text(item).parse().unwrap_or_else(|_| panic!("{reply}")),
-    };
-    reply.items().iter().map(number).collect()
+    reply.items().iter().map(count).collect()
 }

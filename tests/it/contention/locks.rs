@@ -3,8 +3,7 @@
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
-use super::load::exchange;
-use super::{order, three, total};
+use super::{exchange, order, three, total};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::disk::says;
 use crate::scripts::pipeline;

@@ -11,60 +11,12 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 #[test]
-fn each_rule_of_a_cache_holds() {
-    let cluster = three(&[]);
-    let node = &cluster.nodes[1];
-    let rules = [
-        "ttl=1h",
-        "ttl=1h sliding=yes",
-        "ttl=1h stale=1h",
-        "tombstone=1h",
-        "ack=primary",
-        "replicated=no",
-        "sharded=no",
-    ];
-    for rule in rules {
-        println!("{rule}");
-        order(node, &format!("CACHE SET c db=0 {rule}"));
-        let load = Load::start(&cluster, "hot");
-        let mut client = node.connect();
-        let touch = format!("INCRBY {} 0", load.keys.shared);
-        pipeline(&mut client, ["SET session 1", "DEL session"]);
-        let replies = pipeline(&mut client, ["MULTI", touch.as_str(), "SET session late", "EXEC"]);
-        assert!(replies[3].ends_with("+OK]"), "{replies:?}");
-        assert_eq!(says(&mut client, "GET session") == "nil", rule.contains("tombstone"));
-
-        let tally = load.stop(&cluster);
-        // A read of the values could renew their lifetimes, so these come first.
-        for key in tally.keys.own.iter().chain(&tally.keys.twins).chain([&tally.keys.shared]) {
-            let ttl = client.line(&format!("TTL {key}")).expect("a reply").int().expect("a number");
-            assert_eq!(ttl > 0, rule.contains("ttl"), "{key} lives for {ttl}");
-        }
-        tally.assert_exact(&cluster);
-        order(node, "CACHE DROP c");
-    }
-}
-
-#[test]
 fn keys_of_a_hot_partition_expire_unread() {
     let (cluster, load) = heated(&[]);
     let sets = (0..50).map(|n| format!("SET {{{}}}{n} v PX 100", load.keys.shared));
     assert_eq!(pipeline(&mut cluster.nodes[0].connect(), sets), ["+OK"; 50]);
     cluster.await_that("they expire", || info(&mut cluster.nodes[0].connect(), "expired_keys") >= 50);
     load.stop(&cluster).assert_exact(&cluster);
-}
-
-#[test]
-fn a_full_quota_evicts_from_a_hot_partition() {
-    let (cluster, load) = heated(&[]);
-    order(&cluster.nodes[0], "CACHE SET c db=0 maxmemory=4mb policy=volatile-lru");
-    evict(&cluster, load);
-}
-
-#[test]
-fn a_full_node_evicts_from_a_hot_partition() {
-    let (cluster, load) = heated(&["--maxmemory", "48mb", "--maxmemory-policy", "volatile-lru"]);
-    evict(&cluster, load);
 }
 
 /// Makes `db` a cache with room for 18 values, and stores `count` in one partition. Returns a client of that cache.
@@ -128,21 +80,73 @@ fn evict(cluster: &Cluster, load: Load) {
     load.stop(cluster).assert_exact(cluster);
 }
 
-/// At least one node keeps room, and must not run its part of what another refuses.
-#[test]
-fn a_full_quota_refuses_transactions_whole() {
-    let (cluster, load) = heated(&[]);
-    load.expect_refusals();
-    order(&cluster.nodes[0], "CACHE SET c db=0 maxmemory=2mb policy=noeviction");
-    let mut client = cluster.nodes[0].connect();
-    let value = "v".repeat(50_000);
-    let refusal = (0..1000).find_map(|n| {
-        let key = format!("{{{}}}{n}", load.keys.shared);
-        Some(client.call(&["SET", &key, &value]).expect("a reply")).filter(|reply| reply.is_error())
-    });
-    assert!(text(&refusal.expect("the quota is reached")).starts_with("OOM"));
-    order(&cluster.nodes[0], "CACHE SET c maxmemory=1mb");
-    cluster.await_that("all clients are refused", || load.is_refused());
-    order(&cluster.nodes[0], "CACHE SET c maxmemory=0");
-    load.stop(&cluster).assert_exact(&cluster);
+mod long {
+    use super::*;
+
+    #[test]
+    fn each_rule_of_a_cache_holds() {
+        let cluster = three(&[]);
+        let node = &cluster.nodes[1];
+        let rules = [
+            "ttl=1h",
+            "ttl=1h sliding=yes",
+            "ttl=1h stale=1h",
+            "tombstone=1h",
+            "ack=primary",
+            "replicated=no",
+            "sharded=no",
+        ];
+        for rule in rules {
+            println!("{rule}");
+            order(node, &format!("CACHE SET c db=0 {rule}"));
+            let load = Load::start(&cluster, "hot");
+            let mut client = node.connect();
+            let touch = format!("INCRBY {} 0", load.keys.shared);
+            pipeline(&mut client, ["SET session 1", "DEL session"]);
+            let replies = pipeline(&mut client, ["MULTI", touch.as_str(), "SET session late", "EXEC"]);
+            assert!(replies[3].ends_with("+OK]"), "{replies:?}");
+            assert_eq!(says(&mut client, "GET session") == "nil", rule.contains("tombstone"));
+
+            let tally = load.stop(&cluster);
+            // A read of the values could renew their lifetimes, so these come first.
+            for key in tally.keys.own.iter().chain(&tally.keys.twins).chain([&tally.keys.shared]) {
+                let ttl = client.line(&format!("TTL {key}")).expect("a reply").int().expect("a number");
+                assert_eq!(ttl > 0, rule.contains("ttl"), "{key} lives for {ttl}");
+            }
+            tally.assert_exact(&cluster);
+            order(node, "CACHE DROP c");
+        }
+    }
+
+    #[test]
+    fn a_full_quota_evicts_from_a_hot_partition() {
+        let (cluster, load) = heated(&[]);
+        order(&cluster.nodes[0], "CACHE SET c db=0 maxmemory=4mb policy=volatile-lru");
+        evict(&cluster, load);
+    }
+
+    #[test]
+    fn a_full_node_evicts_from_a_hot_partition() {
+        let (cluster, load) = heated(&["--maxmemory", "48mb", "--maxmemory-policy", "volatile-lru"]);
+        evict(&cluster, load);
+    }
+
+    /// At least one node keeps room, and must not run its part of what another refuses.
+    #[test]
+    fn a_full_quota_refuses_transactions_whole() {
+        let (cluster, load) = heated(&[]);
+        load.expect_refusals();
+        order(&cluster.nodes[0], "CACHE SET c db=0 maxmemory=2mb policy=noeviction");
+        let mut client = cluster.nodes[0].connect();
+        let value = "v".repeat(50_000);
+        let refusal = (0..1000).find_map(|n| {
+            let key = format!("{{{}}}{n}", load.keys.shared);
+            Some(client.call(&["SET", &key, &value]).expect("a reply")).filter(|reply| reply.is_error())
+        });
+        assert!(text(&refusal.expect("the quota is reached")).starts_with("OOM"));
+        order(&cluster.nodes[0], "CACHE SET c maxmemory=1mb");
+        cluster.await_that("all clients are refused", || load.is_refused());
+        order(&cluster.nodes[0], "CACHE SET c maxmemory=0");
+        load.stop(&cluster).assert_exact(&cluster);
+    }
 }

@@ -6,10 +6,11 @@ use std::thread::{self, JoinHandle};
 
 use shoal::state::keyspace::partition::slot;
 use shoal_testkit::Server;
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 
-use super::load::{CLIENTS, exchange};
+use super::load::CLIENTS;
 use super::locks::far_keys;
-use super::three;
+use super::{exchange, three};
 use crate::harness::cluster::{Cluster, key_at, signal, slots};
 use crate::harness::disk::says;
 use crate::harness::{patiently, text};
@@ -65,22 +66,6 @@ fn await_ordered(cluster: &Cluster, nodes: &[Server]) {
     cluster.await_that("transactions are put in order", || ordered(nodes) > enough);
 }
 
-/// Ordered readers took turns with each other, which counted as contention.
-#[test]
-fn readers_alone_do_not_keep_a_key_hot() {
-    let cluster = three(&[]);
-    let keys = far_keys(&cluster, "key");
-    let [readers, writers] = ["GET", "INCR"].map(|command| Crowd::start(&cluster.nodes, command, &keys));
-    await_ordered(&cluster, &cluster.nodes);
-    writers.stop();
-    cluster.await_that("the keys cool down", || {
-        let before = ordered(&cluster.nodes);
-        readers.await_progress(&cluster);
-        ordered(&cluster.nodes) == before
-    });
-    readers.stop();
-}
-
 /// Some reader always held the key.
 #[test]
 fn overlapping_readers_do_not_starve_a_write() {
@@ -125,7 +110,7 @@ fn key_held_by(cluster: &Cluster, holders: [usize; 2]) -> String {
 /// Each ordered transaction waited for the horizons of all nodes, and so for the failover.
 #[test]
 fn a_silent_node_does_not_stop_the_hot_keys_of_others() {
-    let goes_on = || {
+    repeat_if_stalled(|| {
         let cluster = three(&[]);
         let keys = [[0, 1], [1, 0]].map(|holders| key_held_by(&cluster, holders));
         let (others, silent) = (&cluster.nodes[..2], &cluster.nodes[2]);
@@ -139,10 +124,10 @@ fn a_silent_node_does_not_stop_the_hot_keys_of_others() {
         for key in &keys {
             assert_eq!(text(&patiently(&mut others[0].connect(), &format!("GET {key}"))), count.to_string());
         }
-        is_before_failover
-    };
-    // On a stalled machine, even the longest lease may end first.
-    assert!((0..3).any(|_| goes_on()), "they have waited for the failover");
+        if !is_before_failover {
+            disturbed("they have waited for the failover");
+        }
+    });
 }
 
 /// At its decider it was never found slow, so others waited for its key without a limit.
@@ -169,4 +154,24 @@ fn a_delegated_script_without_end_can_be_killed() {
         cluster.await_that("its key is free", || !patiently(&mut other, &write).is_error());
         std::fs::read_to_string(cluster.nodes[1].dir().join("log")).expect("a log").contains("spins 1")
     });
+}
+
+mod long {
+    use super::*;
+
+    /// Ordered readers took turns with each other, which counted as contention.
+    #[test]
+    fn readers_alone_do_not_keep_a_key_hot() {
+        let cluster = three(&[]);
+        let keys = far_keys(&cluster, "key");
+        let [readers, writers] = ["GET", "INCR"].map(|command| Crowd::start(&cluster.nodes, command, &keys));
+        await_ordered(&cluster, &cluster.nodes);
+        writers.stop();
+        cluster.await_that("the keys cool down", || {
+            let before = ordered(&cluster.nodes);
+            readers.await_progress(&cluster);
+            ordered(&cluster.nodes) == before
+        });
+        readers.stop();
+    }
 }

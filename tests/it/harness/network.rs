@@ -1,5 +1,6 @@
 //! Nodes in separate network namespaces.
 
+use std::ffi::OsStr;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 
@@ -30,13 +31,18 @@ pub fn start(network: &Network, node: usize, seed: Option<usize>) -> Server {
 /// Starts a node in a namespace that others may share, with these values of `bind`, `port` and `join`.
 pub fn start_at(network: &Network, space: usize, bind: &str, port: u16, seed: Option<&str>) -> Server {
     let addr = SocketAddr::new(IpAddr::V4(network.node(space)), port);
-    let mut command = Command::new("ip");
-    command.args(["netns", "exec", &network.space(space), BINARY]);
-    command.args(["--bind", bind, "--port", &port.to_string()]);
-    command.args(["--memcached-port", "0", "--workers", "2", "--protected-mode", "no"]);
-    command.args(["--cluster-secret", "a secret of this test"]).env("NO_COLOR", "1");
+    let mut command = command(network, space, BINARY);
+    command.args(["--bind", bind, "--port", &port.to_string(), "--memcached-port", "0", "--workers", "2"]);
     if let Some(seed) = seed {
         command.args(["--join", seed]);
     }
     Server::other(command, Some(addr), None).expect("a node starts in its namespace")
+}
+
+/// A command that runs `binary` in a namespace, open to the clients and nodes of the others.
+pub fn command(network: &Network, space: usize, binary: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new("ip");
+    command.args(["netns", "exec", &network.space(space)]).arg(binary).env("NO_COLOR", "1");
+    command.args(["--protected-mode", "no", "--cluster-secret", "a secret of this test"]);
+    command
 }

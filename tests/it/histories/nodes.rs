@@ -1,117 +1,24 @@
 //! Three nodes that can be restarted, and the faults that they suffer one at a time.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
+use shoal_testkit::network::Network;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::Place;
-use shoal_testkit::{Server, Value};
+use shoal_testkit::{Server, TempDir};
 
-use crate::harness;
-use crate::harness::cluster::signal;
+use super::driver::{Run, Workload, setting};
+use crate::harness::cluster::{Cluster, SETTLES, inherit_log, signal};
 use crate::harness::slow_way::{SlowWay, Speed};
+use crate::harness::{campaign_binary, network, text};
 
-const NODES: usize = 3;
+pub use shoal_testkit::network::NODES;
+
 /// Maximum time for a reply: longer than a node holds a request.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// Maximum time for the cluster to restore all copies.
-const HEALS: Duration = Duration::from_secs(60);
-
-/// A node that can be restarted.
-pub struct Node {
-    pub place: Place,
-    directives: Vec<String>,
-    lease_ms: u64,
-    /// Counts when a process begins to end and when the next has started, so it is even while one runs.
-    pub lives: Arc<AtomicUsize>,
-    /// When its last fault ended or paused its process.
-    pub signalled: Option<Instant>,
-    server: Option<Server>,
-    /// The logs of its previous processes.
-    log: String,
-}
-
-impl Node {
-    fn start(&mut self, seed: Option<SocketAddr>) {
-        std::fs::create_dir_all(&self.place.dir).expect("a directory");
-        let until = Instant::now() + HEALS;
-        loop {
-            let mut command = Command::new(harness::campaign_binary());
-            command.args(["--workers", "2"]).args(&self.directives);
-            command.args(["--cluster-lease-time", &self.lease_ms.to_string()]);
-            self.place.tell(&mut command);
-            if let Some(seed) = seed {
-                command.args(["--join", &seed.to_string()]);
-            }
-            match Server::other(command, Some(self.place.addr), None) {
-                Ok(server) => return self.server = Some(server),
-                // Another process's connection may be using its port for a while.
-                Err(error) => assert!(Instant::now() < until, "{error}"),
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-
-    fn end(&mut self, how: &str) {
-        let Some(mut server) = self.server.take() else { return };
-        self.lives.fetch_add(1, Ordering::SeqCst);
-        signal(&server, how);
-        self.signalled = Some(Instant::now());
-        server.wait(PATIENCE).expect("it ends");
-        self.log += &std::fs::read_to_string(server.dir().join("log")).unwrap_or_default();
-    }
-
-    fn ask(&self, line: &str) -> std::io::Result<Value> {
-        Client::connect(self.place.addr)?.line(line)
-    }
-
-    pub fn all_logged(&self) -> String {
-        let last = self.server.iter().map(|server| std::fs::read_to_string(server.dir().join("log")));
-        let last: String = last.map(Result::unwrap_or_default).collect();
-        format!("\n--- {}\n{}{last}", self.place.addr, self.log)
-    }
-}
-
-/// Starts a cluster in `base`, and waits until it has all its copies. With a `speed`, its links lead through relays.
-pub fn start(base: &Path, lease_ms: u64, speed: Option<&Speed>, directives: &[&str]) -> Vec<Node> {
-    let mut nodes: Vec<Node> = Vec::new();
-    for number in 0..NODES {
-        let place = Place::new(base.join(number.to_string())).expect("free ports");
-        let mut directives: Vec<String> = directives.iter().map(|word| word.to_string()).collect();
-        if let Some(speed) = speed {
-            let way = SlowWay::to(place.cluster_port, speed);
-            directives.extend(["--cluster-announce-bus-port".into(), way.port.to_string()]);
-        }
-        let mut node = Node {
-            place,
-            directives,
-            lease_ms,
-            lives: Arc::default(),
-            signalled: None,
-            server: None,
-            log: String::new(),
-        };
-        node.start(nodes.first().map(|first| first.place.addr));
-        nodes.push(node);
-    }
-    await_whole(&nodes, &[]);
-    nodes
-}
-
-/// Repeats a request until it is accepted.
-fn have(node: &Node, line: &str) {
-    let until = Instant::now() + HEALS;
-    loop {
-        match node.ask(line).map(|reply| reply.to_string()).as_deref() {
-            Ok("+OK") => return,
-            other => assert!(Instant::now() < until, "{line}: {other:?}"),
-        }
-    }
-}
 
 /// What happens to one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -120,97 +27,253 @@ pub enum Fault {
     Kill,
     /// It is killed, and restarted without its directory.
     Wipe,
+    /// It is killed. When the others' clients have gone on, a new node joins at another address.
+    Replace,
+    /// It is killed for good. No fault can follow.
+    Lose,
     /// It shuts down in order and is restarted.
     Stop,
-    /// Its process stands still for a while.
+    /// It stands still too briefly for a failover.
+    Hiccup,
+    /// It stands still for a while, mostly for longer than its lease lasts.
     Pause,
+    /// It stands still until the others' clients have gone on.
+    Freeze,
     /// It stands still until the others have taken over, and is then killed and restarted.
     Hang,
     /// It is given many partitions.
     Move,
     /// It is drained, and then takes partitions again.
     Drain,
+    /// No packets pass between it and the other nodes. Clients still reach it.
+    Isolate,
+    /// Its packets do not reach the next node.
+    CutOneWay,
 }
 
 impl Fault {
-    pub fn any(rng: &mut fastrand::Rng) -> Fault {
-        use Fault::*;
-        [Kill, Kill, Wipe, Pause, Stop, Move, Drain][rng.usize(..7)]
-    }
+    /// The usual choice for random faults.
+    pub const COMMON: &[Fault] =
+        &[Fault::Kill, Fault::Kill, Fault::Wipe, Fault::Pause, Fault::Stop, Fault::Move, Fault::Drain];
 
-    /// Has it happen to one of the `nodes`, and reverts it. Returns its description.
-    pub fn cause(self, rng: &mut fastrand::Rng, nodes: &mut [Node]) -> String {
-        self.cause_at(rng.usize(..nodes.len()), rng, nodes)
-    }
-
-    /// [`Fault::cause`] for the node with the index `victim`.
-    pub fn cause_at(self, victim: usize, rng: &mut fastrand::Rng, nodes: &mut [Node]) -> String {
-        let other = (victim + rng.usize(1..nodes.len())) % nodes.len();
-        let id = |node: &Node| harness::text(&node.ask("CLUSTER MYID").expect("it runs"));
-        match self {
-            Fault::Kill | Fault::Wipe | Fault::Stop => {
-                nodes[victim].end(if self == Fault::Stop { "TERM" } else { "KILL" });
-                std::thread::sleep(Duration::from_millis(rng.u64(50..2000)));
-                if self == Fault::Wipe {
-                    std::fs::remove_dir_all(&nodes[victim].place.dir).expect("it was there");
-                }
-                let seed = nodes[other].place.addr;
-                nodes[victim].start(Some(seed));
-                nodes[victim].lives.fetch_add(1, Ordering::SeqCst);
-            }
-            Fault::Pause => {
-                let server = nodes[victim].server.as_ref().expect("it runs");
-                signal(server, "STOP");
-                let signalled = Instant::now();
-                // Mostly for longer than its lease lasts.
-                let lease_ms = nodes[victim].lease_ms;
-                std::thread::sleep(Duration::from_millis(rng.u64(lease_ms / 5..2 * lease_ms + 2000)));
-                signal(server, "CONT");
-                nodes[victim].signalled = Some(signalled);
-            }
-            Fault::Hang => {
-                signal(nodes[victim].server.as_ref().expect("it runs"), "STOP");
-                let signalled = Instant::now();
-                std::thread::sleep(Duration::from_millis(nodes[victim].lease_ms + rng.u64(500..2000)));
-                Fault::Kill.cause_at(victim, rng, nodes);
-                nodes[victim].signalled = Some(signalled);
-            }
-            Fault::Move => {
-                let (me, first) = (id(&nodes[victim]), rng.u32(..128) * 64);
-                // The move may be rejected while other moves are in progress; then nothing is moved.
-                let _ = nodes[other].ask(&format!("CLUSTER MOVE {first}-{} {me}", first + 64 * 100 - 1));
-            }
-            Fault::Drain => {
-                let me = id(&nodes[victim]);
-                have(&nodes[other], &format!("CLUSTER DRAIN {me}"));
-                std::thread::sleep(Duration::from_millis(rng.u64(500..2000)));
-                have(&nodes[other], &format!("CLUSTER DRAIN {me} CANCEL"));
-                have(&nodes[other], "CLUSTER REBALANCE");
-            }
-        }
-        format!("{self:?} {victim}")
+    pub fn ends_process(self) -> bool {
+        matches!(self, Fault::Kill | Fault::Wipe | Fault::Replace | Fault::Lose | Fault::Stop | Fault::Hang)
     }
 }
 
-/// Waits until every node knows that every partition has all its copies and a primary.
-pub fn await_whole(nodes: &[Node], faults: &[String]) {
-    let until = Instant::now() + HEALS;
-    let is_whole = |node: &Node| {
-        let status = node.ask("CLUSTER STATUS").map(|status| status.to_string()).unwrap_or_default();
-        let copies =
-            node.directives.iter().skip_while(|word| *word != "--copies").nth(1).map_or("2", String::as_str);
-        let is_so = status.contains(&format!("({copies} possible now); 0 with fewer, 0 moving"))
-            && status.contains(" 0 that nobody serves");
-        is_so.then_some(()).ok_or(status)
+/// What lies between the nodes.
+#[derive(Clone, Copy)]
+pub enum Links<'a> {
+    Direct,
+    /// Relays, in which a message takes 2 ms.
+    Distant,
+    /// A network that can be cut.
+    Bridged(&'a Network),
+}
+
+#[derive(Clone, Copy)]
+pub struct Setup<'a> {
+    pub lease_ms: u64,
+    pub links: Links<'a>,
+    pub directives: &'a [&'a str],
+    /// Tests that differ in this draw different faults from one seed.
+    pub variant: u64,
+}
+
+impl Setup<'_> {
+    /// What users get.
+    pub const DEFAULT: Self = Setup {
+        lease_ms: shoal::cluster::lease::LEASE_MS,
+        links: Links::Direct,
+        directives: &[],
+        variant: 0,
     };
-    loop {
-        match nodes.iter().find_map(|node| is_whole(node).err()) {
-            None => return,
-            Some(status) => {
-                let logs = || nodes.iter().map(Node::all_logged).collect::<String>();
-                assert!(Instant::now() < until, "{faults:?}: copies are missing:\n{status}{}", logs());
-            }
+    /// For heavy workloads. A lease that lapses on a busy machine would be a second fault at the same time.
+    pub const LONG_LEASE: Self = Setup { lease_ms: 1500, ..Setup::DEFAULT };
+}
+
+pub struct Nodes<'a> {
+    pub cluster: Cluster,
+    /// The place of each node, and the port at which the others reach it.
+    places: Vec<(Place, u16)>,
+    setup: Setup<'a>,
+    base: TempDir,
+}
+
+impl<'a> Nodes<'a> {
+    /// Starts a cluster, and waits until it has all its copies.
+    pub fn start(mut setup: Setup<'a>) -> Nodes<'a> {
+        setup.lease_ms = setting("SHOAL_HISTORY_LEASE_MS", setup.lease_ms);
+        let base = TempDir::new().expect("a directory");
+        let mut nodes = Nodes { cluster: Cluster { nodes: Vec::new() }, places: Vec::new(), setup, base };
+        for node in 0..NODES {
+            nodes.places.push(nodes.new_place(node));
+            nodes.cluster.nodes.push(nodes.spawn(node, (node > 0).then_some(0)));
         }
-        std::thread::sleep(Duration::from_millis(50));
+        nodes.await_whole("the start");
+        nodes
     }
+
+    /// Has a `fault` happen to the `victim`, reverts it, and waits until the cluster is whole.
+    pub fn suffer<W: Workload>(&mut self, fault: Fault, victim: usize, run: &Run<W>, rng: &mut Rng) {
+        let timeline = &run.stage.timeline;
+        W::before_fault(&run.stage, &self.cluster);
+        timeline.begin(fault, victim);
+        self.cause(fault, victim, run, rng);
+        if fault != Fault::Lose {
+            timeline.end();
+        }
+        self.await_whole(&timeline.to_string());
+    }
+
+    fn cause<W: Workload>(&mut self, fault: Fault, victim: usize, run: &Run<W>, rng: &mut Rng) {
+        let other = (victim + rng.usize(1..NODES)) % NODES;
+        let lease_ms = self.setup.lease_ms;
+        let node = &self.cluster.nodes[victim];
+        let id = || text(&node.connect().line("CLUSTER MYID").expect("it runs"));
+        let strike = |name| {
+            signal(node, name);
+            run.stage.timeline.strike();
+        };
+        match fault {
+            Fault::Kill | Fault::Wipe | Fault::Stop => {
+                strike(if fault == Fault::Stop { "TERM" } else { "KILL" });
+                self.restart(fault, victim, other, rng.u64(50..2000));
+            }
+            Fault::Hang => {
+                strike("STOP");
+                sleep_ms(lease_ms + rng.u64(500..2000));
+                signal(node, "KILL");
+                self.restart(fault, victim, other, rng.u64(50..2000));
+            }
+            Fault::Replace => {
+                strike("KILL");
+                run.await_progress(&self.cluster);
+                self.places[victim] = self.new_place(victim);
+                self.restart(fault, victim, other, 0);
+                run.stage.addrs.lock()[victim] = self.addr(victim);
+                self.cluster.await_that("the new node serves", || self.cluster.is_spread(NODES));
+            }
+            Fault::Lose => {
+                strike("KILL");
+                self.cluster.nodes.remove(victim);
+                self.cluster.settle(NODES - 1);
+            }
+            Fault::Pause => {
+                strike("STOP");
+                sleep_ms(rng.u64(lease_ms / 5..2 * lease_ms + 2000));
+                signal(node, "CONT");
+            }
+            Fault::Hiccup | Fault::Freeze => {
+                strike("STOP");
+                if fault == Fault::Hiccup {
+                    sleep_ms(lease_ms / 5)
+                } else {
+                    run.await_progress(&self.cluster)
+                }
+                signal(node, "CONT");
+                self.cluster.settle(NODES);
+            }
+            Fault::Move => {
+                let first = rng.u32(..128) * 64;
+                // The move may be rejected while other moves are in progress; then nothing is moved.
+                self.ask(other, &format!("CLUSTER MOVE {first}-{} {}", first + 64 * 100 - 1, id()));
+            }
+            Fault::Drain => {
+                let order = |line: &str| self.cluster.await_that(line, || self.ask(other, line) == "+OK");
+                order(&format!("CLUSTER DRAIN {}", id()));
+                sleep_ms(rng.u64(500..2000));
+                order(&format!("CLUSTER DRAIN {} CANCEL", id()));
+                order("CLUSTER REBALANCE");
+            }
+            Fault::Isolate => {
+                let others = (0..NODES).filter(|other| *other != victim);
+                self.cut(&Vec::from_iter(others.flat_map(|other| [(victim, other), (other, victim)])));
+            }
+            Fault::CutOneWay => self.cut(&[(victim, (victim + 1) % NODES)]),
+        }
+    }
+
+    /// Blocks the packets from the first to the second node of each pair, for much longer than a lease.
+    fn cut(&self, pairs: &[(usize, usize)]) {
+        let Links::Bridged(network) = self.setup.links else { panic!("these links cannot be cut") };
+        pairs.iter().for_each(|(from, to)| network.cut(*from, *to));
+        sleep_ms(self.setup.lease_ms + 2500);
+        pairs.iter().for_each(|(from, to)| network.heal(*from, *to));
+        self.cluster.settle(NODES);
+    }
+
+    /// Waits for the end of a `node`, and starts it again.
+    fn restart(&mut self, fault: Fault, node: usize, seed: usize, away_ms: u64) {
+        self.cluster.nodes[node].wait(PATIENCE).expect("it ends");
+        sleep_ms(away_ms);
+        if matches!(fault, Fault::Wipe | Fault::Replace) {
+            std::fs::remove_dir_all(&self.places[node].0.dir).expect("it was there");
+        }
+        let next = self.spawn(node, Some(seed));
+        inherit_log(&next, &self.cluster.nodes[node]);
+        self.cluster.nodes[node] = next;
+    }
+
+    fn new_place(&self, node: usize) -> (Place, u16) {
+        let mut place = Place::new(self.base.join(node.to_string())).expect("free ports");
+        let mut port = place.cluster_port;
+        match self.setup.links {
+            Links::Direct => {}
+            Links::Distant => port = SlowWay::to(port, &Speed::new(Duration::from_millis(2))).port,
+            Links::Bridged(network) => place.addr.set_ip(network.node(node).into()),
+        }
+        (place, port)
+    }
+
+    fn spawn(&self, node: usize, seed: Option<usize>) -> Server {
+        let (place, port) = &self.places[node];
+        std::fs::create_dir_all(&place.dir).expect("a directory");
+        let until = Instant::now() + SETTLES;
+        loop {
+            let mut command = match self.setup.links {
+                Links::Bridged(bridge) => network::command(bridge, node, campaign_binary()),
+                Links::Direct | Links::Distant => Command::new(campaign_binary()),
+            };
+            command.args(["--workers", "2", "--cluster-lease-time", &self.setup.lease_ms.to_string()]);
+            place.tell(command.args(self.setup.directives));
+            if *port != place.cluster_port {
+                command.args(["--cluster-announce-bus-port", &port.to_string()]);
+            }
+            if let Some(seed) = seed {
+                command.args(["--join", &self.addr(seed).to_string()]);
+            }
+            match Server::other(command, Some(place.addr), None) {
+                Ok(server) => return server,
+                // Another process's connection may be using its port for a while.
+                Err(error) => assert!(Instant::now() < until, "{error}"),
+            }
+            sleep_ms(100);
+        }
+    }
+
+    fn addr(&self, node: usize) -> SocketAddr {
+        self.cluster.nodes[node].resp_addr()
+    }
+
+    /// The reply, or why there is none.
+    fn ask(&self, node: usize, line: &str) -> String {
+        let reply = Client::connect(self.addr(node)).and_then(|mut client| client.line(line));
+        reply.map_or_else(|error| error.to_string(), |reply| reply.to_string())
+    }
+
+    /// Waits until every node knows that every partition has all its copies and a primary.
+    fn await_whole(&self, after: &str) {
+        let copies =
+            self.setup.directives.iter().skip_while(|word| **word != "--copies").nth(1).unwrap_or(&"2");
+        let whole = format!("({copies} possible now); 0 with fewer, 0 moving");
+        self.cluster.await_that(&format!("all copies are there after {after}"), || {
+            let mut all = (0..self.cluster.nodes.len()).map(|node| self.ask(node, "CLUSTER STATUS"));
+            all.all(|status| status.contains(&whole) && status.contains(" 0 that nobody serves"))
+        });
+    }
+}
+
+fn sleep_ms(ms: u64) {
+    std::thread::sleep(Duration::from_millis(ms));
 }

@@ -2,22 +2,21 @@
 //! has `checker.rs` judge it.
 //!
 //! Clients append unique values to lists and read them: by plain requests, transactions, scripts and WATCH, alone or in
-//! pipelines. Some of these also push to queues, on which other requests block. `SHOAL_HISTORY_SEED` sets the choices of
-//! clients and faults, but not their timing. Faults follow each other for `SHOAL_HISTORY_SECONDS`.
+//! pipelines. Some of these also push to queues, on which other requests block.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
+use fastrand::Rng;
+use shoal_testkit::Value;
 use shoal_testkit::resp::{Client, encode};
-use shoal_testkit::{TempDir, Value};
 
+use super::campaign::{self, Faults};
 use super::checker::{self, Element, End, Key, Operation, Outcome, Step};
-use super::nodes::{self, Fault, Node, PATIENCE, await_whole};
-use super::setting;
-use crate::harness::slow_way::Speed;
+use super::connection::{Cause, Connection};
+use super::driver::{Role, Run, Stage, Workload, rest};
+use super::nodes::{Fault, Links, NODES, Setup};
+use crate::asking::ask;
+use crate::harness::cluster::Cluster;
 use crate::harness::text;
 use crate::keyspace::info;
 
@@ -30,8 +29,6 @@ const HOT_LISTS: usize = 3;
 const ELEMENTS_PER_HOT_LIST: usize = 120;
 /// The lists from this one on are used by one client each.
 const FIRST_OWN_LIST: Key = 1_000_000;
-/// How long a message takes between distant nodes.
-const DISTANCE: Option<Duration> = Some(Duration::from_millis(2));
 const QUEUES: usize = 2;
 /// The list to which BLMOVE moves elements.
 const KEPT: &str = "kept";
@@ -42,62 +39,6 @@ const SCRIPT: &str = "local replies = {}
         table.insert(replies, element == '-' and redis.call('LRANGE', key, 0, -1) or redis.call('RPUSH', key, element))
     end
     return replies";
-
-#[test]
-fn sharded_lists_are_strictly_serializable_under_faults() {
-    run(Placement::Sharded, Mix::Even, None);
-}
-
-#[test]
-fn unsharded_lists_are_strictly_serializable_under_faults() {
-    run(Placement::Unsharded, Mix::Even, None);
-}
-
-#[test]
-fn lists_are_strictly_serializable_while_regions_come_and_go_under_faults() {
-    run(Placement::Changing, Mix::Even, None);
-}
-
-#[test]
-fn distant_lists_are_strictly_serializable_under_faults() {
-    run(Placement::Sharded, Mix::Even, DISTANCE);
-}
-
-#[test]
-fn hot_lists_are_strictly_serializable_under_faults() {
-    run(Placement::Sharded, Mix::Hot, None);
-}
-
-#[test]
-fn distant_hot_lists_are_strictly_serializable_under_faults() {
-    run(Placement::Sharded, Mix::Hot, DISTANCE);
-}
-
-#[test]
-fn long_pipelines_are_strictly_serializable_under_faults() {
-    run(Placement::Sharded, Mix::Long, None);
-}
-
-#[test]
-fn long_pipelines_are_strictly_serializable_while_distant_regions_come_and_go_under_faults() {
-    run(Placement::Changing, Mix::Long, DISTANCE);
-}
-
-#[test]
-fn local_reads_are_strictly_serializable_under_faults() {
-    run(Placement::Sharded, Mix::Reading, None);
-}
-
-#[test]
-fn local_reads_are_strictly_serializable_while_distant_regions_come_and_go_under_faults() {
-    run(Placement::Changing, Mix::Reading, DISTANCE);
-}
-
-#[test]
-#[should_panic = "Cycle"]
-fn planted_stale_reads_are_found() {
-    run(Placement::Sharded, Mix::Stale, DISTANCE);
-}
 
 /// What the clients send.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -118,8 +59,8 @@ impl Mix {
     /// The field of INFO that shows that requests have gone the way that is to be tested.
     fn way(self) -> &'static str {
         match self {
-            Mix::Even => "total_commands_processed",
-            Mix::Reading | Mix::Stale => "shoal_local_reads",
+            Mix::Even | Mix::Stale => "total_commands_processed",
+            Mix::Reading => "shoal_local_reads",
             Mix::Hot => "shoal_transactions_ordered",
             Mix::Long => "shoal_requests_combined",
         }
@@ -135,159 +76,118 @@ enum Placement {
     Changing,
 }
 
-/// Has the clients stop, also if the test fails.
-pub struct Stop<'s>(pub &'s AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-fn run(placement: Placement, mix: Mix, delay: Option<Duration>) {
-    let is_sharded = placement != Placement::Unsharded;
-    // Two such clusters would keep each other from renewing their leases on a small machine.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock();
-    let (seed, seconds) = (setting("SHOAL_HISTORY_SEED", 1), setting("SHOAL_HISTORY_SECONDS", 10));
-    let mut rng = fastrand::Rng::with_seed(seed * 3 + placement as u64);
-    let base = TempDir::new().expect("a directory");
-    // A lease that lapses on a busy machine would be a second fault at the same time.
-    let lease_ms = setting("SHOAL_HISTORY_LEASE_MS", 1500);
-    let mut directives = vec!["--region-auto", "no", "--sharded", if is_sharded { "yes" } else { "no" }];
+fn run(placement: Placement, mix: Mix, links: Links) {
+    let sharded = if placement == Placement::Unsharded { "no" } else { "yes" };
+    let mut directives = vec!["--region-auto", "no", "--sharded", sharded];
     match mix {
         Mix::Reading => directives.extend(["--copies", "3"]),
         Mix::Stale => directives.extend(["--copies", "3", "--ack", "primary"]),
         Mix::Even | Mix::Hot | Mix::Long => {}
     }
-    let mut nodes = nodes::start(&base, lease_ms, delay.map(Speed::new).as_ref(), &directives);
-    let shared = Arc::new(Shared {
-        nodes: nodes.iter().map(|node| (node.place.addr, Arc::clone(&node.lives))).collect(),
-        is_sharded,
-        mix,
-        began: Instant::now(),
-        elements: AtomicU64::new(0),
-        region_changes: AtomicU64::new(0),
-        history: Mutex::default(),
-        stop: AtomicBool::new(false),
-    });
-    let start = |number| {
-        let session = Session { number, shared: Arc::clone(&shared), rng: rng.fork(), connection: None };
-        std::thread::spawn(move || session.run())
+    let seconds = campaign::seconds();
+    let faults = match mix {
+        Mix::Stale => Faults::Drawn { due: &[], more: &[], seconds },
+        _ => Faults::Drawn { due: &[Fault::Kill, Fault::Stop, Fault::Pause], more: Fault::COMMON, seconds },
     };
-    let stop = Stop(&shared.stop);
-    let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-    let (own, own_rng) = (Arc::clone(&shared), rng.fork());
-    let changing =
-        (placement == Placement::Changing).then(|| std::thread::spawn(move || change_regions(&own, own_rng)));
-
-    // However short the run, it has these three.
-    let (mut due, mut faults) = (vec![Fault::Kill, Fault::Stop, Fault::Pause], Vec::new());
-    rng.shuffle(&mut due);
-    let (way, mut has_taken_way) = (mix.way(), false);
-    let has_taken = |node: &Node| info(&mut Client::connect(node.place.addr).expect("it runs"), way) > 0;
-    let changes = || shared.region_changes.load(Ordering::Relaxed);
-    let lacks_changes = || placement == Placement::Changing && changes() < 3;
-    // On a busy machine, regions change too slowly for a short run.
-    let length_s = || if lacks_changes() { seconds + 120 } else { seconds };
-    while !due.is_empty() || shared.began.elapsed().as_secs() < length_s() {
-        std::thread::sleep(Duration::from_millis(rng.u64(300..1000)));
-        // A restart resets the counters of its node.
-        has_taken_way |= nodes.iter().any(has_taken);
-        let (fault, at_us) = (due.pop().unwrap_or_else(|| Fault::any(&mut rng)), shared.now_us());
-        if mix != Mix::Stale {
-            faults.push(format!("{} at {at_us}", fault.cause(&mut rng, &mut nodes)));
-        }
-        await_whole(&nodes, &faults);
-    }
-    drop(stop);
-    clients.into_iter().for_each(|client| client.join().expect("it does not panic"));
-    if let Some(changing) = changing {
-        changing.join().expect("it does not panic");
-    }
-    judge(&shared, &nodes, &format!("seed {seed}, {faults:?}, changes of regions: {}", changes()));
-    assert!(!lacks_changes(), "only {} regions were made or dissolved", changes());
-    has_taken_way |= nodes.iter().any(has_taken);
-    assert!(has_taken_way, "{way} stayed 0");
+    let setup = Setup { links, directives: &directives, variant: placement as u64, ..Setup::LONG_LEASE };
+    campaign::run(Lists { placement, mix }, setup, faults);
 }
 
-/// Makes and dissolves regions until the clients stop.
-fn change_regions(shared: &Shared, mut rng: fastrand::Rng) {
-    let mut regions = ["list:", "list:1", "queue:", ""].map(|prefix| (prefix, false));
-    while !shared.stop.load(Ordering::Relaxed) {
-        let ((prefix, exists), node) =
-            (&mut regions[rng.usize(..4)], shared.nodes[rng.usize(..shared.nodes.len())].0);
-        let order = ["CLUSTER", "REGION", if *exists { "DEL" } else { "ADD" }, "0", prefix];
-        let reply = Client::connect(node).and_then(|mut client| client.call(&order));
-        // An order to a node that is down is given again.
-        *exists ^= reply.is_ok();
-        if reply.is_ok_and(|reply| !reply.is_error()) {
-            shared.region_changes.fetch_add(1, Ordering::Relaxed);
-        }
-        std::thread::sleep(Duration::from_millis(rng.u64(..200)));
-    }
-}
-
-/// Fails if the history has anomalies. All of it is then kept in a file.
-fn judge(shared: &Shared, nodes: &[Node], title: &str) {
-    let history = shared.history.lock().expect("nobody panics");
-    let mut client = Client::connect(nodes[0].place.addr).expect("it runs");
-    let mut read =
-        |key: &str| elements(&client.line(&format!("LRANGE {key} 0 -1")).expect("a reply")).expect("a list");
-    let used: BTreeSet<Key> =
-        history.iter().flat_map(|operation| &operation.steps).filter_map(Step::list).collect();
-    let end = End {
-        lists: used.into_iter().map(|key| (key, read(&list(key)))).collect(),
-        queued: (0..QUEUES).flat_map(|key| read(&queue(key))).collect(),
-        kept: read(KEPT),
-    };
-    let count = |outcome| history.iter().filter(|operation| operation.outcome == outcome).count();
-    let [done, refused, unknown] = [Outcome::Done, Outcome::Refused, Outcome::Unknown].map(count);
-    let told = history.iter().filter(|operation| operation.note.contains("-UNKNOWN")).count();
-    println!("{title}: {done} done, {refused} refused, {unknown} unknown, {told} of them by a reply");
-    let found = checker::check(&history, &end);
-    if !found.is_empty() {
-        let name = format!("history-{}-{}.txt", std::process::id(), nodes[0].place.addr.port());
-        let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        let lines: String = history.iter().enumerate().map(|(at, one)| format!("#{at} {one:?}\n")).collect();
-        let logs: String = nodes.iter().map(Node::all_logged).collect();
-        std::fs::write(&path, format!("{title}\n{found:#?}\n{lines}{end:?}{logs}")).expect("a file");
-        let first = &found[..found.len().min(5)];
-        panic!("{title}: {} anomalies, all in {}: {first:#?}", found.len(), path.display());
-    }
-    assert!(done > unknown && !end.kept.is_empty(), "{title}: too little was done to tell");
-}
-
-/// What all clients use.
-struct Shared {
-    /// The address of each node, and its [`Node::lives`].
-    nodes: Vec<(std::net::SocketAddr, Arc<AtomicUsize>)>,
-    is_sharded: bool,
+#[derive(Clone)]
+struct Lists {
+    placement: Placement,
     mix: Mix,
-    began: Instant,
-    /// How many elements have been given out.
-    elements: AtomicU64,
-    /// How many regions were made or dissolved.
-    region_changes: AtomicU64,
-    history: Mutex<Vec<Operation>>,
-    stop: AtomicBool,
 }
 
-impl Shared {
-    fn now_us(&self) -> u64 {
-        self.began.elapsed().as_micros() as u64
+#[derive(Default, Debug)]
+struct History {
+    operations: Vec<Operation>,
+    end: End,
+    /// How many more regions must be made or dissolved.
+    region_changes_due: usize,
+    /// Whether a node has counted requests of [`Mix::way`].
+    has_taken_way: bool,
+}
+
+impl History {
+    fn count(&self, outcome: Outcome) -> usize {
+        self.operations.iter().filter(|operation| operation.outcome == outcome).count()
+    }
+}
+
+impl Workload for Lists {
+    type History = History;
+
+    fn start(run: &Run<Self>) {
+        for number in 0..CLIENTS {
+            run.spawn(Role::Worker, move |stage, rng| {
+                let node = rng.usize(..NODES);
+                let connection = stage.connect(node)?.accepting(|_| true);
+                Session { number, stage, mix: stage.workload.mix, rng, node, connection }.run()
+            });
+        }
+        if run.stage.workload.placement == Placement::Changing {
+            change_regions(run);
+        }
     }
 
-    /// The lists that all clients use now.
-    fn lists(&self) -> std::ops::Range<Key> {
-        let (count, elements_each) = match self.mix {
-            Mix::Even | Mix::Reading | Mix::Stale => (LISTS, ELEMENTS_PER_LIST),
-            Mix::Long => (LISTS, CLIENTS * ELEMENTS_PER_LIST),
-            Mix::Hot => (HOT_LISTS, ELEMENTS_PER_HOT_LIST),
-        };
-        let oldest = self.elements.load(Ordering::Relaxed) as usize / elements_each;
-        oldest..oldest + count
+    fn progress(history: &History) -> Vec<(Option<usize>, usize)> {
+        vec![(None, history.count(Outcome::Done))]
     }
+
+    /// A restart resets the counters of its node.
+    fn before_fault(stage: &Stage<Self>, cluster: &Cluster) {
+        if cluster.nodes.iter().any(|node| info(&mut node.connect(), stage.workload.mix.way()) > 0) {
+            stage.history().has_taken_way = true;
+        }
+    }
+
+    /// On a busy machine, regions change too slowly for a short run.
+    fn needs_more(history: &History) -> bool {
+        history.region_changes_due > 0
+    }
+
+    fn check(run: &Run<Self>, cluster: &Cluster) {
+        let stage = &run.stage;
+        Self::before_fault(stage, cluster);
+        let mut history = stage.history();
+        let mut client = stage.observer();
+        let mut read =
+            |key: &str| elements(&ask(&mut client, &format!("LRANGE {key} 0 -1"))).expect("a list");
+        let used: BTreeSet<Key> =
+            history.operations.iter().flat_map(|operation| &operation.steps).filter_map(Step::list).collect();
+        history.end = End {
+            lists: used.into_iter().map(|key| (key, read(&list(key)))).collect(),
+            queued: (0..QUEUES).flat_map(|key| read(&queue(key))).collect(),
+            kept: read(KEPT),
+        };
+        for anomaly in checker::check(&history.operations, &history.end) {
+            stage.report(anomaly.kind, anomaly.lines.join("\n"));
+        }
+        let is_mostly_known = history.count(Outcome::Done) > history.count(Outcome::Unknown);
+        assert!(is_mostly_known && !history.end.kept.is_empty(), "too little was done to tell");
+        assert_eq!(history.region_changes_due, 0, "too few regions were made or dissolved");
+        assert!(history.has_taken_way, "{} stayed 0", stage.workload.mix.way());
+    }
+}
+
+/// Starts a client that makes and dissolves regions.
+fn change_regions(run: &Run<Lists>) {
+    run.stage.history().region_changes_due = 3;
+    let mut regions = ["list:", "list:1", "queue:", ""].map(|prefix| (prefix, false));
+    run.spawn(Role::Worker, move |stage, rng| {
+        rest(rng, 200);
+        let (prefix, exists) = &mut regions[rng.usize(..4)];
+        let order = ["CLUSTER", "REGION", if *exists { "DEL" } else { "ADD" }, "0", prefix];
+        // An order to a node that is down is given again.
+        let reply = Client::connect(stage.addr(rng.usize(..NODES))).ok()?.call(&order).ok()?;
+        *exists = !*exists;
+        if !reply.is_error() {
+            let due = &mut stage.history().region_changes_due;
+            *due = due.saturating_sub(1);
+        }
+        Some(())
+    });
 }
 
 fn list(key: Key) -> String {
@@ -298,7 +198,7 @@ fn queue(key: Key) -> String {
     format!("queue:{key}")
 }
 
-fn elements(reply: &Value) -> Option<Vec<Element>> {
+pub fn elements(reply: &Value) -> Option<Vec<Element>> {
     let Value::Array(items) = reply else { return None };
     items.iter().map(|item| text(item).parse().ok()).collect()
 }
@@ -390,62 +290,54 @@ impl Request {
     }
 }
 
-struct Connection {
-    client: Client,
-    node: usize,
-    /// The node's [`Node::lives`] before it was opened.
-    life: usize,
-}
-
-impl Connection {
-    /// The reply to the last of `count` commands.
-    fn last_reply(&mut self, count: usize) -> io::Result<Value> {
-        let mut next = || self.client.recv_within(PATIENCE)?.ok_or(io::Error::from(io::ErrorKind::TimedOut));
-        (1..count).try_for_each(|_| next().map(drop))?;
-        next()
-    }
-}
-
-/// A client that stays with one node for a while.
-struct Session {
+/// A client's stay with one node.
+struct Session<'s> {
     number: usize,
-    shared: Arc<Shared>,
-    rng: fastrand::Rng,
-    connection: Option<Connection>,
+    stage: &'s Stage<Lists>,
+    mix: Mix,
+    rng: &'s mut Rng,
+    node: usize,
+    connection: Connection<'s>,
 }
 
-impl Session {
-    fn run(mut self) {
-        while !self.shared.stop.load(Ordering::Relaxed) {
-            // A client that rests is not caught by the first moment of a fault, and sends during its later ones.
-            let most_ms = if self.rng.u8(..20) == 0 { 500 } else { 10 };
-            std::thread::sleep(Duration::from_millis(self.rng.u64(..most_ms)));
-            if self.connection.is_none() || self.rng.u8(..100) == 0 {
-                let node = self.rng.usize(..self.shared.nodes.len());
-                let (addr, lives) = &self.shared.nodes[node];
-                let life = lives.load(Ordering::SeqCst);
-                self.connection = Client::connect(*addr).ok().map(|client| Connection { client, node, life });
-                if let (Mix::Stale, Some(connection)) = (self.shared.mix, &mut self.connection) {
-                    connection.client.line("READONLY").expect("its node runs");
-                }
-            }
+impl Session<'_> {
+    fn run(mut self) -> Option<()> {
+        if self.mix == Mix::Stale {
+            self.connection.ask("READONLY")?;
+        }
+        while self.stage.runs(Role::Worker) && self.rng.u8(..100) > 0 {
             let requests = match self.rng.u8(..10) {
                 0..3 => vec![self.request(0)],
-                3..6 if self.shared.mix == Mix::Long => self.long_pipeline(),
+                3..6 if self.mix == Mix::Long => self.long_pipeline(),
                 3..6 => (0..self.rng.usize(2..7)).map(|place| self.request(place)).collect(),
-                6 => self.watched().into_iter().collect(),
+                6 => vec![self.watched()?],
                 _ => vec![self.pop()],
             };
-            self.perform(requests);
+            self.perform(requests)?;
+            // A client that rests is not caught by the first moment of a fault, and sends during its later ones.
+            let most_ms = if self.rng.u8(..20) == 0 { 500 } else { 10 };
+            rest(self.rng, most_ms);
         }
+        Some(())
+    }
+
+    /// The lists that all clients use now.
+    fn lists(&self) -> std::ops::Range<Key> {
+        let (count, elements_each) = match self.mix {
+            Mix::Even | Mix::Reading | Mix::Stale => (LISTS, ELEMENTS_PER_LIST),
+            Mix::Long => (LISTS, CLIENTS * ELEMENTS_PER_LIST),
+            Mix::Hot => (HOT_LISTS, ELEMENTS_PER_HOT_LIST),
+        };
+        let oldest = self.stage.last_number() as usize / elements_each;
+        oldest..oldest + count
     }
 
     fn step(&mut self) -> Step {
-        let list = self.rng.usize(self.shared.lists());
-        let element = || self.shared.elements.fetch_add(1, Ordering::Relaxed);
+        let list = self.rng.usize(self.lists());
+        let element = || self.stage.number();
         match self.rng.u8(..20) {
             0 => Step::Push { queue: self.rng.usize(..QUEUES), element: element() },
-            3..11 if self.shared.mix == Mix::Reading => Step::Read { list, seen: None },
+            3..11 if self.mix == Mix::Reading => Step::Read { list, seen: None },
             1..11 => Step::Append { list, element: element(), len: None },
             _ => Step::Read { list, seen: None },
         }
@@ -457,8 +349,8 @@ impl Session {
 
     /// A step on a shared key and an append to a list of this client, in either order.
     fn own_and_shared(&mut self) -> Vec<Step> {
-        let list = FIRST_OWN_LIST + self.shared.lists().start * CLIENTS + self.number;
-        let element = self.shared.elements.fetch_add(1, Ordering::Relaxed);
+        let list = FIRST_OWN_LIST + self.lists().start * CLIENTS + self.number;
+        let element = self.stage.number();
         let mut steps = vec![Step::Append { list, element, len: None }, self.step()];
         self.rng.shuffle(&mut steps);
         steps
@@ -486,13 +378,13 @@ impl Session {
     }
 
     fn request(&mut self, place: usize) -> Request {
-        if self.shared.mix != Mix::Hot {
+        if self.mix != Mix::Hot {
             return self.even_request(place);
         }
         match self.rng.u8(..10) {
             0..3 => Request::multi(self.steps()),
             3 => Request::multi(self.own_and_shared()),
-            4 => Request::multi(self.shared.lists().map(|list| Step::Read { list, seen: None }).collect()),
+            4 => Request::multi(self.lists().map(|list| Step::Read { list, seen: None }).collect()),
             5..7 => Request::script(self.own_and_shared(), 2, place),
             _ => self.even_request(place),
         }
@@ -528,65 +420,124 @@ impl Session {
 
     /// Watches and reads a list. Returns the transaction that is to follow.
     fn watched(&mut self) -> Option<Request> {
-        let key = self.rng.usize(self.shared.lists());
+        let key = self.rng.usize(self.lists());
         let watch = Request {
             form: Form::Multi,
             steps: Vec::new(),
             commands: vec![words(&format!("WATCH {}", list(key)))],
         };
-        let answered = self.perform(vec![watch, Request::plain(Step::Read { list: key, seen: None })]);
-        if answered.len() < 2 || answered.iter().any(|operation| operation.outcome != Outcome::Done) {
+        let answered = self.perform(vec![watch, Request::plain(Step::Read { list: key, seen: None })])?;
+        if answered.iter().any(|operation| operation.outcome != Outcome::Done) {
             // A watch that stays would concern the next transaction.
-            self.connection = None;
             return None;
         }
         let multi = Request::multi(self.steps());
         Some(Request { form: Form::Watched, steps: [&answered[1].steps[..], &multi.steps].concat(), ..multi })
     }
 
-    /// Sends `requests` in one pipeline, if there is a connection, and adds them to the history.
-    fn perform(&mut self, requests: Vec<Request>) -> Vec<Operation> {
-        let (shared, Some(connection)) = (&*self.shared, &mut self.connection) else { return Vec::new() };
+    /// Sends `requests` in one pipeline, and adds them to the history. `None` if the connection has broken.
+    fn perform(&mut self, requests: Vec<Request>) -> Option<Vec<Operation>> {
+        let Session { stage, connection, node, .. } = self;
         let commands = requests.iter().flat_map(|request| &request.commands);
-        let (bytes, sent_us) =
-            (commands.flat_map(|command| encode(command)).collect::<Vec<u8>>(), shared.now_us());
-        let mut broken = connection.client.send_raw(&bytes).err().map(|error| error.kind());
+        let bytes = commands.flat_map(|command| encode(command)).collect();
+        let sent_us = stage.now_us();
+        let mut is_open = connection.send_raw(bytes).is_some();
         let mut operations = Vec::new();
         for mut request in requests {
-            let receive = || connection.last_reply(request.commands.len()).map_err(|error| error.kind());
-            let reply = broken.map_or_else(receive, Err);
-            broken = reply.as_ref().err().copied();
-            let life = shared.nodes[connection.node].1.load(Ordering::SeqCst);
-            let has_ended = life != connection.life || life % 2 == 1;
+            let reply = if is_open { connection.last_of(request.commands.len()) } else { None };
+            is_open = reply.is_some();
             let outcome = match &reply {
-                Ok(reply) => request.note(reply).unwrap_or(Outcome::Failed),
-                Err(error) if has_ended && *error != io::ErrorKind::TimedOut => Outcome::Unknown,
-                Err(_) => Outcome::Unanswered,
+                Some(reply) => request.note(reply).unwrap_or(Outcome::Failed),
+                None if connection.has_lost_its_node() => Outcome::Unknown,
+                None => Outcome::Unanswered,
             };
-            let mut note = format!("{:?} at node {}", request.form, connection.node);
-            if outcome != Outcome::Done {
-                note += &reply.map_or_else(|error| format!(": {error}"), |reply| format!(": {reply}"));
+            let mut note = format!("{:?} at node {node}", request.form);
+            if outcome != Outcome::Done
+                && let Some(reply) = reply
+            {
+                note += &format!(": {reply}");
+                if outcome == Outcome::Unknown {
+                    connection.record(Cause::Error(reply.to_string()));
+                }
             }
-            let (steps, follows, answered_us) = (request.steps, Vec::new(), shared.now_us());
+            let (steps, follows, answered_us) = (request.steps, Vec::new(), stage.now_us());
             operations.push(Operation { note, steps, follows, sent_us, answered_us, outcome });
         }
-        if broken.is_some() {
-            self.connection = None;
-        }
-        let mut history = shared.history.lock().expect("nobody panics");
+        let is_sharded = stage.workload.placement != Placement::Unsharded;
+        let history = &mut stage.history().operations;
         let first = history.len();
         for (at, operation) in operations.iter().enumerate() {
             // A sharded database keeps the order of a pipeline for each key.
-            let is_ordered =
-                |earlier: &usize| !shared.is_sharded || share_a_list(&operations[*earlier], operation);
+            let is_ordered = |earlier: &usize| !is_sharded || share_a_list(&operations[*earlier], operation);
             let follows = (0..at).filter(is_ordered).map(|earlier| first + earlier).collect();
-            history.push(Operation { follows, ..operation.clone() });
+            let note = format!("#{} {}", first + at, operation.note);
+            history.push(Operation { note, follows, ..operation.clone() });
         }
-        operations
+        is_open.then_some(operations)
     }
 }
 
 fn share_a_list(one: &Operation, other: &Operation) -> bool {
     let mut lists = one.steps.iter().filter_map(Step::list);
     lists.any(|list| other.steps.iter().any(|step| step.list() == Some(list)))
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn sharded_lists_are_strictly_serializable_under_faults() {
+        run(Placement::Sharded, Mix::Even, Links::Direct);
+    }
+
+    #[test]
+    fn unsharded_lists_are_strictly_serializable_under_faults() {
+        run(Placement::Unsharded, Mix::Even, Links::Direct);
+    }
+
+    #[test]
+    fn lists_are_strictly_serializable_while_regions_come_and_go_under_faults() {
+        run(Placement::Changing, Mix::Even, Links::Direct);
+    }
+
+    #[test]
+    fn distant_lists_are_strictly_serializable_under_faults() {
+        run(Placement::Sharded, Mix::Even, Links::Distant);
+    }
+
+    #[test]
+    fn hot_lists_are_strictly_serializable_under_faults() {
+        run(Placement::Sharded, Mix::Hot, Links::Direct);
+    }
+
+    #[test]
+    fn distant_hot_lists_are_strictly_serializable_under_faults() {
+        run(Placement::Sharded, Mix::Hot, Links::Distant);
+    }
+
+    #[test]
+    fn long_pipelines_are_strictly_serializable_under_faults() {
+        run(Placement::Sharded, Mix::Long, Links::Direct);
+    }
+
+    #[test]
+    fn long_pipelines_are_strictly_serializable_while_distant_regions_come_and_go_under_faults() {
+        run(Placement::Changing, Mix::Long, Links::Distant);
+    }
+
+    #[test]
+    fn local_reads_are_strictly_serializable_under_faults() {
+        run(Placement::Sharded, Mix::Reading, Links::Direct);
+    }
+
+    #[test]
+    fn local_reads_are_strictly_serializable_while_distant_regions_come_and_go_under_faults() {
+        run(Placement::Changing, Mix::Reading, Links::Distant);
+    }
+
+    #[test]
+    #[should_panic = "Cycle"]
+    fn planted_stale_reads_are_found() {
+        run(Placement::Sharded, Mix::Stale, Links::Distant);
+    }
 }

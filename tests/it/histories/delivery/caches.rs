@@ -2,32 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::Scope;
 use std::time::Duration;
 
 use fastrand::Rng;
 use shoal_testkit::Value;
 
 use super::checker::caches::{Cache, Held, Mode, Step};
-use super::stage::{Connection, NODES, Stage, repeat, rest};
+use super::{Run, Stage};
+use crate::asking::ask;
 use crate::harness::text;
-use crate::messages::ask;
+use crate::histories::connection::Connection;
+use crate::histories::driver::{Role, rest};
+use crate::histories::nodes::NODES;
 use crate::messages::shapes::Shape;
 
 const PREFIX: &str = "counter:";
 
-pub fn start<'s>(scope: &'s Scope<'s, '_>, stage: &'s Stage, rng: &mut Rng) {
+pub(super) fn start(run: &Run) {
     for node in 0..NODES {
         for mode in [Mode::Default, Mode::Broadcast, Mode::Redirect] {
-            let rng = rng.fork();
-            scope.spawn(move || {
-                repeat(&stage.stop_listening, rng, |rng| {
-                    let mut session = Session::open(stage, node, mode, rng)?;
-                    let end = session.run(rng);
-                    session.record(Step::Emptied);
-                    end
-                })
+            run.spawn(Role::Listener, move |stage, rng| {
+                let mut session = Session::open(stage, node, mode, rng)?;
+                let end = session.run(rng);
+                session.record(Step::Emptied);
+                end
             });
         }
     }
@@ -43,7 +41,7 @@ fn count(reply: &Value) -> u64 {
     if reply.text().is_none() { 0 } else { text(reply).parse().expect("a number") }
 }
 
-pub fn read_counters(stage: &Stage) -> BTreeMap<u64, u64> {
+pub(super) fn read_counters(stage: &Stage) -> BTreeMap<u64, u64> {
     let keys: Vec<String> = (0..in_use(stage).end).map(|key| format!("{PREFIX}{key}")).collect();
     let values = ask(&mut stage.observer(), &format!("MGET {}", keys.join(" ")));
     (0..).zip(values.items().iter().map(count)).collect()
@@ -61,7 +59,7 @@ struct Session<'s> {
 
 impl<'s> Session<'s> {
     fn open(stage: &'s Stage, node: usize, mode: Mode, rng: &mut Rng) -> Option<Session<'s>> {
-        let mut connection = stage.connect_listener(node)?;
+        let mut connection = stage.connect(node)?.listening();
         connection.ask("HELLO 3")?;
         let mut target = None;
         let options = match mode {
@@ -69,7 +67,7 @@ impl<'s> Session<'s> {
             Mode::Broadcast => format!("BCAST PREFIX {PREFIX}"),
             Mode::Redirect => {
                 let other = (node + rng.usize(1..NODES)) % NODES;
-                let target = target.insert(stage.connect_listener(other)?);
+                let target = target.insert(stage.connect(other)?.listening());
                 let id = target.ask("CLIENT ID")?.int().expect("a number");
                 target.ask("SUBSCRIBE __redis__:invalidate")?;
                 connection.depend_on(other);
@@ -84,7 +82,7 @@ impl<'s> Session<'s> {
     }
 
     fn run(&mut self, rng: &mut Rng) -> Option<()> {
-        while !self.stage.stop_listening.load(Relaxed) {
+        while self.stage.runs(Role::Listener) {
             rest(rng, 30);
             self.take_pushes(Duration::from_millis(1))?;
             let key = rng.u64(in_use(self.stage));
@@ -92,7 +90,7 @@ impl<'s> Session<'s> {
             if !self.held.contains_key(&key) {
                 let value = count(&self.exchange(&[format!("GET {name}")])?);
                 self.record(Step::Read { key, value });
-            } else if rng.bool() && !self.stage.stop_writing.load(Relaxed) {
+            } else if rng.bool() && self.stage.runs(Role::Worker) {
                 let shape = rng.choice(Shape::ALL).expect("there are some");
                 self.exchange(&shape.lines(&[&name], &[format!("INCR {name}")]))?;
                 // Redis puts the invalidation behind the reply, in the same packet.

@@ -7,6 +7,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use crate::histories::connection::Incident;
 use crate::histories::nodes::Fault;
 use messages::MessageId;
 
@@ -15,7 +16,6 @@ use messages::MessageId;
 pub struct History {
     /// The faults, which do not overlap, in their order.
     pub incidents: Vec<Incident>,
-    pub breaks: Vec<Break>,
     pub messages: BTreeMap<MessageId, messages::Message>,
     pub subscriptions: Vec<messages::Subscription>,
     /// Whether a read that began after a message had arrived saw that message's write.
@@ -33,58 +33,6 @@ pub struct History {
     pub kept: Vec<u64>,
 }
 
-#[derive(Debug)]
-pub struct Incident {
-    pub fault: Fault,
-    pub node: usize,
-    pub began_us: u64,
-    /// When the process had got its signal.
-    pub struck_us: u64,
-    /// When the node ran again.
-    pub ended_us: u64,
-}
-
-/// A connection that was closed, got an error, or got no reply.
-#[derive(Debug)]
-pub struct Break {
-    /// Its own node, and with REDIRECT that of its partner.
-    pub nodes: Vec<usize>,
-    /// Whether it subscribed or tracked keys.
-    pub is_listener: bool,
-    pub at_us: u64,
-    /// `None` if no reply came.
-    pub error: Option<String>,
-    /// Its last pipeline.
-    pub sent: String,
-}
-
-impl Break {
-    fn last_incident<'h>(&self, history: &'h History) -> Option<&'h Incident> {
-        history.incidents.iter().rfind(|incident| incident.began_us <= self.at_us)
-    }
-
-    pub fn follows_own_fault(&self, history: &History) -> bool {
-        self.last_incident(history).is_some_and(|it| {
-            self.nodes.contains(&it.node) && !matches!(it.fault, Fault::Move | Fault::Drain)
-        })
-    }
-
-    fn anomaly(&self, history: &History) -> Option<Anomaly> {
-        let incident = self.last_incident(history);
-        // Nobody can tell what a silent node has yet to send, so the others may close their listeners.
-        let may_have_missed =
-            self.is_listener && incident.is_some_and(|it| matches!(it.fault, Fault::Pause | Fault::Hang));
-        let kind = match &self.error {
-            None => Kind::Unanswered,
-            Some(_) if self.follows_own_fault(history) || may_have_missed => return None,
-            Some(_) if self.is_listener => Kind::BystanderClosed,
-            Some(_) => Kind::BystanderFailed,
-        };
-        let Break { nodes, at_us, error, sent, .. } = self;
-        Some(kind.of(format!("{error:?} at {at_us}, nodes {nodes:?}, after {incident:?}: {sent}")))
-    }
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Done,
@@ -95,12 +43,6 @@ pub enum Outcome {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
-    /// A request got no reply, and its connection stayed open.
-    Unanswered,
-    /// A subscriber or a caching client was closed or refused, although its node had no fault.
-    BystanderClosed,
-    /// Any other client was closed or got an error, although its node had no fault.
-    BystanderFailed,
     /// A write was acknowledged and is missing, or was aborted and is there, or is there twice.
     WrongEffect,
     /// A subscriber that was closed lacks a message, and has a later one of the same publisher.
@@ -135,6 +77,5 @@ pub struct Anomaly {
 
 /// All anomalies of a finished history, apart from [stale values](caches::stale).
 pub fn check(history: &History) -> Vec<Anomaly> {
-    let breaks = history.breaks.iter().filter_map(|broken| broken.anomaly(history));
-    breaks.chain(messages::check(history)).chain(caches::check(history)).chain(jobs::check(history)).collect()
+    messages::check(history).into_iter().chain(caches::check(history)).chain(jobs::check(history)).collect()
 }

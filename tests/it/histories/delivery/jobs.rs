@@ -1,16 +1,16 @@
 //! Producers, and consumers that block for their jobs and sometimes hang up.
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::Scope;
 use std::time::Duration;
 
 use fastrand::Rng;
 use shoal_testkit::Value;
 
 use super::checker::jobs::{BrokenWait, Delivery, Job, Queue};
-use super::stage::{NODES, Stage, repeat, rest};
+use super::{Run, Stage};
+use crate::asking::ask;
 use crate::harness::text;
-use crate::messages::ask;
+use crate::histories::driver::{Role, rest};
+use crate::histories::nodes::NODES;
 use crate::messages::shapes::Shape;
 
 /// The queues for which each kind of consumer waits.
@@ -28,23 +28,15 @@ fn key(queue: Queue) -> String {
     format!("jobs:{queue:?}")
 }
 
-pub fn prepare(stage: &Stage) {
-    ask(&mut stage.observer(), &format!("XGROUP CREATE {} workers 0 MKSTREAM", key(Queue::Stream)));
-}
-
-pub fn start_producers<'s>(scope: &'s Scope<'s, '_>, stage: &'s Stage, rng: &mut Rng) {
+pub(super) fn start(run: &Run) {
+    ask(&mut run.stage.observer(), &format!("XGROUP CREATE {} workers 0 MKSTREAM", key(Queue::Stream)));
     // One for each queue, so that the others get jobs while one waits for a failover.
     for queue in QUEUES {
-        let rng = rng.fork();
-        scope.spawn(move || repeat(&stage.stop_writing, rng, |rng| produce(stage, queue, rng)));
+        run.spawn(Role::Worker, move |stage, rng| produce(stage, queue, rng));
     }
-}
-
-pub fn start_consumers<'s>(scope: &'s Scope<'s, '_>, stage: &'s Stage, rng: &mut Rng) {
     for node in 0..NODES {
         for queues in KINDS {
-            let rng = rng.fork();
-            scope.spawn(move || repeat(&stage.stop_consuming, rng, |rng| consume(stage, node, queues, rng)));
+            run.spawn(Role::Consumer, move |stage, rng| consume(stage, node, queues, rng));
         }
     }
 }
@@ -55,7 +47,7 @@ fn produce(stage: &Stage, queue: Queue, rng: &mut Rng) -> Option<()> {
     rest(rng, 600);
     let mut node = rng.usize(..NODES);
     // A hung node would soon hold all producers, and no job would be pushed while its consumers seem to wait.
-    if *stage.victim() == Some(node) {
+    if stage.timeline.has_fault(node) {
         node = (node + 1) % NODES;
     }
     let mut connection = stage.connect(node)?;
@@ -90,7 +82,7 @@ fn pop(queues: &[Queue], timeout_ms: u32) -> String {
 
 fn consume(stage: &Stage, node: usize, queues: &'static [Queue], rng: &mut Rng) -> Option<()> {
     let mut connection = stage.connect(node)?;
-    while !stage.stop_consuming.load(Relaxed) {
+    while stage.runs(Role::Consumer) {
         // Short waits end while jobs arrive, and long ones outlast a failover.
         let timeout_ms = if rng.u8(..4) == 0 { 20 } else { 8000 };
         let mut wait = BrokenWait { node, queues, sent_us: stage.now_us(), ended_us: 0, has_hung_up: false };
@@ -127,7 +119,7 @@ fn jobs_in(reply: &Value) -> Vec<u64> {
 }
 
 /// Records which jobs are still queued, and which BLMOVE has kept.
-pub fn read_remains(stage: &Stage) {
+pub(super) fn read_remains(stage: &Stage) {
     let mut client = stage.observer();
     for queue in QUEUES {
         let line = match queue {

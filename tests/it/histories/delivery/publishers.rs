@@ -4,17 +4,17 @@
 //! own, which causes a keyspace event. The text of a message is `name#number`, and tells where to find its write.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::Scope;
 
 use fastrand::Rng;
 use shoal_testkit::Value;
 
 use super::checker::Outcome;
 use super::checker::messages::{Message, MessageId, Topic};
-use super::stage::{NODES, Stage, repeat, rest};
+use super::{Run, Stage};
+use crate::asking::ask;
 use crate::harness::text;
-use crate::messages::ask;
+use crate::histories::driver::{Role, rest};
+use crate::histories::nodes::NODES;
 use crate::messages::shapes::Shape;
 
 const PUBLISHERS: usize = 6;
@@ -22,10 +22,9 @@ const LISTS: usize = 12;
 /// So many of the lists get most writes.
 const HOT_LISTS: usize = 2;
 
-pub fn start<'s>(scope: &'s Scope<'s, '_>, stage: &'s Stage, rng: &mut Rng) {
+pub(super) fn start(run: &Run) {
     for number in 0..PUBLISHERS {
-        let rng = rng.fork();
-        scope.spawn(move || repeat(&stage.stop_writing, rng, |rng| publish(stage, number % NODES, rng)));
+        run.spawn(Role::Worker, move |stage, rng| publish(stage, number % NODES, rng));
     }
 }
 
@@ -93,7 +92,7 @@ fn publish(stage: &Stage, node: usize, rng: &mut Rng) -> Option<()> {
     let mut connection = stage.connect(node)?;
     let publisher = stage.number();
     let mut place = 0;
-    while !stage.stop_writing.load(Relaxed) {
+    while stage.runs(Role::Worker) {
         rest(rng, 40);
         let count = if rng.bool() { 1 } else { rng.usize(2..6) };
         let requests: Vec<Request> = (0..count).flat_map(|_| draw(stage.number(), rng)).collect();
@@ -128,7 +127,7 @@ fn publish(stage: &Stage, node: usize, rng: &mut Rng) -> Option<()> {
 }
 
 /// Records which writes have taken effect.
-pub fn read_effects(stage: &Stage) {
+pub(super) fn read_effects(stage: &Stage) {
     let mut client = stage.observer();
     let mut numbers =
         |line: &str| Vec::from_iter(ask(&mut client, line).items().iter().map(|it| number_in(&text(it))));

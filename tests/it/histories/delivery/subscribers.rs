@@ -1,8 +1,6 @@
 //! Subscribers of each kind at each node, which subscribe again when they are closed.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread::Scope;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -10,8 +8,10 @@ use shoal_testkit::Value;
 
 use super::checker::messages::{MessageId, Subscription, Topic};
 use super::publishers::{number_in, proof_of};
-use super::stage::{NODES, Stage, repeat};
+use super::{Run, Stage};
 use crate::harness::text;
+use crate::histories::driver::Role;
+use crate::histories::nodes::NODES;
 
 const KINDS: [&[&str]; 5] = [
     &["SUBSCRIBE news"],
@@ -24,21 +24,17 @@ const KINDS: [&[&str]; 5] = [
 /// A message that has just arrived, and the request that reads its write.
 type Receipt = (MessageId, String);
 
-pub fn start<'s>(scope: &'s Scope<'s, '_>, stage: &'s Stage, rng: &mut Rng) {
+pub(super) fn start(run: &Run) {
     // Reads wait during a failover. They have their own threads, so that a subscriber notices at once when it is closed.
     let readers: [SyncSender<Receipt>; NODES] = std::array::from_fn(|node| {
         let (reader, receipts) = sync_channel(0);
-        let rng = rng.fork();
-        scope.spawn(move || repeat(&stage.stop_listening, rng, |_| read(stage, node, &receipts)));
+        run.spawn(Role::Listener, move |stage, _| read(stage, node, &receipts));
         reader
     });
     for node in 0..NODES {
         for lines in KINDS {
             let readers = readers.clone();
-            let rng = rng.fork();
-            scope.spawn(move || {
-                repeat(&stage.stop_listening, rng, |rng| listen(stage, node, lines, &readers, rng))
-            });
+            run.spawn(Role::Listener, move |stage, rng| listen(stage, node, lines, &readers, rng));
         }
     }
 }
@@ -58,7 +54,7 @@ fn listen(
     readers: &[SyncSender<Receipt>],
     rng: &mut Rng,
 ) -> Option<()> {
-    let mut connection = stage.connect_listener(node)?;
+    let mut connection = stage.connect(node)?.listening();
     connection.ask(&format!("HELLO {}", rng.u8(2..=3)))?;
     connection.send(lines)?;
     let index = {
@@ -67,7 +63,7 @@ fn listen(
         subscriptions.len() - 1
     };
     let mut unconfirmed = lines.len();
-    while !stage.stop_listening.load(Relaxed) {
+    while stage.runs(Role::Listener) {
         let next = if unconfirmed > 0 {
             connection.receive().map(Some)
         } else {

@@ -99,32 +99,6 @@ fn a_message_and_its_write_go_together() {
 }
 
 #[test]
-fn clients_of_other_nodes_must_not_notice_a_stop_or_a_kill() {
-    let closed = |fault, node| History {
-        incidents: vec![incident(fault, node)],
-        breaks: vec![Break {
-            nodes: vec![0],
-            is_listener: true,
-            at_us: 40,
-            error: Some("closed".into()),
-            sent: String::new(),
-        }],
-        ..History::default()
-    };
-    for fault in [Fault::Stop, Fault::Kill] {
-        assert_eq!(found(closed(fault, 0), |_| ()), []);
-        assert_eq!(found(closed(fault, 1), |_| ()), [Kind::BystanderClosed]);
-        assert_eq!(found(closed(fault, 0), |it| it.breaks[0].at_us = 10), [Kind::BystanderClosed]);
-        assert_eq!(found(closed(fault, 0), |it| it.breaks[0].error = None), [Kind::Unanswered]);
-    }
-    assert_eq!(found(closed(Fault::Pause, 1), |_| ()), []);
-    assert_eq!(
-        found(closed(Fault::Pause, 1), |it| it.breaks[0].is_listener = false),
-        [Kind::BystanderFailed]
-    );
-}
-
-#[test]
 fn late_and_missing_invalidations_are_found() {
     let cache = |steps: &[Step]| History {
         caches: vec![Cache { node: 0, mode: Mode::Default, steps: steps.to_vec() }],
