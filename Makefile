@@ -113,7 +113,7 @@ test-sessions:
 	cargo test --features tower-sessions $(UNOPTIMISED) --doc SessionStore
 
 # A rolling upgrade from the previous release, if this clone has its commit.
-PREVIOUS ?= 0effc3c7
+PREVIOUS ?= 757a353b
 
 test-upgrade:
 	if git cat-file -e $(PREVIOUS)^{commit}; then \

@@ -1,13 +1,14 @@
 //! Clusters in which this release meets the previous one. `SHOAL_PREVIOUS` is the path of that release's binary;
 //! `make test-upgrade` builds it.
 
+mod just_started;
 mod under_load;
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use shoal_testkit::server::{Place, free_port};
@@ -41,12 +42,12 @@ impl Seat {
     }
 
     /// Starts a node, and waits until it has loaded its files.
-    fn start_with(&self, binary: &Path, seed: &Seat, persistence: &[&str]) -> Server {
+    fn start_with(&self, binary: &Path, seed: &Seat, directives: &[&str]) -> Server {
         let mut command = Command::new(binary);
         self.place.tell(&mut command);
         command.args(["--workers", "2", "--memcached-port", &self.memcached.port().to_string()]);
         command.args(["--admin-port", &self.admin.port().to_string(), "--cluster-lease-time", "2000"]);
-        command.args(persistence);
+        command.args(directives);
         if seed.place.addr != self.place.addr {
             command.args(["--join", &seed.place.addr.to_string()]);
         }
@@ -65,6 +66,15 @@ impl Seat {
         stream.write_all(b"GET /health/safe HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut response)?;
         Ok(response.starts_with("HTTP/1.1 200"))
+    }
+}
+
+/// Stops the clients, also if the test fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
     }
 }
 
@@ -112,9 +122,8 @@ fn both_releases_share_warm_mode() {
     eventually("they make it up", || says(&upstream, &get) == r#"[nil nil "3"]"#);
 }
 
-/// The older nodes cannot score, so all keep to the order of the keys until the last of them is gone.
 #[test]
-fn searches_are_complete_during_an_upgrade_and_ranked_after_it() {
+fn searches_are_complete_and_ranked_during_an_upgrade() {
     let Some(previous) = previous() else { return };
     let seats = [(); 3].map(|()| Seat::new());
     let mut cluster = Cluster { nodes: seats.iter().map(|seat| seat.start(&previous, &seats[0])).collect() };
@@ -128,7 +137,7 @@ fn searches_are_complete_during_an_upgrade_and_ranked_after_it() {
         for node in &cluster.nodes {
             assert_eq!(
                 says(node, "FT.SEARCH notes socks RETURN 1 none LIMIT 150 2"),
-                r#"[:200 "150" [] "151" []]"#
+                r#"[:200 "49" [] "48" []]"#
             );
         }
         signal(&cluster.nodes[at], "TERM");
@@ -281,7 +290,8 @@ fn clients_wait_for_keys_of_the_other_release() {
         let ([list, stream], own) = (["list", "stream"].map(|name| key_at(far, name)), key_at(near, "own"));
         let (push, add) = (format!("RPUSH {list} job"), format!("XADD {stream} * job 1"));
         let (mut client, mut producer) = (near.connect(), far.connect());
-        assert!(client.line(&format!("ITEM.LOCK {list} 1 CREATE TAGS 1 t")).expect("a reply").is_error());
+        let lock = key_at(far, "lock");
+        assert!(!client.line(&format!("ITEM.LOCK {lock} 1 CREATE TAGS 1 t")).expect("a reply").is_error());
         assert!(client.line(&format!("BLPOP {list} 0.05")).is_ok_and(|reply| reply.text().is_none()));
         for (wait, give) in [
             (format!("XREAD BLOCK 0 STREAMS {stream} $"), &add),

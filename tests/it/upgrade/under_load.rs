@@ -9,7 +9,7 @@ use std::time::Duration;
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Value, memcache};
 
-use super::{Seat, number, previous};
+use super::{Seat, Stop, number, previous};
 use crate::harness::cluster::{Cluster, SETTLES, signal};
 use crate::harness::{BINARY, text};
 
@@ -301,15 +301,6 @@ fn work(number: usize, seat: &Seat, rounds: &AtomicU64, stop: &AtomicBool) -> Re
         report.errors.push(format!("client {number} has not heard all others"));
     }
     report
-}
-
-/// Stops the clients, also if the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, SeqCst);
-    }
 }
 
 #[test]
