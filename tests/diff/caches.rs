@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use shoal::engine::table;
 use shoal_testkit::resp::{Client, PATIENCE};
-use shoal_testkit::{Server, Value};
+use shoal_testkit::{Server, Value, stalls};
 
 use crate::blocks::{self, Block, Request, is_key};
 use crate::cluster::{SHARDED, exchange, shown, three_nodes, transcript, tune};
@@ -24,6 +24,11 @@ use crate::reference::Reference;
 
 /// Selects each database that a sequence may have used.
 pub const SELECTS: [&str; 4] = ["SELECT 0", "SELECT 1", "SELECT 2", "SELECT 15"];
+
+/// The least time that changes a reply: a reader has so long to refill a stale value, and lifetimes may differ by as much.
+const MARGIN: Duration = Duration::from_secs(1);
+/// The machine is busy if [`stalls::watch`] measures this delay. It is less than a stall, as the delays of a sequence add up.
+const BUSY: Duration = Duration::from_millis(50);
 
 /// The values of each setting. Nothing ends or is evicted by itself during a sequence.
 const SETTINGS: &[(&str, &[&str])] = &[
@@ -150,16 +155,18 @@ impl Servers {
         Sequence { caches, resp: 2 + (seed % 2) as u8, blocks }
     }
 
-    /// The first difference that a sequence shows each time. A busy machine causes others now and then, as a stale
-    /// value is refilled by the clock, and lifetimes are compared by it.
+    /// The first difference that a sequence shows. It is played again only if it has outlasted [`MARGIN`] on a busy machine.
     pub fn find(&self, sequence: &Sequence) -> io::Result<Option<Difference>> {
-        let Some(found) = self.play(sequence)? else { return Ok(None) };
-        for _ in 0..2 {
-            if self.play(sequence)?.is_none_or(|again| again.kind != found.kind) {
-                return Ok(None);
+        for _ in 1..stalls::RUNS {
+            let began = Instant::now();
+            let (found, delay) = stalls::watch(|| self.play(sequence));
+            let Some(found) = found? else { return Ok(None) };
+            if delay < BUSY || began.elapsed() < MARGIN {
+                return Ok(Some(found));
             }
+            stalls::report_repeat(&format!("a difference in {}", found.kind), delay);
         }
-        Ok(Some(found))
+        self.play(sequence)
     }
 
     /// Reports a difference with the shortest sequence found for it in a limited time.

@@ -8,7 +8,8 @@ use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, Value};
 
 use crate::harness::cluster::{
-    Cluster, key_at, member, member_with, member_without_password, signal, write_through_all,
+    Cluster, Writer, assert_no_errors, assert_nothing_lost, key_at, member, member_with,
+    member_without_password, signal, write_through_all,
 };
 use crate::harness::text;
 
@@ -586,8 +587,9 @@ mod long {
     #[test]
     fn a_script_may_take_longer_than_a_lease_while_others_write() {
         repeat_if_stalled(|| {
-            let cluster = Cluster::start(3);
-            let (_, writers) = write_through_all(&cluster, "w", 4);
+            // The writers would rightly get BUSY if a slow machine took five seconds for a script.
+            let cluster = Cluster::start_with(3, &["--busy-reply-threshold", "60000"]);
+            let (prefixes, writers) = write_through_all(&cluster, "w", 4);
             let mut client = cluster.nodes[0].connect();
             // This takes a second on an idle machine. The script cannot measure the time, which does not advance
             // while it runs.
@@ -608,9 +610,11 @@ mod long {
                     );
                 }
             }
-            for writer in writers {
-                writer.stop();
+            let written = Vec::from_iter(writers.into_iter().map(Writer::stop));
+            for (prefix, written) in prefixes.iter().zip(&written) {
+                assert_nothing_lost(&mut client, prefix, written);
             }
+            assert_no_errors(&cluster, &written);
         });
     }
 }

@@ -25,7 +25,8 @@ pub fn seconds() -> u64 {
 }
 
 pub fn run<W: Workload + Clone>(workload: W, setup: Setup, faults: Faults) {
-    // Two such clusters would keep each other from renewing their leases on a small machine.
+    // Two such clusters would keep each other from renewing their leases on a small machine. This lock is for `cargo test`.
+    // nextest gives each test a process, so every caller must also be in the group `histories` of `.config/nextest.toml`.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
     repeat_if_stalled(|| {

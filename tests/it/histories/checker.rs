@@ -37,10 +37,8 @@ pub enum Outcome {
     Done,
     /// The reply says that it had no effect.
     Refused,
-    /// The reply says so, or the client's node has ended.
+    /// It got no reply, or the error of an outage. `connection.rs` judges whether a fault explains that.
     Unknown,
-    /// No reply came, or the connection was closed, although the node ran.
-    Unanswered,
     /// It got an error that no single failure excuses.
     Failed,
 }
@@ -71,7 +69,6 @@ pub struct End {
 /// What is wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    Unanswered,
     Failed,
     /// An acknowledged write is missing.
     Lost,
@@ -109,7 +106,7 @@ pub fn check(history: &[Operation], end: &End) -> Vec<Anomaly> {
     checker.check_origins();
     checker.check_queues();
     // An order means nothing if elements are missing or ambiguous.
-    if checker.found.iter().all(|anomaly| matches!(anomaly.kind, Kind::Unanswered | Kind::Failed)) {
+    if checker.found.iter().all(|anomaly| anomaly.kind == Kind::Failed) {
         checker.check_order();
     }
     checker.found
@@ -216,7 +213,6 @@ impl<'a> Checker<'a> {
     fn check_outcome(&mut self, at: usize) {
         let (operation, has_run) = (&self.history[at], self.has_run(at));
         match operation.outcome {
-            Outcome::Unanswered => self.report(Kind::Unanswered, "no reply".into(), &[at]),
             Outcome::Failed => self.report(Kind::Failed, "an error".into(), &[at]),
             Outcome::Refused if has_run => return self.report(Kind::NotRefused, "it has run".into(), &[at]),
             Outcome::Done | Outcome::Refused | Outcome::Unknown => {}

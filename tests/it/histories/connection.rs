@@ -1,7 +1,8 @@
 //! Connections that record how they break, and the rule for when they may.
 //!
 //! Every request gets a reply unless its connection is closed. Only a fault that the test has caused at a client's own node
-//! explains an error or a closed connection: the clients of other nodes notice nothing but a delay.
+//! explains an error or a closed connection: the clients of other nodes notice nothing but a delay. It explains only the
+//! errors of an outage, and only on connections that were opened before the cluster was whole again.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,12 +15,17 @@ use shoal_testkit::resp::Client;
 use super::nodes::{Fault, PATIENCE};
 use crate::messages::shapes::pipeline;
 
+/// How long a node may take after a pause to reach the others again.
+pub const RETURN_US: u64 = 1_000_000;
+
 /// The faults and the broken connections of a run, in their order. Times count from its start.
 #[derive(Debug)]
 pub struct Timeline {
     began: Instant,
     pub incidents: Mutex<Vec<Incident>>,
-    pub breaks: Mutex<Vec<Break>>,
+    breaks: Mutex<Vec<Break>>,
+    /// When the cluster was whole after the last fault; `u64::MAX` until then.
+    whole_us: Mutex<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -38,6 +44,7 @@ pub struct Break {
     pub cause: Cause,
     /// Its nodes, its time and its last pipeline.
     pub details: String,
+    pub has_lost_its_node: bool,
     is_explained: bool,
 }
 
@@ -54,14 +61,39 @@ impl Cause {
         match self {
             Cause::NoReply => false,
             Cause::Closed(_) => true,
-            Cause::Error(reply) => reply.starts_with("-UNKNOWN ") || reply.starts_with("-CLUSTERDOWN "),
+            Cause::Error(_) => self.is_error("UNKNOWN ") || self.is_error("CLUSTERDOWN "),
         }
+    }
+
+    /// Whether a fault can cause it, given whether that ends a process.
+    fn may_follow_a_fault(&self, ends_process: bool) -> bool {
+        self.may_follow_a_stall()
+            || ends_process && self.is_error("LOADING ")
+            // The target of `CLIENT TRACKING ON REDIRECT` has gone with its node, or was closed as a listener.
+            || self.is_error("ERR The client ID you want redirect to does not exist")
+    }
+
+    /// Whether it is an error other than UNKNOWN.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Cause::Error(_)) && !self.is_error("UNKNOWN ")
+    }
+
+    /// Whether it is an error that begins with `start`, or an EXEC that was refused for such an error.
+    fn is_error(&self, start: &str) -> bool {
+        let Cause::Error(reply) = self else { return false };
+        let text = reply.trim_start_matches('-');
+        text.trim_start_matches("EXECABORT Transaction discarded because of: ").starts_with(start)
     }
 }
 
 impl Timeline {
     pub(super) fn new() -> Timeline {
-        Timeline { began: Instant::now(), incidents: Mutex::default(), breaks: Mutex::default() }
+        Timeline {
+            began: Instant::now(),
+            incidents: Mutex::default(),
+            breaks: Mutex::default(),
+            whole_us: Mutex::default(),
+        }
     }
 
     pub fn now_us(&self) -> u64 {
@@ -71,6 +103,7 @@ impl Timeline {
     /// Announces a fault, before it is caused.
     pub fn begin(&self, fault: Fault, node: usize) {
         let began_us = self.now_us();
+        *self.whole_us.lock() = u64::MAX;
         self.incidents.lock().push(Incident {
             fault,
             node,
@@ -90,6 +123,24 @@ impl Timeline {
         self.incidents.lock().last_mut().expect("it has begun").ended_us = self.now_us();
     }
 
+    /// Records that the cluster is whole after the last fault.
+    pub fn recover(&self) {
+        let last = self.incidents.lock().last().cloned().expect("it has begun");
+        // After a pause of about one lease, the cluster may look whole before it has acted on the lapse.
+        let returned_us =
+            if last.fault == Fault::Pause { last.ended_us.saturating_add(RETURN_US) } else { 0 };
+        *self.whole_us.lock() = self.now_us().max(returned_us);
+    }
+
+    /// Lets no fault explain these of the breaks so far, for a workload with a stricter rule.
+    pub fn forbid(&self, is_forbidden: impl Fn(&Break) -> bool) {
+        for broken in self.breaks.lock().iter_mut() {
+            if is_forbidden(broken) {
+                broken.is_explained = false;
+            }
+        }
+    }
+
     pub fn has_fault(&self, node: usize) -> bool {
         self.incidents.lock().iter().any(|it| it.node == node && it.ended_us == u64::MAX)
     }
@@ -98,12 +149,17 @@ impl Timeline {
         self.breaks.lock().iter().filter(|it| !it.is_explained).cloned().collect()
     }
 
-    /// Whether the last fault may break a connection that depends on these `nodes`.
-    fn may_break(&self, nodes: &[usize], is_listener: bool) -> bool {
+    /// Whether the last fault may break a `connection` in this way.
+    fn may_break(&self, connection: &Connection, cause: &Cause) -> bool {
+        let Connection { nodes, is_listener, opened_us, .. } = connection;
+        if *opened_us >= *self.whole_us.lock() {
+            return false;
+        }
         self.incidents.lock().last().is_some_and(|last| {
             let is_own = nodes.contains(&last.node) && !matches!(last.fault, Fault::Move | Fault::Drain);
             // Nobody can tell what a silent node has yet to send, so the others may close their listeners.
-            is_own || is_listener && matches!(last.fault, Fault::Pause | Fault::Hang)
+            let is_affected = is_own || *is_listener && matches!(last.fault, Fault::Pause | Fault::Hang);
+            is_affected && cause.may_follow_a_fault(last.fault.ends_process())
         })
     }
 }
@@ -159,7 +215,7 @@ impl<'t> Connection<'t> {
     }
 
     /// Whether the test has ended the process that it leads to, or is about to.
-    pub fn has_lost_its_node(&self) -> bool {
+    fn has_lost_its_node(&self) -> bool {
         let is_since = |it: &Incident| it.node == self.nodes[0] && it.ended_us >= self.opened_us;
         self.timeline.incidents.lock().iter().any(|it| it.fault.ends_process() && is_since(it))
     }
@@ -177,10 +233,15 @@ impl<'t> Connection<'t> {
     pub fn poll(&mut self, time: Duration) -> Option<Option<Value>> {
         let is_failure = |reply: &Value| reply.is_error() && !(self.is_accepted)(reply);
         match self.client.recv_within(time) {
-            Ok(Some(reply)) if is_failure(&reply) || reply.items().iter().any(is_failure) => {
-                self.broken(Cause::Error(reply.to_string()))
+            Ok(Some(reply)) => {
+                let failure = reply.items().iter().chain([&reply]).find(|part| is_failure(part));
+                let cause = failure.map(|error| Cause::Error(error.to_string()));
+                match cause {
+                    Some(cause) => self.broken(cause),
+                    None => Some(Some(reply)),
+                }
             }
-            Ok(reply) => Some(reply),
+            Ok(None) => Some(None),
             Err(error) => self.broken(Cause::Closed(error.kind())),
         }
     }
@@ -209,11 +270,12 @@ impl<'t> Connection<'t> {
 
     /// Records a failure, and whether a fault explains it.
     pub fn record(&self, cause: Cause) {
-        let Connection { timeline, nodes, is_listener, sent, .. } = self;
+        let Connection { timeline, nodes, sent, .. } = self;
+        let has_lost_its_node = self.has_lost_its_node();
         let is_explained =
-            cause != Cause::NoReply && (self.has_lost_its_node() || timeline.may_break(nodes, *is_listener));
+            has_lost_its_node && cause.may_follow_a_fault(true) || timeline.may_break(self, &cause);
         let details = format!("nodes {nodes:?} at {}: {}", timeline.now_us(), String::from_utf8_lossy(sent));
-        timeline.breaks.lock().push(Break { cause, details, is_explained });
+        timeline.breaks.lock().push(Break { cause, details, has_lost_its_node, is_explained });
     }
 }
 
@@ -221,10 +283,16 @@ impl<'t> Connection<'t> {
 fn only_a_fault_of_its_own_node_explains_a_break() {
     let server = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let closed = Cause::Closed(std::io::ErrorKind::UnexpectedEof);
+    let [unknown, loading, no_script] =
+        ["-UNKNOWN x", "-LOADING x", "-NOSCRIPT x"].map(|text| Cause::Error(text.into()));
     for (fault, node, is_listener, cause, is_explained) in [
         (Fault::Stop, 0, true, &closed, true),
         (Fault::Kill, 0, false, &closed, true),
         (Fault::Kill, 0, false, &Cause::NoReply, false),
+        (Fault::Kill, 0, false, &no_script, false),
+        (Fault::Kill, 0, false, &loading, true),
+        (Fault::Pause, 0, false, &loading, false),
+        (Fault::Pause, 0, false, &unknown, true),
         (Fault::Drain, 0, false, &closed, false),
         (Fault::Stop, 1, true, &closed, false),
         (Fault::Kill, 1, true, &closed, false),
@@ -239,5 +307,20 @@ fn only_a_fault_of_its_own_node_explains_a_break() {
         connection.record(cause.clone());
         let explained = Vec::from_iter(timeline.breaks.lock().iter().map(|it| it.is_explained));
         assert_eq!(explained, [false, is_explained], "{fault:?} {node} {cause:?}");
+    }
+}
+
+#[test]
+fn no_fault_explains_a_break_of_a_connection_to_the_recovered_cluster() {
+    let server = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let timeline = Timeline::new();
+    let open = || Connection::open(&timeline, 0, server.local_addr().unwrap()).expect("it listens");
+    timeline.begin(Fault::Isolate, 0);
+    let early = open();
+    timeline.end();
+    timeline.recover();
+    for (connection, unexplained) in [(early, 0), (open(), 1)] {
+        connection.record(Cause::Closed(std::io::ErrorKind::UnexpectedEof));
+        assert_eq!(timeline.unexplained_breaks().len(), unexplained);
     }
 }

@@ -194,7 +194,7 @@ impl<W: Workload> Run<W> {
         let mut is_only_disturbed = anomalies.lock().is_empty();
         for broken in timeline.unexplained_breaks() {
             is_only_disturbed &= broken.cause.may_follow_a_stall();
-            self.stage.report("broken connection", format!("{broken:?}"));
+            self.stage.report("broken connection", format!("{:?}, {}", broken.cause, broken.details));
         }
         let anomalies = anomalies.lock().clone();
         if anomalies.is_empty() {

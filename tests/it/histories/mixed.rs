@@ -11,7 +11,7 @@ use shoal_testkit::Value;
 
 use super::campaign::{self, Faults};
 use super::checker::{self, Element, End, Operation, Outcome, Step};
-use super::connection::{Cause, Connection};
+use super::connection::Connection;
 use super::driver::{Role, Run, Stage, Workload, count, rest};
 use super::nodes::{Fault, NODES, Setup};
 use super::serializable::elements;
@@ -113,11 +113,7 @@ impl Workload for Mixed {
             assert!(allowed.contains(&stored), "count{key} is {stored}, not of {allowed:?}");
         }
         // Even the node that has the fault refuses nothing.
-        for broken in stage.timeline.breaks.lock().iter() {
-            if let Cause::Error(reply) = &broken.cause {
-                assert!(reply.starts_with("-UNKNOWN "), "{reply}, {}", broken.details);
-            }
-        }
+        stage.timeline.forbid(|broken| broken.cause.is_refusal());
     }
 }
 

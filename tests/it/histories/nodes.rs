@@ -124,6 +124,7 @@ impl<'a> Nodes<'a> {
             timeline.end();
         }
         self.await_whole(&timeline.to_string());
+        timeline.recover();
     }
 
     fn cause<W: Workload>(&mut self, fault: Fault, victim: usize, run: &Run<W>, rng: &mut Rng) {

@@ -149,6 +149,9 @@ impl Workload for Lists {
 
     fn check(run: &Run<Self>, cluster: &Cluster) {
         let stage = &run.stage;
+        // Even the node that has the fault refuses nothing, and closes no connection while it runs.
+        stage.timeline.forbid(|broken| broken.cause.is_refusal());
+        stage.timeline.forbid(|broken| matches!(broken.cause, Cause::Closed(_)) && !broken.has_lost_its_node);
         Self::before_fault(stage, cluster);
         let mut history = stage.history();
         let mut client = stage.observer();
@@ -269,7 +272,9 @@ impl Request {
     /// Enters the results into the steps; `None` if the reply has another shape than they call for.
     fn note(&mut self, reply: &Value) -> Option<Outcome> {
         let (steps, replies) = match (self.form, reply) {
-            (_, Value::Error(text)) => return text.starts_with(b"UNKNOWN ").then_some(Outcome::Unknown),
+            (_, Value::Error(_)) => {
+                return Cause::Error(reply.to_string()).may_follow_a_stall().then_some(Outcome::Unknown);
+            }
             (Form::Watched, Value::NullArray) => return Some(Outcome::Refused),
             (Form::Watched, _) => (&mut self.steps[1..], reply.items()),
             (Form::Multi | Form::Script, _) => (&mut self.steps[..], reply.items()),
@@ -448,8 +453,8 @@ impl Session<'_> {
             is_open = reply.is_some();
             let outcome = match &reply {
                 Some(reply) => request.note(reply).unwrap_or(Outcome::Failed),
-                None if connection.has_lost_its_node() => Outcome::Unknown,
-                None => Outcome::Unanswered,
+                // The connection has recorded why, and the driver judges that.
+                None => Outcome::Unknown,
             };
             let mut note = format!("{:?} at node {node}", request.form);
             if outcome != Outcome::Done

@@ -25,6 +25,8 @@ const WINDOW: Duration = Duration::from_secs(4);
 struct Scene {
     cluster: Cluster,
     keys: Vec<String>,
+    /// Two keys with the primary and the replica the other way round.
+    mirrored: Vec<String>,
     paused_at: Instant,
     _seats: [Seat; 4],
 }
@@ -42,16 +44,20 @@ impl Scene {
         let mut cluster = Cluster { nodes: vec![start(NEW, new), start(PAUSED, new), start(OLD, previous)] };
         cluster.settle(3);
         let ids = copies.map(|at| text(&cluster.nodes[at].connect().line("CLUSTER MYID").expect("a reply")));
-        let names = (0..10_000).map(|number| format!("key{number}"));
-        let mut partitions = BTreeSet::new();
-        let names = names.filter(|key| partitions.insert(partition_of(key.as_bytes())));
-        let keys = Vec::from_iter(names.filter(|key| holders(&cluster.nodes[NEW], key) == ids).take(24));
+        let find = |ids: &[String], count: usize| {
+            let names = (0..10_000).map(|number| format!("key{number}"));
+            let mut partitions = BTreeSet::new();
+            let names = names.filter(|key| partitions.insert(partition_of(key.as_bytes())));
+            Vec::from_iter(names.filter(|key| holders(&cluster.nodes[NEW], key) == ids).take(count))
+        };
+        let keys = find(&ids, 24);
+        let mirrored = find(&[ids[1].clone(), ids[0].clone()], 2);
         let paused_at = Instant::now();
         signal(&cluster.nodes[PAUSED], "STOP");
         cluster.nodes.push(start(STARTED, previous));
         let mut client = cluster.nodes[STARTED].connect();
         cluster.await_that("it forwards", || says(&mut client, &format!("DEL {}", keys[0])) == ":0");
-        Scene { cluster, keys, paused_at, _seats: seats }
+        Scene { cluster, keys, mirrored, paused_at, _seats: seats }
     }
 
     /// Lets the paused member go on. Returns false if the machine was too slow, so that it may have been marked down.
@@ -113,6 +119,10 @@ fn a_replica_takes_over_amid_its_transactions() {
     until_in_time(|| {
         let scene = Scene::new(&previous, [OLD, NEW]);
         let cluster = &scene.cluster;
+        // A new primary refuses two-phase commits, so this waits for as long as the coordinator uses them.
+        let [a, b] = &scene.mirrored[..] else { panic!("too few keys") };
+        let mut probe = cluster.nodes[STARTED].connect();
+        probe.send_raw(format!("MSETNX {a} 1 {b} 2\r\n").as_bytes()).expect("sent");
         let stop = AtomicBool::new(false);
         let done = AtomicU64::new(0);
         let count = |mut client: Client, pair: &[String]| {
@@ -133,8 +143,11 @@ fn a_replica_takes_over_amid_its_transactions() {
                 scope.spawn(|| count(client, pair));
             }
             cluster.await_that("transactions commit", || done.load(SeqCst) >= 30);
+            let early = probe.recv_within(Duration::from_millis(100)).expect("a connection");
             signal(&cluster.nodes[OLD], "KILL");
-            scene.resume()
+            let is_in_time = scene.resume();
+            assert!(early.is_none() || !is_in_time, "it did not commit in two phases: {early:?}");
+            is_in_time
         })
     });
 }

@@ -26,7 +26,13 @@ const DISTURBED: &str = "disturbed: ";
 /// Runs `test`. If it fails by [`disturbed`] and the machine has stalled meanwhile, runs it again, up to [`RUNS`] times in
 /// all. Any other failure is final, as no stall explains a lost write.
 pub fn repeat_if_stalled(mut test: impl FnMut()) {
-    repeat(|| watch(|| catch_unwind(AssertUnwindSafe(&mut test))));
+    repeat(|| watch(|| catch_unwind(AssertUnwindSafe(&mut test))), report_repeat);
+}
+
+/// Lists a repeated run beside the [skipped](crate::skip) tests, as nobody sees the output of a test that passes in the end.
+pub fn report_repeat(symptom: &str, delay: Duration) {
+    let symptom = symptom.lines().next().unwrap_or_default();
+    crate::skip(&format!("one run, which was repeated after a stall of {delay:.0?}: {symptom:.300}"));
 }
 
 /// Fails with a symptom that a stalled machine can cause too, such as an error or a needless failover. Call it on the
@@ -67,16 +73,17 @@ fn longest_delay(is_over: &AtomicBool) -> Duration {
     longest
 }
 
-fn repeat(mut run: impl FnMut() -> (thread::Result<()>, Duration)) {
+fn repeat(mut run: impl FnMut() -> (thread::Result<()>, Duration), report: fn(&str, Duration)) {
     for number in 1..=RUNS {
         let (result, delay) = run();
         println!(
             "run {number}: the machine kept a thread waiting for up to {delay:.0?}; {STALL:?} is a stall"
         );
         let Err(failure) = result else { return };
-        let is_disturbed = failure.downcast_ref::<String>().is_some_and(|text| text.starts_with(DISTURBED));
-        if !is_disturbed || delay < STALL || number == RUNS {
-            resume_unwind(failure);
+        let symptom = failure.downcast_ref::<String>().and_then(|text| text.strip_prefix(DISTURBED));
+        match symptom {
+            Some(symptom) if delay >= STALL && number < RUNS => report(symptom, delay),
+            _ => resume_unwind(failure),
         }
     }
 }
@@ -92,7 +99,7 @@ mod tests {
             runs += 1;
             (if runs <= bad_runs { catch_unwind(fail) } else { Ok(()) }, delay)
         };
-        (catch_unwind(AssertUnwindSafe(|| repeat(run))).is_ok(), runs)
+        (catch_unwind(AssertUnwindSafe(|| repeat(run, |_, _| {}))).is_ok(), runs)
     }
 
     #[test]

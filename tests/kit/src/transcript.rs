@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 
 use crate::notation::{Pattern, words};
 use crate::server::Server;
-use crate::{memcache, resp, stalls};
+use crate::{Value, memcache, resp, stalls};
 
 /// Waiting time after which "no reply comes" is accepted.
 const SILENCE: Duration = Duration::from_millis(30);
@@ -171,22 +171,21 @@ impl Transcript {
                 let others: Vec<&Server> = rest.iter().chain(&nodes[..at % nodes.len()]).collect();
                 let before = failures.len();
                 let lapses = || nodes.iter().map(Server::lapses).sum::<usize>();
-                for _ in 0..stalls::RUNS {
+                for number in 1..=stalls::RUNS {
                     failures.truncate(before);
                     let lapsed = lapses();
                     let (others, resp, memcached) = (Vec::clone(&others), HashMap::new(), HashMap::new());
-                    let mut run = Run { server, others, version, level, resp, memcached };
+                    let mut run = Run { server, others, version, level, resp, memcached, is_disturbed: None };
                     let (ended, delay) = stalls::watch(|| self.run_section(section, &mut run, &mut failures));
                     if let Err(e) = &ended {
                         failures.push(format!("{} in section {:?}: {e}", self.name, section.title));
                     }
-                    if failures.len() == before || delay < stalls::STALL || lapses() == lapsed {
+                    let is_disturbed = run.is_disturbed.unwrap_or(ended.is_err());
+                    if !is_disturbed || delay < stalls::STALL || lapses() == lapsed || number == stalls::RUNS
+                    {
                         break;
                     }
-                    println!(
-                        "a lease lapsed while the machine stalled for {delay:?}: {:?}",
-                        &failures[before..]
-                    );
+                    stalls::report_repeat(&failures[before].replace('\n', " "), delay);
                 }
             }
         }
@@ -201,12 +200,33 @@ impl Transcript {
             let verdict =
                 verdict.map_err(|e| io::Error::new(e.kind(), format!("line {}: {e}", step.line)))?;
             if let Some(what) = verdict.filter(|_| !(step.newer && run.level == Level::Redis70)) {
+                run.is_disturbed.get_or_insert_with(|| may_follow_a_stall(section, step, &what));
                 let protocol = if self.memcached { String::new() } else { format!(" (RESP{})", run.version) };
                 failures.push(format!("{}:{}{protocol}: {what}", self.name, step.line));
             }
         }
         Ok(())
     }
+}
+
+/// Whether a stall in which a lease lapses can cause this `mismatch` at a `step`.
+fn may_follow_a_stall(section: &Section, step: &Step, mismatch: &str) -> bool {
+    let got = mismatch.split_once(" got ").map_or("", |(_, got)| got.trim_start());
+    let command = match &step.action {
+        Action::Call(args) => args.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default(),
+        _ => Vec::new(),
+    };
+    let is_outage = ["-UNKNOWN ", "-CLUSTERDOWN ", "SERVER_ERROR "].iter().any(|code| got.contains(code));
+    // A failover may make WATCH abort.
+    let is_abort = command == b"EXEC"
+        && [Value::NullArray, Value::Null].map(|null| null.to_string()).iter().any(|null| null == got);
+    // A section that sleeps has short lifetimes or timeouts, and keys without replicas vanish with their node's lease.
+    let may_lose_keys = section.steps.iter().any(|step| match &step.action {
+        Action::Sleep(_) => true,
+        Action::Call(args) => args.iter().any(|arg| arg == b"replicated=no"),
+        Action::Raw(_) | Action::Read => false,
+    });
+    is_outage || is_abort || may_lose_keys || command.ends_with(b"TTL")
 }
 
 /// The lines of a file and the marks that apply to the next step.
@@ -375,6 +395,8 @@ struct Run<'a> {
     level: Level,
     resp: HashMap<String, resp::Client>,
     memcached: HashMap<String, memcache::Client>,
+    /// Whether a stall can cause the first mismatch, once there is one. Later ones may follow from it.
+    is_disturbed: Option<bool>,
 }
 
 impl Run<'_> {
@@ -526,6 +548,16 @@ mod tests {
         let transcript = Transcript::parse("t", text).expect("well formed");
         assert_eq!(transcript.sections.len(), 2);
         assert_eq!(transcript.sections[1].steps.len(), 3);
+    }
+
+    #[test]
+    fn a_stall_explains_an_outage_but_no_wrong_value() {
+        let transcript = Transcript::parse("t", "> GET k\n:1\n").expect("well formed");
+        let section = &transcript.sections[0];
+        for (got, is_explained) in [("-UNKNOWN x", true), ("-ERR x", false), (":2", false)] {
+            let mismatch = format!("expected :1\n    got      {got}");
+            assert_eq!(may_follow_a_stall(section, &section.steps[0], &mismatch), is_explained, "{got}");
+        }
     }
 
     #[test]

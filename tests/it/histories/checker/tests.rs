@@ -64,7 +64,6 @@ fn writes_take_effect_as_their_replies_say() {
     assert_eq!(check(Outcome::Unknown, &[&[1], &[2]]), []);
     assert_eq!(check(Outcome::Unknown, &[&[], &[2]]), [Kind::Torn]);
     assert_eq!(check(Outcome::Unknown, &[&[1], &[2, 2]]), [Kind::Doubled]);
-    assert_eq!(check(Outcome::Unanswered, &[]), [Kind::Unanswered]);
     assert_eq!(check(Outcome::Failed, &[]), [Kind::Failed]);
 }
 

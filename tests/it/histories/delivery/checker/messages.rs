@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::{Anomaly, Fault, History, Kind, Outcome};
+use crate::histories::connection::RETURN_US;
 use crate::messages::shapes::Shape;
-
-/// How long a node may take after a pause to reach the others again.
-const RETURN_US: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Topic {
