@@ -43,9 +43,9 @@ COUNTED = [
     "shoal::routing::flight::Flight::takes",
     "shoal::routing::flight::Flight::begin",
     "shoal::routing::flight::Flight::end",
-    "shoal::server::peer::bundled::take",
-    "shoal::server::peer::Peer::take",
-    "shoal::server::peer::held::Group::send::{{closure}}",
+    "shoal::routing::peer::bundled::take",
+    "shoal::routing::peer::Peer::take",
+    "shoal::routing::peer::held::Group::send::{{closure}}",
     "shoal::replication::receiver::Applier::work_off::{{closure}}",
 ]
 CLOCK = {

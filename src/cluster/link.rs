@@ -27,7 +27,7 @@
 mod bundle;
 mod connection;
 mod error;
-mod frame;
+pub mod frame;
 mod handshake;
 mod parts;
 mod pending;

@@ -294,7 +294,7 @@ impl Metadata {
 
     /// The primary of `partition`.
     pub fn primary(&self, partition: u8) -> Option<NodeId> {
-        self.partitions[usize::from(partition)].primary()
+        self.partitions.get(usize::from(partition))?.primary()
     }
 
     /// The partitions with their numbers.

@@ -17,7 +17,7 @@ const MAX_UNREAD_BYTES: usize = 64 * 1024;
 pub struct Pipe(Arc<Mutex<Buffers>>);
 
 /// The program's end.
-pub(crate) struct ProgramEnd(Arc<Mutex<Buffers>>);
+pub struct ProgramEnd(Arc<Mutex<Buffers>>);
 
 #[derive(Default)]
 struct Buffers {
@@ -109,7 +109,7 @@ impl Drop for Pipe {
 
 impl ProgramEnd {
     /// Sends requests.
-    pub(crate) fn send(&self, requests: Vec<u8>) {
+    pub fn send(&self, requests: Vec<u8>) {
         change_and_wake(&self.0, |buffers| {
             if buffers.requests.is_empty() {
                 buffers.requests = requests.into();
@@ -121,7 +121,7 @@ impl ProgramEnd {
     }
 
     /// Appends the replies that have arrived to `input`; an error once the node has closed the connection.
-    pub(crate) fn poll_receive(&self, task: &Context<'_>, input: &mut Vec<u8>) -> Poll<io::Result<()>> {
+    pub fn poll_receive(&self, task: &Context<'_>, input: &mut Vec<u8>) -> Poll<io::Result<()>> {
         let mut buffers = self.0.lock();
         let has_news = !buffers.replies.is_empty() || buffers.is_closed;
         std::task::ready!(ready_if(has_news, &mut buffers.program, task))?;

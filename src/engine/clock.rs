@@ -8,6 +8,7 @@
 use crate::process::uptime_ns;
 use crate::state::{time, unix_ns};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How often the system's clocks are read, so that changes to them are noticed; in ns.
 const RESYNC_INTERVAL_NS: u64 = 100_000_000;
@@ -134,12 +135,15 @@ fn both() -> (u64, Option<u64>) {
     for _ in 0..4 {
         let (before, now_ns, after) = (ticks(), uptime_ns(), ticks());
         // Otherwise the thread was interrupted in between.
-        if after.wrapping_sub(before) < MOMENT && *IS_STEADY {
+        if after.wrapping_sub(before) < MOMENT && *IS_STEADY && !IS_SIMULATED.load(Ordering::Relaxed) {
             return (now_ns, Some(before));
         }
     }
     (uptime_ns(), None)
 }
+
+/// Whether a simulation sets the system's clock, which the counter would not follow.
+pub(crate) static IS_SIMULATED: AtomicBool = AtomicBool::new(false);
 
 /// Whether the processor guarantees that the counter runs at a constant rate (CPUID 0x8000_0007, bit 8 of
 /// EDX).

@@ -8,6 +8,7 @@ pub mod health;
 pub mod log;
 mod reconfigure;
 pub mod service;
+pub mod simulated;
 
 pub use builder::Builder;
 pub(crate) use builder::is_member;
@@ -38,6 +39,7 @@ use crate::worker::{Worker, defrag, tick};
 use crossbeam::sync::WaitGroup;
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::{Arc, Once, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -515,7 +517,6 @@ fn run_worker(
         .on_thread_park(move || ends.stats.worker(index).end_round(Instant::now()))
         .build_local(LocalOptions::default());
     let worker = Worker::new(Arc::clone(&state), index);
-    worker.link_server.set(Some(crate::server::peer::serve));
     let (batches, serve_batches) = Batches::new(worker.clone());
     crate::memory::report();
     set_up.wait();
@@ -538,7 +539,7 @@ fn run_worker(
         let serving = spawn_local(serve_batches);
         if index == 0 {
             spawn_local(crate::export::leaving::stop_lone_node(Arc::clone(&batches.worker.state)));
-            spawn_local(crate::import::run(std::rc::Rc::clone(&batches)));
+            spawn_local(crate::import::run(Rc::clone(&batches)));
         }
         spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));
         if index == 0 {
@@ -546,17 +547,14 @@ fn run_worker(
             spawn_local(edits::run(worker.clone(), host));
             spawn_local(crate::regions::keep(network::of(&worker)));
             spawn_local(crate::routing::distribute::redefine::finish_abandoned(worker.clone()));
-            spawn_local(subscriptions::run(worker.clone()));
             spawn_local(crate::broadcast::key_counts::run(worker.clone()));
             spawn_local(crate::broadcast::aware::run(worker.clone()));
             spawn_local(crate::broadcast::load::run(worker.clone()));
-            spawn_local(crate::broadcast::awaited::run(worker.clone()));
             spawn_local(crate::upstream::warm::run(network::of(&worker)));
             spawn_local(eviction::run(worker.clone()));
             spawn_local(persistence::jobs::run(worker.clone()));
             spawn_local(sentinel::run(worker.clone()));
             spawn_local(sentinel::list_clients(worker.clone()));
-            spawn_local(crate::connection::cut_off::run(Arc::clone(&state)));
             spawn_local(crate::broadcast::announced::run(worker.clone()));
             spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));
             spawn_local(crate::worker::cursors::run(Arc::clone(&state)));
@@ -565,12 +563,9 @@ fn run_worker(
         let freed = Arc::clone(&state);
         spawn_local(async move { freed.lazyfree.take_back().await });
         spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
-        spawn_local(crate::replication::read_leases::keep(network::of(&worker), index, jobs.workers()));
+        start_request_path(&worker, jobs.workers());
         spawn_local(tick::run(worker.clone(), jobs.workers()));
         spawn_local(crate::worker::indexing::run(worker.clone(), jobs.workers()));
-        if index == 0 {
-            spawn_local(participant::keep(network::of(&worker)));
-        }
         tokio::select! {
             () = state.stopped() => {}
             // Its clients would wait for ever.
@@ -580,4 +575,16 @@ fn run_worker(
         listeners.close();
     }));
     runtime.shutdown_timeout(LOOKUP_TIMEOUT);
+}
+
+/// Starts what requests in a cluster need of `worker`, one of `workers`. The simulation runs this too.
+fn start_request_path(worker: &Rc<Worker>, workers: usize) {
+    worker.link_server.set(Some(crate::server::links::serve));
+    spawn_local(crate::replication::read_leases::keep(network::of(worker), worker.index, workers));
+    if worker.index == 0 {
+        spawn_local(subscriptions::run(worker.clone()));
+        spawn_local(crate::broadcast::awaited::run(worker.clone()));
+        spawn_local(crate::connection::cut_off::run(Arc::clone(&worker.state)));
+        spawn_local(participant::keep(network::of(worker)));
+    }
 }

@@ -1,10 +1,9 @@
-//! For the simulation (`tests/sim`), which has no threads, links or real time: the steps of saving, loading and stopping that
+//! For the simulation (`tests/sim`), which has no threads or real time: the steps of saving, loading and stopping that
 //! a node takes by itself. The files are real.
 
 use super::snapshot::{Scope, Snapshot, copies_of_member};
 use super::{kept, origin, session, spare, start, stop};
 use crate::cluster::consensus::Voters;
-use crate::cluster::link::{Identity, VERSIONS};
 use crate::cluster::metadata::{Change, Metadata, NodeId};
 use crate::cluster::returning;
 use crate::cluster::saved::Survey;
@@ -17,20 +16,8 @@ use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::{Purpose, SnapshotError, Stop, has_rules};
 use crate::state::{State, saved, unix_ms};
 
-/// Makes a process a member of `cluster`. If it `loads`, it does so from its snapshots.
+/// Opens the files of a member of `cluster`. If it `loads`, it does so from its snapshots.
 pub fn start(state: &State, cluster: u64, loads: bool) -> Result<(), String> {
-    state.cluster.identify(Identity {
-        cluster,
-        node: state.cluster.me(),
-        // Its requests are numbered from this.
-        incarnation: state.cluster.awaited.own().0,
-        secret: Vec::new(),
-        key: 0,
-        is_open: false,
-        password: Vec::new(),
-        versions: VERSIONS,
-        tls: None,
-    });
     if loads {
         start::prepare(state);
         start::restore(state, Some(cluster));

@@ -14,9 +14,9 @@ use crate::engine::replay::ahead;
 use crate::state::log::{Goal, Log};
 use crate::state::replication::{Acknowledgement, Head, Record, Refused, effect};
 use crate::store::hasher::hash;
+use crate::worker::Worker;
 use crate::worker::prefetch::Expected;
 use crate::worker::tasks::spawn_local;
-use crate::worker::{Worker, tasks};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -99,7 +99,7 @@ impl Applier {
         let mut queue = this.queue.borrow_mut();
         queue.push_back((sender.clone(), frame));
         if queue.len() == 1 {
-            tasks::spawn(Applier::work_off(Rc::clone(this)));
+            this.worker.tasks.spawn(Applier::work_off(Rc::clone(this)));
         }
     }
 
@@ -147,7 +147,7 @@ impl Applier {
         }
         unlogged.push_back((frame, goal));
         if unlogged.len() == 1 {
-            tasks::spawn(Applier::await_log(Rc::clone(this)));
+            this.worker.tasks.spawn(Applier::await_log(Rc::clone(this)));
         }
     }
 

@@ -11,13 +11,13 @@ use bytes::Buf;
 use shoal_protocol::resp::Proto;
 
 /// Flag: the keys that the request reads are tracked for the client.
-pub(crate) const TRACKS: u8 = 1;
+pub const TRACKS: u8 = 1;
 /// Flag: the request's reads do not update the access clock.
 pub(crate) const NO_TOUCH: u8 = 2;
 /// Flag: the request imports another server's data.
 pub(crate) const IMPORTS: u8 = 4;
 /// Flag: the request was sent after another one of the same connection, and may run only if that one did.
-pub(crate) const FOLLOWS: u8 = 8;
+pub const FOLLOWS: u8 = 8;
 /// Flag: see [`Attempt::is_followed`].
 const IS_FOLLOWED: u8 = 64;
 /// In the byte of the protocol version: see [`RequestHeader::holds`].
@@ -35,7 +35,7 @@ pub(crate) const REPORTS_COMMANDS: u8 = 32;
 
 /// The kind of a forwarded request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A command.
     Single,
     /// The queued commands of a transaction.
@@ -46,7 +46,7 @@ pub(crate) enum Kind {
 
 /// What the node that answers a forwarded request must know besides the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct RequestHeader<'h> {
+pub struct RequestHeader<'h> {
     /// The database.
     pub db: u32,
     /// The version of the map that the request is sent under.
@@ -99,7 +99,7 @@ impl<'h> RequestHeader<'h> {
     const CLIENT_AT: usize = 4 + 8 + 1 + 1 + 1;
 
     /// How much the answer must report.
-    pub fn detail(&self) -> Detail {
+    pub(crate) fn detail(&self) -> Detail {
         match (self.flags & REPORTS, self.flags & REPORTS_COMMANDS) {
             (0, _) => Detail::Off,
             (_, 0) => Detail::Figures,
@@ -131,7 +131,7 @@ impl<'h> RequestHeader<'h> {
     /// Splits the header of a request that [fits a bundle](RequestHeader::fits_bundle) into the shared part, up to the user's
     /// name, and the request's own part.
     #[inline]
-    pub fn split(&self) -> (SharedPart, [u8; RequestHeader::OWN_LEN]) {
+    pub(crate) fn split(&self) -> (SharedPart, [u8; RequestHeader::OWN_LEN]) {
         let shared = RequestHeader {
             flags: self.flags & !FOLLOWS,
             client: 0,

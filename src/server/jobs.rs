@@ -1,8 +1,8 @@
 //! Assigns work to workers: clients, links from other nodes, replication streams.
 
+use super::links;
 use super::listen::{self, Arrival};
 use super::listeners::Listeners;
-use super::peer;
 use crate::cluster::link::Connection;
 use crate::connection::Batches;
 use crate::replication::sender;
@@ -110,7 +110,7 @@ pub(crate) async fn work(
         match job {
             Job::Client(arrival, seat) => listen::receive(&batches, &listeners, arrival, seat),
             Job::Peer { stream, is_relayed } => {
-                drop(spawn_local(peer::receive(Rc::clone(worker), Arc::clone(&jobs), stream, is_relayed)))
+                drop(spawn_local(links::receive(Rc::clone(worker), Arc::clone(&jobs), stream, is_relayed)))
             }
             Job::Link { connection, opener } => {
                 drop(spawn_local(data::accept_shared(Rc::clone(worker), connection, opener)))

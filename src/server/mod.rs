@@ -3,9 +3,9 @@
 pub(crate) mod cache_ports;
 pub(crate) mod free_port;
 pub(crate) mod jobs;
+pub(crate) mod links;
 pub(crate) mod listen;
 pub(crate) mod listeners;
-pub(crate) mod peer;
 mod state_server;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 pub(crate) mod tls;

@@ -3,7 +3,7 @@
 //!
 //! A worker has one link to each peer, to the worker with the same number there (modulo their count). Requests, replication and the answers to
 //! both share it, in both directions, so that a worker's turn ends with one message for each peer. Whichever side first
-//! needs the link opens it. `server/peer.rs` is the receiving side.
+//! needs the link opens it. `server/links.rs` is the receiving side.
 //!
 //! After the handshake, the connecting side names its worker in two bytes, and the other side answers with one byte when the
 //! link may be used. Subscriptions and monitors have links of their own, which name no worker.
@@ -27,7 +27,7 @@ use tokio::time::timeout;
 const NO_WORKER: u16 = u16::MAX;
 
 /// The kinds of frames on data links.
-pub(crate) mod kind {
+pub mod kind {
     /// A request to be answered by the node that serves its keys.
     pub const FORWARD: u8 = 0x80;
     /// Entries of a replication stream; answered once they are applied, with the room that a node with a limit has
@@ -86,7 +86,7 @@ pub(crate) const FORGOTTEN: &str = "a request that may have run";
 pub(crate) const NOT_BEFORE: &str = "what came before it was not run";
 
 /// The reason a node gives for refusing a script that needs keys beyond the partitions of those it declares.
-pub(crate) const STRAYS: &str = "a script that strays";
+pub const STRAYS: &str = "a script that strays";
 
 /// The reason a node gives for refusing a request that is sent again, and was placed by another table of regions than it has.
 /// No earlier attempt has run.
@@ -160,6 +160,7 @@ async fn open(worker: &Rc<Worker>, node: NodeId, asked: Instant) -> Option<Sende
         return None;
     }
     let made = tokio::select! {
+        biased;
         link = try_connect(worker, node, true) => link.ok(),
         // A witness serves nothing, but may be a hint holder.
         () = is_down(worker, node) => None,
@@ -307,7 +308,10 @@ async fn try_connect(worker: &Worker, node: NodeId, is_shared: bool) -> Result<L
     let Some(address) = address_of(&worker.state.cluster.map(), node) else {
         return Err(LinkError::Io(ErrorKind::AddrNotAvailable.into()));
     };
-    connect_to(&worker.state, &address, node, is_shared.then_some(worker.index as u16)).await
+    let index = is_shared.then_some(worker.index as u16);
+    let Some(dial) = worker.dial.get() else { return connect_to(&worker.state, &address, node, index).await };
+    let connecting = async { begin_link(&worker.state, dial(node).await?, index).await };
+    timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| LinkError::Timeout)?
 }
 
 /// Opens a link to `node` at `address`: the shared one of the `worker` with this number, or one that belongs to none.
@@ -321,21 +325,30 @@ pub(crate) async fn connect_to(
         return Err(LinkError::Io(ErrorKind::AddrNotAvailable.into()));
     };
     let connecting = async {
-        let mut connection = transport::reach(state, address, node, Purpose::Data, &identity).await?;
-        connection.wire.write_u16_le(worker.unwrap_or(NO_WORKER)).await?;
-        connection.wire.flush().await?;
-        if worker.is_some() {
-            connection.wire.read_u8().await?;
-        }
-        let mut link = transport::lead(state, connection, Purpose::Data);
-        if worker.is_some() {
-            link.share();
-        }
-        Ok(link)
+        let connection = transport::reach(state, address, node, Purpose::Data, &identity).await?;
+        begin_link(state, connection, worker).await
     };
     let connected =
         timeout(time_for_attempts(state, &identity, Some(node), CONNECT_TIMEOUT), connecting).await;
     connected
         .map_err(|_| LinkError::Timeout)?
         .inspect_err(|why| tracing::debug!("no link to {address}: {why}"))
+}
+
+/// Begins a link with a `connection` that this node has opened, and tells the peer which `worker` it belongs to.
+async fn begin_link(
+    state: &Arc<State>,
+    mut connection: Connection,
+    worker: Option<u16>,
+) -> Result<Link, LinkError> {
+    connection.wire.write_u16_le(worker.unwrap_or(NO_WORKER)).await?;
+    connection.wire.flush().await?;
+    if worker.is_some() {
+        connection.wire.read_u8().await?;
+    }
+    let mut link = transport::lead(state, connection, Purpose::Data);
+    if worker.is_some() {
+        link.share();
+    }
+    Ok(link)
 }

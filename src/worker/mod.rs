@@ -13,7 +13,7 @@ pub(crate) mod run_resp;
 pub(crate) mod tasks;
 pub mod tick;
 
-use crate::cluster::link::{Link, Sender};
+use crate::cluster::link::{Connection, Link, LinkError, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
 use crate::engine::clock::Clock;
@@ -25,8 +25,9 @@ use crate::state::keyspace::partition::DbKey;
 use crate::state::stats::WorkerStats;
 use corosensei::stack::DefaultStack;
 use shoal_protocol::resp::Output;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,6 +43,8 @@ const GIVE_WAY_DELAY: Duration = Duration::from_micros(1);
 
 /// Begins to serve a link on a worker.
 type LinkServer = fn(Rc<Worker>, Link);
+/// Opens a connection to another node.
+pub type Dial = Box<dyn Fn(NodeId) -> Pin<Box<dyn Future<Output = Result<Connection, LinkError>>>>>;
 
 /// State shared by the connections of one worker.
 pub struct Worker {
@@ -57,6 +60,8 @@ pub struct Worker {
     pub(crate) offered_links: RefCell<HashMap<NodeId, Sender>>,
     /// What answers the requests that come over a link; it lies in a higher layer than what opens links.
     pub(crate) link_server: Cell<Option<LinkServer>>,
+    /// Set in a simulation, where it takes the place of TCP.
+    pub(crate) dial: OnceCell<Dial>,
     /// For each node, a lock held while a link is opened, so that only one is, and the time of the last
     /// failed attempt.
     pub connecting: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<Option<Instant>>>>>,
@@ -67,6 +72,7 @@ pub struct Worker {
     /// How often partitions were found locked since the worker last ran anything, and its number of processed
     /// requests by then.
     in_vain: Cell<(u32, u64)>,
+    pub(crate) tasks: tasks::IdleTasks,
     line: line::Line,
 }
 
@@ -103,10 +109,12 @@ impl Worker {
             links: RefCell::default(),
             offered_links: RefCell::default(),
             link_server: Cell::default(),
+            dial: OnceCell::new(),
             connecting: RefCell::default(),
             guests: RefCell::default(),
             own_stacks: RefCell::default(),
             in_vain: Cell::default(),
+            tasks: tasks::IdleTasks::default(),
             line: line::Line::default(),
         })
     }

@@ -2,17 +2,14 @@
 
 use std::cell::RefCell;
 use std::pin::Pin;
+use std::rc::Rc;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// How many tasks of a thread wait for work at most.
+/// How many tasks of a worker wait for work at most.
 const MAX_IDLE: usize = 64;
 
 type Work = Pin<Box<dyn Future<Output = ()>>>;
-
-thread_local! {
-    static IDLE: RefCell<Vec<oneshot::Sender<Work>>> = const { RefCell::new(Vec::new()) };
-}
 
 /// Hides the type of a future from tokio. Otherwise the compiler makes tokio's machinery anew for each type, and a copy of the future's
 /// own code for each codegen unit that has a part of that machinery.
@@ -25,27 +22,32 @@ pub(crate) fn spawn_local<T: 'static>(work: impl Future<Output = T> + 'static) -
     tokio::task::spawn_local(erased(work))
 }
 
-/// [`spawn_local`] for work that begins with every batch. Each new task takes its id from a counter that all threads write, so tasks
-/// that have finished wait for further work.
-pub(crate) fn spawn(work: impl Future<Output = ()> + 'static) {
-    let work: Work = Box::pin(work);
-    // An idle task may have ended with its runtime.
-    let left = match IDLE.with_borrow_mut(Vec::pop) {
-        Some(task) => task.send(work).err(),
-        None => Some(work),
-    };
-    if let Some(work) = left {
-        spawn_local(work_on(work));
-    }
-}
+/// Tasks that have finished, and wait for further work. Each new task takes its id from a counter that all threads write.
+#[derive(Clone, Default)]
+pub(crate) struct IdleTasks(Rc<RefCell<Vec<oneshot::Sender<Work>>>>);
 
-async fn work_on(first: Work) {
-    first.await;
-    while IDLE.with_borrow(Vec::len) < MAX_IDLE {
-        let (sender, next) = oneshot::channel();
-        IDLE.with_borrow_mut(|idle| idle.push(sender));
-        let Ok(work) = next.await else { return };
-        work.await;
+impl IdleTasks {
+    /// [`spawn_local`] for work that begins with every batch.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + 'static) {
+        let work: Work = Box::pin(work);
+        // An idle task may have ended with its runtime.
+        let left = match self.0.borrow_mut().pop() {
+            Some(task) => task.send(work).err(),
+            None => Some(work),
+        };
+        if let Some(work) = left {
+            spawn_local(self.clone().work_on(work));
+        }
+    }
+
+    async fn work_on(self, first: Work) {
+        first.await;
+        while self.0.borrow().len() < MAX_IDLE {
+            let (sender, next) = oneshot::channel();
+            self.0.borrow_mut().push(sender);
+            let Ok(work) = next.await else { return };
+            work.await;
+        }
     }
 }
 
@@ -56,9 +58,10 @@ mod tests {
 
     #[test]
     fn a_task_gets_further_work_once_it_has_finished() {
+        let tasks = IdleTasks::default();
         let task_of_next = async || {
             let (sender, id) = oneshot::channel();
-            spawn(async { sender.send(tokio::task::id()).unwrap() });
+            tasks.spawn(async { sender.send(tokio::task::id()).unwrap() });
             id.await.unwrap()
         };
         // The second runtime finds the tasks of the first one gone.
@@ -66,7 +69,7 @@ mod tests {
             Builder::new_current_thread().build_local(LocalOptions::default()).unwrap().block_on(async {
                 let first = task_of_next().await;
                 assert_eq!(task_of_next().await, first);
-                spawn(std::future::pending());
+                tasks.spawn(std::future::pending());
                 assert_ne!(task_of_next().await, first);
             });
         }

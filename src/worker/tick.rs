@@ -174,7 +174,7 @@ async fn expire(worker: &Worker, workers: usize) -> Duration {
 }
 
 /// Removes some keys of a partition that are due at `now_ms`; returns whether there are more.
-fn expire_some(worker: &Worker, partition: u8, now_ms: i64) -> bool {
+pub(crate) fn expire_some(worker: &Worker, partition: u8, now_ms: i64) -> bool {
     let mut expiry = Expiry::new(&worker.state, worker.stats(), now_ms);
     // Leave a locked partition for the next tick.
     let Some(mut guard) = worker.state.keyspace.try_enter(partition) else { return false };

@@ -200,7 +200,7 @@ fn waiting(w: &mut World) -> Option<Ambush> {
 }
 
 fn victim(w: &mut World, party: Party, conn: ConnId, at: usize, partition: u8) -> Option<usize> {
-    let coordinator = w.net.maker(conn);
+    let coordinator = w.net.other_end(conn, at);
     let holders = &w.group.last().partitions[usize::from(partition)].in_sync;
     let fits = |node: &usize| match party {
         Party::Coordinator => *node == coordinator,

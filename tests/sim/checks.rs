@@ -2,7 +2,7 @@
 //! clients received.
 //!
 //! - At no time can two nodes serve the same partition, including paused ones.
-//! - In each epoch of a partition, only one node replies, apart from reads under read leases.
+//! - In each epoch of a partition, only one node serves it.
 //! - After the cluster has settled, the map is as intended and in-sync copies are equal.
 //! - For each key, some order of operations explains all replies ([`history`](crate::history)); therefore no
 //!   acknowledged write is lost.
@@ -12,7 +12,6 @@
 
 use crate::consensus::{self, Entry, Role};
 use crate::history;
-use crate::network::Known;
 use crate::node;
 use crate::world::{MS, World};
 use shoal::cluster::metadata::{Assignment, Change, NodeId, Standing};
@@ -26,8 +25,11 @@ use shoal::store::table::Keyed;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// For how long a coordinator asks for an outcome at least, in ns, even if its clock is fast.
+const ASKS_FOR: u64 = 9000 * MS;
+
 pub struct Checks {
-    /// The node that replied, by partition and epoch.
+    /// The node that has served, by partition and epoch.
     served: BTreeMap<(u8, u64), NodeId>,
     pub excused: Vec<bool>,
 }
@@ -40,49 +42,51 @@ impl Checks {
 
 /// Whether a node would serve a request for a partition now.
 pub fn serves(w: &World, at: usize, number: u8) -> bool {
-    w.nodes[at].alive && leads(w, at, number) && {
+    w.nodes[at].alive && epoch_led(w, at, number).is_some() && {
         node::set_clock(w, at);
         w.nodes[at].state.cluster.has_lease()
     }
 }
 
-pub fn leads(w: &World, at: usize, number: u8) -> bool {
+/// The epoch of a partition, if node `at` takes itself for its primary.
+fn epoch_led(w: &World, at: usize, number: u8) -> Option<u64> {
     let partition = w.nodes[at].state.keyspace.enter(number);
-    partition.replication.as_ref().is_some_and(|own| own.role == replication::Role::Primary)
+    partition.replication.as_ref().filter(|own| own.role == replication::Role::Primary).map(|own| own.epoch)
 }
 
 /// Checks what must hold at every moment, after a task of node `at`: only its own tasks make a node serve.
-pub fn after_task(w: &World, at: usize) {
+pub fn after_task(w: &mut World, at: usize) {
     let node = &w.nodes[at];
     if !node.alive || !node.state.cluster.has_lease() {
         return;
     }
-    for number in (0..w.setting.partitions as u8).filter(|number| leads(w, at, *number)) {
+    for number in 0..w.setting.partitions as u8 {
+        let Some(epoch) = epoch_led(w, at, number) else { continue };
+        let known = *w.checks.served.entry((number, epoch)).or_insert(node.id);
+        assert_eq!(known, node.id, "two nodes answer in epoch {epoch} of partition {number}");
         let other = (0..w.nodes.len()).find(|other| *other != at && serves(w, *other, number));
         assert!(other.is_none(), "partition {number} is served by nodes {at} and {other:?} at once");
     }
 }
 
-/// Checks that a node may reply to a request for `key` now.
-pub fn after_serving(w: &mut World, at: usize, key: &[u8]) {
+/// Why node `at` must refuse a request for `key` that was sent under the map of `version`, if its partition is in a later epoch.
+/// A client that no longer waits relies on that refusal.
+pub fn lateness(w: &World, at: usize, key: &[u8], version: u64) -> Option<String> {
     let number = partition_of(key);
-    let node = &w.nodes[at];
-    let Some(epoch) = node.state.keyspace.enter(number).replication.as_ref().map(|own| own.epoch) else {
-        return;
-    };
-    let known = *w.checks.served.entry((number, epoch)).or_insert(node.id);
-    assert_eq!(known, node.id, "two nodes answer in epoch {epoch} of partition {number}");
+    let epoch = epoch_led(w, at, number)?;
+    let sent_in = w.group.map_at(version).partitions[usize::from(number)].epoch;
+    (epoch > sent_in).then(|| {
+        format!("what was sent to n{at} in epoch {sent_in} of partition {number} is run in epoch {epoch}")
+    })
 }
 
-/// Checks that a node has run a forwarded request in no later epoch than was known when it was
-/// sent. A client that no longer waits relies on this.
-pub fn after_serving_late(w: &World, at: usize, known: Known) {
-    let number = known.again.partition;
-    let epoch = w.nodes[at].state.keyspace.enter(number).replication.as_ref().map_or(0, |own| own.epoch);
+/// Checks that node `at` had a reason to give up on the outcome of a transaction, as results outlast any failover.
+pub fn after_undecided(w: &World, at: usize) {
+    let has_waited =
+        w.nodes[at].process.sockets.waiting_since().is_some_and(|since| w.now - since > ASKS_FOR);
     assert!(
-        epoch <= known.epoch,
-        "what was sent to n{at} in epoch {} of partition {number} is run in epoch {epoch}",
-        known.epoch
+        has_waited || w.checks.excused.contains(&true),
+        "n{at} has not recovered the results of a transaction"
     );
 }
 

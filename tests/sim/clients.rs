@@ -1,9 +1,9 @@
 //! Simulated clients: each sends one request after another to the node it is connected to, and records
 //! requests and replies.
 
-use crate::connection;
-use crate::data::Said;
 use crate::history::{Call, Kind, Op};
+use crate::sockets;
+use crate::sockets::Said;
 use crate::world::{MS, Setting, World};
 use shoal::state::keyspace::partition::partition_of;
 use std::collections::BTreeMap;
@@ -92,7 +92,7 @@ pub fn ask(w: &mut World, client: usize, home: usize, key: usize, call: Call) {
             let back = w.rng.u64(MS / 20..MS);
             w.after(back, move |w| heard(w, number, said));
         };
-        connection::execute(w, home, request.split(' ').collect(), done);
+        sockets::execute(w, home, 0, request.split(' ').collect(), done);
     });
     w.after(PATIENCE, move |w| heard(w, number, Said::Unknown));
 }
@@ -117,10 +117,7 @@ fn heard(w: &mut World, number: u64, said: Said) {
             w.clients.unanswered += 1;
         }
     }
-    w.note(|| match &said {
-        Said::Reply(reply) => format!("{call} at n{} -> {}", owner.0, reply.escape_ascii()),
-        other => format!("{call} at n{} -> {other:?}", owner.0),
-    });
+    w.note(|| format!("{call} at n{} -> {said}", owner.0));
     let pause = if w.chance(30) { w.rng.u64(MS..5 * MS) } else { w.between_ms(5, 60) };
     if client != usize::MAX {
         w.after(pause, move |w| next(w, client));

@@ -82,6 +82,11 @@ impl Group {
         &self.maps[self.maps.len() - 1]
     }
 
+    /// The committed map of this `version`.
+    pub fn map_at(&self, version: u64) -> &Metadata {
+        self.maps.iter().rfind(|map| map.version == version).expect("nodes know only committed maps")
+    }
+
     fn end(&self) -> usize {
         self.maps.len() - 1
     }

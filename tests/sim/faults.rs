@@ -10,7 +10,7 @@ use shoal::state::replication::completions::FOREIGN_BYTES;
 use std::sync::Arc;
 
 /// Maximum number of nodes, including failed ones.
-const MAX_NODES: usize = 8;
+pub const MAX_NODES: usize = 8;
 /// Duration of a long split of the network, in ms.
 pub const SPLIT_MS: u64 = 40_000;
 
@@ -66,12 +66,22 @@ fn strike(w: &mut World) {
             w.note(|| format!("n{at} does not reach n{other} for {} ms", duration / MS));
             network::cut(w, at, other, duration);
         }
-        32..42 if at != other => {
+        32..36 if at != other => {
+            w.note(|| format!("a firewall rejects n{at} and n{other} for {} ms", duration / MS));
+            network::reject(w, at, other, duration);
+        }
+        36..42 if at != other => {
             w.note(|| format!("n{at} and n{other} are apart for {} ms", duration / MS));
             network::cut(w, at, other, duration);
             network::cut(w, other, at, duration);
         }
-        42..52 => isolate(w, at, duration),
+        42..45 => {
+            w.note(|| format!("a firewall rejects all connections of n{at} for {} ms", duration / MS));
+            for other in (0..w.nodes.len()).filter(|other| *other != at) {
+                network::reject(w, at, other, duration);
+            }
+        }
+        45..52 => isolate(w, at, duration),
         52..62 if at != other => {
             w.note(|| format!("connections of n{at} and n{other} break"));
             for conn in network::between(w, at, other) {
@@ -93,19 +103,18 @@ fn strike(w: &mut World) {
     }
 }
 
-/// Now and then, breaks the link `conn` just as node `at` would send an answer over it, or ends that node. Returns whether
-/// it did. That is likelier for a request that `was_blocked`, as there are fewer.
-pub fn lose_answer(w: &mut World, conn: ConnId, at: usize, was_blocked: bool) -> bool {
+/// Now and then, breaks the link `conn` just as node `at` would send an answer over it, or ends that node.
+/// That is likelier for a request that `was_blocked`, as there are fewer.
+pub fn lose_answer(w: &mut World, conn: ConnId, at: usize, was_blocked: bool) {
     let percent = w.setting.lost_answers * if was_blocked { 4 } else { 1 };
     if percent == 0 || !w.trouble || !w.chance(percent) {
-        return false;
+        return;
     }
     w.note(|| format!("an answer of n{at} is lost"));
     network::break_off(w, conn);
     if w.chance(10) {
         w.after(0, move |w| crash(w, at));
     }
-    true
 }
 
 /// Has a partition at node `at` record so much, as a busy one does, that it drops all that it may.

@@ -4,14 +4,14 @@
 //! history of every key that it concerns, and some order must explain each of these histories (`history.rs`).
 
 use crate::consensus::place;
-use crate::data::Said;
 use crate::history::{Call, Op};
-use crate::network::Known;
-use crate::peer::{self, Ran};
-use crate::routing::Request;
 use crate::sessions::{self, Session};
+use crate::sockets::Said;
 use crate::world::{Setting, World};
-use crate::{checks, connection};
+use crate::{checks, sockets};
+use shoal::engine::client::Client;
+use shoal::engine::context::{Flow, Prefetched};
+use shoal_protocol::resp::{Output, OwnedArgs};
 use shoal_testkit::value;
 
 /// The longest pauses between two flushes, and between two transactions of a client, in ms.
@@ -95,10 +95,18 @@ fn a_flush_that_is_refused_removes_nothing() {
     let (key, partition) = (w.clients.keys[0].name.clone(), w.clients.keys[0].partition);
     let at = place(w.group.last().primary(partition).expect("the cluster has settled"));
     w.on_node(at, 0, move |w| {
-        connection::execute(w, at, ["SET", &key, "1"].into_iter().collect(), |_, _| {});
-        let flush = Request::flush(w, 0, &["FLUSHALL"].into_iter().collect());
-        let ran = peer::run(w, at, &flush, Known { version: u64::MAX, ..Known::default() }, true);
-        assert!(matches!(ran, Some(Ran::Refused)), "the other node serves the other partition");
+        sockets::execute(w, at, 0, ["SET", &key, "1"].into_iter().collect(), |_, _| {});
+    });
+    w.run_ms(500);
+    w.on_node(at, 0, move |w| {
+        let net = w.nodes[at].process.with_worker(|worker| worker.net());
+        let mut client = Client::for_peer(&w.nodes[at].state);
+        client.peer_mut().expect("it acts for peers").cover = Some((0..2).collect());
+        let flush = OwnedArgs::from_iter(["FLUSHALL"]);
+        let flow = net.worker().with_site(&mut client, &mut Output::default(), |context| {
+            shoal::engine::call(context, flush.as_args(), &Prefetched::default())
+        });
+        assert!(flow == Flow::Next && client.is_refused(), "the other node serves the other partition");
     });
     w.run_ms(100);
     assert_eq!(checks::contents(&w, at, partition).1.len(), 1);

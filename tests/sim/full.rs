@@ -1,9 +1,9 @@
 //! Caches that are full to the brim, under each policy, while one node at a time is away. No key may be evicted, and all
 //! copies must be there again once that node is back.
 
-use crate::data::Said;
+use crate::sockets::Said;
 use crate::world::{MS, Setting, Trace, World};
-use crate::{SETTLES_MS, checks, connection, consensus, leaving, network, node, settle};
+use crate::{SETTLES_MS, checks, consensus, leaving, network, node, settle, sockets};
 use shoal::config::Config;
 use shoal::persistence::simulated;
 use shoal::state::keyspace::partition::partition_of;
@@ -86,7 +86,7 @@ fn filled(seed: u64, nodes: usize, memory: Memory, trace: Rc<RefCell<Trace>>) ->
         {
             let request = ["SET", &name, &"x".repeat(200), "EX", "100000"].into_iter().collect();
             let check = |_: &mut World, said| assert_eq!(said, Said::Reply(b"+OK\r\n".into()));
-            w.on_node(0, 0, move |w| connection::execute(w, 0, request, check));
+            w.on_node(0, 0, move |w| sockets::execute(w, 0, 0, request, check));
         }
     }
     w.run_ms(500);

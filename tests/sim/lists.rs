@@ -8,9 +8,9 @@
 
 use crate::checks;
 use crate::consensus::place;
-use crate::data::Said;
 use crate::histories::checker::{self, Element, End, Key, Operation, Outcome, Step};
 use crate::sessions::{self, Session};
+use crate::sockets::Said;
 use crate::world::World;
 use shoal::state::keyspace::partition::partition_of;
 use shoal_testkit::{Value, value};
@@ -71,8 +71,7 @@ impl Request {
             _ => "0".to_string(),
         };
         let words: Vec<String> = keys.chain(steps.iter().map(argument)).collect();
-        // Lines are split at spaces.
-        let line = format!("EVAL {} {} {}", SCRIPT.replace(' ', "\t"), steps.len(), words.join(" "));
+        let line = format!("EVAL {} {} {}", sessions::as_word(SCRIPT), steps.len(), words.join(" "));
         Request { steps, lines: vec![line], is_watched: false }
     }
 
@@ -121,12 +120,12 @@ fn command(w: &World, step: &Step) -> String {
     }
 }
 
-fn element(reply: &Value) -> Element {
+pub fn element(reply: &Value) -> Element {
     let number = reply.text().and_then(|text| String::from_utf8_lossy(text).parse().ok());
     number.unwrap_or_else(|| panic!("{reply} is no element"))
 }
 
-fn decode(reply: &[u8]) -> Value {
+pub fn decode(reply: &[u8]) -> Value {
     value::decode(reply).ok().flatten().expect("a reply").0
 }
 
@@ -162,8 +161,10 @@ pub fn begin(w: &mut World) {
 fn pipeline(w: &mut World, session: Session) {
     let list = any_list(w);
     let mut requests = Vec::new();
+    // Many transactions in one pipeline are combined.
+    let transactions = if w.chance(15) { 70 } else { 12 };
     for _ in 0..w.rng.usize(1..7) {
-        requests.push(if w.chance(12) {
+        requests.push(if w.chance(transactions) {
             Request::multi(w, list)
         } else {
             let step = any_step(w, list);
@@ -192,7 +193,8 @@ pub fn watch(
     list: Key,
     then: impl FnOnce(&mut World, Session, Option<Step>) + 'static,
 ) {
-    let watch = Request::other(format!("WATCH {}", name(w, "list", list)), None);
+    let further = if w.chance(30) { format!("{} ", name(w, "unused", list + 1)) } else { String::new() };
+    let watch = Request::other(format!("WATCH {further}{}", name(w, "list", list)), None);
     let requests = vec![watch, Request::plain(w, Step::Read { list, seen: None })];
     perform(w, session, requests, move |w, session| {
         let [.., watch, read] = &w.lists.history[..] else { unreachable!("both were just added") };

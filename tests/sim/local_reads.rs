@@ -5,20 +5,12 @@ use crate::history::Call;
 use crate::world::{MS, Setting, World};
 use crate::{clients, faults, network};
 use shoal::cluster::metadata::Change;
-use shoal::replication::read_leases;
 
 /// A run in which few keys are read at many replicas.
 pub fn setting(seed: u64) -> Setting {
     let usual = Setting::of(seed);
     let (nodes, partitions) = (usual.nodes.max(3), usual.partitions.min(4));
     Setting { reads_locally: true, nodes, partitions, ..usual }
-}
-
-/// Lets the new process of node `at` read its copies.
-pub fn begin(w: &World, at: usize) {
-    let node = &w.nodes[at];
-    node.state.cluster.read_leases.allow(node.state.config.read_locally());
-    node.executor.spawn(read_leases::keep(node.executor.net(), 0, 1), |_, ()| {});
 }
 
 /// Now and then, has any node read a `key` just after a reply about it.

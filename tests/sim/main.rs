@@ -1,42 +1,44 @@
-//! Simulates a whole cluster in one thread from a single seed: real partitions, commands, metadata, leases
+//! Simulates a whole cluster in one thread from a single seed: real connections, routing, commands, metadata, leases
 //! and replication on a virtual clock and network, while nodes pause, crash, join and leave and the network
-//! is partitioned. Further runs add distributed transactions, pipelines, watches, blocking pops and flushes, or have an
-//! operator instead of faults.
+//! is partitioned. Each test has its own clients; one has an operator instead of faults.
 //!
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
-//! events before a failure. The properties that must hold are in `checks.rs`, `transfers.rs` and `lists.rs`.
+//! events before a failure. The properties that must hold are in `checks.rs`, and at the head of each kind of client's file.
 
 mod ambushes;
-mod blocking;
 mod checks;
 mod clients;
 mod clocks;
-mod connection;
 mod consensus;
-mod data;
 mod disks;
-mod distribute;
-mod executor;
+mod expiry;
 mod faults;
 mod flapping;
 mod flushes;
 mod full;
+mod hints;
 mod history;
 mod hot;
+mod kernel;
 mod leaving;
+mod links;
 mod lists;
 mod local_reads;
+mod messages;
 mod network;
 mod node;
 mod operator;
-mod peer;
+mod pipelines;
 mod planted;
+mod process;
 mod refusals;
-mod routing;
 mod sessions;
 mod snapshots;
+mod sockets;
 mod stories;
 mod streams;
+mod taps;
+mod tracking;
 mod transfers;
 mod ways;
 mod world;
@@ -232,6 +234,16 @@ fn pipelines_watches_and_pops_are_strictly_serializable_under_all_faults() {
 }
 
 #[test]
+fn requests_keep_their_order_and_their_user_under_all_faults() {
+    run_seeds(|seed| Setting::with_workload(seed, Workload::Pipelines), 20);
+}
+
+#[test]
+fn messages_invalidations_and_ttls_hold_under_all_faults() {
+    run_seeds(|seed| Setting::with_workload(seed, Workload::Messages), 20);
+}
+
+#[test]
 fn hot_keys_are_strictly_serializable_under_all_faults() {
     run_seeds(Setting::with_hot_keys, 10);
 }
@@ -307,18 +319,16 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
     println!("{count} seeds from {first}: {total:?}");
     if let Some(workload) = setting(first).workload.filter(|_| has_default_seeds) {
         assert!(total.sessions.covers(workload), "too little was tested: {:?}", total.sessions);
-        if workload == Workload::Hot {
-            let missing = Vec::from_iter(Way::ALL.into_iter().filter(|way| !total.ways.contains(way)));
-            assert!(missing.is_empty(), "too little was tested: no request was {missing:?}");
-        }
+        let missing = Vec::from_iter(Way::due_in(workload).iter().filter(|way| !total.ways.contains(way)));
+        assert!(missing.is_empty(), "too little was tested: no request was {missing:?}");
     }
     total
 }
 
 #[test]
 fn one_seed_gives_one_run() {
-    let with_workloads =
-        [Workload::Lists, Workload::Flushes].map(|workload| Setting::with_workload(1, workload));
+    let with_workloads = [Workload::Lists, Workload::Flushes, Workload::Pipelines, Workload::Messages]
+        .map(|workload| Setting::with_workload(1, workload));
     for setting in (1..=3)
         .map(Setting::of)
         .chain([Setting::with_accounts(1), Setting::with_hot_keys(1)])

@@ -1,21 +1,18 @@
-//! The network: connections that deliver requests in one direction and replies in the other, in order and
-//! with delays.
+//! The network: connections that deliver in order and with delays. Some carry the bytes of real links (`links.rs`). The
+//! others serve the models of membership and replication, with requests in one direction and replies in the other.
 //!
 //! Each direction between two nodes can be cut. Messages under way are then delayed, as by TCP
 //! retransmission, until the cut ends or the connection breaks. When a connection breaks, messages under way
 //! are lost, and each end notices at a different time.
 
-use crate::routing::Request;
+use crate::links::{self, Packet};
 use crate::world::{MS, World};
 use bytes::Bytes;
 use shoal::cluster::lead::Asker;
 use shoal::cluster::metadata::{Change, Member, Outcome};
 use shoal::cluster::time::Reading;
 use shoal::replication::reconciler::{Position, Question};
-use shoal::routing::dedup::Again;
-use shoal::state::replication::completions::Attempt;
 use shoal::state::replication::{Acknowledgement, Record};
-use shoal::state::transaction;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -25,21 +22,6 @@ pub const CONNECT: u64 = 500 * MS;
 /// Duration in ms after which a cut breaks the connections across it.
 const SILENCE_MS: u64 = 3000;
 
-/// The version of the map, and the epoch of the partition in it, with which a request was sent, and which attempt that was.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Known {
-    pub version: u64,
-    pub epoch: u64,
-    pub attempt: Attempt,
-    pub again: Again,
-    /// Whether it was sent behind another request of its connection, and may run only if that one did.
-    pub follows: bool,
-    /// For how long it was held up on its way, in ns.
-    pub held_ns: u64,
-    /// The horizon of its receiver when it arrived.
-    pub horizon: Option<transaction::Place>,
-}
-
 /// The content of a request.
 #[derive(Clone, Debug)]
 pub enum Body {
@@ -48,14 +30,10 @@ pub enum Body {
     Propose(Change),
     Positions(Vec<Question>),
     Join(Member, u64),
-    /// A client's request for a partition, with the metadata known when it was sent.
-    Forward(Request, Known),
     /// Records of a replication stream.
     Replication(Bytes),
     /// What a hint holder is to keep of another node's stream.
     Hint(Vec<u8>),
-    /// A message of a distributed transaction.
-    TwoPhase(transaction::Ask),
 }
 
 /// The content of a reply.
@@ -68,12 +46,6 @@ pub enum Answer {
     Clock(Reading),
     Outcome(Outcome),
     Positions(Vec<Position>),
-    Reply(Rc<Vec<u8>>),
-    /// The request was sent again, and may have run before.
-    Forgotten,
-    /// The request has not run, and must become a distributed transaction.
-    Strayed,
-    TwoPhase(transaction::Answer),
 }
 
 /// The outcome of a request.
@@ -99,10 +71,6 @@ impl Waiting {
         Waiting(Rc::new(RefCell::new(Some(Box::new(callback)))))
     }
 
-    pub fn is_over(&self) -> bool {
-        self.0.borrow().is_none()
-    }
-
     pub fn tell(&self, world: &mut World, heard: Heard) {
         let callback = self.0.borrow_mut().take();
         if let Some(callback) = callback {
@@ -115,6 +83,7 @@ enum Message {
     Request(u64, Body),
     /// `None` means that the request was rejected.
     Reply(u64, Option<Answer>),
+    Link(Packet),
 }
 
 #[derive(Default)]
@@ -127,7 +96,7 @@ struct Direction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Control,
-    Data,
+    Hints,
 }
 
 pub type ConnId = usize;
@@ -153,6 +122,10 @@ pub struct Network {
     holds: BTreeMap<(usize, usize), (u8, usize)>,
     /// Until this time, all messages take longer.
     pub slow_until: u64,
+    /// Whether no message takes long, for a test that times its faults itself.
+    pub is_steady: bool,
+    /// Until when a firewall rejects connections, by direction.
+    rejections: BTreeMap<(usize, usize), u64>,
 }
 
 impl Network {
@@ -187,6 +160,11 @@ impl Network {
         self.conns[conn].ends[0].0
     }
 
+    /// The node that a connection of node `at` leads to.
+    pub fn other_end(&self, conn: ConnId, at: usize) -> usize {
+        self.conns[conn].ends[usize::from(self.maker(conn) == at)].0
+    }
+
     /// Whether the node that opened the connection may still use it.
     pub fn is_usable(&self, conn: ConnId) -> bool {
         !self.conns[conn].is_noticed
@@ -197,6 +175,7 @@ impl Network {
 pub fn delay(w: &mut World) -> u64 {
     let slow = w.now < w.net.slow_until;
     match w.rng.u32(..100) {
+        _ if w.net.is_steady => w.rng.u64(MS / 20..MS),
         0..90 if !slow => w.rng.u64(MS / 20..MS),
         90..99 if !slow => w.rng.u64(MS..8 * MS),
         _ => w.rng.u64(MS..80 * MS),
@@ -244,9 +223,10 @@ fn try_connect(w: &mut World, from: usize, to: usize, until: u64, then: Connecte
     w.on_node(from, 15 * MS, move |w| try_connect(w, from, to, until, then));
 }
 
-/// Whether a node can tell that no process listens at another.
+/// Whether a node's connections to another are refused: no process listens there, or a firewall rejects them.
 pub fn refuses(w: &World, from: usize, to: usize) -> bool {
-    !w.nodes[to].alive && !w.net.is_cut(from, to) && !w.net.is_cut(to, from)
+    let is_rejected = w.net.rejections.get(&(from, to)).is_some_and(|until| w.now < *until);
+    is_rejected || (!w.nodes[to].alive && !w.net.is_cut(from, to) && !w.net.is_cut(to, from))
 }
 
 /// Sends a request on a connection that its opener does not know to be broken.
@@ -263,6 +243,11 @@ pub fn request(w: &mut World, conn: ConnId, body: Body, waiting: Waiting) {
 
 pub fn reply(w: &mut World, conn: ConnId, id: u64, answer: Option<Answer>) {
     send(w, conn, 1, Message::Reply(id, answer));
+}
+
+/// Sends a packet of a link from node `from`.
+pub fn transmit(w: &mut World, conn: ConnId, from: usize, packet: Packet) {
+    send(w, conn, usize::from(w.net.maker(conn) != from), Message::Link(packet));
 }
 
 fn send(w: &mut World, conn: ConnId, direction: usize, message: Message) {
@@ -289,6 +274,7 @@ fn deliver(w: &mut World, conn: ConnId, direction: usize) {
     let Some(message) = w.net.conns[conn].directions[direction].queue.pop_front() else { return };
     w.on_life(to, 0, move |w| match message {
         Message::Request(id, body) => crate::node::handle(w, to.0, conn, id, body),
+        Message::Link(packet) => links::receive(w, to.0, conn, packet),
         Message::Reply(id, answer) => {
             if let Some(waiting) = w.net.conns[conn].waiting.remove(&id) {
                 waiting.tell(w, answer.map_or(Heard::Refused, Heard::Answer));
@@ -305,9 +291,12 @@ pub fn break_off(w: &mut World, conn: ConnId) {
     }
     this.is_broken = true;
     this.directions.iter_mut().for_each(|way| way.queue.clear());
-    let maker = this.ends[0];
+    let [maker, taker] = this.ends;
+    let soon = w.between_ms(0, 100);
+    w.on_life(taker, soon, move |w| links::close(w, taker.0, conn));
     let soon = w.between_ms(0, 100);
     w.on_life(maker, soon, move |w| {
+        links::close(w, maker.0, conn);
         let this = &mut w.net.conns[conn];
         this.is_noticed = true;
         for (_, waiting) in std::mem::take(&mut this.waiting) {
@@ -345,6 +334,17 @@ pub fn cut(w: &mut World, from: usize, to: usize, duration: u64) {
     });
 }
 
+/// Puts a firewall between two nodes for some time, which resets their connections and rejects new ones.
+pub fn reject(w: &mut World, a: usize, b: usize, duration: u64) {
+    for (from, to) in [(a, b), (b, a)] {
+        cut(w, from, to, duration);
+        w.net.rejections.insert((from, to), w.now + duration);
+    }
+    for conn in between(w, a, b) {
+        break_off(w, conn);
+    }
+}
+
 /// Stalls replication from one node to another after so many further `records` of `partition`.
 pub fn hold(w: &mut World, from: usize, to: usize, partition: u8, records: usize) {
     w.net.holds.insert((from, to), (partition, records));
@@ -358,6 +358,7 @@ pub fn release(w: &mut World) {
 /// Ends all cuts.
 pub fn heal(w: &mut World) {
     w.net.cuts.clear();
+    w.net.rejections.clear();
     w.net.slow_until = 0;
 }
 

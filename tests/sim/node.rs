@@ -3,15 +3,16 @@
 
 use crate::clocks::WallClock;
 use crate::consensus::{self, Entry, Raft, Role};
-use crate::data::DataPlane;
-use crate::executor::{self, Executor};
 use crate::full::Memory;
 use crate::network::{self, Answer, Body, ConnId, Heard, Kind, Waiting};
 use crate::planted::Fault;
+use crate::process::{self, Process};
+use crate::sessions::Workload;
 use crate::streams::{self, Streams};
 use crate::world::{MS, World};
 use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::cluster::lease::LEASE_MS;
+use shoal::cluster::link::{Identity, VERSIONS};
 use shoal::cluster::metadata::{Change, Member, NodeId, Outcome, Setting, Standing};
 use shoal::cluster::time::Timekeeper;
 use shoal::config::Config;
@@ -63,9 +64,9 @@ pub struct Node {
     dir: Option<Rc<TempDir>>,
     /// The connections opened by this node.
     pub links: BTreeMap<(usize, bool), ConnId>,
-    pub data: DataPlane,
     pub streams: Streams,
-    pub executor: Executor,
+    pub process: Process,
+    is_witness: bool,
     pub is_leaving: bool,
     /// Whether it is to be drained.
     pub is_drained: bool,
@@ -83,13 +84,17 @@ fn member(node: &Node) -> Member {
         memcached_port: 0,
         cluster_port: 2,
         zone: String::new(),
-        witness: false,
+        witness: node.is_witness,
         standing: Standing::Up,
     }
 }
 
-fn new_state(operated: Option<(Persistence, &TempDir)>, memory: Option<Memory>) -> Arc<State> {
-    let mut directives = vec![("appendfsync", "always"), ("databases", "1")];
+fn new_state(
+    operated: Option<(Persistence, &TempDir)>,
+    memory: Option<Memory>,
+    databases: &str,
+) -> Arc<State> {
+    let mut directives = vec![("appendfsync", "always"), ("databases", databases)];
     if let Some((persistence, dir)) = operated {
         directives = vec![("dir", dir.to_str().expect("a plain path")), ("workers", "1")];
         directives.extend(Cache::ALL.into_iter().filter_map(|cache| Some(("cache", cache.directive()?))));
@@ -110,6 +115,20 @@ fn new_state(operated: Option<(Persistence, &TempDir)>, memory: Option<Memory>) 
     Arc::new(state)
 }
 
+fn identity(node: NodeId, incarnation: u64) -> Identity {
+    Identity {
+        cluster: CLUSTER,
+        node,
+        incarnation,
+        secret: Vec::new(),
+        key: 0,
+        is_open: false,
+        password: Vec::new(),
+        versions: VERSIONS,
+        tls: None,
+    }
+}
+
 /// The node's clock in ns.
 pub fn clock(w: &World, at: usize) -> u64 {
     let (base, since, rate) = w.nodes[at].clock;
@@ -121,7 +140,7 @@ pub fn set_clock(w: &World, at: usize) {
     w.nodes[at].state.cluster.set_clock(clock(w, at));
 }
 
-fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> Node {
+fn new_process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> Node {
     let incarnation = w.rng.u64(1..);
     let (old, persistence) = (w.nodes.get(consensus::place(id)), w.setting.persistence);
     let is_new = old.is_none();
@@ -130,8 +149,14 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
         || persistence.map(|_| Rc::new(TempDir::new().expect("a directory"))),
         |old| old.dir.clone(),
     );
-    let state = new_state(persistence.zip(dir.as_deref()), w.setting.memory);
-    state.cluster.awaited.set_incarnation(incarnation);
+    crate::kernel::set_time(w.now, w.skew(consensus::place(id)));
+    let databases = if w.setting.workload == Some(Workload::Pipelines) { "2" } else { "1" };
+    let state = new_state(persistence.zip(dir.as_deref()), w.setting.memory, databases);
+    crate::pipelines::add_users(&state);
+    state.cluster.identify(identity(id, incarnation));
+    if w.setting.reads_locally {
+        state.cluster.read_leases.allow(state.config.read_locally());
+    }
     let (rate, base) = (w.rng.u64(950..=1050), w.rng.u64(MS..1_000_000 * MS));
     // Loading notes from when on the partitions have the records of requests.
     state.cluster.set_clock(base);
@@ -153,9 +178,8 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
         incarnation,
         // Keys are few and small here, so copies are transferred in many small parts.
         copies: Reconciler::new(id, incarnation, Pace::new(24)),
-        data: DataPlane::new(),
         streams: Streams::default(),
-        executor: Executor::new(consensus::place(id), &state),
+        process: Process::start(&state),
         state,
         leader: Leader::default(),
         wall_clock,
@@ -168,6 +192,7 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
         machine,
         dir,
         links: BTreeMap::new(),
+        is_witness: w.setting.witness == Some(consensus::place(id)),
         is_leaving: false,
         is_drained: false,
         is_stopping: false,
@@ -177,7 +202,7 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
 /// Creates a node that has not founded or joined a cluster yet.
 fn create(w: &mut World, machine: usize) -> usize {
     let id = w.nodes.len() as NodeId + 1;
-    let node = process(w, id, machine, Raft::default(), 1);
+    let node = new_process(w, id, machine, Raft::default(), 1);
     w.nodes.push(node);
     w.nodes.len() - 1
 }
@@ -240,7 +265,6 @@ pub fn stop(w: &mut World, at: usize) {
     consensus::lose_process(w, at);
     network::lose_process(w, at, life);
     crate::clients::lose_process(w, at);
-    crate::transfers::lose_process(w, at);
     crate::sessions::lose_process(w, at);
     crate::checks::after_end(w);
 }
@@ -252,7 +276,7 @@ pub fn restart(w: &mut World, at: usize) {
     }
     w.note(|| format!("n{at} starts again"));
     let (id, raft, life) = (w.nodes[at].id, w.nodes[at].raft.reopened(), w.nodes[at].life + 1);
-    w.nodes[at] = process(w, id, w.nodes[at].machine, raft, life);
+    w.nodes[at] = new_process(w, id, w.nodes[at].machine, raft, life);
     w.nodes[at].state.cluster.turn_on(id);
     begin(w, at);
     w.on_node(at, 0, move |w| tell(w, at));
@@ -281,19 +305,13 @@ fn tell(w: &mut World, at: usize) {
 
 fn begin(w: &mut World, at: usize) {
     consensus::begin(w, at);
-    if w.setting.accounts > 0 || w.setting.workload.is_some() {
-        executor::begin(w, at);
-    }
-    if w.setting.reads_locally {
-        crate::local_reads::begin(w, at);
-    }
     if w.setting.persistence.is_some() {
         crate::snapshots::begin(w, at);
     }
     if w.setting.memory.is_some() {
         crate::full::evict_regularly(w, at);
     }
-    crate::routing::tell_awaited(w, at);
+    w.on_node(at, 0, move |w| process::tick(w, at));
     w.on_node(at, 0, move |w| crate::clocks::keep_time(w, at));
     w.on_node(at, 0, move |w| beat(w, at));
     w.on_node(at, MS, move |w| look(w, at));
@@ -336,7 +354,7 @@ pub fn link(
     limit: u64,
     then: impl FnOnce(&mut World, Option<ConnId>) + 'static,
 ) {
-    let key = (to, kind == Kind::Data);
+    let key = (to, kind == Kind::Hints);
     if let Some(conn) = w.nodes[from].links.get(&key).copied().filter(|conn| w.net.is_usable(*conn)) {
         return then(w, Some(conn));
     }
@@ -413,9 +431,7 @@ pub fn handle(w: &mut World, at: usize, conn: ConnId, id: u64, body: Body) {
                 network::reply(w, conn, id, admitted.then_some(Answer::Done));
             });
         }
-        Body::Forward(request, known) => crate::peer::serve(w, at, conn, id, request, known),
         Body::Replication(records) => streams::take_records(w, at, conn, id, records),
-        Body::TwoPhase(ask) => executor::serve(w, at, conn, id, ask),
         Body::Hint(message) => {
             let (from, now_ns) = (w.net.maker(conn) as NodeId + 1, clock(w, at));
             let state = &w.nodes[at].state;
@@ -569,7 +585,8 @@ pub fn follow(w: &mut World, at: usize) {
     let actions = node.copies.adopt(&node.state, map, now_ns);
     w.note(|| format!("n{at} adopts {version}"));
     carry_out(w, at, actions);
-    crate::routing::look_at_map(w, at);
+    // All nodes start with the same settings, and these never change.
+    w.nodes[at].state.cluster.note_settled(version);
     let soon = w.rng.u64(..MS / 4);
     w.on_node(at, soon, move |w| care_once(w, at));
 }

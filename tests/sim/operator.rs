@@ -3,8 +3,8 @@
 //! Steps that need the log's thread, a transaction over all partitions or a program are left to `tests/it/operator.rs`,
 //! and full caches to `full.rs`.
 
-use crate::connection;
-use crate::data::Said;
+use crate::sockets;
+use crate::sockets::Said;
 use crate::world::{Setting, Trace, World};
 use crate::{consensus, faults, leaving, node, snapshots};
 use shoal::cluster::metadata::{Change, Standing};
@@ -165,7 +165,7 @@ impl Site for Simulated {
 
     fn send(&mut self, machine: usize, requests: &[Request]) -> Vec<Value> {
         let (at, replies) = (self.places[&machine], Rc::new(RefCell::new(vec![None; requests.len()])));
-        for (nth, (_, line)) in requests.iter().enumerate() {
+        for (nth, &(db, ref line)) in requests.iter().enumerate() {
             let (request, replies) = (notation::words(line).expect("a request"), Rc::clone(&replies));
             let done = move |_: &mut World, said| {
                 replies.borrow_mut()[nth] = Some(match said {
@@ -173,7 +173,8 @@ impl Site for Simulated {
                     other => Value::Error(format!("{other:?}").into_bytes()),
                 });
             };
-            self.w.on_node(at, 0, move |w| connection::execute(w, at, request.iter().collect(), done));
+            self.w
+                .on_node(at, 0, move |w| sockets::execute(w, at, db.into(), request.iter().collect(), done));
         }
         let deadline_ms = self.now_ms() + PATIENCE_MS;
         while replies.borrow().contains(&None) && self.now_ms() < deadline_ms {

@@ -2,21 +2,19 @@
 //! simulated parts, which do not know of them.
 
 use crate::ambushes::{Ambush, Harm, Message, Moment, Party, Plan};
-use crate::network::Known;
 use crate::sessions::Workload;
-use crate::world::{MS, Setting, Trace, World};
+use crate::world::{Setting, Trace, World};
 use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
-use shoal::engine::client::Watching;
-use shoal::state::keyspace::partition::partition_of;
-use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
-use shoal::state::transaction::{Answer, Ask, End, Seen, Status, Step};
+use shoal::routing::header::{FOLLOWS, RequestHeader, TRACKS};
+use shoal::state::clients::Mail;
+use shoal::state::replication::completions::Attempt;
+use shoal::state::replication::{Record, ReplicationStream};
+use shoal::state::transaction::{Answer, Ask, End, Seen, Status, Step, Work};
 use shoal::transaction::participant;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 
 /// A bug that takes effect always or occasionally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +73,14 @@ pub enum Fault {
     SleepsThroughMoves,
     /// A read whose answer was lost is run again, whatever follows it in its pipeline.
     RepeatsFollowedReads,
+    /// A forwarded request runs although the one before it in its pipeline was refused.
+    OvertakesRefused,
+    /// A forwarded script has all rights.
+    IgnoresUsers,
+    /// The keys of forwarded reads are not tracked.
+    TracksNothing,
+    /// The messages of a forwarded request do not wait for those of earlier ones.
+    HoldsNoMessages,
     /// A replica skips the entries of flushes.
     MissesFlushes,
     /// A primary takes entries for arrived that its replica has refused.
@@ -88,7 +94,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 28] = [
+const FAULTS: [(Fault, &[&str]); 32] = [
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::OutstaysItsReadLease, &["no order explains"]),
@@ -116,33 +122,70 @@ const FAULTS: [(Fault, &[&str]); 28] = [
     (Fault::ForgetsServedPops, &["kind: Lost"]),
     (Fault::SleepsThroughMoves, &["is still blocked"]),
     (Fault::RepeatsFollowedReads, &["precedes in a pipeline"]),
+    (Fault::OvertakesRefused, &["one Redis would reply"]),
+    (Fault::IgnoresUsers, &["denied"]),
+    (Fault::TracksNothing, &["keeps a stale", "would miss its own write"]),
+    (Fault::HoldsNoMessages, &["has overtaken"]),
     (Fault::MissesFlushes, &["copies differ", "no order explains"]),
 ];
 
 /// Has a busy partition drop its records while a retry is held up, so that the age that it states is too low.
-pub fn turn_records_over(w: &mut World, at: usize, known: Known) {
-    if known.held_ns > 0 && w.errs(Fault::TrustsTheClock, 100) {
+pub fn turn_records_over(w: &mut World, at: usize, partition: u8, held_ns: u64) {
+    if w.errs(Fault::TrustsTheClock, 100) {
         let state = &w.nodes[at].state;
-        let since_ns = state.cluster.now_ns().saturating_sub(known.held_ns * 9 / 10);
-        let mut partition = state.keyspace.enter(known.again.partition);
-        partition.replication.iter_mut().for_each(|own| own.completions.restart(since_ns));
+        let since_ns = state.cluster.now_ns().saturating_sub(held_ns * 9 / 10);
+        if let Some(own) = &mut state.keyspace.enter(partition).replication {
+            own.completions.restart(since_ns);
+        }
+    }
+}
+
+/// Changes the `header` of a forwarded request into what its receiver takes it for. Its first command has this `name`.
+pub fn misread_header(w: &World, name: &[u8], header: &mut RequestHeader) {
+    match w.setting.planted {
+        Some(Fault::RunsLate) => header.known = u64::MAX,
+        // No node has reported such a number, so only its age tells whether a record may be gone.
+        Some(Fault::TrustsTheClock) if header.attempt.request != 0 => header.attempt.request ^= 0x5555 << 48,
+        Some(Fault::RunsTwice) => header.attempt = Attempt::default(),
+        Some(Fault::FlushesTwice) if name.starts_with(b"FLUSH") => header.attempt = Attempt::default(),
+        Some(Fault::ForgetsServedPops) if name.starts_with(b"BL") => header.attempt = Attempt::default(),
+        Some(Fault::RepeatsFollowedReads) if name == b"LRANGE" => header.attempt = Attempt::default(),
+        Some(Fault::OvertakesRefused) => header.flags &= !FOLLOWS,
+        Some(Fault::IgnoresUsers) => header.user = b"",
+        Some(Fault::TracksNothing) => header.flags &= !TRACKS,
+        Some(Fault::HoldsNoMessages) => header.holds = false,
+        _ => {}
+    }
+}
+
+/// Keeps the blocked clients of node `at` from hearing that their keys have moved.
+pub fn drop_wake_ups(w: &World, at: usize) {
+    if w.setting.planted == Some(Fault::SleepsThroughMoves) {
+        for client in w.nodes[at].state.clients.all() {
+            if let Some(mail) = client.receive().filter(|mail| !matches!(mail, Mail::AskAgain)) {
+                client.send(mail);
+            }
+        }
     }
 }
 
 /// Drops the watches of keys whose partitions have begun another epoch, as far as node `at` knows.
-pub fn miss_watched_changes(w: &World, at: usize, watching: &mut Watching) {
-    if w.setting.planted == Some(Fault::MissesWatchedChanges) {
-        let map = w.nodes[at].state.cluster.map();
-        watching.elsewhere.retain(|watched| {
-            let (Seen::Absent { epoch, .. } | Seen::Version { epoch, .. }) = watched.seen;
-            epoch >= map.partitions[usize::from(partition_of(&watched.key))].epoch
-        });
+fn miss_watched_changes(w: &World, at: usize, step: &mut Step) {
+    let map = w.nodes[at].state.cluster.map();
+    for work in &mut step.work {
+        if let Work::Require(partition, all) = work {
+            all.retain(|watched| {
+                let (Seen::Absent { epoch, .. } | Seen::Version { epoch, .. }) = watched.seen;
+                epoch >= map.partitions[usize::from(*partition)].epoch
+            });
+        }
     }
 }
 
-/// What a node takes a message of a distributed transaction for.
-pub fn misread(w: &World, mut ask: Ask) -> Ask {
+/// What node `at` takes a message of a distributed transaction for.
+pub fn misread(w: &World, at: usize, mut ask: Ask) -> Ask {
     match (w.setting.planted, &mut ask) {
+        (Some(Fault::MissesWatchedChanges), Ask::Step(step)) => miss_watched_changes(w, at, step),
         (Some(Fault::CommitsOutOfTurn), Ask::Commit { place, .. })
         | (Some(Fault::RaisesNoHorizons), Ask::Poll { place, .. }) => *place = None,
         (Some(Fault::RaisesOnlyParticipants), Ask::Poll { place, partitions, .. })
@@ -161,8 +204,10 @@ pub fn forget_results(w: &World, at: usize, ask: &Ask) {
         (w.setting.planted, ask)
     {
         let forget = Ask::ForgetAll(partitions.iter().map(|number| (*id, number)).collect());
-        let net = w.nodes[at].executor.net();
-        w.nodes[at].executor.spawn(async move { participant::answer(&net, forget).await }, |_, _| {});
+        w.nodes[at].process.with_worker(|worker| {
+            let net = worker.net();
+            tokio::task::spawn_local(async move { participant::answer(&net, forget).await });
+        });
     }
 }
 
@@ -186,45 +231,12 @@ pub fn mishear(w: &mut World, at: usize, ask: &Ask, answer: Answer) -> Answer {
     }
 }
 
-/// What an answer about `key` waits for in place of `waits`, if hint holders stand in where they must not.
-pub fn trust_hint_holders(w: &mut World, at: usize, key: &[u8], waits: Waits) -> Waits {
-    let during_full_sync = match w.setting.planted {
-        Some(Fault::StandsInBeforeTheEpoch) if !waits.is_empty() => false,
-        Some(Fault::StandsInDuringFullSync) if !waits.is_empty() => true,
-        _ => return waits,
-    };
-    let goals =
-        w.nodes[at].state.keyspace.enter(partition_of(key)).replication.as_ref().map(|own| own.goals());
-    let is_trusted = move || {
-        goals.iter().flatten().all(|(stream, position)| {
-            stream.is_safe(*position)
-                || stream.kept() >= *position && is_in_full_sync(stream) == during_full_sync
-        })
-    };
-    // The answer waits for the only record of a stream that goes nowhere.
-    let (gate, mut gated) = (ReplicationStream::new(0, 0), Waits::default());
-    let mut own = Replication::new(Role::Primary, 0);
-    own.attach(Arc::clone(&gate), 0);
-    own.effects().push(0);
-    own.commit(0);
-    own.add_waits(&mut gated, false);
-    open_gate(w, at, gate, waits, is_trusted);
-    gated
-}
-
-fn open_gate(
-    w: &mut World,
-    at: usize,
-    gate: Arc<ReplicationStream>,
-    mut waits: Waits,
-    is_trusted: impl Fn() -> bool + 'static,
-) {
-    match waits.poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(false) => gate.lose(),
-        Poll::Pending if !is_trusted() => {
-            w.on_node(at, 5 * MS, move |w| open_gate(w, at, gate, waits, is_trusted))
-        }
-        _ => gate.release(),
+/// Lets the hint holders of a `stream` stand in where they must not.
+pub fn trust_hint_holders(w: &World, stream: &ReplicationStream) {
+    match w.setting.planted {
+        Some(Fault::StandsInBeforeTheEpoch) if !is_in_full_sync(stream) => stream.waive_required(),
+        Some(Fault::StandsInDuringFullSync) if is_in_full_sync(stream) => stream.waive_required(),
+        _ => {}
     }
 }
 
@@ -293,6 +305,8 @@ fn setting(fault: Fault, seed: u64) -> Setting {
             losing_answers(Setting::with_workload(seed, Workload::Lists))
         }
         Fault::OutstaysItsReadLease => Setting { copies: 2, ..crate::local_reads::setting(seed) },
+        Fault::OvertakesRefused | Fault::IgnoresUsers => Setting::with_workload(seed, Workload::Pipelines),
+        Fault::TracksNothing | Fault::HoldsNoMessages => Setting::with_workload(seed, Workload::Messages),
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
         Fault::FlushesTwice => losing_answers(Setting::with_workload(seed, Workload::Flushes)),
         Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),
@@ -329,20 +343,24 @@ fn find(fault: Fault, words: &[&str], seed: u64) -> Option<String> {
         .then(|| what.chars().take_while(|c| *c != '\n').take(150).collect())
 }
 
-#[test]
-fn planted_faults_are_found() {
-    // With a name, counts how many seeds find that bug.
-    if let Ok(name) = std::env::var("SHOAL_SIM_PLANTED") {
-        let (fault, words) =
-            FAULTS.into_iter().find(|(fault, _)| format!("{fault:?}") == name).expect("a bug's name");
-        let count = crate::number("SHOAL_SIM_SEEDS").unwrap_or(SEEDS);
-        let found: Vec<u64> = (1..=count).filter(|seed| find(fault, words, *seed).is_some()).collect();
-        println!("{fault:?} is found by {} of {count} seeds: {found:?}", found.len());
-        return assert!(!found.is_empty());
-    }
-    for (fault, words) in FAULTS {
-        let found = (1..=SEEDS).find_map(|seed| Some((seed, find(fault, words, seed)?)));
-        let Some((seed, what)) = found else { panic!("{fault:?} is not found by {SEEDS} seeds") };
-        println!("{fault:?} is found by seed {seed}: {what}");
+mod long {
+    use super::*;
+
+    #[test]
+    fn planted_faults_are_found() {
+        // With a name, counts how many seeds find that bug.
+        if let Ok(name) = std::env::var("SHOAL_SIM_PLANTED") {
+            let (fault, words) =
+                FAULTS.into_iter().find(|(fault, _)| format!("{fault:?}") == name).expect("a bug's name");
+            let count = crate::number("SHOAL_SIM_SEEDS").unwrap_or(SEEDS);
+            let found: Vec<u64> = (1..=count).filter(|seed| find(fault, words, *seed).is_some()).collect();
+            println!("{fault:?} is found by {} of {count} seeds: {found:?}", found.len());
+            return assert!(!found.is_empty());
+        }
+        for (fault, words) in FAULTS {
+            let found = (1..=SEEDS).find_map(|seed| Some((seed, find(fault, words, seed)?)));
+            let Some((seed, what)) = found else { panic!("{fault:?} is not found by {SEEDS} seeds") };
+            println!("{fault:?} is found by seed {seed}: {what}");
+        }
     }
 }

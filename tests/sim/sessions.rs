@@ -1,11 +1,11 @@
-//! Clients that send pipelines, and keep their connection from a WATCH to its EXEC. What they send is up to a [`Workload`].
+//! Clients that send pipelines, and may keep their connection for further ones. What they send is up to a [`Workload`].
 //!
 //! They never give up: unless its node ends, every pipeline must be answered.
 
-use crate::data::{Said, Then};
-use crate::world::{MS, World};
-use crate::{connection, flushes, hot, lists, transfers};
-use shoal::engine::client::Watching;
+use crate::sockets::{self, Said, Socket};
+use crate::world::{MS, Then, World};
+use crate::{expiry, flushes, hot, lists, messages, pipelines, tracking, transfers};
+use shoal_testkit::Value;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,13 +16,30 @@ pub enum Workload {
     Flushes,
     /// See `hot.rs`.
     Hot,
+    /// See `pipelines.rs`.
+    Pipelines,
+    /// See `messages.rs`, `tracking.rs` and `expiry.rs`.
+    Messages,
 }
 
 /// A client's connection.
+#[derive(Clone)]
 pub struct Session {
     /// The node, and the number of its process.
     owner: (usize, u64),
-    watching: Watching,
+    pub socket: Socket,
+    /// Whether its last pipeline has begun with WATCH.
+    is_watching: bool,
+}
+
+impl Session {
+    pub fn node(&self) -> usize {
+        self.owner.0
+    }
+
+    pub fn is_open(&self, w: &World) -> bool {
+        w.nodes[self.node()].life == self.owner.1 && !self.socket.borrow().is_closed
+    }
 }
 
 /// The replies to a pipeline, and when it was sent.
@@ -31,13 +48,18 @@ pub struct Replies {
     pub all: Vec<Said>,
 }
 
+impl Replies {
+    /// Whether every command has its reply.
+    pub fn are_complete(&self) -> bool {
+        self.all.iter().all(|said| matches!(said, Said::Reply(_)))
+    }
+}
+
 /// A pipeline in progress.
 struct Open {
-    owner: (usize, u64),
+    session: Session,
     sent: u64,
     lines: Vec<String>,
-    /// Whether its client watched keys when it was sent.
-    is_watched: bool,
     then: Then<(Session, Replies)>,
 }
 
@@ -50,6 +72,9 @@ pub struct Counts {
     flushes: u64,
     broken_watches: u64,
     committed_watches: u64,
+    pub messages: u64,
+    pub invalidations: u64,
+    pub expiries: u64,
 }
 
 impl Counts {
@@ -60,6 +85,9 @@ impl Counts {
         self.flushes += more.flushes;
         self.broken_watches += more.broken_watches;
         self.committed_watches += more.committed_watches;
+        self.messages += more.messages;
+        self.invalidations += more.invalidations;
+        self.expiries += more.expiries;
     }
 
     /// Whether all that `workload` is meant to test has occurred.
@@ -68,6 +96,8 @@ impl Counts {
             Workload::Lists => self.pops,
             Workload::Flushes => self.flushes,
             Workload::Hot => self.answered,
+            Workload::Pipelines => return self.answered > 0,
+            Workload::Messages => return self.messages > 0 && self.invalidations > 0 && self.expiries > 0,
         };
         own > 0 && self.broken_watches > 0 && self.committed_watches > 0
     }
@@ -105,6 +135,12 @@ pub fn begin(w: &mut World) {
         Some(Workload::Lists) => lists::begin(w),
         Some(Workload::Flushes) => flushes::begin(w),
         Some(Workload::Hot) => hot::begin(w),
+        Some(Workload::Pipelines) => pipelines::begin(w),
+        Some(Workload::Messages) => {
+            messages::begin(w);
+            tracking::begin(w);
+            expiry::begin(w);
+        }
         None => {}
     }
 }
@@ -113,7 +149,14 @@ pub fn begin(w: &mut World) {
 pub fn end(w: &mut World) {
     match w.setting.workload {
         Some(Workload::Lists) => lists::end(w),
-        Some(Workload::Flushes) => await_all(w),
+        Some(Workload::Flushes | Workload::Pipelines) => await_all(w),
+        Some(Workload::Messages) => {
+            await_all(w);
+            w.run_ms(expiry::MAX_TTL_MS);
+            crate::settle(w, crate::SETTLES_MS);
+            messages::check(w);
+            tracking::check(w);
+        }
         Some(Workload::Hot) => {
             lists::end(w);
             transfers::await_forgetting(w);
@@ -140,23 +183,20 @@ pub fn connect(w: &mut World) -> Option<Session> {
 
 /// Connects to node `at`, which must run.
 pub fn connect_to(w: &World, at: usize) -> Session {
-    Session { owner: (at, w.nodes[at].life), watching: Watching::default() }
+    Session { owner: (at, w.nodes[at].life), socket: Socket::default(), is_watching: false }
 }
 
 /// Has a client begin its next `round` on a new connection, after a pause of up to `max_ms`.
-pub fn go_on(w: &mut World, max_ms: u64, round: fn(&mut World, Session)) {
-    let pause = w.between_ms(1, max_ms);
-    w.after(pause, move |w| match connect(w) {
-        _ if w.clients.is_over => {}
+pub fn go_on(w: &mut World, max_ms: u64, round: impl FnOnce(&mut World, Session) + 'static) {
+    pause(w, max_ms, move |w| match connect(w) {
         Some(session) => round(w, session),
         None => go_on(w, max_ms, round),
     });
 }
 
-/// Has a client think between a WATCH and its EXEC, now and then for as long as a failover takes. It gives up if the run
-/// ends meanwhile.
-pub fn think(w: &mut World, then: impl FnOnce(&mut World) + 'static) {
-    let pause = if w.chance(30) { w.between_ms(100, 1500) } else { w.between_ms(0, 5) };
+/// Has a client go on after up to `max_ms`, unless the run ends meanwhile.
+pub fn pause(w: &mut World, max_ms: u64, then: impl FnOnce(&mut World) + 'static) {
+    let pause = w.between_ms(1, max_ms);
     w.after(pause, |w| {
         if !w.clients.is_over {
             then(w);
@@ -164,49 +204,69 @@ pub fn think(w: &mut World, then: impl FnOnce(&mut World) + 'static) {
     });
 }
 
+/// Has a client think between a WATCH and its EXEC, now and then for as long as a failover takes. It gives up if the run
+/// ends meanwhile.
+pub fn think(w: &mut World, then: impl FnOnce(&mut World) + 'static) {
+    let max_ms = if w.chance(30) { 1500 } else { 5 };
+    pause(w, max_ms, then);
+}
+
+/// A script as one word of a line, as lines are split at spaces.
+pub fn as_word(script: &str) -> String {
+    script.replace([' ', '\n'], "\t")
+}
+
 /// Sends `lines` in one pipeline.
 pub fn send(
     w: &mut World,
-    Session { owner, watching }: Session,
+    session: Session,
     lines: Vec<String>,
     then: impl FnOnce(&mut World, (Session, Replies)) + 'static,
 ) {
-    let (number, input) = (w.sessions.next, lines.iter().map(|line| line.split(' ').collect()).collect());
+    let Session { owner, socket, .. } = session.clone();
+    let commands = Vec::from_iter(lines.iter().map(|line| line.split(' ').collect()));
+    let number = w.sessions.next;
     w.sessions.next += 1;
-    let is_watched = !watching.keys.is_empty() || !watching.elsewhere.is_empty();
-    w.sessions.open.insert(number, Open { owner, sent: w.now, lines, is_watched, then: Box::new(then) });
+    w.note(|| format!("pipeline {number} is sent to n{}", owner.0));
+    w.sessions.open.insert(number, Open { session, sent: w.now, lines, then: Box::new(then) });
     let there = w.rng.u64(MS / 20..MS);
     if w.nodes[owner.0].life != owner.1 {
-        return w.after(there, move |w| heard(w, number, Watching::default(), Vec::new()));
+        return w.after(there, move |w| heard(w, number, Vec::new()));
     }
     w.on_life(owner, there, move |w| {
-        connection::run(w, owner.0, watching, input, move |w, (watching, all)| {
+        sockets::send(w, owner.0, &socket, &commands, move |w, all| {
             let back = w.rng.u64(MS / 20..MS);
-            w.after(back, move |w| heard(w, number, watching, all));
+            w.after(back, move |w| heard(w, number, all));
         });
     });
 }
 
 /// Ends a pipeline. The outcome of the commands that `all` has no reply to is unknown.
-fn heard(w: &mut World, number: u64, watching: Watching, mut all: Vec<Said>) {
-    let Some(Open { owner, sent, lines, is_watched, then }) = w.sessions.open.remove(&number) else { return };
+fn heard(w: &mut World, number: u64, mut all: Vec<Said>) {
+    let Some(Open { mut session, sent, lines, then }) = w.sessions.open.remove(&number) else { return };
     all.resize(lines.len(), Said::Unknown);
     for (line, said) in lines.iter().zip(&all) {
-        let text = match said {
-            Said::Reply(reply) => reply.escape_ascii().to_string(),
-            other => format!("{other:?}"),
-        };
-        w.note(|| format!("pipeline {number} at n{}: {line} -> {text}", owner.0));
-        assert!(!text.starts_with('-') && !text.contains("\\n-"), "{line}: {text}");
-        w.sessions.counts.note(line, said, is_watched);
+        // The last word of a script is enough to tell it.
+        let short = line.rsplit_once('\t').map_or_else(|| line.clone(), |(_, end)| format!("EVAL ...{end}"));
+        w.note(|| format!("pipeline {number} at n{}: {short} -> {said}", session.node()));
+        if let Said::Reply(reply) = said {
+            assert!(!has_error(&lists::decode(reply)), "{line}: {said}");
+        }
+        w.sessions.counts.note(line, said, session.is_watching);
     }
-    then(w, (Session { owner, watching }, Replies { sent, all }));
+    session.is_watching = lines[0].starts_with("WATCH");
+    then(w, (session, Replies { sent, all }));
+}
+
+fn has_error(reply: &Value) -> bool {
+    reply.is_error() || reply.items().iter().any(has_error)
 }
 
 /// Clients of a process that has ended get no more replies.
 pub fn lose_process(w: &mut World, at: usize) {
-    let lost = w.sessions.open.iter().filter(|(_, open)| open.owner.0 == at).map(|(number, _)| *number);
+    let lost =
+        w.sessions.open.iter().filter(|(_, open)| open.session.node() == at).map(|(number, _)| *number);
     for number in lost.collect::<Vec<_>>() {
-        w.after(MS, move |w| heard(w, number, Watching::default(), Vec::new()));
+        w.after(MS, move |w| heard(w, number, Vec::new()));
     }
 }

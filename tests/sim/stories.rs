@@ -3,7 +3,7 @@
 use crate::consensus::place;
 use crate::history::Call;
 use crate::world::{MS, World};
-use crate::{checks, clients, connection, faults, network};
+use crate::{checks, clients, faults, network, sockets};
 use shoal::cluster::metadata::{Assignment, Change};
 
 /// How long a story waits for a new primary, in ns.
@@ -74,7 +74,7 @@ fn lose_primary(w: &mut World, cast: Cast) {
         // More than other replicas remember, so that this one needs a full sync.
         let key = format!("{{{}}}:ballast", w.clients.keys[cast.key].name);
         let request = ["SET", &key, &"x".repeat(40_000)].into_iter().collect();
-        w.on_node(cast.primary, 0, move |w| connection::execute(w, cast.primary, request, |_, _| {}));
+        w.on_node(cast.primary, 0, move |w| sockets::execute(w, cast.primary, 0, request, |_, _| {}));
     }
     write_and_die(w, cast, cast.primary, move |w| {
         if cast.heir == cast.last {
@@ -104,7 +104,7 @@ pub fn hand_over_during_copy(w: &mut World, cast: Cast) -> bool {
     for nth in 0..20 {
         let key = format!("{{{}}}:ballast{nth}", w.clients.keys[cast.key].name);
         let request = ["SET", &key, &"x".repeat(100)].into_iter().collect();
-        w.on_node(cast.primary, 0, move |w| connection::execute(w, cast.primary, request, |_, _| {}));
+        w.on_node(cast.primary, 0, move |w| sockets::execute(w, cast.primary, 0, request, |_, _| {}));
     }
     network::hold(w, cast.primary, place(node), partition, 1);
     faults::propose(w, &Change::AddCopy { partition, epoch: before.epoch, node });

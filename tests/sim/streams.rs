@@ -3,7 +3,7 @@
 
 use crate::network::{self, Answer, Body, CONNECT, ConnId, Heard, Kind, Waiting};
 use crate::node;
-use crate::planted::Fault;
+use crate::planted::{self, Fault};
 use crate::world::{MS, World};
 use bytes::Bytes;
 use shoal::cluster::metadata::NodeId;
@@ -112,6 +112,9 @@ pub fn send_streams(w: &mut World, at: usize) {
             let (stream, position) = (Arc::clone(&sender.stream), sender.sent);
             let waiting = Waiting::new(move |w, heard| acknowledged(w, at, &stream, position, &heard));
             network::request(w, conn, Body::Replication(records), waiting);
+            if w.errs(Fault::AcknowledgesEarly, 100) {
+                sender.stream.ack(position);
+            }
         }
         true
     });
@@ -153,13 +156,14 @@ fn check_stream(w: &mut World, at: usize, stream: Arc<ReplicationStream>) {
 
 fn send_hint(w: &mut World, at: usize, stream: &Arc<ReplicationStream>, hint: Hint) {
     let stream = Arc::clone(stream);
-    node::link(w, at, crate::consensus::place(hint.to), Kind::Data, CONNECT, move |w, conn| {
+    node::link(w, at, crate::consensus::place(hint.to), Kind::Hints, CONNECT, move |w, conn| {
         let waiting = Waiting::new(move |w, heard| {
             let map = w.nodes[at].state.cluster.map();
             let senders = &mut w.nodes[at].streams.senders;
             if let Some(sender) = senders.iter_mut().find(|sender| Arc::ptr_eq(&sender.stream, &stream)) {
                 sender.hints.answered(&map, hint.to, hint.number, matches!(heard, Heard::Answer(_)));
             }
+            planted::trust_hint_holders(w, &stream);
         });
         match conn {
             Some(conn) => network::request(w, conn, Body::Hint(hint.message), waiting),

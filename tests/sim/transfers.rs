@@ -11,14 +11,10 @@
 //! Only the last holds if all in-sync copies of an account were lost.
 
 use crate::consensus::place;
-use crate::data::Said;
+use crate::sockets::Said;
 use crate::world::{Setting, World};
-use crate::{checks, distribute};
-use shoal::engine::client::Watching;
-use shoal::engine::place::distributed::Distributed;
-use shoal::engine::table;
+use crate::{checks, sessions};
 use shoal::state::keyspace::partition::{Partition, partition_of};
-use shoal_protocol::resp::OwnedArgs;
 
 const CLIENTS: usize = 3;
 /// The length of a number in a journal.
@@ -42,8 +38,6 @@ enum Order {
 #[derive(Debug)]
 struct Op {
     order: Order,
-    /// The process that received it.
-    owner: (usize, u64),
     asked: u64,
     heard: Option<(u64, Said)>,
 }
@@ -106,8 +100,7 @@ fn journal_of(account: &str) -> String {
     format!("{{{account}}}:journal")
 }
 
-fn request(w: &mut World, order: Order, number: usize) -> Distributed {
-    let row = |args: &OwnedArgs| table::find(args.as_args()).expect("a command");
+fn request(w: &mut World, order: Order, number: usize) -> Vec<String> {
     let (accounts, entry) = (&w.transfers.accounts, format!("{number:0DIGITS$}"));
     let lines: Vec<String> = match order {
         Order::Audit => accounts
@@ -115,9 +108,8 @@ fn request(w: &mut World, order: Order, number: usize) -> Distributed {
             .flat_map(|name| [format!("GET {name}"), format!("STRLEN {}", journal_of(name))])
             .collect(),
         Order::Transfer { from, to, amount } if w.rng.bool() => {
-            let words = ["EVAL", SCRIPT, "0", &accounts[from], &accounts[to], &amount.to_string(), &entry];
-            let args: OwnedArgs = words.into_iter().collect();
-            return Distributed::single(row(&args), args.as_args());
+            let script = sessions::as_word(SCRIPT);
+            return vec![format!("EVAL {script} 0 {} {} {amount} {entry}", accounts[from], accounts[to])];
         }
         Order::Transfer { from, to, amount } => {
             let (from, to, any) = (&accounts[from], &accounts[to], &accounts[w.rng.usize(..accounts.len())]);
@@ -135,37 +127,22 @@ fn request(w: &mut World, order: Order, number: usize) -> Distributed {
             ]
         }
     };
-    let all = lines.iter().map(|line| line.split(' ').collect::<OwnedArgs>());
-    Distributed::transaction(&all.map(|args| (row(&args), args)).collect::<Vec<_>>(), Watching::default())
+    ["MULTI".into()].into_iter().chain(lines).chain(["EXEC".into()]).collect()
 }
 
 fn ask(w: &mut World, at: usize, order: Order) {
     let number = w.transfers.ops.len();
-    w.transfers.ops.push(Op { order, owner: (at, w.nodes[at].life), asked: w.now, heard: None });
-    let request = request(w, order, number);
-    w.on_node(at, 0, move |w| distribute::coordinate(w, at, request, move |w, said| heard(w, number, said)));
+    w.transfers.ops.push(Op { order, asked: w.now, heard: None });
+    let lines = request(w, order, number);
+    sessions::send(w, sessions::connect_to(w, at), lines, move |w, (_, mut replies)| {
+        heard(w, number, replies.all.pop().expect("each command has an outcome"));
+    });
 }
 
 fn heard(w: &mut World, number: usize, said: Said) {
-    let Op { order, owner, .. } = w.transfers.ops[number];
-    let text = match &said {
-        Said::Reply(reply) => reply.escape_ascii().to_string(),
-        other => format!("{other:?}"),
-    };
-    w.note(|| format!("{number} {order:?} at n{} -> {text}", owner.0));
-    assert!(!text.starts_with('-') && !text.contains("-ERR"), "{order:?}: {text}");
+    w.note(|| format!("that was {number} {:?}", w.transfers.ops[number].order));
     w.transfers.ops[number].heard = Some((w.now, said));
     go_on(w);
-}
-
-/// Clients of a process that has ended get no more replies.
-pub fn lose_process(w: &mut World, at: usize) {
-    for number in 0..w.transfers.ops.len() {
-        let op = &w.transfers.ops[number];
-        if op.owner.0 == at && op.heard.is_none() {
-            heard(w, number, Said::Unknown);
-        }
-    }
 }
 
 /// Waits until all transactions have ended and left nothing behind, and has every node audit the accounts.

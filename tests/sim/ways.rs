@@ -1,6 +1,7 @@
-//! The ways that requests on contended keys can take. A test of hot keys fails if one of them never occurs.
+//! The ways that requests can take. A test fails if one that it is meant for never occurs.
 
 use crate::consensus::place;
+use crate::sessions::Workload;
 use shoal::state::transaction::{Answer, Ask, End, Status, Values, Work};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,27 +26,39 @@ pub enum Way {
     WriteWaited,
     /// A replica has answered a read.
     ReadLocally,
+    /// A request that may have run was sent again.
+    Retried,
+    /// Stages of a pipeline have run as one transaction.
+    Combined,
+    /// A forwarded script has needed a key of another partition.
+    ScriptStrayed,
 }
 
 impl Way {
-    pub const ALL: [Way; 13] = {
+    /// The ways that a `workload` is meant to test.
+    pub fn due_in(workload: Workload) -> &'static [Way] {
         use Way::*;
-        [
-            Locked,
-            Ordered,
-            DelegatedScript,
-            DelegatedCommand,
-            Mirrored,
-            Watched,
-            ReadOnly,
-            Recovered,
-            Settled,
-            Strayed,
-            ReadWaited,
-            WriteWaited,
-            ReadLocally,
-        ]
-    };
+        match workload {
+            Workload::Hot => &[
+                Locked,
+                Ordered,
+                DelegatedScript,
+                DelegatedCommand,
+                Mirrored,
+                Watched,
+                ReadOnly,
+                Recovered,
+                Settled,
+                Strayed,
+                ReadWaited,
+                WriteWaited,
+                ReadLocally,
+            ],
+            Workload::Pipelines => &[Retried, Combined, ScriptStrayed, ReadLocally],
+            Workload::Lists | Workload::Messages => &[Retried, Combined],
+            Workload::Flushes => &[Retried],
+        }
+    }
 
     /// What a message of node `at` and its answer show.
     pub fn of(at: usize, ask: &Ask, answer: &Answer) -> Option<Way> {

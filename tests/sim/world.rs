@@ -9,11 +9,14 @@ use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::consensus::Group;
 use crate::full::Memory;
+use crate::kernel;
 use crate::lists::Lists;
+use crate::messages::Messages;
 use crate::network::Network;
 use crate::node::Node;
 use crate::planted::Fault;
 use crate::sessions::{Sessions, Workload};
+use crate::tracking::Cache;
 use crate::transfers::Transfers;
 use crate::ways::Way;
 use shoal::state::sync::worker::become_worker;
@@ -30,6 +33,9 @@ pub const MS: u64 = 1_000_000;
 /// Maximum time in ms for the last requests to end, or for the decisions of transactions to be forgotten.
 const ENDS_MS: u64 = 30_000;
 
+/// What happens once a result is there.
+pub type Then<T> = Box<dyn FnOnce(&mut World, T)>;
+
 /// An action to be run later.
 pub type Task = Box<dyn FnOnce(&mut World)>;
 
@@ -39,6 +45,8 @@ pub struct Setting {
     pub seed: u64,
     pub nodes: usize,
     pub copies: usize,
+    /// The node that holds no keys, if any.
+    pub witness: Option<usize>,
     /// Number of partitions in use: fewer than usual make a run cheap.
     pub partitions: usize,
     pub clients: usize,
@@ -48,7 +56,7 @@ pub struct Setting {
     /// What the clients of `sessions.rs` do, if there are any.
     pub workload: Option<Workload>,
     pub ambushes: Plan,
-    /// How far the wall clock by which a node orders transactions is ahead of that of the previous node, in ms.
+    /// How far the wall clock by which a node orders transactions and expires keys is ahead of that of the previous node, in ms.
     pub skew_ms: u64,
     /// For how many forwarded requests in a hundred the link breaks just as their answer is due.
     pub lost_answers: u32,
@@ -81,6 +89,7 @@ impl Setting {
             // Three copies have hint holders only in larger clusters.
             nodes: if copies == 3 && seed.is_multiple_of(2) { nodes.max(4) + 1 } else { nodes },
             copies,
+            witness: None,
             partitions: [2, 4, 4, 8, 8, 16][rng.usize(..6)],
             clients: rng.usize(3..=6),
             keys: rng.usize(4..=12),
@@ -229,6 +238,8 @@ pub struct World {
     pub transfers: Transfers,
     pub sessions: Sessions,
     pub lists: Lists,
+    pub messages: Messages,
+    pub caches: Vec<Cache>,
     pub checks: Checks,
     pub ambushes: Ambushes,
     /// The ways that requests have taken.
@@ -253,6 +264,8 @@ impl World {
             transfers: Transfers::new(&setting),
             sessions: Sessions::default(),
             lists: Lists::default(),
+            messages: Messages::default(),
+            caches: Vec::new(),
             checks: Checks::new(setting.partitions),
             ambushes: Ambushes::default(),
             ways: BTreeSet::new(),
@@ -305,6 +318,7 @@ impl World {
         while self.queue.peek().is_some_and(|Reverse(next)| next.at <= until) {
             let Some(Reverse(Scheduled { at, owner, task, .. })) = self.queue.pop() else { return };
             self.now = at;
+            kernel::set_time(at, owner.map_or(0, |(place, _)| self.skew(place)));
             let Some((place, life)) = owner else {
                 task(self);
                 continue;
@@ -321,13 +335,19 @@ impl World {
             crate::node::set_clock(self, place);
             become_worker(self.rng.usize(..crate::node::WORKERS));
             task(self);
-            crate::data::settle(self, place);
+            crate::process::settle(self, place);
             while crate::disks::sync(self, place) {
-                crate::data::settle(self, place);
+                crate::process::settle(self, place);
             }
             crate::checks::after_task(self, place);
         }
         self.now = until;
+        kernel::set_time(until, 0);
+    }
+
+    /// How far the wall clock of node `at` is ahead, in ns.
+    pub fn skew(&self, at: usize) -> u64 {
+        at as u64 * self.setting.skew_ms * MS
     }
 
     /// Advances the time for as long as there is an `obstacle`, which must go away in time.

@@ -75,7 +75,7 @@ pub struct Bundle {
 
 impl Bundle {
     /// The bundle in `frame`. Fails if a part of it announces more bytes than there are.
-    pub(super) fn new(Frame { id, mut payload, .. }: Frame) -> Result<Bundle, TooLarge> {
+    pub fn new(Frame { id, mut payload, .. }: Frame) -> Result<Bundle, TooLarge> {
         let wrong = TooLarge { kind: BUNDLE, length: payload.len() };
         let head =
             payload.split_to(usize::try_from(id).ok().filter(|len| *len <= payload.len()).ok_or(wrong)?);
@@ -85,17 +85,17 @@ impl Bundle {
     }
 
     /// The header that its requests share.
-    pub(crate) fn head(&self) -> &[u8] {
+    pub fn head(&self) -> &[u8] {
         &self.head
     }
 
     /// The bytes of the requests that have not been passed.
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         &self.rest
     }
 
     /// The id of each of these requests, and where it lies in the [bytes](Bundle::bytes).
-    pub(crate) fn requests(&self) -> impl Iterator<Item = (u64, Range<usize>)> {
+    pub fn requests(&self) -> impl Iterator<Item = (u64, Range<usize>)> {
         let (bytes, mut end) = (&self.rest[..], 0);
         std::iter::from_fn(move || {
             let mut item = bytes.get(end..end + ITEM_HEADER)?;

@@ -4,7 +4,7 @@ use super::handshake::{self, ANSWER, CREDENTIALS, HELLO, MAGIC, PROOF, Requireme
 use super::{Identity, LinkError, Peer, Tls, Wire, wire};
 use crate::ordered::VecSet;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
@@ -111,6 +111,12 @@ impl Connection {
             examine(stream, since, hello, identities).await
         })
         .await
+    }
+
+    /// One end of a simulated connection, which needs no handshake.
+    pub fn in_memory(stream: DuplexStream, peer: Peer, name: u64, is_ours: bool) -> Connection {
+        let wire = Wire::Memory(stream);
+        Connection { wire, peer, name, is_relayed: false, is_ours, since: Instant::now(), secret: Vec::new() }
     }
 
     pub(crate) fn terms(&self) -> Terms {

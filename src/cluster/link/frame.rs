@@ -40,13 +40,13 @@ pub(super) const RECEIVED: u8 = 0xf2;
 /// A part of the large frame with the number `id`: see [`parts`](super::parts).
 pub(super) const PART: u8 = 0xf3;
 /// Requests that share a header of `id` bytes: see [`bundle`](super::bundle).
-pub(super) const BUNDLE: u8 = 0xf4;
+pub const BUNDLE: u8 = 0xf4;
 /// The outcome of the request `id` is unknown, and will stay so.
-pub(super) const LOST: u8 = 0xfd;
+pub const LOST: u8 = 0xfd;
 /// The request `id` was refused; the payload says why.
-pub(super) const REFUSAL: u8 = 0xfe;
+pub const REFUSAL: u8 = 0xfe;
 /// The answer to the request `id`.
-pub(super) const REPLY: u8 = 0xff;
+pub const REPLY: u8 = 0xff;
 
 /// A received frame.
 #[derive(Clone, Debug, PartialEq, Eq)]

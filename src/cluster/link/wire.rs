@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 
 /// The first byte of a TLS handshake.
@@ -30,6 +30,8 @@ pub enum Wire {
     Plain(TcpStream),
     /// A connection encrypted by TLS.
     Tls(Box<TlsStream<TcpStream>>),
+    /// A simulated connection.
+    Memory(DuplexStream),
 }
 
 impl Wire {
@@ -49,12 +51,12 @@ impl Wire {
     /// For how long the peer's machine has confirmed nothing, although it was sent something; zero if nothing is
     /// unconfirmed. A machine confirms what it receives even if the process that should read it is stopped.
     pub fn unconfirmed_for(&self) -> Duration {
-        os::unconfirmed_for(self.socket())
+        self.socket().map_or(Duration::ZERO, os::unconfirmed_for)
     }
 
     /// The shortest recent round trip.
     pub(super) fn round_trip(&self) -> Duration {
-        os::round_trip(self.socket())
+        self.socket().map_or(Duration::ZERO, os::round_trip)
     }
 
     /// Has the present thread's runtime watch the socket, in place of the one that has opened or accepted it.
@@ -62,15 +64,17 @@ impl Wire {
         let stream = match self {
             Wire::Plain(stream) => stream,
             Wire::Tls(stream) => stream.get_mut().0,
+            Wire::Memory(_) => return Ok(()),
         };
         *stream = TcpStream::from_std(SockRef::from(&*stream).try_clone()?.into())?;
         Ok(())
     }
 
-    fn socket(&self) -> &TcpStream {
+    fn socket(&self) -> Option<&TcpStream> {
         match self {
-            Wire::Plain(stream) => stream,
-            Wire::Tls(stream) => stream.get_ref().0,
+            Wire::Plain(stream) => Some(stream),
+            Wire::Tls(stream) => Some(stream.get_ref().0),
+            Wire::Memory(_) => None,
         }
     }
 }
@@ -84,6 +88,7 @@ impl AsyncRead for Wire {
         match self.get_mut() {
             Wire::Plain(stream) => Pin::new(stream).poll_read(task, buf),
             Wire::Tls(stream) => Pin::new(stream).poll_read(task, buf),
+            Wire::Memory(stream) => Pin::new(stream).poll_read(task, buf),
         }
     }
 }
@@ -93,6 +98,7 @@ impl AsyncWrite for Wire {
         match self.get_mut() {
             Wire::Plain(stream) => Pin::new(stream).poll_write(task, bytes),
             Wire::Tls(stream) => Pin::new(stream).poll_write(task, bytes),
+            Wire::Memory(stream) => Pin::new(stream).poll_write(task, bytes),
         }
     }
 
@@ -104,6 +110,7 @@ impl AsyncWrite for Wire {
         match self.get_mut() {
             Wire::Plain(stream) => Pin::new(stream).poll_write_vectored(task, runs),
             Wire::Tls(stream) => Pin::new(stream).poll_write_vectored(task, runs),
+            Wire::Memory(stream) => Pin::new(stream).poll_write_vectored(task, runs),
         }
     }
 
@@ -115,6 +122,7 @@ impl AsyncWrite for Wire {
         match self.get_mut() {
             Wire::Plain(stream) => Pin::new(stream).poll_flush(task),
             Wire::Tls(stream) => Pin::new(stream).poll_flush(task),
+            Wire::Memory(stream) => Pin::new(stream).poll_flush(task),
         }
     }
 
@@ -122,6 +130,7 @@ impl AsyncWrite for Wire {
         match self.get_mut() {
             Wire::Plain(stream) => Pin::new(stream).poll_shutdown(task),
             Wire::Tls(stream) => Pin::new(stream).poll_shutdown(task),
+            Wire::Memory(stream) => Pin::new(stream).poll_shutdown(task),
         }
     }
 }

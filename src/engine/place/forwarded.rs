@@ -336,7 +336,8 @@ impl Target {
 /// Groups partitions by their primary according to `map`; `None` for those without a primary.
 pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>, PartitionSet> {
     let mut shares: BTreeMap<Option<NodeId>, PartitionSet> = BTreeMap::new();
-    for partition in all.iter() {
+    // A simulated map has fewer partitions.
+    for partition in all.iter().take_while(|partition| usize::from(*partition) < map.partitions.len()) {
         shares.entry(map.primary(partition)).or_default().insert(partition);
     }
     shares

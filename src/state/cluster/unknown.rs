@@ -32,6 +32,10 @@ impl Counts {
         self.0[cause as usize].fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(crate) fn of(&self, cause: Cause) -> u64 {
+        self.0[cause as usize].load(Ordering::Relaxed)
+    }
+
     /// The counts as the value of a field of INFO.
     pub(crate) fn text(&self) -> String {
         let pair = |(name, count): (&&str, &AtomicU64)| format!("{name}={}", count.load(Ordering::Relaxed));

@@ -522,6 +522,12 @@ impl ReplicationStream {
         self.required.fetch_max(position, Ordering::AcqRel);
     }
 
+    /// Lets hint holders stand in for all records. That is a bug, which the simulation plants.
+    pub fn waive_required(&self) {
+        self.required.store(0, Ordering::Release);
+        self.wake(|at| self.is_safe(at));
+    }
+
     /// Ends all waits for this node: the control plane no longer counts it as in sync.
     pub fn release(&self) {
         self.ack(u64::MAX);

@@ -1,7 +1,7 @@
 //! The requests of a bundle (`cluster/link/bundle.rs`). They run like those of a pipeline: each is parsed once, a few ahead of
 //! its turn, so that its entry is fetched meanwhile.
 
-use super::Peer;
+use super::{Peer, Tried};
 use crate::cluster::link::{Bundle, Frame, Sender};
 use crate::routing::header::{Kind, RequestHeader};
 use crate::transport::data::{NOT_UNDERSTOOD, kind};
@@ -17,7 +17,7 @@ const MAX_ANSWERED_BYTES: usize = 64 << 10;
 
 /// Runs the first requests of `bundle`, or queues them behind earlier ones of their connections.
 #[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
-pub(super) fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &mut Bundle) {
+pub(crate) fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &mut Bundle) {
     let end = take_some(this, sender, bundle);
     bundle.pass(end);
 }
@@ -45,7 +45,7 @@ fn take_some(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &Bundle) -> usiz
         let header = shared.with_own(before.last_chunk().expect("the request was long enough"));
         let found = if shared.kind == Kind::Transaction { None } else { ahead.next(&worker.state, db, 0) };
         let run = |peer: &mut Peer| peer.run(this, sender, id, &header, request, found);
-        if peer.is_waiting(header.client) || !peer.with_fetches(header.client, run) {
+        if peer.is_waiting(header.client) || peer.with_fetches(header.client, run) == Tried::Waits {
             let mut payload = Vec::with_capacity(bundle.head().len() + request.len());
             header.write(&mut payload);
             payload.extend_from_slice(request);

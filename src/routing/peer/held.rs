@@ -6,8 +6,7 @@
 use crate::cluster::link::Sender;
 use crate::engine::record::report::Report;
 use crate::state::replication::Waits;
-use crate::worker::REQUEST_TIMEOUT;
-use crate::worker::tasks;
+use crate::worker::{REQUEST_TIMEOUT, Worker};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -57,10 +56,10 @@ impl Held {
     }
 
     /// Has all answers sent once they may leave.
-    pub(super) fn end(&mut self, sender: &Sender) {
+    pub(super) fn end(&mut self, worker: &Worker, sender: &Sender) {
         for group in self.groups.drain(..) {
             self.bytes.fetch_add(group.bytes.len(), Relaxed);
-            tasks::spawn(group.send(sender.clone(), Arc::clone(&self.bytes)));
+            worker.tasks.spawn(group.send(sender.clone(), Arc::clone(&self.bytes)));
         }
     }
 }

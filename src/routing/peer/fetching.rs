@@ -1,37 +1,36 @@
 //! Requests of other nodes that wait for keys from upstream (`state/warm.rs`). One proxy client runs the requests of all
 //! connections, so the fetches of each are kept here while it has requests in the backlog.
 
-use super::Peer;
+use super::{Peer, Tried};
 use crate::cluster::link::Frame;
 use crate::routing::header::{Kind, RequestHeader};
-use crate::transport::data::kind;
 use crate::upstream::warm::fetch_ahead;
 use crate::worker::codec::Protocol;
 
 impl Peer {
-    /// Has `handle` try a request with the fetches of its connection, `asker`; false if it must be tried again.
+    /// Has `handle` try a request with the fetches of its connection, `asker`.
     #[inline]
-    pub(super) fn with_fetches(&mut self, asker: u64, handle: impl FnOnce(&mut Peer) -> bool) -> bool {
+    pub(super) fn with_fetches(&mut self, asker: u64, handle: impl FnOnce(&mut Peer) -> Tried) -> Tried {
         if !self.fetches.is_empty() {
             if self.fetches.get_mut(&asker).is_some_and(|fetches| !fetches.have_ended()) {
                 self.is_held_up = true;
-                return false;
+                return Tried::Waits;
             }
             self.client.request.fetches = self.fetches.remove(&asker).unwrap_or_default();
         }
-        let is_done = handle(self);
+        let tried = handle(self);
         if !self.client.request.fetches.is_empty() {
             let fetches = std::mem::take(&mut self.client.request.fetches);
-            if !is_done || self.backlog.has(asker) {
+            if tried == Tried::Waits || self.backlog.has(asker) {
                 self.fetches.insert(asker, fetches);
             }
         }
-        is_done
+        tried
     }
 
     /// Starts the fetches of a request of `asker`, if an earlier one waits for its own.
     pub(super) fn fetch_ahead(&mut self, asker: u64, frame: &Frame) {
-        if let Some(fetches) = self.fetches.get_mut(&asker).filter(|_| frame.kind == kind::FORWARD)
+        if let Some(fetches) = self.fetches.get_mut(&asker)
             && let Some((header, bytes)) = RequestHeader::read(&frame.payload)
             && header.user.is_empty()
         {

@@ -1,44 +1,35 @@
-//! The receiving side of data links: answers other nodes' requests and applies their replication streams.
+//! The receiving end of forwarding: runs the requests of another node's clients.
 //!
-//! A link stays on one worker, as a connection does. The requests of each of the peer's connections run in
-//! order of arrival: if one finds a partition locked, it waits, and so do later requests of that connection.
-//! A node that does not serve the requested keys refuses and does nothing: the sender has a newer map by
-//! then, or soon will.
+//! The requests of each of the peer's connections run in order of arrival: if one finds a partition locked, it waits, and so do
+//! later requests of that connection. A node that does not serve the requested keys refuses and does nothing: the sender has a
+//! newer map by then, or soon will.
 
 mod backlog;
-mod bundled;
+pub(crate) mod bundled;
 mod fetching;
 mod held;
-mod large;
+pub(crate) mod large;
 
-use super::jobs::{Job, Jobs};
-use crate::broadcast::{awaited, aware, load, monitor, settings, subscriptions, survey};
-use crate::cluster::link::{Bundle, Frame, Handler, LARGE_BYTES, Link, Sender};
+use super::dedup::{Forgotten, recall};
+use super::header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
+use super::{here, network};
+use crate::broadcast::settings;
+use crate::cluster::link::{Frame, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
-use crate::cluster::recovery;
 use crate::engine;
-use crate::engine::client;
-use crate::engine::client::Client;
+use crate::engine::client::{self, Client};
 use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::record::report::{self, Report};
 use crate::engine::run::sliced::Progress;
-use crate::replication::eviction;
-use crate::replication::receiver::Applier;
-use crate::routing;
-use crate::routing::dedup::{Forgotten, recall};
-use crate::routing::header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
-use crate::routing::network;
 use crate::state::State;
 use crate::state::cluster::LeaseCheck;
-use crate::state::pubsub::neighbour::Opener;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
 use crate::state::transaction::{Ask, WaitId, encode};
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
-use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, kind, read_worker};
-use crate::transport::{Purpose, accept, admit, log_refused_link};
+use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD};
 use crate::worker::Worker;
 use crate::worker::prefetch::Next;
 use crate::worker::run_memcache;
@@ -51,102 +42,15 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use tokio::net::TcpStream;
 
-/// Admits a data link that a peer has opened, and has the worker that it is meant for serve it.
-pub(crate) async fn receive(
-    worker: Rc<Worker>,
-    jobs: Arc<Jobs>,
-    stream: std::net::TcpStream,
-    is_relayed: bool,
-) {
-    let Ok(stream) = TcpStream::from_std(stream) else { return };
-    let Ok(from) = stream.peer_addr() else { return };
-    let mut connection = match admit(&worker.state, stream, is_relayed).await {
-        // It is told why on its control link.
-        Ok(connection) if recovery::is_expelled(&worker.state.cluster.map(), connection.peer.node) => return,
-        Ok(connection) => connection,
-        Err(error) => return log_refused_link(&worker.state, from, &error),
-    };
-    match read_worker(&worker.state, &mut connection).await {
-        Ok(Some(opener)) => jobs.give(opener, Job::Link { connection, opener }),
-        Ok(None) => worker.serve_link(accept(&worker.state, connection, Purpose::Data)),
-        Err(why) => tracing::debug!("a link from {from} has ended at its start: {why}"),
-    }
-}
-
-/// Serves a data link until it ends.
-pub(crate) fn serve(worker: Rc<Worker>, link: Link) {
-    let node = link.peer().node;
-    let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
-    let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
-    let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier };
-    spawn_local(async move {
-        let end = link.run_with(receiver).await;
-        tracing::debug!("a link with node {node:016x} has ended: {end}");
-        peer.borrow_mut().leave();
-    });
-}
-
-/// Passes each frame of a data link to the part that deals with it.
-struct Receiver {
-    worker: Rc<Worker>,
-    node: NodeId,
-    peer: Rc<RefCell<Peer>>,
-    applier: Rc<Applier>,
-}
-
-impl Handler for Receiver {
-    fn handle_bundle(&mut self, sender: &Sender, bundle: &mut Bundle) {
-        bundled::take(&self.peer, sender, bundle);
-    }
-
-    fn handle(&mut self, sender: &Sender, frame: Frame) {
-        match frame.kind {
-            kind::REPLICATION => Applier::take(&self.applier, sender, frame),
-            kind::KEY_COUNTS => crate::broadcast::key_counts::learn(&self.worker.state, &frame.payload),
-            kind::AWARE_CLIENTS => aware::learn(&self.worker.state, self.node, sender, &frame),
-            kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
-            kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
-            kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
-            kind::NOTICES => subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour),
-            kind::SURVEY => {
-                spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
-            }
-            kind::MONITOR => {
-                spawn_local(monitor::asked(Arc::clone(&self.worker.state), sender.clone(), frame));
-            }
-            kind::MAP => crate::broadcast::map::lend(&self.worker.state, sender, &frame),
-            kind::HINT => sender.as_chatter(|| keep(&self.worker.state, self.node, sender, &frame)),
-            // These must not queue behind requests that wait for what they may release.
-            kind::TWO_PHASE => {
-                spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
-            }
-            kind::GUEST => {
-                spawn_local(host(Rc::clone(&self.peer), sender.clone(), frame));
-            }
-            kind::PULL => {
-                let state = Arc::clone(&self.worker.state);
-                spawn_local(crate::export::pull::answer(state, sender.clone(), frame));
-            }
-            kind::SNAPSHOT => {
-                let state = Arc::clone(&self.worker.state);
-                spawn_local(crate::persistence::session::answer(state, sender.clone(), frame));
-            }
-            kind::FORWARD if RequestHeader::is_alone(&frame.payload) => {
-                spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
-            }
-            _ => Peer::take(&self.peer, sender, frame),
-        }
-    }
-
-    fn is_urgent(&self, kind: u8) -> bool {
-        matches!(kind, kind::REPLICATION | kind::HINT | kind::AWAITED)
-    }
-
-    fn end(&mut self, sender: &Sender) {
-        self.peer.borrow_mut().end_batch(sender);
-    }
+/// What has become of a request that was tried.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[must_use]
+enum Tried {
+    /// It is answered or refused, or another task will answer it.
+    Done,
+    /// It has to be tried again.
+    Waits,
 }
 
 /// Why a request is not run.
@@ -169,33 +73,8 @@ impl Refused {
     }
 }
 
-/// Keeps what another node's replica does not acknowledge: see `state/replication/hints.rs`.
-fn keep(state: &State, node: NodeId, sender: &Sender, frame: &Frame) {
-    let cluster = &state.cluster;
-    if state.hints.take(node, &frame.payload, &cluster.map(), cluster.now_ns()) {
-        sender.reply(frame.id, &[]);
-    } else {
-        sender.refuse(frame.id, "not kept");
-    }
-}
-
-/// Handles a message of a distributed transaction.
-async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
-    match postcard::from_bytes(&frame.payload) {
-        Ok(ask) => {
-            let is_periodic = matches!(ask, Ask::Renew(_));
-            let answer = participant::answer(&network::of(&worker), ask).await;
-            let reply = || {
-                sender.reply_from(frame.id, std::io::Cursor::new(crate::memory::aside(|| encode(&answer))))
-            };
-            if is_periodic { sender.as_chatter(reply) } else { reply() }
-        }
-        Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
-    }
-}
-
 /// Handles a message about a guest, which stays no longer than its link.
-async fn host(peer: Rc<RefCell<Peer>>, sender: Sender, Frame { id, payload, .. }: Frame) {
+pub(crate) async fn host(peer: Rc<RefCell<Peer>>, sender: Sender, Frame { id, payload, .. }: Frame) {
     let (worker, ask) = (Rc::clone(&peer.borrow().worker), postcard::from_bytes(&payload));
     // It would keep the link's buffer for as long as the guest waits.
     drop(payload);
@@ -218,7 +97,7 @@ async fn host(peer: Rc<RefCell<Peer>>, sender: Sender, Frame { id, payload, .. }
 }
 
 /// The requests that arrive over one link, from one worker of a peer.
-struct Peer {
+pub(crate) struct Peer {
     worker: Rc<Worker>,
     /// The peer.
     node: NodeId,
@@ -256,7 +135,7 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(worker: Rc<Worker>, node: NodeId) -> Peer {
+    pub(crate) fn new(worker: Rc<Worker>, node: NodeId) -> Peer {
         let client = Client::for_peer(&worker.state);
         Peer {
             worker,
@@ -282,17 +161,11 @@ impl Peer {
     }
 
     /// Runs a frame now, or queues it behind earlier ones of the same connection.
-    fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame) {
+    pub(crate) fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame) {
         let mut peer = this.borrow_mut();
-        let client = match frame.kind {
-            kind::CANCEL if let ([_, client], []) = frame.payload.as_chunks() => {
-                return peer.abandon(u64::from_le_bytes(*client));
-            }
-            kind::FORWARD => RequestHeader::client_of(&frame.payload),
-            _ => 0,
-        };
+        let client = RequestHeader::client_of(&frame.payload);
         if peer.is_waiting(client)
-            || !peer.with_fetches(client, |peer| Peer::handle(this, peer, sender, &frame))
+            || peer.with_fetches(client, |peer| peer.handle(this, sender, &frame)) == Tried::Waits
         {
             peer.queue(this, client, sender, frame);
         }
@@ -304,51 +177,15 @@ impl Peer {
         self.running.contains(&client) || self.backlog.has(client)
     }
 
-    /// Handles a frame; false if it must be tried again.
-    fn handle(this: &Rc<RefCell<Peer>>, peer: &mut Peer, sender: &Sender, frame: &Frame) -> bool {
-        match frame.kind {
-            kind::FORWARD => match RequestHeader::read(&frame.payload) {
-                Some((header, bytes)) => peer.run(this, sender, frame.id, &header, bytes, None),
-                None => {
-                    peer.refuse_unread(sender, frame.id);
-                    true
-                }
-            },
-            kind::SETTLED => {
-                settings::tell_settled(&peer.worker, sender, frame);
-                true
-            }
-            kind::SYNC_LOG => {
-                let (sender, frame, state) = (sender.clone(), frame.clone(), Arc::clone(&peer.worker.state));
-                spawn_local(async move {
-                    sender.reply(
-                        frame.id,
-                        &crate::replication::wait_logged::asked(&state, &frame.payload).await,
-                    );
-                });
-                true
-            }
-            kind::COUNT => {
-                let (sender, frame, state) = (sender.clone(), frame.clone(), Arc::clone(&peer.worker.state));
-                spawn_local(async move {
-                    let count = crate::replication::wait::asked(&state, &frame.payload).await;
-                    sender.reply(frame.id, &count);
-                });
-                true
-            }
-            kind::EVICT => {
-                let request = frame.payload.to_vec();
-                spawn_local(eviction::relieve(Rc::clone(&peer.worker), peer.node, request));
-                true
-            }
-            _ => {
-                sender.refuse(frame.id, &format!("unknown kind of request: {}", frame.kind));
-                true
-            }
+    /// Runs the request in a `frame`.
+    fn handle(&mut self, this: &Rc<RefCell<Peer>>, sender: &Sender, frame: &Frame) -> Tried {
+        match RequestHeader::read(&frame.payload) {
+            Some((header, bytes)) => self.run(this, sender, frame.id, &header, bytes, None),
+            None => self.refuse_unread(sender, frame.id),
         }
     }
 
-    /// Runs the request `id`, which has these `bytes` and may have been `found` in them; false if it must be tried again.
+    /// Runs the request `id`, which has these `bytes` and may have been `found` in them.
     #[inline]
     fn run(
         &mut self,
@@ -358,22 +195,24 @@ impl Peer {
         header: &RequestHeader,
         bytes: &[u8],
         found: Option<Next>,
-    ) -> bool {
+    ) -> Tried {
         if self.is_strained && self.puts_off(sender, header, bytes) {
-            return false;
+            return Tried::Waits;
         }
         if !self.progress.is_empty() {
             self.client.request.progress = self.progress.remove(&id);
         }
-        let is_done = self.run_slice(this, sender, id, header, bytes, found);
-        if let Some(progress) = self.client.request.progress.take().filter(|_| !is_done) {
+        let tried = self.run_slice(this, sender, id, header, bytes, found);
+        if let Some(progress) = self.client.request.progress.take()
+            && tried == Tried::Waits
+        {
             self.progress.insert(id, progress);
         }
-        if std::mem::take(&mut self.client.pipeline.is_barred) && is_done {
+        if std::mem::take(&mut self.client.pipeline.is_barred) && tried == Tried::Done {
             self.barred = Some(header.client);
             self.is_strained = true;
         }
-        is_done
+        tried
     }
 
     /// Whether a request with these `bytes` has to let others run first.
@@ -399,21 +238,20 @@ impl Peer {
         header: &RequestHeader,
         bytes: &[u8],
         found: Option<Next>,
-    ) -> bool {
+    ) -> Tried {
         let Some(requests) =
             (if found.is_some() { Some(Vec::new()) } else { self.parse(header.kind, bytes) })
         else {
-            self.refuse_unread(sender, id);
-            return true;
+            return self.refuse_unread(sender, id);
         };
         if self.is_behind_refused(header) {
             sender.refuse(id, NOT_BEFORE);
-            return true;
+            return Tried::Done;
         }
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut self.client, header) {
             self.note_refused(header.client);
             refused.answer(sender, id, &self.client.report);
-            return true;
+            return Tried::Done;
         }
         self.client.report.may_be_brief = true;
         self.out.proto = header.proto;
@@ -424,7 +262,7 @@ impl Peer {
             Ok(Some(flow)) => return self.finish(sender, id, header.client, flow),
             Err(Forgotten) => {
                 sender.refuse(id, FORGOTTEN);
-                return true;
+                return Tried::Done;
             }
         }
         let (worker, client, out, parser) = (&self.worker, &mut self.client, &mut self.out, &self.parser);
@@ -432,7 +270,7 @@ impl Peer {
         let foreseen = found.as_ref().map_or(&Prefetched { row: None, key: None }, |found| found.foreseen);
         let run = |context: &mut RequestContext| match header.kind {
             Kind::Memcached => run_memcache::run_one(context, bytes),
-            Kind::Transaction => routing::here::run_all(context, true, &requests),
+            Kind::Transaction => here::run_all(context, true, &requests),
             Kind::Single => engine::call(context, args(), foreseen),
         };
         if begins {
@@ -449,8 +287,8 @@ impl Peer {
         self.finish(sender, id, header.client, flow)
     }
 
-    /// Answers a request that has run for the present client; false if it must be tried again.
-    fn finish(&mut self, sender: &Sender, id: u64, asker: u64, flow: Flow) -> bool {
+    /// Answers a request that has run for the present client.
+    fn finish(&mut self, sender: &Sender, id: u64, asker: u64, flow: Flow) -> Tried {
         // The lease is checked for when the data was read, however long the answer then waits: see `settle`.
         if flow == Flow::Next && !self.client.is_refused() {
             self.lease.is_due = true;
@@ -466,9 +304,10 @@ impl Peer {
     }
 
     /// Refuses a request that cannot be parsed, and resets the parser, which may have stopped midway.
-    fn refuse_unread(&mut self, sender: &Sender, id: u64) {
+    fn refuse_unread(&mut self, sender: &Sender, id: u64) -> Tried {
         self.parser = RequestParser::new();
         sender.refuse(id, NOT_UNDERSTOOD);
+        Tried::Done
     }
 
     /// Records that a request of a connection was refused, or may have to run again for another reason.
@@ -494,8 +333,8 @@ impl Peer {
         follows && self.refused.contains(&asked.client)
     }
 
-    /// Runs a request that may pause midway, on behalf of the present client; false if it must be tried
-    /// again. During a pause, requests of other connections continue.
+    /// Runs a request that may pause midway, on behalf of the present client.
+    /// During a pause, requests of other connections continue.
     fn run_on_stack(
         &mut self,
         this: &Rc<RefCell<Peer>>,
@@ -504,12 +343,11 @@ impl Peer {
         asker: u64,
         is_transaction: bool,
         requests: Vec<OwnedArgs>,
-    ) -> bool {
+    ) -> Tried {
         let client = std::mem::replace(&mut self.client, Client::for_peer(&self.worker.state));
         let out = std::mem::take(&mut self.out);
         let worker = Rc::clone(&self.worker);
-        let mut running =
-            Box::pin(routing::here::run_on_stack(worker, client, out, is_transaction, requests));
+        let mut running = Box::pin(here::run_on_stack(worker, client, out, is_transaction, requests));
         if let Poll::Ready((client, out, flow)) =
             running.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
@@ -530,28 +368,28 @@ impl Peer {
             }
             let mut held = Held::default();
             if !worker.state.cluster.has_lease_since(lease_epoch)
-                || !conclude(&worker, &sender, id, &mut client, &mut out, flow, &mut held)
+                || conclude(&worker, &sender, id, &mut client, &mut out, flow, &mut held) == Tried::Waits
             {
                 sender.lose(id);
             }
-            held.end(&sender);
+            held.end(&worker, &sender);
         });
-        true
+        Tried::Done
     }
 
     /// Ends a batch before any of its answers leaves. If this node has lost its lease meanwhile, none does.
-    fn end_batch(&mut self, sender: &Sender) {
+    pub(crate) fn end_batch(&mut self, sender: &Sender) {
         self.is_begun = false;
         if !self.lease.end(&self.worker.state.cluster) {
             sender.take_back(&self.answered);
         }
         self.answered.clear();
-        self.held.end(sender);
+        self.held.end(&self.worker, sender);
     }
 
     /// Parses the `bytes` of a request. Returns the commands of a transaction; the parser has the arguments of a single one.
     fn parse(&mut self, kind: Kind, bytes: &[u8]) -> Option<Vec<OwnedArgs>> {
-        let limits = routing::limits(&self.worker.state);
+        let limits = super::limits(&self.worker.state);
         let mut requests = Vec::new();
         match kind {
             Kind::Memcached => {}
@@ -569,7 +407,7 @@ impl Peer {
     }
 
     /// Cleans up after the link has ended: cancels everything that waits.
-    fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         self.backlog = Backlog::default();
         self.progress.clear();
         self.fetches.clear();
@@ -615,7 +453,7 @@ fn reply(sender: &Sender, id: u64, answer: &[u8], report: &Report) {
     });
 }
 
-/// Sends the answer to a request that ran for `client`, or has it `held`; false if the request must be tried again.
+/// Sends the answer to a request that ran for `client`, or has it `held`.
 fn conclude(
     worker: &Rc<Worker>,
     sender: &Sender,
@@ -624,16 +462,16 @@ fn conclude(
     out: &mut Output,
     flow: Flow,
     held: &mut Held,
-) -> bool {
+) -> Tried {
     if let Some(peer) = client.peer_mut().filter(|peer| peer.refused) {
         out.clear();
-        sender.refuse(id, routing::why_refused(peer));
+        sender.refuse(id, super::why_refused(peer));
         client.conditions.waits = Waits::default();
-        return true;
+        return Tried::Done;
     }
     if flow != Flow::Next {
         out.clear();
-        return false;
+        return Tried::Waits;
     }
     worker.stats().reported.add(1);
     let mut waits = std::mem::take(&mut client.conditions.waits);
@@ -647,13 +485,13 @@ fn conclude(
             held.add(id, waits, answer, &client.report);
         }
         out.clear();
-        return true;
+        return Tried::Done;
     }
     client.report.write(|bytes| out.raw(bytes));
     let reply = large::Answer(std::mem::replace(out, Output::new(out.proto)));
     if waits.is_empty() && asked.is_empty() {
         sender.reply_from(id, reply);
-        return true;
+        return Tried::Done;
     }
     let (sender, worker) = (sender.clone(), Rc::clone(worker));
     spawn_local(async move {
@@ -661,5 +499,5 @@ fn conclude(
         let arrived = agreed && held::are_confirmed(&mut waits).await;
         if arrived { sender.reply_from(id, reply) } else { sender.lose(id) }
     });
-    true
+    Tried::Done
 }

@@ -25,7 +25,7 @@ impl AsRef<[u8]> for Request {
 }
 
 /// Stages the large arguments of a request that its connection has sent alone, then runs it.
-pub(super) async fn take(peer: Rc<RefCell<Peer>>, sender: Sender, frame: Frame) {
+pub(crate) async fn take(peer: Rc<RefCell<Peer>>, sender: Sender, frame: Frame) {
     let worker = Rc::clone(&peer.borrow().worker);
     let mut staged = Vec::new();
     for (partition, bytes) in arguments(&worker.state, &frame.payload) {

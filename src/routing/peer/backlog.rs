@@ -1,20 +1,19 @@
 //! The requests of a link that could not run yet. Those of one connection keep their order.
 
-use super::Peer;
+use super::{Peer, Tried};
 use crate::cluster::link::{Frame, Sender};
 use crate::engine::place::locked;
 use crate::engine::run::blocking::{self, vain::read_request};
 use crate::routing::header::{Kind, RequestHeader};
 use crate::routing::network;
 use crate::state::transaction::Place;
-use crate::transport::data::kind;
 use crate::worker::tasks::spawn_local;
 use std::cell::RefCell;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 
-/// How many requests one round tries at most in vain. The next round begins with those that it left out.
+/// Maximum failed attempts per round. The next round begins with those that it left out.
 const TRIES: usize = 64;
 
 #[derive(Default)]
@@ -56,13 +55,12 @@ impl Peer {
     }
 
     /// Ends the searches of a connection that is gone, and the attempts of its blocking request.
-    pub(super) fn abandon(&mut self, client: u64) {
+    pub(crate) fn abandon(&mut self, client: u64) {
         for deferred in self.backlog.queue.iter().filter(|deferred| deferred.client == client) {
             self.progress.entry(deferred.frame.id).and_modify(|progress| progress.is_abandoned = true);
         }
         self.withdraw(|Deferred { client: own, frame, .. }| {
             *own == client
-                && frame.kind == kind::FORWARD
                 && RequestHeader::read(&frame.payload)
                     .is_some_and(|(header, bytes)| is_attempt(&header, bytes))
         });
@@ -89,13 +87,13 @@ impl Peer {
         }
     }
 
-    /// Handles a request that has waited; false if it must be tried again.
-    fn try_again(&mut self, this: &Rc<RefCell<Peer>>, deferred: &Deferred) -> bool {
+    /// Handles a request that has waited.
+    fn try_again(&mut self, this: &Rc<RefCell<Peer>>, deferred: &Deferred) -> Tried {
         self.with_fetches(deferred.client, |peer| {
             peer.client.request.horizon = Some(deferred.horizon);
-            let is_done = Peer::handle(this, peer, &deferred.sender, &deferred.frame);
+            let tried = peer.handle(this, &deferred.sender, &deferred.frame);
             peer.client.request.horizon = None;
-            is_done
+            tried
         })
     }
 }
@@ -125,7 +123,7 @@ async fn work_off(this: Rc<RefCell<Peer>>) {
                 tried.push_back(deferred);
             } else if tries == TRIES {
                 peer.backlog.queue.push_back(deferred);
-            } else if peer.try_again(&this, &deferred) {
+            } else if peer.try_again(&this, &deferred) == Tried::Done {
                 peer.waits_less(deferred.client);
                 peer.end_batch(&deferred.sender);
                 // Requests behind a paused script wait, too.

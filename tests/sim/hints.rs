@@ -1,0 +1,47 @@
+//! Replies do not wait for a silent replica once a third node keeps what it lacks. The replica gets that if it takes over.
+
+use crate::history::Call;
+use crate::world::{MS, Setting};
+use crate::{SETTLES_MS, checks, clients, faults, network, node, settle, stories};
+use std::rc::Rc;
+
+/// Pauses a replica, writes to its primary, and kills that before the replica's lease ends.
+fn lose_primary_of_silent_replica(seed: u64, witness: Option<usize>) {
+    let setting = Setting { nodes: 3, copies: 2, witness, reads_locally: false, ..Setting::of(seed) };
+    let mut w = crate::start(setting, Rc::default());
+    w.trouble = false;
+    w.net.is_steady = true;
+    settle(&mut w, SETTLES_MS);
+    w.run_while(|w| (w.group.last().keepers.len() < 3).then(|| "not all keep hints".into()));
+    w.run_ms(1000);
+    let cast = stories::cast(&w, 0).expect("it has a replica");
+
+    // What lies in the replica's sockets would reach it without any hints.
+    network::hold(&mut w, cast.primary, cast.heir, cast.partition, 0);
+    faults::pause(&mut w, cast.heir, 250 * MS);
+    stories::write(&mut w, cast, cast.primary);
+    w.run_ms(200);
+    assert!(clients::is_idle(&w) && w.clients.unanswered == 0, "seed {seed}: replies wait for the replica");
+    assert!(checks::contents(&w, cast.heir, cast.partition).1.is_empty());
+    node::stop(&mut w, cast.primary);
+
+    w.run_while(|w| {
+        (!checks::serves(w, cast.heir, cast.partition)).then(|| "the replica does not serve".into())
+    });
+    let read = Call::read(w.clients.keys[0].kind);
+    clients::ask(&mut w, usize::MAX, cast.heir, 0, read);
+    w.run_while(|w| clients::open(w).pop());
+    assert!(w.clients.unanswered == 0 && !w.checks.excused.contains(&true), "seed {seed}");
+    assert_eq!(checks::contents(&w, cast.heir, cast.partition).1.len(), 1, "seed {seed}");
+    checks::histories(&w);
+}
+
+#[test]
+fn writes_without_a_silent_replica_outlive_their_primary() {
+    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, None));
+}
+
+#[test]
+fn a_witness_keeps_writes_for_a_silent_replica() {
+    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, Some(2)));
+}

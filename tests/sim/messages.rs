@@ -1,0 +1,119 @@
+//! Clients that publish, plainly and in transactions and scripts, and clients that subscribe. What must hold:
+//!
+//! - No message arrives twice, and none that was refused.
+//! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed.
+//! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds.
+
+use crate::lists::{name, new_element};
+use crate::sessions::{self, Session};
+use crate::sockets::Said;
+use crate::world::{MS, World};
+use std::collections::{BTreeMap, BTreeSet};
+
+const PAUSE_MS: u64 = 150;
+/// A pipeline that takes less than this keeps the order of its messages, even if a node's clock is fast.
+const ORDERED_WITHIN: u64 = 2500 * MS;
+const SCRIPT: &str = "redis.call('INCR',KEYS[1]) return redis.call('PUBLISH','news',ARGV[1])";
+
+#[derive(Default)]
+pub struct Messages {
+    published: BTreeMap<u64, Message>,
+    /// Each with the time at which its subscription was confirmed.
+    subscribers: Vec<(Session, u64)>,
+}
+
+struct Message {
+    /// Its connection, if it has to keep its order.
+    publisher: Option<usize>,
+    sent: u64,
+    said: Said,
+}
+
+pub fn begin(w: &mut World) {
+    for round in [subscribe, subscribe, subscribe, connect, connect] {
+        sessions::go_on(w, PAUSE_MS, round);
+    }
+}
+
+fn subscribe(w: &mut World, session: Session) {
+    sessions::send(w, session, vec!["HELLO 3".into(), "SUBSCRIBE news".into()], |w, (session, replies)| {
+        if !replies.are_complete() {
+            return sessions::go_on(w, PAUSE_MS, subscribe);
+        }
+        w.messages.subscribers.push((session.clone(), w.now));
+        listen(w, session);
+    });
+}
+
+fn listen(w: &mut World, session: Session) {
+    if session.is_open(w) {
+        sessions::pause(w, PAUSE_MS, |w| listen(w, session));
+    } else {
+        sessions::go_on(w, PAUSE_MS, subscribe);
+    }
+}
+
+fn connect(w: &mut World, session: Session) {
+    let publisher = new_element(w) as usize;
+    publish(w, session, publisher);
+}
+
+fn publish(w: &mut World, session: Session, publisher: usize) {
+    let mut lines = Vec::new();
+    // Each message, and the index of the reply that acknowledges it.
+    let mut messages = Vec::new();
+    for _ in 0..w.rng.usize(1..6) {
+        let message = new_element(w);
+        let [key, other] =
+            [(); 2].map(|()| 4 * publisher + w.rng.usize(..4)).map(|nth| name(w, "topic", nth));
+        let request = match w.rng.u32(..5) {
+            0 => format!("PUBLISH news {message}"),
+            1 => format!("INCR {key};PUBLISH news {message}"),
+            2 => format!("MULTI;INCR {key};PUBLISH news {message};EXEC"),
+            3 => format!("MULTI;INCR {key};INCR {other};PUBLISH news {message};EXEC"),
+            _ => format!("EVAL {} 1 {key} {message}", sessions::as_word(SCRIPT)),
+        };
+        lines.extend(request.split(';').map(String::from));
+        messages.push((message, lines.len() - 1));
+    }
+    sessions::send(w, session, lines, move |w, (session, replies)| {
+        let is_ordered = replies.are_complete() && w.now - replies.sent < ORDERED_WITHIN;
+        for (number, nth) in messages {
+            let said = replies.all[nth].clone();
+            let message = Message { publisher: is_ordered.then_some(publisher), sent: replies.sent, said };
+            w.messages.published.insert(number, message);
+        }
+        if is_ordered && w.chance(90) {
+            sessions::pause(w, PAUSE_MS, move |w| publish(w, session, publisher));
+        } else {
+            sessions::go_on(w, PAUSE_MS, connect);
+        }
+    });
+}
+
+/// Checks what the subscribers have heard, once all publishers have their replies.
+pub fn check(w: &mut World) {
+    let Messages { published, subscribers } = std::mem::take(&mut w.messages);
+    for (session, since) in subscribers {
+        let at = session.node();
+        let mut heard = BTreeSet::new();
+        let mut latest = BTreeMap::new();
+        for (_, push) in &session.socket.borrow().pushes {
+            let number = crate::lists::element(&push.items()[2]);
+            assert!(heard.insert(number), "message {number} has arrived twice at n{at}");
+            assert_ne!(published[&number].said, Said::Nobody, "message {number} has arrived at n{at}");
+            let before = published[&number].publisher.and_then(|publisher| latest.insert(publisher, number));
+            assert!(before < Some(number), "message {before:?} has overtaken {number} at n{at}");
+        }
+        w.sessions.counts.messages += heard.len() as u64;
+        for (number, message) in &published {
+            // A subscriber that was closed may lack the last messages, but none before a later one of their publisher.
+            let is_followed =
+                message.publisher.is_some_and(|publisher| latest.get(&publisher) > Some(number));
+            let is_due = message.sent > since
+                && matches!(message.said, Said::Reply(_))
+                && (session.is_open(w) || is_followed);
+            assert!(!is_due || heard.contains(number), "message {number} is missing at n{at}");
+        }
+    }
+}
