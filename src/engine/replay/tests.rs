@@ -12,6 +12,8 @@ use crate::engine::client::{Caller, Peer};
 use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::replication::follower::{Follower, Verdict, take_over};
 use crate::replication::reconciler::{self, Action, Pace, Reconciler};
+use crate::state::clients::guests::{Bell, Guest, Origin};
+use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::replication::effect;
@@ -97,6 +99,32 @@ fn requests_from_an_earlier_epoch_are_refused() {
         drop(run(&state, &mut client, "FLUSHALL"));
         assert_eq!(client.is_refused(), known < since);
     }
+}
+
+/// A distributed BLMOVE runs on copies, and the primary replays it. Meanwhile a guest may have been promised the element.
+#[test]
+fn a_replayed_pop_takes_a_promised_element() {
+    let state = node(Role::Primary, None);
+    let mut client = Client::detached(&state);
+    run(&state, &mut client, "RPUSH q job");
+    let pop = OwnedArgs::from_iter("BLMOVE q {q}kept LEFT RIGHT 0".split(' ').map(str::as_bytes));
+    let row = table::find(pop.as_args()).expect("a command");
+    let origin = Arc::new(Origin::new(1, Arc::clone(&client.shared)));
+    let guest = Guest::new(&Arc::new(Bell { origin, is_prompt: true, rings: Default::default() }));
+    guest.wake(&state.cluster);
+    let keys = vec![b"q"[..].into()];
+    let mut waiter =
+        Waiter::new(&client.shared, state.acl.peer(), 0, Proto::Resp2, row.id, pop.clone(), keys);
+    (waiter.author, waiter.guest) = (Author { node: 2, client: 7 }, Some(guest));
+    let (number, mut effects) = (partition_of(b"q"), Vec::new());
+    let mut partition = state.keyspace.enter(number);
+    partition.enqueue(&Arc::new(waiter), b"q");
+    effect::write_command(&mut effects, 0, crate::state::unix_ms(), pop.as_args().iter());
+    assert_eq!(
+        Replayer::new(&state).apply(&state, state.stats.worker(0), number, partition, &effects),
+        Ok(())
+    );
+    assert_eq!(run(&state, &mut client, "LLEN {q}kept"), b":1\r\n");
 }
 
 /// The contents of all partitions, in some order of the keys.

@@ -159,6 +159,8 @@ pub(crate) fn is_promised(cx: &Cx, args: Args, key: &[u8]) -> bool {
     let (db, may_wait) = (cx.keys.db, cx.client.request.waiting != Waiting::Denied);
     may_wait
         && cx.state.cluster.is_on()
+        // Its client has been given the element already.
+        && !cx.keys.is_replaying()
         && queue_of(cx.keys.held(), cx.state, db, key).is_some_and(|partition| {
             let (entry, is_own) =
                 (partition.dbs[db].find(hash(key), key), |it: &Waiter| it.author == cx.client.author);
