@@ -93,7 +93,8 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
     held[0].1.resume(decider, id);
     // The other partitions keep their locks until this notice has arrived, so it can stand for their keys.
     let locks = attempt.locks.iter().map(|lock| (lock.key, lock.mode));
-    let announcing = Announcing::new(attempt.messages.announce(state, client, is_held), locks);
+    let announcing = Announcing::new(attempt.messages.announce(state, client, is_held), locks)
+        .before(state, &record.changes);
     response.end_turn(id, (decider, &mut held[0].1), attempt.locks.partitions(), &record, Some(announcing));
     drop((held, attempt));
     response

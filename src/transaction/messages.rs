@@ -12,7 +12,9 @@ use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::notice::{Cause, Message, Parts, Publisher, Step, bytes_of};
 use crate::state::pubsub::outbox::Targets;
-use crate::state::transaction::{Announcement, Ballot, Event, Mode, TransactionId, fingerprint};
+use crate::state::transaction::{
+    Announcement, Ballot, Event, Mode, PartitionChange, TransactionId, fingerprint,
+};
 use shoal_protocol::resp::Args;
 
 /// Maximum number of keys whose events are delivered in the order of the commands. Those of further keys come in any
@@ -131,8 +133,7 @@ pub(super) struct Announcing {
     announcement: Box<Announcement>,
     /// The fingerprints of the written keys. The notice keeps its order among other notices about these.
     keys: Vec<u64>,
-    /// How many partitions send a notice for this transaction.
-    parts: usize,
+    parts: Parts,
 }
 
 impl Announcing {
@@ -142,12 +143,27 @@ impl Announcing {
         locks: impl Iterator<Item = (Option<u64>, Mode)>,
     ) -> Announcing {
         let written = locks.filter(|(_, mode)| matches!(mode, Mode::Write | Mode::Ordered));
-        Announcing { announcement, keys: written.filter_map(|(key, _)| key).collect(), parts: 1 }
+        let parts = Parts { count: 1, nodes: announcement.nodes.clone() };
+        Announcing { announcement, keys: written.filter_map(|(key, _)| key).collect(), parts }
     }
 
     /// Makes this one of several notices, of which each voter of `ballot` sends one.
-    pub(super) fn among(self, ballot: &Ballot) -> Announcing {
-        Announcing { parts: ballot.voters().iter().count(), ..self }
+    pub(super) fn among(mut self, ballot: &Ballot) -> Announcing {
+        self.parts.count = ballot.voters().iter().count();
+        self
+    }
+
+    /// Makes this the notice of a decider. The other partitions send one only if their `changes` have events that are heard.
+    pub(super) fn before(mut self, state: &State, changes: &[(u8, PartitionChange)]) -> Announcing {
+        for (_, change) in changes {
+            let targets = state.targets_of(&change.events);
+            let nodes = Vec::from_iter(targets.iter().map(|outbox| outbox.node_or(state.cluster.me())));
+            if !nodes.is_empty() {
+                self.parts.count += 1;
+                self.parts.nodes.retain(|node| nodes.contains(node));
+            }
+        }
+        self
     }
 
     /// Completes the notice of `partition`, which has the events of transaction `id` and is about to send its entry.
@@ -162,9 +178,8 @@ impl Announcing {
             notice.hold = is_held.then_some(id.number);
             notice.keys.extend(self.keys);
             notice.messages.extend(messages);
-            let is_one_of_several = self.parts > 1 && !nodes.is_empty();
-            notice.parts =
-                if is_one_of_several { Some(Box::new(Parts { count: self.parts, nodes })) } else { None };
+            let is_one_of_several = self.parts.count > 1 && !self.parts.nodes.is_empty();
+            notice.parts = is_one_of_several.then(|| Box::new(self.parts));
         }
     }
 }

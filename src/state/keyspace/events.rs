@@ -3,6 +3,7 @@
 use crate::config::{id, notify};
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::notice::{Cause, Message};
+use crate::state::pubsub::outbox::Targets;
 use crate::state::{State, pubsub, transaction};
 use crate::text::number::parse_i64;
 
@@ -34,18 +35,33 @@ impl State {
             return;
         }
         let mut replication = partition.and_then(|partition| partition.replication.as_mut());
-        let mut publish = |channel: Vec<u8>, text: &[u8]| {
-            if !self.cluster.is_on() {
-                self.pubsub.publish(pubsub::Kind::Channel, &channel, text);
-                return;
-            }
-            let cause = Cause::Event(transaction::fingerprint(db, key));
-            let message = Message { kind: pubsub::Kind::Channel, channel, text: text.to_vec(), cause };
-            match &mut replication {
-                Some(replication) => replication.add_message(self, message),
-                None => self.send_at_once(message),
-            }
-        };
+        self.each_message(class, event, db, key, |channel, text| match &mut replication {
+            _ if !self.cluster.is_on() => _ = self.pubsub.publish(pubsub::Kind::Channel, &channel, text),
+            Some(replication) => replication.add_message(self, message(db, key, channel, text)),
+            None => self.send_at_once(message(db, key, channel, text)),
+        });
+    }
+
+    /// The nodes that would be sent any of these `events`.
+    pub(crate) fn targets_of(&self, events: &[transaction::Event]) -> Targets {
+        let mut targets = Targets::default();
+        for transaction::Event { class, name, db, key } in events.iter().filter(|_| self.are_events_heard()) {
+            self.each_message(*class, name, *db, key, |channel, text| {
+                self.find_targets(&message(*db, key, channel, text), &mut targets);
+            });
+        }
+        targets
+    }
+
+    /// Calls `publish` with the channel and the text of each message for an event.
+    fn each_message(
+        &self,
+        class: i64,
+        event: &str,
+        db: usize,
+        key: &[u8],
+        mut publish: impl FnMut(Vec<u8>, &[u8]),
+    ) {
         if class == notify::FIELD_CHANNELS {
             return super::field_events::publish(self, event, db, key, publish);
         }
@@ -57,6 +73,11 @@ impl State {
             publish(format!("__keyevent@{db}__:{event}").into_bytes(), key);
         }
     }
+}
+
+fn message(db: usize, key: &[u8], channel: Vec<u8>, text: &[u8]) -> Message {
+    let cause = Cause::Event(transaction::fingerprint(db, key));
+    Message { kind: pubsub::Kind::Channel, channel, text: text.to_vec(), cause }
 }
 
 /// The key of an event, if its `channel` is for all keys, so that its `text` names the key.
