@@ -11,6 +11,9 @@
 //! | refuses locks with tags | tries again without them in the typed API: [`refuses_lock_tags`] |
 //!
 //! Its blocking requests and subscriptions go by the protocol of each link, so they need nothing here.
+//!
+//! 0.3.0 forwards a WATCH only if it has one key ([`has_watched_only_the_first`]). For several, it sends `Ask::Look`, which this
+//! release only answers.
 
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::completions::{Attempt, Began, Completions, Found};
@@ -60,6 +63,11 @@ fn recorded(
 /// Whether `error` is the reply to `ITEM.LOCK ... TAGS` of a node that has just started.
 pub(crate) fn refuses_lock_tags(error: &str) -> bool {
     error.contains("a lock takes TAGS only when")
+}
+
+/// Whether 0.3.0 has answered a forwarded WATCH of so many `keys`, with so many `states`. Each key must then be sent by itself.
+pub(crate) fn has_watched_only_the_first(keys: usize, states: usize) -> bool {
+    keys > 1 && states == 1
 }
 
 #[cfg(test)]

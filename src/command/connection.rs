@@ -51,6 +51,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(ALWAYS.or(flag::RUNS_IN_MULTI))
         .doc("1.0.0", "", "Closes the connection."),
     command("reset", 1, Group::Connection, reset)
+        .fact(Fact::NamesClient)
         .fact(Fact::WhileSubscribed)
         .flags(ALWAYS.or(flag::RUNS_IN_MULTI))
         .doc("6.2.0", "", "Resets the connection."),
@@ -62,6 +63,7 @@ pub const COMMANDS: &[Command] = &[
         .history(&[("6.0.0", "Added ACL style (username and password).")])
         .doc("1.0.0", "[username] password", "Authenticates the connection."),
     command("hello", -1, Group::Connection, hello)
+        .fact(Fact::NamesClient)
         .inspect(&Inspect { is_secret: |args, at| parse::follows(args, at, "auth", 2), ..Inspect::NONE })
         .fact(Fact::OfSentinel)
         .flags(ALWAYS)

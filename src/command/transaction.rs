@@ -87,10 +87,12 @@ fn discard(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// WATCH key [key ...]
 fn watch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if cx.client.is_peer() {
-        let (state, db, key) = (cx.state, cx.keys.db, &args[1]);
-        let seen =
-            with_watched(cx.keys, state, key, |number, partition| partition.see(state, number, db, key));
-        write_seen(cx.out, seen);
+        let (state, db) = (cx.state, cx.keys.db);
+        for key in args.from(1) {
+            let seen =
+                with_watched(cx.keys, state, key, |number, partition| partition.see(state, number, db, key));
+            write_seen(cx.out, seen);
+        }
         return Ok(());
     }
     let _memory = grant_for_watching(cx, args.from(1))?;

@@ -24,7 +24,7 @@ use crate::upstream::warm::fetch_ahead;
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::codec::{Protocol, Turn};
 use bytes::Bytes;
-use shoal_protocol::resp::Mark;
+use shoal_protocol::resp::{Mark, Proto};
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -53,6 +53,7 @@ impl Connection {
             Box::pin(self.await_upstream(&proxied)).await;
         }
         let mut until = Instant::now() + REQUEST_TIMEOUT;
+        let was_resp3 = self.client.shared.resp3.load(Ordering::Relaxed);
         // Reads that this node cannot confirm are forwarded in a further round.
         loop {
             self.confirm(&mut until).await;
@@ -66,6 +67,10 @@ impl Connection {
             if self.client.pipeline.forwarded.is_empty() {
                 break;
             }
+        }
+        // A distributed transaction has an output of its own, and may have run HELLO.
+        if self.client.shared.resp3.load(Ordering::Relaxed) != was_resp3 {
+            self.output.proto = if was_resp3 { Proto::Resp2 } else { Proto::Resp3 };
         }
         if self.client.conditions.messages.is_some() || self.client.tracking.is_some() {
             Box::pin(self.settle_messages()).await;

@@ -237,7 +237,7 @@ impl Connection {
         }
         let Some(flight) = flight else { return Poll::Ready(true) };
         // It may run commands, and a panic in one ends only this connection.
-        catch_unwind(AssertUnwindSafe(|| flight.poll(&self.worker, &mut self.client, task))).unwrap_or_else(
+        catch_unwind(AssertUnwindSafe(|| flight.poll(&self.worker, &self.client, task))).unwrap_or_else(
             |_| {
                 self.lose();
                 Poll::Ready(false)

@@ -1,6 +1,7 @@
 //! A connection's own state, as commands see and change it.
 //!
 //! What it remembers is apart from who it is (`caller.rs`), and from the state of its request in flight (`request.rs`).
+//! A request that runs after later ones were read has a client of its own (`requester.rs`).
 //! All this belongs to the connection's worker; [`ClientShared`] holds what other threads may access.
 
 mod caller;
@@ -8,10 +9,12 @@ pub mod client_filter;
 pub mod job;
 pub(crate) mod other_clients;
 mod request;
+mod requester;
 pub(crate) mod subscriptions;
 
 pub use caller::{Caller, Peer};
 pub use request::{Blocked, InFlight, Waiting, WouldWait};
+pub use requester::Requester;
 pub use subscriptions::Subscriptions;
 
 use super::keys::tracking::Tracked;
@@ -262,7 +265,9 @@ impl Client {
 
     /// Tells a peer that this node does not serve the keys of its request. Does nothing for other callers.
     pub(crate) fn refuse(&mut self) {
-        self.peer_mut().into_iter().for_each(|peer| peer.refused = true);
+        if let Some(peer) = self.peer_mut() {
+            peer.refused = true;
+        }
     }
 
     /// Whether a peer's request was [refused](Client::refuse).
@@ -399,7 +404,7 @@ impl Client {
             self.pipeline.routed_under != state.cluster.version()
                 || !state.keyspace.is_sharded_as(&self.pipeline.sharding)
         };
-        self.pipeline.is_owed || !self.pipeline.forwarded.is_empty() && is_outdated()
+        self.pipeline.has_local_part || !self.pipeline.forwarded.is_empty() && is_outdated()
     }
 }
 

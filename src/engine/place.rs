@@ -3,12 +3,13 @@
 //! A request whose keys are all served by one other node goes there unmodified. If several nodes serve the
 //! keys, commands that Redis defines key by key (MGET, DEL, ...) are split. Commands on the whole keyspace go
 //! to all serving nodes. Requests that cannot be split without breaking their guarantees are
-//! [`distributed`] transactions. `single.rs` decides this for one command, and `transaction.rs` for EXEC.
+//! [`distributed`] transactions. `waves.rs` decides when a request of a pipeline may go, and `way.rs` where.
 //!
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`routing/mod.rs`).
 
 pub(crate) mod aware;
+pub(super) mod confined;
 mod copies;
 pub mod distributed;
 pub mod forwarded;
@@ -24,6 +25,7 @@ mod transaction;
 pub(crate) mod upstream;
 pub(crate) mod watch;
 pub(crate) mod waves;
+mod way;
 mod whole;
 
 pub use transaction::forward_transaction;
@@ -33,7 +35,8 @@ use super::client::Client;
 use super::context::{Flow, RequestContext};
 use super::record;
 use super::table::Row;
-use super::table::command::{Command, Merge, Spread, flag};
+use super::table::command::{Command, Group, Merge, Spread, flag};
+use super::table::facts::Fact;
 use super::table::spec::{KeySpec, Usage};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
@@ -47,7 +50,7 @@ use forwarded::Requester;
 use messages::Placement;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
-use waves::Turn;
+use waves::When;
 
 /// How many requests a pipeline gets room for once it has more than a few.
 const USUAL_PIPELINE: usize = 16;
@@ -84,19 +87,16 @@ fn forward_in_turn(
         return None;
     }
     let follows_others = asked > 0 || waves::has_own_changes(context.client, held);
-    let turn = if follows_others { waves::turn(context, &[(row, args)], held) } else { Turn::Now };
-    match turn {
-        Turn::Now => {}
-        Turn::InWave(wave) => {
-            defer(context, row, args, held, wave);
-            return Some(Flow::Next);
-        }
-        Turn::Distributed => {
+    let when = if follows_others { waves::when(context, &[(row, args)], held) } else { When::Now };
+    let wave = match when {
+        When::Now => None,
+        When::InWave(wave) => Some(wave),
+        When::Distributed => {
             push_distributed(context, Distributed::single(row, args));
             return Some(Flow::Next);
         }
-        Turn::Afterwards => return Some(Flow::Contended),
-    }
+        When::Afterwards => return Some(Flow::Contended),
+    };
     // Earlier replies would wait for this one, and the client may do nothing before it has read them.
     if row.command.needs_attempts(args)
         && !context.client.is_peer()
@@ -104,10 +104,14 @@ fn forward_in_turn(
     {
         return Some(Flow::Full);
     }
-    let flow = single::decide(context, row, args, held);
+    let had_local_part = context.client.pipeline.has_local_part;
+    let flow = single::place(context, row, args, held, wave.is_some());
     // A distributed request runs here and is shown to this node's monitors then.
     if context.client.pipeline.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
         context.client.pipeline.waves.has_wide |= held.len() > 1;
+        if let Some(wave) = wave {
+            context.client.pipeline.defer_last(wave, had_local_part);
+        }
         record::passed_on(context, row, args);
     }
     if flow.is_none() && context.client.would_overtake(context.state) {
@@ -120,41 +124,14 @@ fn forward_in_turn(
     flow
 }
 
-/// Forwards a request in this `wave`, even if this node serves it.
-fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>, wave: u16) {
-    let command = row.command;
-    let was_owed = context.client.pipeline.is_owed;
-    note_written(context, command, held);
-    aware::note_keys(context.state, context.client, command, args);
-    if let [(partition, _)] = **held {
-        let mut part = Part::new(Target::Partition(partition), command, args);
-        part.is_recorded = command.may_change();
-        push_command(context, row, args, part, held);
-    } else {
-        context.client.pipeline.waves.has_wide = true;
-        scatter(context, command, args);
-    }
-    context.client.pipeline.defer_last(wave, was_owed);
-    record::passed_on(context, row, args);
-}
-
-/// Has the request run on this node's copies, under their leases.
-#[inline]
-fn note_local_read(context: &mut RequestContext) {
-    context.client.request.reads_copy = true;
-    context.stats.local_reads.add(1);
-}
-
-/// Whether a request is a script that uses keys beyond the partitions of those it declares, or that this node lacks;
-/// `None` if that is not known.
-fn wanders(context: &RequestContext, row: &Row, args: Args) -> Option<bool> {
-    let Some(called) = Distributed::called(row, args) else { return Some(false) };
-    if super::run::script_run::is_unknown(context.state, row.command, args) {
-        return Some(true);
-    }
+/// Whether a request calls a script that would most likely be refused if it were forwarded: it has strayed lately, or this node
+/// does not know it.
+fn is_script_for_coordinator(context: &RequestContext, row: &Row, args: Args) -> bool {
+    let Some(called) = Distributed::called(row, args) else { return false };
     // All keys of an unsharded database are in one partition.
-    let is_sharded = context.state.keyspace.sharding().home(context.client.db).is_none();
-    context.state.scripts.wanders(called).map(|wanders| wanders && is_sharded)
+    let is_sharded = || context.state.keyspace.sharding().home(context.client.db).is_none();
+    super::run::script_run::is_unknown(context.state, row.command, args)
+        || (context.state.scripts.has_strayed(called) && is_sharded())
 }
 
 /// Has a script, or a transaction with one, run as a distributed transaction: it has strayed from its partitions.
@@ -270,36 +247,15 @@ pub(crate) fn pops(command: &Command) -> bool {
     !command.keys.is_empty() && command.keys.iter().all(takes)
 }
 
-/// Forwards a command or a script for the `held` partitions, as one `part`.
-#[inline]
-fn push_command<'c>(
-    context: &'c mut RequestContext,
-    row: &'static Row,
-    args: Args,
-    part: Part,
-    held: &Held<'_>,
-) -> &'c mut Forwarded {
-    let mut holds = false;
-    if runs_script(row.command) {
-        holds = messages::holds_published(context);
-        let node = waves::node_of(&context.state.cluster, context.state.cluster.route(held));
-        context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
-    }
-    let forwarded = push(context, Parts::from_buf([part]), Merge::Only);
-    forwarded.caller.holds |= holds;
-    forwarded
-}
-
 #[inline]
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
-    let (mark, db, proto) = (context.out.mark(), context.client.db, context.out.proto);
-    let mut caller = Requester::of(context.client);
+    let mut caller = Requester::of(context.client, context.out.proto);
     caller.holds = messages::holds_events(context, &parts);
-    context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
+    context.client.pipeline.has_local_part |= owes(&context.state.cluster, &parts);
     // Requests after a blocking one run once that is answered.
-    context.client.pipeline.is_barred |= parts.iter().any(|part| part.form.token().is_some());
+    context.client.pipeline.ends_batch |= parts.iter().any(|part| part.form.token().is_some());
     // Large answers must not pile up here.
-    context.client.pipeline.is_barred |=
+    context.client.pipeline.ends_batch |=
         context.client.pipeline.is_filled_by(context.client.pipeline.forwarded.len());
     if context.client.pipeline.forwarded.len() == USUAL_PIPELINE / 4 {
         context.client.pipeline.forwarded.reserve_exact(USUAL_PIPELINE / 4 * 3);
@@ -308,7 +264,7 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
     if let Some(tracked) = &mut context.client.tracking {
         tracked.caching = false;
     }
-    context.client.pipeline.push(Forwarded::new(mark, db, proto, parts, merge, caller))
+    context.client.pipeline.push(Forwarded::new(context.out.mark(), parts, merge, caller))
 }
 
 /// Whether this node serves any of these parts. They run in order, once the whole batch has been looked at.
@@ -336,8 +292,14 @@ fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
     forwarded.wave = wave;
     forwarded.distributed = Some(Box::new(distributed));
     // Later requests may depend on its result.
-    let goes_on = is_combinable && stages::begin_next(context.state, context.client);
-    context.client.pipeline.is_barred |= !goes_on;
+    let goes_on = is_combinable && stages::begin_next(context);
+    context.client.pipeline.ends_batch |= !goes_on;
+}
+
+/// Whether a command waits for all forwarded requests of its pipeline: INFO has to count them, ACL must not change their rights,
+/// and the slow log has to show their client's name.
+pub(crate) fn follows_forwarded(command: &Command) -> bool {
+    (command.group == Group::Server && command.keys.is_empty()) || command.is(Fact::NamesClient)
 }
 
 /// Whether nodes can answer a request together, each for its own keys.
@@ -347,7 +309,9 @@ fn is_spread(command: &Command, args: Args) -> bool {
 
 /// Splits a request by the nodes that serve its keys.
 fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
-    let Spread::Keys(stride, merge) = command.spread else { return };
+    // WATCH is split only here, as transactions and upstream servers need it whole.
+    let (stride, merge) =
+        if let Spread::Keys(stride, merge) = command.spread { (stride, merge) } else { (1, Merge::Concat) };
     let (args, common) = super::table::spec::own_and_common(command.keys, args);
     let map = context.state.cluster.local_map();
     let (mut nodes, mut parts) = (SmallVec::<[NodeId; 8]>::new(), Parts::new());

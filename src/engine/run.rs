@@ -5,7 +5,6 @@
 
 pub(crate) mod ahead;
 pub mod blocking;
-pub(crate) mod dump;
 pub(super) mod exec;
 pub mod multi;
 pub mod script_run;

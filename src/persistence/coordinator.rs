@@ -101,7 +101,7 @@ impl Sessions {
             cuts.await
         } else {
             let (net, mut client) = (network::of(&self.worker), Client::for_peer(&self.worker.state));
-            let _reserved = Coordinator::new(&net, &mut client, Proto::Resp2, None).freeze_empty(&[]).await?;
+            let _reserved = Coordinator::of(&net, &mut client, Proto::Resp2).freeze_empty(&[]).await?;
             timeout(CUT_TIMEOUT, cuts).await.map_err(|_| "a node is too busy to begin its snapshot")?
         };
         let (mut served, mut is_twice) = (PartitionSet::default(), false);

@@ -35,7 +35,7 @@ impl PendingRequest<'_> {
             return Vec::new();
         };
         let request = self.request_of(Parts::new());
-        let reach = reach_of(&self.worker.state, &request.sharding, request.db, part);
+        let reach = reach_of(&self.worker.state, &request.sharding, request.caller.db, part);
         let mut reach = Vec::from_iter(reach.iter());
         if let Merge::Scan(_) = request.merge {
             let at_cursor = scan::cursor(&part.requests[0].as_args()[1]).ok().and_then(scan::partition_at);
@@ -94,17 +94,17 @@ impl PendingRequest<'_> {
                 if removed > 0 {
                     answers.push(format!(":{removed}\r\n").into_bytes());
                 }
-                return super::merge::merge(&request, request.proto, answers);
+                return super::merge::merge(&request, request.caller.proto, answers);
             }
         }
     }
 
     /// This request with other `parts`, which are placed by the present sharding.
     pub(super) fn request_of(&self, parts: Parts) -> Forwarded {
-        let Forwarded { mark, db, proto, merge, ref caller, .. } = *self.request;
+        let Forwarded { mark, merge, ref caller, .. } = *self.request;
         let sharding = self.worker.state.keyspace.sharding();
         let flush = self.request.flush.clone();
-        Forwarded { sharding, flush, ..Forwarded::new(mark, db, proto, parts, merge, caller.clone()) }
+        Forwarded { sharding, flush, ..Forwarded::new(mark, parts, merge, caller.clone()) }
     }
 
     /// A pending request for another `request`, which shares the client, the deadline and the failure of this one.

@@ -366,14 +366,21 @@ impl Batch<'_> {
 
     fn end(self, forwarded: Vec<Forwarded>) {
         let Batch { worker, client, .. } = self;
-        // The invalidation for the client's own write also ends the tracking of keys that it read afterwards, so track them
-        // again.
-        if client.tracking.is_some()
-            && let Some(write) =
-                forwarded.iter().position(|request| request.parts.iter().any(|part| !part.is_repeatable))
+        let may_write = |request: &Forwarded| {
+            request.parts.is_empty() || request.parts.iter().any(|part| !part.is_repeatable)
+        };
+        if let Some(tracked) = &client.tracking
+            && let Some(write) = forwarded.iter().position(may_write)
         {
+            // The invalidation for the client's own write also ends the tracking of keys that it read afterwards.
             track(&worker.state, &forwarded[write + 1..]);
+            // The primary may have dropped that invalidation, and its word of this comes by another link than its answer.
+            if worker.state.may_be_given_up() {
+                tracked.tracker.tell(None);
+            }
         }
+        // A script has shown its own database as the connection's, for CLIENT LIST.
+        client.select(client.db);
         client.pipeline.note_sizes(self.bytes, forwarded.len());
         if self.has_failed {
             cut_off::let_go(&worker.state, client);

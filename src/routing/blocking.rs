@@ -4,8 +4,7 @@
 //! request joins the wait queues of its keys as a guest (`queues.rs`), until a node wakes it. So an element is popped only
 //! right after this node has checked that the client is still connected.
 //!
-//! Keys of several partitions are asked one by one (`shape.rs`). Sockets and timers are behind [`Net`] and [`Asker`], so the simulation
-//! runs this very code.
+//! Keys of several partitions are asked one by one (`shape.rs`).
 
 mod attempts;
 mod queues;
@@ -17,7 +16,8 @@ use crate::engine::table::command::{Command, flag};
 use crate::ordered::CollectTree;
 use crate::state::clients::{ClientShared, Unblock, client_flag};
 use crate::state::transaction::{Awaited, Question, Queued};
-use crate::transaction::{Net, Task, within};
+use crate::transaction::{Net, within};
+use attempts::Attempts;
 use queues::Queues;
 use shape::Shape;
 use shoal_protocol::resp::OwnedArgs;
@@ -28,15 +28,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-/// Makes the attempts of one request.
-pub trait Asker {
-    /// Runs the `requests`, and returns their answers. The list may end early with an error. A request on several partitions
-    /// runs as a distributed transaction.
-    fn attempt(&mut self, requests: Vec<OwnedArgs>, has_waited: bool) -> Task<'_, Vec<Vec<u8>>>;
-}
-
 /// How a request has ended.
-pub enum Ended {
+enum Ended {
     /// It has this reply.
     Answered(Vec<u8>),
     /// It has timed out or been unblocked, and has taken nothing.
@@ -45,10 +38,20 @@ pub enum Ended {
     Gone,
 }
 
+/// What an attempt has found.
+enum Attempted {
+    /// The reply for the client.
+    Answered(Vec<u8>),
+    /// Nothing. Later attempts send `retry`, in which ids such as `$` are resolved.
+    Empty { retry: OwnedArgs },
+    /// A key has the wrong type, and the wait goes on.
+    WrongType,
+}
+
 /// Runs a `request` of `client` in database `db` until it ends.
-pub async fn run(
+async fn run(
     net: &Net,
-    asker: &mut dyn Asker,
+    attempts: Attempts<'_, '_>,
     client: &ClientShared,
     db: usize,
     command: &'static Command,
@@ -60,7 +63,7 @@ pub async fn run(
         net,
         client,
         queues: Queues::new(net, client.id, db),
-        tries: Tries { asker, command, request, again: None, has_waited: false },
+        tries: Tries { attempts, command, request, again: None, has_waited: false },
         shape,
         keys,
         is_split: false,
@@ -71,11 +74,11 @@ pub async fn run(
 
 /// A blocking request in progress. Its methods return `Err(Ended)` when it ends, even with success, so that `?` leaves the
 /// loop.
-struct Wait<'a> {
+struct Wait<'a, 'p> {
     net: &'a Net,
     client: &'a ClientShared,
     queues: Queues<'a>,
-    tries: Tries<'a>,
+    tries: Tries<'a, 'p>,
     shape: Shape,
     keys: Vec<Awaited>,
     /// Whether its keys are asked one by one, as when they lie in several partitions.
@@ -83,8 +86,8 @@ struct Wait<'a> {
 }
 
 /// The attempts of a request, and what they have found out.
-struct Tries<'a> {
-    asker: &'a mut dyn Asker,
+struct Tries<'a, 'p> {
+    attempts: Attempts<'a, 'p>,
     command: &'static Command,
     request: OwnedArgs,
     /// The delay after which another attempt is due even if no key changes.
@@ -92,7 +95,7 @@ struct Tries<'a> {
     has_waited: bool,
 }
 
-impl Wait<'_> {
+impl Wait<'_, '_> {
     async fn run(&mut self, db: usize, limit: Option<Duration>) -> Result<std::convert::Infallible, Ended> {
         let state = &*self.net.worker().state;
         let began_ns = state.cluster.now_ns();
@@ -138,7 +141,7 @@ impl Wait<'_> {
                 self.check_client()?;
                 self.whole().await
             }
-            Shape::Read if !may_block => self.read_at_one_instant().await,
+            Shape::Read if !may_block => self.whole().await,
             Shape::Read => {
                 // If one stream lacks the group, nothing may be delivered from the others.
                 let may_fail = self.tries.command.may_change() && self.first_look().await?.may_fail;
@@ -222,11 +225,13 @@ impl Wait<'_> {
             self.check_client()?;
         }
         let mut replies = Vec::new();
-        for (answer, awaited) in self.read_each().await.into_iter().zip(&mut self.keys) {
+        let requests = self.keys.iter().map(|awaited| awaited.request.clone()).collect();
+        let answers = self.tries.attempts.make(requests, self.tries.has_waited).await;
+        for (answer, awaited) in answers.into_iter().zip(&mut self.keys) {
             match self.tries.judge(answer) {
-                Ok(Some(pinned)) => awaited.request = pinned,
-                Ok(None) => {}
-                Err(reply) => replies.push(reply),
+                Attempted::Empty { retry } => awaited.request = retry,
+                Attempted::WrongType => {}
+                Attempted::Answered(reply) => replies.push(reply),
             }
         }
         match shape::join(self.tries.command, replies) {
@@ -234,49 +239,33 @@ impl Wait<'_> {
             None => Ok(()),
         }
     }
-
-    /// XREAD without BLOCK. It reads all streams twice: equal results are a consistent snapshot. Otherwise it uses a
-    /// transaction.
-    async fn read_at_one_instant(&mut self) -> Result<(), Ended> {
-        // With local reads, this node could see writes that readers at replicas do not see yet.
-        if self.net.worker().state.cluster.read_leases.are_granted() {
-            return self.whole().await;
-        }
-        let replies = self.read_each().await;
-        if replies.iter().any(|reply| reply.starts_with(b"-")) || replies == self.read_each().await {
-            return Err(Ended::Answered(shape::join(self.tries.command, replies).unwrap_or_default()));
-        }
-        self.whole().await
-    }
-
-    async fn read_each(&mut self) -> Vec<Vec<u8>> {
-        let requests = self.keys.iter().map(|awaited| awaited.request.clone()).collect();
-        self.tries.asker.attempt(requests, self.tries.has_waited).await
-    }
 }
 
-impl Tries<'_> {
-    /// Makes one attempt. If the request has to go on waiting, the result is that of [`Tries::judge`].
+impl Tries<'_, '_> {
+    /// Makes one attempt. If the request has to go on waiting, returns what to send next, unless a key has the wrong type.
     async fn one(&mut self, request: OwnedArgs) -> Result<Option<OwnedArgs>, Ended> {
-        let answer = self.asker.attempt(vec![request], self.has_waited).await.pop().unwrap_or_default();
-        self.judge(answer).map_err(Ended::Answered)
+        let answer = self.attempts.make(vec![request], self.has_waited).await.pop().unwrap_or_default();
+        match self.judge(answer) {
+            Attempted::Answered(reply) => Err(Ended::Answered(reply)),
+            Attempted::Empty { retry } => Ok(Some(retry)),
+            Attempted::WrongType => Ok(None),
+        }
     }
 
-    /// Interprets the `answer` to an attempt:
-    ///
-    /// - `Ok(Some(request))`: nothing was found. Later attempts send `request`, in which ids such as `$` are resolved.
-    /// - `Ok(None)`: a key has the wrong type, and the wait goes on.
-    /// - `Err(reply)`: the reply for the client.
-    fn judge(&mut self, answer: Vec<u8>) -> Result<Option<OwnedArgs>, Vec<u8>> {
+    fn judge(&mut self, answer: Vec<u8>) -> Attempted {
         if let Some(Vain { request, again }) = Vain::read(&answer) {
             self.again = self.again.into_iter().chain(again).min();
-            return Ok(Some(request));
+            return Attempted::Empty { retry: request };
         }
         // A request that has waited ignores keys of another type. A move may have failed for its destination.
         let ignores_types = self.command.inspect.takes_from_first || self.command.flags.has(flag::READONLY);
         let is_wrong_type =
             answer.strip_prefix(b"-").is_some_and(|text| text.starts_with(error::WRONG_TYPE.text()));
-        if self.has_waited && ignores_types && is_wrong_type { Ok(None) } else { Err(answer) }
+        if self.has_waited && ignores_types && is_wrong_type {
+            Attempted::WrongType
+        } else {
+            Attempted::Answered(answer)
+        }
     }
 }
 

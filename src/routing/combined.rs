@@ -28,9 +28,8 @@ const MAX_BYTES: usize = 512 << 10;
 /// How many of the first `requests` should be combined, if any. The first one begins a stage, and has index `place` in its
 /// batch.
 pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], place: usize) -> Option<usize> {
-    // During the first stage, the client may have changed its user, its database or the like.
-    let is_client_unchanged = place > 0 || requests[0].distributed.is_some();
-    if !is_client_unchanged || !stages::may_combine(state, client) {
+    let caller = &requests[0].caller;
+    if !stages::may_combine(state, caller) {
         return None;
     }
     // The messages of a transaction are released together, so no PUBLISH may lie between them.
@@ -45,7 +44,11 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
         let is_whole = request.parts.iter().all(|part| matches!(part.form, Form::Single | Form::Transaction));
         let is_unwatched = request.caller.watch.is_none()
             && request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
-        request.is_counted && is_whole && is_unwatched && commands_of(request).all(fits)
+        request.is_counted
+            && request.caller.is_like(caller)
+            && is_whole
+            && is_unwatched
+            && commands_of(request).all(fits)
     };
     let mut len = 0;
     let mut waves = 0;
@@ -84,12 +87,7 @@ pub(super) async fn run(
         .zip(&joined)
         .map(|(request, joined)| request.distributed.as_deref().or(joined.as_ref()));
     let whole: Vec<&Distributed> = whole.collect::<Option<_>>()?;
-    // The client may be queueing its next transaction.
-    let multi = client.multi.take();
-    let outcomes =
-        Coordinator::new(&network::of(worker), client, requests[0].proto, None).run_combined(&whole).await;
-    client.multi = multi;
-    outcomes
+    Coordinator::new(&network::of(worker), client, requests[0].caller.clone()).run_combined(&whole).await
 }
 
 /// Rebuilds the client's request from the parts of `request`; `None` if it has no parts or cannot be distributed.

@@ -2,7 +2,6 @@
 //! the outcome into a reply.
 
 pub(crate) mod redefine;
-mod watch;
 
 use super::network;
 use super::outcome::Failure;
@@ -21,16 +20,10 @@ const SCRIPTS_DELAY: Duration = Duration::from_millis(1);
 impl PendingRequest<'_> {
     /// Runs a distributed request and returns its reply.
     pub async fn distribute(&mut self, mut distributed: Distributed) -> Vec<u8> {
-        // The client may have selected another database since it sent a request that was first forwarded.
-        let later_db = (self.client.db != self.request.db).then_some(self.client.db);
-        self.client.select(self.request.db);
-        // It may also be queueing its next transaction.
-        let later_multi = self.client.multi.take();
         for (_, args) in &distributed.requests {
             self.learn_script(args.as_args()).await;
         }
         let reply = match (distributed.kind, distributed.requests.first()) {
-            (RequestKind::Watch, _) => Box::pin(self.watch(&mut distributed)).await,
             (RequestKind::Single, Some((row, args)))
                 if let Some(how) = row.command.redefinition(args.as_args()) =>
             {
@@ -38,10 +31,6 @@ impl PendingRequest<'_> {
             }
             _ => self.run_distributed(&distributed).await,
         };
-        if let Some(db) = later_db {
-            self.client.select(db);
-        }
-        self.client.multi = later_multi;
         multi::end_watches(&self.worker.state, std::mem::take(&mut distributed.watching));
         reply
     }
@@ -61,8 +50,7 @@ impl PendingRequest<'_> {
     async fn run_distributed(&mut self, distributed: &Distributed) -> Vec<u8> {
         let net = network::of(self.worker);
         let request = self.request;
-        let mut coordinator =
-            Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
+        let mut coordinator = Coordinator::new(&net, self.client, request.caller.clone());
         // The stages of a batch share one deadline.
         coordinator.is_overdue = request.wave > 0 && is_overdue(self.worker, self.until);
         match coordinator.run(distributed, distributed.has_waited).await {

@@ -5,7 +5,7 @@
 //! A read of keys on several nodes, such as MGET, may have a part for this node. That runs once the others have answered. If
 //! the flight is taken over after all, its answer is dropped and it runs again, as any read may.
 
-use super::here::{IfBlocked, run_here};
+use super::here::try_read;
 use super::merge::merge;
 use super::run::{self, Numbers};
 use super::{
@@ -27,10 +27,8 @@ use crate::store::prefetch::prefetch;
 use crate::worker::Worker;
 use shoal_protocol::resp::Output;
 use std::collections::VecDeque;
-use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker, ready};
-use std::time::Instant;
+use std::task::{Context, Poll, ready};
 
 /// The forwarded requests of a connection, on their way.
 pub(crate) struct Flight {
@@ -89,12 +87,7 @@ impl Flight {
     }
 
     /// Ready with true once all answers can be passed on as they are, and with false at the first that cannot.
-    pub(crate) fn poll(
-        &mut self,
-        worker: &Rc<Worker>,
-        client: &mut Client,
-        task: &mut Context<'_>,
-    ) -> Poll<bool> {
+    pub(crate) fn poll(&mut self, worker: &Worker, client: &Client, task: &mut Context<'_>) -> Poll<bool> {
         if matches!(self.local, LocalParts::Failed) {
             return Poll::Ready(false);
         }
@@ -117,28 +110,21 @@ impl Flight {
 
     /// Runs this node's parts.
     #[inline(never)]
-    fn read_local(&mut self, worker: &Rc<Worker>, client: &mut Client) -> LocalParts {
+    fn read_local(&self, worker: &Worker, client: &Client) -> LocalParts {
         debug_assert!(client.conditions.is_empty(), "earlier replies are confirmed first");
-        // Take the requests out of the pipeline, or the parts would wait behind the requests that they belong to.
-        let forwarded = client.pipeline.take();
-        let began = Instant::now();
-        let version = worker.state.cluster.version();
+        let mut reads = Box::new(Reads { answers: VecDeque::new(), waits: Waits::default() });
         let mut bytes = 0;
-        let read = |(request, part): (&Forwarded, &Part)| {
-            let run = self.numbers.run(0, part, false, began, version);
-            let answer = pin!(run_here(worker, client, request, part, run, IfBlocked::GivesUp))
-                .poll(&mut Context::from_waker(Waker::noop()));
-            let Poll::Ready(answer) = answer else { unreachable!("it gives up instead of waiting") };
-            let answer = answer.ok()?;
-            let report = std::mem::take(&mut client.report);
+        for (request, part) in unsent(&client.pipeline.forwarded, &self.asked) {
+            let Some(answer) = try_read(worker, client, request, part) else { return LocalParts::Failed };
             // Larger answers are left to the general path, which checks the memory after each request.
-            bytes += answer.len();
-            (bytes <= ALWAYS_ALLOWED).then_some((answer, report))
-        };
-        let answers: Option<VecDeque<_>> = unsent(&forwarded, &self.asked).map(read).collect();
-        client.pipeline.forwarded = forwarded;
-        let waits = std::mem::take(&mut client.conditions.waits);
-        answers.map_or(LocalParts::Failed, |answers| LocalParts::Read(Box::new(Reads { answers, waits })))
+            bytes += answer.bytes.len();
+            if bytes > ALWAYS_ALLOWED {
+                return LocalParts::Failed;
+            }
+            reads.waits.append(answer.conditions.waits);
+            reads.answers.push_back((answer.bytes, answer.report));
+        }
+        LocalParts::Read(reads)
     }
 
     /// Counts the requests, and puts their answers into `out`, after [`Flight::poll`] has said true.
@@ -165,7 +151,7 @@ impl Flight {
                 arrived(report).expect("it was sent")
             } else {
                 let answer = |_| arrived(report).map_or_else(|| self.local.next_answer(report), into_vec);
-                merge(request, request.proto, request.parts.iter().map(answer).collect()).into()
+                merge(request, request.caller.proto, request.parts.iter().map(answer).collect()).into()
             };
             self.numbers.note_answer(&answer);
             messages::answered(client, request, inserts.len());
@@ -214,8 +200,8 @@ fn is_plain(state: &State, request: &Forwarded) -> bool {
         // The local read may be dropped and repeated, so it must have no side effects: no cache rules, fetches or events.
         Merge::Places | Merge::Items | Merge::Sum => {
             request.parts.iter().all(|part| part.is_repeatable)
-                && state.caches_with_rules() & bit(request.db) == 0
-                && !state.is_warming(request.db)
+                && state.caches_with_rules() & bit(request.caller.db) == 0
+                && !state.is_warming(request.caller.db)
                 && state.config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::KEY_MISS == 0
         }
         _ => false,

@@ -21,6 +21,9 @@ pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>
     if is_unserved(request, &answers) {
         return [UNSERVED, b"\r\n"].concat();
     }
+    if request.begins_watch() {
+        return merge::take_error(&mut answers).unwrap_or_else(|| answers.concat());
+    }
     answers.retain(|answer| !answer.is_empty());
     if answers.is_empty() {
         return Vec::new();

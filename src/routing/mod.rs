@@ -9,7 +9,7 @@
 
 mod anew;
 mod batch;
-pub mod blocking;
+mod blocking;
 mod combined;
 pub mod dedup;
 pub(crate) mod distribute;
@@ -161,20 +161,14 @@ fn account(
         request.parts.first().filter(|part| part.form == Form::Transaction).map(|part| &*part.requests);
     let queue = queue.or(sent).unwrap_or_default();
     report::answered(&worker.state, worker.stats(), client, request, queue, &answer);
-    // A script that has failed may have stopped before it reached an undeclared key.
-    if let Some(called) = request.untried
-        && !answer.starts_with(b"-")
-    {
-        worker.state.scripts.note_wandering(called, false);
-    }
     if request.is_silent { Bytes::new() } else { size::keep(worker, client, request, answer, held) }
 }
 
 /// Counts an `error`, in either protocol, that no report on the `request` covers.
 #[cold]
 fn count_error(worker: &Worker, request: &Forwarded, error: &[u8]) {
-    if !memcached_errors::count(&worker.state, worker.stats(), request.db, error) {
-        record::if_error(&worker.state, worker.stats(), request.db, error);
+    if !memcached_errors::count(&worker.state, worker.stats(), request.caller.db, error) {
+        record::if_error(&worker.state, worker.stats(), request.caller.db, error);
     }
 }
 
@@ -239,7 +233,7 @@ pub(crate) fn abandon(worker: &Worker, client: &ClientShared) {
 /// The protocol version in which a part is requested: RESP2 if the answers are merged, as that has to decode
 /// them.
 fn proto(request: &Forwarded) -> Proto {
-    if request.merge == Merge::Only { request.proto } else { Proto::Resp2 }
+    if request.merge == Merge::Only { request.caller.proto } else { Proto::Resp2 }
 }
 
 fn node_of(map: &LocalMap, part: &Part) -> Option<NodeId> {
@@ -311,7 +305,7 @@ fn header<'r>(
         (caller.imports, IMPORTS),
     ];
     Ok(RequestHeader {
-        db: request.db as u32,
+        db: request.caller.db as u32,
         known: worker.state.cluster.version(),
         regions: request.sharding.version,
         proto: proto(request),
@@ -326,10 +320,7 @@ fn header<'r>(
         attempt: run.attempt,
         again: run.again(part),
         user,
-        cover: match part.target {
-            Target::Partitions(partitions) => Some(partitions),
-            Target::Partition(_) | Target::Node(_) => None,
-        },
+        cover: part.target.cover(),
     })
 }
 

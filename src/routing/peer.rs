@@ -38,7 +38,7 @@ use backlog::Backlog;
 use held::Held;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -128,10 +128,12 @@ pub(crate) struct Peer {
     lease: LeaseCheck,
     /// The requests that they belong to.
     answered: Vec<u64>,
-    /// The peer's connections with a refused request: requests sent after it are refused, too.
-    refused: HashSet<u64>,
+    /// The peer's connections with a refused request: requests sent after it are refused, too. Each has the
+    /// value of `refusals` at that time.
+    refused: HashMap<u64, usize>,
+    refusals: usize,
     /// The peer's requests in the queues of keys.
-    guests: HashSet<WaitId>,
+    guests: BTreeSet<WaitId>,
 }
 
 impl Peer {
@@ -155,8 +157,9 @@ impl Peer {
             is_begun: false,
             lease: LeaseCheck::default(),
             answered: Vec::new(),
-            refused: HashSet::new(),
-            guests: HashSet::new(),
+            refused: HashMap::new(),
+            refusals: 0,
+            guests: BTreeSet::new(),
         }
     }
 
@@ -208,7 +211,7 @@ impl Peer {
         {
             self.progress.insert(id, progress);
         }
-        if std::mem::take(&mut self.client.pipeline.is_barred) && tried == Tried::Done {
+        if std::mem::take(&mut self.client.pipeline.ends_batch) && tried == Tried::Done {
             self.barred = Some(header.client);
             self.is_strained = true;
         }
@@ -313,11 +316,13 @@ impl Peer {
     /// Records that a request of a connection was refused, or may have to run again for another reason.
     fn note_refused(&mut self, client: u64) {
         // Nothing tells this node when one of these connections closes.
-        const MAX_REFUSED: usize = 10_000;
-        if self.refused.len() >= MAX_REFUSED {
-            self.refused.clear();
+        const KEPT: usize = 5000;
+        self.refusals += 1;
+        if self.refusals.is_multiple_of(KEPT) {
+            // Requests follow each other closely on a link, so those behind an old refusal have arrived.
+            self.refused.retain(|client, at| *at + KEPT > self.refusals || self.backlog.has(*client));
         }
-        self.refused.insert(client);
+        self.refused.insert(client, self.refusals);
     }
 
     /// Whether an earlier request of the same connection was refused. Until that one is sent again, later
@@ -330,7 +335,7 @@ impl Peer {
         if !follows {
             self.refused.remove(&asked.client);
         }
-        follows && self.refused.contains(&asked.client)
+        follows && self.refused.contains_key(&asked.client)
     }
 
     /// Runs a request that may pause midway, on behalf of the present client.
@@ -411,7 +416,9 @@ impl Peer {
         self.backlog = Backlog::default();
         self.progress.clear();
         self.fetches.clear();
-        self.guests.drain().for_each(|guest| participant::guests::leave(&self.worker, guest));
+        std::mem::take(&mut self.guests)
+            .into_iter()
+            .for_each(|guest| participant::guests::leave(&self.worker, guest));
     }
 }
 

@@ -12,12 +12,14 @@ use crate::engine::client::{Client, Ending, Watching};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::merge::Scanned;
+use crate::engine::place::watch;
 use crate::engine::table;
 use crate::engine::table::command::Merge;
 use crate::engine::table::facts::Fact;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::transport::CONNECT_TIMEOUT;
+use crate::upgrade;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use redis_protocol::resp2::decode::decode as decode_reply;
@@ -59,7 +61,13 @@ impl PendingRequest<'_> {
         }
         let mut answers = Vec::with_capacity(request.parts.len());
         for (part, asked) in request.parts.iter().zip(asked) {
-            answers.push(self.resolve(part, asked.take()).await);
+            let mut answer = self.resolve(part, asked.take()).await;
+            if request.begins_watch()
+                && upgrade::has_watched_only_the_first(part.places.len(), watch::read_seen(&answer).count())
+            {
+                answer = Box::pin(self.resolve_each(part)).await;
+            }
+            answers.push(answer);
         }
         if let Merge::Scan(_) = request.merge {
             return self.scan_on(answers.pop().unwrap_or_default()).await;
@@ -68,14 +76,17 @@ impl PendingRequest<'_> {
             if is_unserved(request, &answers) {
                 self.note_failure(Failure::Unserved);
             }
-            merge(request, request.proto, answers)
+            merge(request, request.caller.proto, answers)
         } else {
             Box::pin(self.ask_all_anew(&request.parts[0].requests[0], answers)).await
         };
         if let Some(conclude) = super::rounds::conclusion(request) {
             answer = Box::pin(self.conclude(conclude, answer)).await;
         }
-        if answer == b"+OK\r\n" && request.proto == Proto::Resp3 && is_flush(request) && self.tracks_itself()
+        if answer == b"+OK\r\n"
+            && request.caller.proto == Proto::Resp3
+            && is_flush(request)
+            && self.tracks_itself()
         {
             // Each node's invalidation follows. A client that has the reply must already have emptied its own cache.
             answer.splice(..0, *FLUSHED);
@@ -160,7 +171,7 @@ impl PendingRequest<'_> {
         let mut scanned = Scanned::default();
         while scanned.add(&answer) {
             let Some((partition, next)) = scanned.next(first.requests[0].as_args()) else {
-                return scanned.reply(self.request.proto);
+                return scanned.reply(self.request.caller.proto);
             };
             let target = Target::Partition(partition);
             let requests = smallvec![next];

@@ -23,7 +23,13 @@ impl PendingRequest<'_> {
         let state = &*self.worker.state;
         let request = self.request;
         let mut changes = Changes::default();
-        let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
+        let rounds = Rounds {
+            state,
+            db: request.caller.db,
+            proto: request.caller.proto,
+            conclude,
+            changes: &mut changes,
+        };
         let Ok(reply) = rounds.lead(self, request.parts[0].requests[0].as_args(), answer).await;
         if changes.is_unconfirmed {
             state.cluster.unknown.note(Cause::Undecided);

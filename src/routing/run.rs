@@ -98,7 +98,7 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
     let mut unrecorded = Footprints::default();
     let mut footprints = Vec::new();
     for (at, request) in requests.iter().enumerate() {
-        let db = request.db;
+        let db = request.caller.db;
         for part in request.parts.iter().filter(|part| !matches!(part.target, Target::Node(_))) {
             let has_one_record =
                 part.is_recorded && part.places.len() <= 1 && matches!(part.target, Target::Partition(_));
@@ -128,8 +128,9 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
 /// The indexes of the parts of `requests` that are [followed](Attempt::is_followed), in descending order: the reads that
 /// come before a change of their partition, and the changes that come before any request for one of theirs.
 pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
-    let parts =
-        || requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request.db, part)));
+    let parts = || {
+        requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request.caller.db, part)))
+    };
     let mut followed = Vec::new();
     if requests.len() < 2 || !parts().any(|(_, part)| part_changes(part)) {
         return followed;
@@ -161,7 +162,7 @@ pub(super) mod tests {
     use crate::engine::table::command::Merge;
     use crate::state::caches::bit;
     use crate::state::keyspace::partition::{Unsharded, partition_of};
-    use shoal_protocol::resp::{Mark, OwnedArgs, Proto};
+    use shoal_protocol::resp::{Mark, OwnedArgs};
     use smallvec::smallvec;
 
     /// The request in `line`, for the partition of its first key.
@@ -171,7 +172,7 @@ pub(super) mod tests {
         let row = table::find(args).expect("a command");
         let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
         let parts = smallvec![Part { is_recorded: !part.is_repeatable, ..part }];
-        Forwarded::new(Mark::default(), 0, Proto::Resp2, parts, Merge::Only, Default::default())
+        Forwarded::new(Mark::default(), parts, Merge::Only, Default::default())
     }
 
     #[test]
@@ -199,7 +200,7 @@ pub(super) mod tests {
         assert_ne!(home, partition_of(b"a"));
         for (line, expected) in [("move a 1", &[0][..]), ("copy a a db 1", &[0]), ("rename a {a}2", &[])] {
             let [mut first, mut second] = ["del a", line].map(forwarded);
-            first.db = 1;
+            first.caller.db = 1;
             first.parts[0].target = Target::Partition(home);
             second.parts[0].is_recorded = false;
             assert_eq!(followed(&state, &[first, second]), expected, "{line}");

@@ -11,6 +11,7 @@ pub mod shebang;
 pub(crate) mod stateful;
 mod version;
 
+pub(crate) use host::Argument;
 pub use host::{Failure, Host, Style, Verdict};
 pub use version::{REDIS_VERSION, VALKEY_VERSION};
 
@@ -32,6 +33,10 @@ impl Vm {
 
     fn compile(&self, _: &[u8], _: &str) -> Result<Compiled, String> {
         Err(NO_LUA.into())
+    }
+
+    fn calls_only(&self, script: &Compiled, _: &dyn Fn(&[Argument]) -> bool) -> bool {
+        match script.0 {}
     }
 
     fn keep(&self, function: Compiled) -> Result<Compiled, String> {

@@ -9,7 +9,9 @@
 mod api;
 mod bit;
 mod builtins;
+mod bytecode;
 mod call;
+mod calls;
 mod cjson;
 mod cmsgpack;
 mod convert;
@@ -32,6 +34,7 @@ mod strings;
 mod structs;
 mod version;
 
+pub(crate) use host::Argument;
 pub use host::{Failure, Host, Style, Verdict};
 pub use version::{REDIS_VERSION, VALKEY_VERSION};
 
@@ -109,6 +112,13 @@ impl Vm {
     /// stack slots.
     pub fn keep(&self, function: Function) -> std::result::Result<RegistryKey, String> {
         keep(&self.lua, &function)
+    }
+
+    /// Whether a stored script certainly calls only commands that `accepts` accepts.
+    fn calls_only(&self, script: &Compiled, accepts: &dyn Fn(&[Argument]) -> bool) -> bool {
+        self.lua
+            .registry_value::<Function>(script)
+            .is_ok_and(|script| calls::are_all(&script.dump(false), accepts))
     }
 
     /// Runs a stored function, called `name` in error messages, and writes its result as a reply.

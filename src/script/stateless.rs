@@ -3,17 +3,13 @@
 //! Globals are read-only, so a function can keep something only in an upvalue: by assigning to it, or by changing a table
 //! or the like that it refers to. In doubt, a library is taken to have state.
 
+use super::bytecode::{self, op};
 use mlua::{Function, Lua, RegistryKey, Value, ffi};
 use std::collections::HashSet;
 use std::ffi::c_int;
 
 /// How many functions may wait to be looked at. Each takes one of the machine's 8,000 stack slots.
 const MAX_PENDING: usize = 1000;
-/// The length of the header of a binary chunk.
-const HEADER_BYTES: usize = 12;
-/// The operation that assigns to an upvalue, and the bits of an instruction that name its operation.
-const SET_UPVALUE: u32 = 8;
-const OPERATION: u32 = 0x3f;
 
 /// Whether the `functions` that the library with this `body` has registered have no state.
 pub(super) fn holds<'f>(
@@ -22,7 +18,7 @@ pub(super) fn holds<'f>(
     mut functions: impl Iterator<Item = &'f RegistryKey>,
 ) -> bool {
     let mut seen = HashSet::new();
-    body.dump(false).get(HEADER_BYTES..).is_some_and(|chunk| Chunk(chunk).pass_function().is_some())
+    bytecode::functions(&body.dump(false)).is_some_and(|all| !all.iter().any(|one| one.has(op::SET_UPVALUE)))
         && functions.all(|key| {
             lua.registry_value(key).is_ok_and(|function| has_only_constants(lua, function, &mut seen))
         })
@@ -58,53 +54,6 @@ fn upvalue(lua: &Lua, function: &Function, number: c_int) -> mlua::Result<Value>
             ffi::lua_getupvalue(state, 1, number);
             ffi::lua_remove(state, 1);
         })
-    }
-}
-
-/// The rest of a binary chunk of Lua 5.1.
-struct Chunk<'a>(&'a [u8]);
-
-impl<'a> Chunk<'a> {
-    /// Passes a function and those defined in it; `None` if any assigns to an upvalue.
-    fn pass_function(&mut self) -> Option<()> {
-        // Its source, its first and last line, and four sizes.
-        self.pass_string()?;
-        self.take(2 * size_of::<c_int>() + 4)?;
-        let code = self.count().and_then(|count| self.take(4 * count))?;
-        if code.as_chunks().0.iter().any(|word| u32::from_ne_bytes(*word) & OPERATION == SET_UPVALUE) {
-            return None;
-        }
-        for _ in 0..self.count()? {
-            match c_int::from(*self.take(1)?.first()?) {
-                ffi::LUA_TNIL => {}
-                ffi::LUA_TBOOLEAN => _ = self.take(1)?,
-                ffi::LUA_TNUMBER => _ = self.take(size_of::<f64>())?,
-                _ => self.pass_string()?,
-            }
-        }
-        for _ in 0..self.count()? {
-            self.pass_function()?;
-        }
-        // For debuggers: the lines of the instructions, the locals with their ranges, and the names of the upvalues.
-        self.count().and_then(|count| self.take(count * size_of::<c_int>()))?;
-        for _ in 0..self.count()? {
-            self.pass_string()?;
-            self.take(2 * size_of::<c_int>())?;
-        }
-        (0..self.count()?).try_for_each(|_| self.pass_string())
-    }
-
-    fn pass_string(&mut self) -> Option<()> {
-        let len = usize::from_ne_bytes(self.take(size_of::<usize>())?.try_into().ok()?);
-        self.take(len).map(drop)
-    }
-
-    fn count(&mut self) -> Option<usize> {
-        c_int::from_ne_bytes(self.take(size_of::<c_int>())?.try_into().ok()?).try_into().ok()
-    }
-
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        self.0.split_off(..len)
     }
 }
 

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// The number of scripts for which it is remembered whether they access undeclared keys.
+/// The number of scripts for which it is remembered that they have strayed.
 const KNOWN: usize = 10_000;
 /// See [`Scripts::note_settling`].
 const RUNS_TO_SETTLE: u8 = 8;
@@ -94,7 +94,7 @@ pub struct Scripts {
     /// The libraries that clients of other nodes have changed, and clients of this node have not named since.
     pub adopted: Mutex<BTreeSet<String>>,
     /// For how many runs yet a script is expected to access undeclared keys, by [`Scripts::fingerprint`].
-    wander: CachePadded<Mutex<HashMap<u64, u8>>>,
+    strays: CachePadded<Mutex<HashMap<u64, u8>>>,
     /// Figures for INFO.
     pub figures: Figures,
 }
@@ -202,25 +202,24 @@ impl Scripts {
         u64::from(hash(called)) << 32 | called.len() as u64
     }
 
-    /// Whether a script accessed undeclared keys when it ran; `None` if that is not known.
-    pub fn wanders(&self, fingerprint: u64) -> Option<bool> {
-        self.wander.lock().get(&fingerprint).map(|doubts| *doubts > 0)
+    /// Whether a script has strayed lately. That only predicts which way is faster: any script may stray in its next run.
+    pub(crate) fn has_strayed(&self, fingerprint: u64) -> bool {
+        self.strays.lock().get(&fingerprint).is_some_and(|runs| *runs > 0)
     }
 
-    /// Records whether a run accessed undeclared keys: a script that did so once may do so again.
-    pub fn note_wandering(&self, fingerprint: u64, wanders: bool) {
-        let mut known = self.wander.lock();
+    /// Records that a script has used a key beyond the partitions of its declared ones.
+    pub(crate) fn note_stray(&self, fingerprint: u64) {
+        let mut known = self.strays.lock();
         if known.len() >= KNOWN {
             known.clear();
         }
-        let doubts = known.entry(fingerprint).or_default();
-        *doubts = if wanders { RUNS_TO_SETTLE } else { *doubts };
+        known.insert(fingerprint, RUNS_TO_SETTLE);
     }
 
     /// Records that a script has kept to the partitions of its keys in a database with regions. Its other keys may have joined
-    /// them there, so after some such runs in a row it counts as one that does not wander.
+    /// them there, so after some such runs in a row it counts as one that has not strayed.
     pub(crate) fn note_settling(&self, fingerprint: u64) {
-        self.wander.lock().entry(fingerprint).and_modify(|doubts| *doubts = doubts.saturating_sub(1));
+        self.strays.lock().entry(fingerprint).and_modify(|runs| *runs = runs.saturating_sub(1));
     }
 
     /// The machines that have all scripts and functions.
@@ -350,7 +349,7 @@ impl Scripts {
     /// Records that libraries have changed: updates the figures for INFO, and forgets which keys functions
     /// access, as a name may now stand for another function.
     pub fn note_functions(&self, libraries: Option<&Libraries>) {
-        self.wander.lock().clear();
+        self.strays.lock().clear();
         self.drop_copies();
         let figures = &self.figures;
         figures.libraries.store(libraries.map_or(0, |libraries| libraries.all().len()), Ordering::Relaxed);

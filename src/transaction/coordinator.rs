@@ -13,11 +13,11 @@ use super::replies::HeldReplies;
 use super::{Net, RETRY_DELAY, script};
 use crate::engine::admit::permission;
 use crate::engine::client::{self, Peer};
-use crate::engine::client::{Client, Waiting};
+use crate::engine::client::{Client, Requester, Waiting};
 use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Routed;
-use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::place::distributed::{Distributed, RequestKind, concerns_connection, runs_script};
 use crate::engine::place::rounds;
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, Cost};
@@ -29,7 +29,6 @@ use crate::engine::table::uses::named_uses;
 use crate::engine::table::{self, Row};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::pubsub::tracking::Tracker;
 use crate::state::transaction::{Caller, Expect, Locks, Mode};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::collections::BTreeMap;
@@ -79,8 +78,14 @@ enum Done {
 /// Runs one request of a client.
 pub struct Coordinator<'a> {
     origin: Rc<Origin>,
-    client: &'a mut Client,
+    /// The client's connection, which may have gone on to later requests.
+    connection: &'a mut Client,
+    requester: Requester,
+    /// The proxy client that the commands run with.
+    client: Box<Client>,
     proto: Proto,
+    /// Whether the request has a command like SELECT or AUTH. It then ends its batch, so its keyless commands can run with the connection.
+    uses_connection: bool,
     /// The locks that earlier attempts have needed. The next one takes them from the start.
     learned: Locks,
     /// Whether an attempt was aborted by a conflict with another request.
@@ -93,8 +98,8 @@ pub struct Coordinator<'a> {
     may_postpone: bool,
     foresight: Foresight,
     /// The replies of keyless commands, by their index in the request. These cannot be undone, so a retry reuses their
-    /// replies.
-    keyless_replies: BTreeMap<usize, Vec<u8>>,
+    /// replies, and what they have made of the requester.
+    keyless_replies: BTreeMap<usize, (Vec<u8>, Option<Requester>)>,
     /// How many commands the monitors have been shown.
     shown: usize,
     /// The commands of scripts to count if the present attempt is committed.
@@ -106,30 +111,25 @@ pub struct Coordinator<'a> {
 }
 
 impl<'a> Coordinator<'a> {
-    /// Prepares a request of `client`, whose reply is in `proto`. `tracker` records what it reads, if it caches that.
-    pub fn new(
-        net: &Net,
-        client: &'a mut Client,
-        proto: Proto,
-        tracker: Option<Arc<Tracker>>,
-    ) -> Coordinator<'a> {
-        let Client { no_touch, imports, .. } = *client;
-        let caller = Caller { client: client.shared.id, no_touch, imports, tracks: tracker.is_some() };
-        let net = Rc::clone(net);
-        let age = net.unix_ns().max(1);
-        let user = Arc::clone(&client.user);
+    /// Prepares a request that the `requester` has sent on this `connection`.
+    pub fn new(net: &Net, connection: &'a mut Client, requester: Requester) -> Coordinator<'a> {
+        let Requester { client, no_touch, imports, caches, proto, .. } = requester;
+        let proxy = Box::new(requester.proxy(&net.worker().state, connection));
         Coordinator {
             origin: Rc::new(Origin {
-                net,
-                age,
-                caller,
-                user,
-                tracker,
-                caches: client.tracking.is_some(),
+                net: Rc::clone(net),
+                age: net.unix_ns().max(1),
+                caller: Caller { client, no_touch, imports, tracks: requester.tracker.is_some() },
+                user: Arc::clone(&proxy.user),
+                tracker: requester.tracker.clone(),
+                caches,
                 changes: Default::default(),
             }),
-            client,
+            connection,
+            requester,
+            client: proxy,
             proto,
+            uses_connection: false,
             learned: Locks::default(),
             has_conflicted: false,
             has_lost_locks: false,
@@ -144,12 +144,25 @@ impl<'a> Coordinator<'a> {
         }
     }
 
+    /// [`Coordinator::new`] for the request that `client` is running now.
+    pub(crate) fn of(net: &Net, client: &'a mut Client, proto: Proto) -> Coordinator<'a> {
+        let requester = Requester::of(client, proto);
+        Coordinator::new(net, client, requester)
+    }
+
+    /// Has the next commands run for this `requester`.
+    fn act_for(&mut self, requester: &Requester) {
+        *self.client = requester.proxy(&self.origin.net.worker().state, self.connection);
+        self.proto = requester.proto;
+    }
+
     /// Runs a command, script or transaction. `has_waited` says that it has been blocked on its keys.
     pub async fn run(&mut self, request: &Distributed, has_waited: bool) -> Outcome {
         let net = Rc::clone(&self.origin.net);
         let cluster = &net.worker().state.cluster;
         let db = self.client.db;
         self.shown = request.shown;
+        self.uses_connection = request.requests.iter().any(|(row, _)| concerns_connection(row.command));
         let mut failures = 0;
         let mut unserved_ns = 0;
         let mut delay = Duration::from_millis(1);
@@ -171,7 +184,10 @@ impl<'a> Coordinator<'a> {
             if let Some(request) = self.withdrawn(request) {
                 return Outcome::Waits { request };
             }
-            self.client.select(db);
+            if self.uses_connection {
+                self.connection.select(db);
+                self.act_for(&self.requester.clone());
+            }
             let needed = attempt.locks.partitions();
             if attempt.way != Way::Ordered {
                 self.learned.extend(attempt.locks.iter());
@@ -264,7 +280,7 @@ impl<'a> Coordinator<'a> {
                 return false;
             }
         }
-        self.client.conditions.append(changes.conditions);
+        self.connection.conditions.append(changes.conditions);
         self.is_unconfirmed = changes.is_unconfirmed;
         true
     }
@@ -315,18 +331,18 @@ impl<'a> Coordinator<'a> {
 
     /// Publishes and counts what `attempt` has done.
     fn note_committed(&mut self, attempt: &mut Attempt, request: &Distributed) {
-        attempt.release_messages(self.client);
+        attempt.release_messages(self.connection);
         let state = attempt.state();
         let stats = attempt.net().worker().stats();
         attempt.used.report(state);
-        report::count_scripted(state, stats, self.client, &self.report);
+        report::count_scripted(state, stats, &mut self.client, &self.report);
         stats.hits.add(attempt.hits);
         stats.misses.add(attempt.misses);
         let coordinated = &state.cluster.coordinated;
         let count = if attempt.way == Way::Ordered { &coordinated.ordered } else { &coordinated.locked };
         count.fetch_add(1, Ordering::Relaxed);
         if !request.changes_nothing() {
-            self.client.written.extend(&attempt.locks.partitions());
+            self.connection.written.extend(&attempt.locks.partitions());
         }
     }
 
@@ -427,7 +443,7 @@ impl<'a> Coordinator<'a> {
         let declared = attempt.reach(row, args.as_args(), client.db);
         let reached_before = std::mem::take(&mut attempt.reached);
         let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
-        let has_wandered = !declared.includes(&attempt.reached);
+        let has_strayed = !declared.includes(&attempt.reached);
         attempt.reached.extend(&reached_before);
         // Learn which declared keys the script writes, so that its next run takes the right locks at once.
         let locks_show_writes = ran.is_ok() && attempt.way == Way::Locking && !attempt.is_exclusive;
@@ -436,11 +452,12 @@ impl<'a> Coordinator<'a> {
             let is_written = |at: &usize| attempt.locks.mode_of(locks[*at]) == Some(Mode::Write);
             state.cluster.contention.note_written(called, (0..locks.len()).filter(is_written));
         }
-        // A failed script may have stopped before it reached an undeclared key.
-        let is_known = has_wandered || ran.as_ref().is_ok_and(|ran| !ran.reply.bytes.starts_with(b"-"));
-        if is_known && let Some(called) = Distributed::called(row, args.as_args()) {
-            state.scripts.note_wandering(called, has_wandered);
-            if !has_wandered && attempt.sharding.has_regions(self.client.db) {
+        if let Some(called) = Distributed::called(row, args.as_args()) {
+            // A failed script may have stopped before it reached an undeclared key.
+            let has_succeeded = ran.as_ref().is_ok_and(|ran| !ran.reply.bytes.starts_with(b"-"));
+            if has_strayed {
+                state.scripts.note_stray(called);
+            } else if has_succeeded && attempt.sharding.has_regions(self.client.db) {
                 state.scripts.note_settling(called);
             }
         }
@@ -458,8 +475,8 @@ impl<'a> Coordinator<'a> {
         row: &'static Row,
         args: Args<'_>,
     ) -> Result<Vec<u8>, Abort> {
-        if let Some(reply) = self.keyless_replies.get(&index) {
-            return Ok(reply.clone());
+        if let Some(reply) = self.pass_keyless(index) {
+            return Ok(reply.to_vec());
         }
         let worker = Rc::clone(self.origin.net.worker());
         let scripts = &worker.state.scripts;
@@ -475,25 +492,38 @@ impl<'a> Coordinator<'a> {
             self.origin.net.give_way().await;
         };
         let mut out = Output::new(self.proto);
-        let waiting_before = std::mem::replace(&mut self.client.request.waiting, Waiting::Denied);
-        let mut messages = worker.with_site(self.client, &mut out, |context| {
+        let client = if self.uses_connection { &mut *self.connection } else { &mut *self.client };
+        client.request.waiting = Waiting::Denied;
+        let mut messages = worker.with_site(client, &mut out, |context| {
             let mut keys = context.keys(Held::new(), Routed::new());
             keys.coordinate(None);
             run::command(context, row, args, &mut keys);
             keys.take_messages()
         });
-        self.client.request.waiting = waiting_before;
-        self.proto = out.proto;
+        client.request.waiting = Waiting::Allowed;
+        self.connection.conditions.append(std::mem::take(&mut self.client.conditions));
         let reply = out.take_bytes();
         // PUBLISH and SELECT have to run again in a retry: messages belong to the attempt, and the database is reset.
-        if messages.is_empty() && !row.is(Fact::Selects) {
-            self.keyless_replies.insert(index, reply.clone());
+        if row.is(Fact::Selects) {
+            self.client.db = self.connection.db;
+        } else if messages.is_empty() {
+            let changed = self.uses_connection.then(|| Requester::of(self.connection, out.proto));
+            self.keyless_replies.insert(index, (reply.clone(), changed));
+            self.pass_keyless(index);
         }
         for message in &mut messages {
             attempt.messages.place(message);
         }
         attempt.messages.publish(&worker.state, messages)?;
         Ok(reply)
+    }
+
+    /// If the keyless command at `index` has run, goes on as it has left the connection, and returns its reply.
+    fn pass_keyless(&mut self, index: usize) -> Option<&[u8]> {
+        if let Some(changed) = self.keyless_replies.get(&index)?.1.clone() {
+            self.act_for(&changed);
+        }
+        Some(&self.keyless_replies[&index].0)
     }
 
     /// Counts the commands of a committed request, and puts its reply together.
@@ -562,7 +592,10 @@ impl<'a> Coordinator<'a> {
 
     /// Calls `work` with a context for the client. Whatever it writes as a reply is dropped.
     fn with_site<R>(&mut self, work: impl FnOnce(&mut RequestContext) -> R) -> R {
-        self.origin.net.worker().with_site_in_batch(self.client, &mut Output::new(self.proto), work)
+        let result =
+            self.origin.net.worker().with_site_in_batch(&mut self.client, &mut Output::new(self.proto), work);
+        self.connection.commands += std::mem::take(&mut self.client.commands);
+        result
     }
 }
 

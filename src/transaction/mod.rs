@@ -11,7 +11,7 @@
 //!   (`state/transaction/order.rs`). Each partition runs its own commands. A script cannot be split, so it is *delegated* to its contended
 //!   partition, which alone decides (`delegate.rs`).
 //!
-//! Sockets and timers are behind [`Network`], so the simulation runs this very code.
+//! The links to other nodes lie in a higher layer, and are behind [`Network`].
 
 mod attempt;
 pub mod coordinator;

@@ -198,9 +198,7 @@ impl<'r> Plan<'r> {
     /// them.
     fn decider(&self, state: &State, request: &Distributed, is_hot: impl Fn(&Use) -> bool) -> Option<u8> {
         let ([(row, args)], RequestKind::Single) = (&*request.requests, request.kind) else { return None };
-        if Distributed::called(row, args.as_args())
-            .is_some_and(|script| state.scripts.wanders(script) == Some(true))
-        {
+        if Distributed::called(row, args.as_args()).is_some_and(|script| state.scripts.has_strayed(script)) {
             return None;
         }
         // Streams are too large to be copied.

@@ -7,7 +7,6 @@ use crate::command::cluster::sentinel;
 use crate::config::id;
 use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::settle::unconfirmed::Before;
-use crate::engine::table::command::Group;
 use crate::engine::{self, table};
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
@@ -65,7 +64,7 @@ pub(crate) fn run(
         if context.client.request.blocked.is_some() {
             break;
         }
-        if std::mem::take(&mut context.client.pipeline.is_barred) {
+        if std::mem::take(&mut context.client.pipeline.ends_batch) {
             return (consumed, if context.out.len() > MAX_OUTPUT_BYTES { Turn::Full } else { Turn::Again });
         }
         if context.out.len() > MAX_OUTPUT_BYTES {
@@ -78,10 +77,9 @@ pub(crate) fn run(
 /// Runs a request, whose bytes are `raw`, and notes whether its reply has to be confirmed.
 #[inline(never)]
 fn call_unconfirmed(context: &mut RequestContext, request: &Next, raw: &[u8]) -> Flow {
-    // INFO, SLOWLOG and the like include forwarded requests once these are answered.
     if !context.client.pipeline.forwarded.is_empty() && context.client.multi.is_none() {
         let row = request.foreseen.row.or_else(|| table::find_any_count(request.args));
-        if row.is_some_and(|row| row.command.group == Group::Server && row.command.keys.is_empty()) {
+        if row.is_some_and(|row| engine::place::follows_forwarded(row.command)) {
             return Flow::Contended;
         }
     }

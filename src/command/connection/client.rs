@@ -137,7 +137,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "<LIB-NAME libname | LIB-VER libver>",
             "Sets information specific to the client or connection.",
         ),
-        sub("client|setname", 3, setname).flags(OWN).tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]).doc(
+        sub("client|setname", 3, setname).fact(Fact::NamesClient).flags(OWN).tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]).doc(
             "2.6.9",
             "connection-name",
             "Sets the connection name.",

@@ -73,8 +73,7 @@ pub const COMMANDS: &[Command] = &[
 
 /// DUMP key
 fn dump(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    // One that has not ended belongs to a later request, between whose slices this script or transaction runs.
-    let sliced = run::dump::begun(cx.client, &args[1]).filter(|dumping| dumping.lock().has_ended());
+    let sliced = run::ahead::dumping::begun(cx.client);
     let parts = match (&sliced, cx.keys.read(&args[1])) {
         (Some(dumping), _) => dumping.lock().take_parts(),
         (None, Some(entry)) => Dumping::at_once(entry.value()).take_parts(),

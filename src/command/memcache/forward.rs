@@ -243,12 +243,15 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
 
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db) = (context.out.mark(), context.client.db);
-    context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
+    context.client.pipeline.has_local_part |= owes(&context.state.cluster, &parts);
     let holds = crate::engine::place::messages::holds_events(context, &parts);
-    let caller = Requester { client: context.client.shared.id, holds, ..Requester::default() };
+    let caller = Requester {
+        client: context.client.shared.id,
+        db,
+        proto: Proto::Resp2,
+        holds,
+        ..Requester::default()
+    };
     let wave = waves::of_items(context, &parts);
-    context
-        .client
-        .pipeline
-        .push(Forwarded { wave, ..Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller) })
+    context.client.pipeline.push(Forwarded { wave, ..Forwarded::new(mark, parts, merge, caller) })
 }

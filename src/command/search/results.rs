@@ -52,7 +52,7 @@ struct Picking {
     total: usize,
     /// Whether any node has run out of time.
     is_partial: bool,
-    /// The sum of a census, unless any node has taken none.
+    /// The sum of a census.
     statistics: Option<Statistics>,
     found: BinaryHeap<Reverse<Hit>>,
     /// The hashes of the keys of the best. A key that is deleted and stored again during the search may be found twice.

@@ -80,7 +80,7 @@ pub(crate) fn await_leaving(caller: &mut Client, client: &Arc<ClientShared>) {
     if client.has_flag(client_flag::WAITS_ELSEWHERE) {
         let leaving = Leaving { client: Arc::clone(client), commands };
         caller.request.other_clients.get_or_insert_default().leaving.push(leaving);
-        caller.pipeline.is_barred = true;
+        caller.pipeline.ends_batch = true;
     }
 }
 
@@ -116,7 +116,7 @@ fn add_question<'c>(cx: &'c mut Cx, request: Args, nodes: Vec<NodeId>, total: To
     cx.out.raw(&marker);
     let args = request.iter().map(<[u8]>::to_vec).collect();
     let question = Question { marker, args, nodes, total, proto: cx.out.proto, tracker: None };
-    cx.client.pipeline.is_barred = true;
+    cx.client.pipeline.ends_batch = true;
     cx.client.request.other_clients.get_or_insert_default().questions.push_mut(question)
 }
 

@@ -57,8 +57,6 @@ pub struct InFlight {
     pub in_script: bool,
     /// Whether memory was used up when its script began.
     pub script_oom: bool,
-    /// Whether its script is about to run here, and is not known to keep to its declared keys.
-    pub(crate) is_untried: bool,
     /// Whether messages are waiting that were sent before it ended subscriptions.
     pub hears_less: bool,
 }

@@ -14,9 +14,9 @@ pub struct Tracked {
 }
 
 impl Tracked {
-    /// Sets whether to track the keys read by the next command, as determined when the request arrived.
-    pub fn remember_if(&mut self, wanted: bool) {
-        self.caching = (self.tracker.mode == Mode::OptIn) == wanted;
+    /// The state in which the next command's keys are tracked.
+    pub(crate) fn wanted(tracker: Arc<Tracker>) -> Tracked {
+        Tracked { caching: tracker.mode == Mode::OptIn, tracker }
     }
 
     /// Whether to track the keys that are read now.

@@ -116,7 +116,7 @@ pub(crate) fn note_ping(state: &State, client: &mut Client) {
 
 fn tell_before_reply(client: &mut Client, report: Report) {
     client.request.other_clients.get_or_insert_default().asking = Some(report);
-    client.pipeline.is_barred = true;
+    client.pipeline.ends_batch = true;
 }
 
 /// Notes that `client` is shown the slots. If that is evidence enough, its reply waits until the other nodes are told.

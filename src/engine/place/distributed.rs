@@ -2,17 +2,17 @@
 //! several nodes, and scripts that may use any key.
 
 use crate::engine::client::Watching;
-use crate::engine::table::Row;
-use crate::engine::table::command::{Command, Spread, flag};
+use crate::engine::table::command::{Command, Group, Spread, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::{self, Row};
 use crate::state::scripts::Scripts;
-use crate::state::transaction::WatchedKey;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// A request to run across nodes.
 pub struct Distributed {
     /// The kind of request.
     pub kind: RequestKind,
-    /// The requests of a transaction, or the only request; empty for WATCH.
+    /// The requests of a transaction, or the only request.
     pub requests: Vec<(&'static Row, OwnedArgs)>,
     /// The connection's watches, if this is its EXEC.
     pub watching: Watching,
@@ -29,13 +29,24 @@ pub enum RequestKind {
     Single,
     /// EXEC.
     Transaction,
-    /// WATCH of keys in the connection's database.
-    Watch,
 }
 
 /// Whether a command runs a script or a function.
 pub(crate) fn runs_script(command: &Command) -> bool {
     command.flags.has(flag::SCRIPT) && !command.keys.is_empty()
+}
+
+/// Whether a request is about its own connection or node. If it were forwarded in a transaction, it would
+/// subscribe or name the proxy client, or return that client's id.
+pub(crate) fn concerns_connection(command: &Command) -> bool {
+    match command.group {
+        Group::Connection | Group::Server | Group::Cluster => {
+            let is_on_keys = !command.keys.is_empty() || table::is_whole(command);
+            !is_on_keys && !command.is(Fact::Anywhere)
+        }
+        Group::PubSub => crate::engine::pubsub::answers_by_messages(command),
+        _ => false,
+    }
 }
 
 impl Distributed {
@@ -62,13 +73,6 @@ impl Distributed {
         }
     }
 
-    /// WATCH.
-    pub fn watch(args: Args) -> Distributed {
-        let elsewhere = args.from(1).iter().map(WatchedKey::unseen).collect();
-        let watching = Watching { elsewhere, ..Watching::default() };
-        Distributed { kind: RequestKind::Watch, requests: Vec::new(), watching, shown: 0, has_waited: false }
-    }
-
     /// Whether a command may change several keys at once, so that replicas must get all of its changes or
     /// none.
     pub fn changes_several(row: &Row) -> bool {
@@ -80,7 +84,7 @@ impl Distributed {
         args.get(1).filter(|_| runs_script(row.command)).map(Scripts::fingerprint)
     }
 
-    /// Whether it is WATCH, or depends on watched keys.
+    /// Whether it depends on watched keys.
     pub(crate) fn watches(&self) -> bool {
         self.watching.has_keys()
     }

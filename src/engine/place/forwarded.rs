@@ -2,22 +2,18 @@
 
 use super::distributed::Distributed;
 use super::upstream::Proxied;
-use super::watch::Watch;
 use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
-use crate::engine::client::Client;
+pub use crate::engine::client::Requester;
 use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, spec};
-use crate::state::acl::User;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
-use crate::state::pubsub::tracking::Tracker;
 use crate::state::regions::flushes::Flush;
-use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
+use shoal_protocol::resp::{Args, Mark, OwnedArgs};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How many bytes of answers a connection may wait for at once, judging by earlier ones.
@@ -76,9 +72,9 @@ pub struct Pipeline {
     /// In which order they are sent.
     pub(crate) waves: Waves,
     /// Whether one of them has a part for this node. Further requests must wait until that has run.
-    pub is_owed: bool,
+    pub has_local_part: bool,
     /// Whether requests after the last one must wait for its answer.
-    pub is_barred: bool,
+    pub ends_batch: bool,
     /// Those for upstream servers, whose replies follow.
     pub(crate) proxied: Option<Box<Proxied>>,
     /// The mean size of the answers to earlier ones, in bytes.
@@ -89,16 +85,15 @@ pub struct Pipeline {
 
 impl Default for Pipeline {
     fn default() -> Pipeline {
-        let (forwarded, routed_under, sharding, waves, is_owed, is_barred, proxied) = Default::default();
         Pipeline {
-            forwarded,
-            routed_under,
-            sharding,
+            forwarded: Vec::new(),
+            routed_under: 0,
+            sharding: Sharding::default(),
             targets: PartitionSet::default(),
-            waves,
-            is_owed,
-            is_barred,
-            proxied,
+            waves: Waves::default(),
+            has_local_part: false,
+            ends_batch: false,
+            proxied: None,
             answer_bytes: 1 << 20,
             has_long_answers: false,
         }
@@ -109,7 +104,7 @@ impl Pipeline {
     /// Takes the forwarded requests, to have them answered.
     #[inline]
     pub(crate) fn take(&mut self) -> Vec<Forwarded> {
-        (self.is_owed, self.targets, self.waves) = Default::default();
+        (self.has_local_part, self.targets, self.waves) = Default::default();
         std::mem::take(&mut self.forwarded)
     }
 
@@ -138,18 +133,18 @@ impl Pipeline {
         !self.forwarded.is_empty() && (self.targets.contains(partition) || !self.waves.are_simple())
     }
 
-    /// Puts the last request into this `wave`. Later requests wait for it only as far as `waves.rs` says, so the pipeline
-    /// stays as it `was_owed` before.
-    pub(super) fn defer_last(&mut self, wave: u16, was_owed: bool) {
-        debug_assert!(wave > 0 || was_owed, "lanes do not cover the first wave");
+    /// Puts the last request into this `wave`. Later requests wait for it only as far as `waves.rs` says, so it does not change
+    /// whether the pipeline `had_local_part`.
+    pub(super) fn defer_last(&mut self, wave: u16, had_local_part: bool) {
+        debug_assert!(wave > 0 || had_local_part, "lanes do not cover the first wave");
         self.forwarded.last_mut().expect("it has been pushed").wave = wave;
-        self.is_owed = was_owed;
+        self.has_local_part = had_local_part;
     }
 
     /// Whether requests for this node are forwarded too, behind its part of an MGET or the like. Waiting for that part
     /// would take a round trip each time.
     pub(crate) fn queues_own(&self) -> bool {
-        self.is_owed && self.waves.has_wide
+        self.has_local_part && self.waves.has_wide
     }
 
     /// Notes that `count` answers had so many `bytes`, as the next ones are likely to be as long.
@@ -181,10 +176,6 @@ impl Pipeline {
 pub struct Forwarded {
     /// The position of its reply in the output.
     pub mark: Mark,
-    /// The database.
-    pub db: usize,
-    /// The protocol version of its reply.
-    pub proto: Proto,
     /// The requests to single nodes.
     pub parts: Parts,
     /// How to make one reply of the answers.
@@ -195,78 +186,31 @@ pub struct Forwarded {
     pub(crate) is_counted: bool,
     /// It is sent once the requests of all earlier waves are answered: see `waves.rs`.
     pub(crate) wave: u16,
-    /// The fingerprint of its script, if it is not known whether that keeps to its declared keys.
-    pub(crate) untried: Option<u64>,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
     pub distributed: Option<Box<Distributed>>,
     /// The sharding by which its parts have their targets, or an earlier one. Once that is outdated, they are not sent.
     pub(crate) sharding: Sharding,
     /// Set if it is a flush, during which no key may move.
     pub(crate) flush: Option<Flush>,
-    /// The client it is sent for.
+    /// Who has sent it, with its user, database and protocol.
     pub caller: Requester,
 }
 
 impl Forwarded {
     /// A request of the first wave that is answered and counted.
     #[inline]
-    pub(crate) fn new(
-        mark: Mark,
-        db: usize,
-        proto: Proto,
-        parts: Parts,
-        merge: Merge,
-        caller: Requester,
-    ) -> Forwarded {
+    pub(crate) fn new(mark: Mark, parts: Parts, merge: Merge, caller: Requester) -> Forwarded {
         Forwarded {
             mark,
-            db,
-            proto,
             parts,
             merge,
             is_silent: false,
             is_counted: true,
             wave: 0,
-            untried: None,
             distributed: None,
             sharding: Sharding::default(),
             flush: None,
             caller,
-        }
-    }
-}
-
-/// The client for which a request is forwarded.
-#[derive(Clone, Default)]
-pub struct Requester {
-    /// The connection's id.
-    pub client: u64,
-    /// The user whose rights apply to what the request runs; `None` if the connection may do everything.
-    pub user: Option<Arc<User>>,
-    /// The tracker that records the keys read, if the client caches them.
-    pub tracker: Option<Arc<Tracker>>,
-    /// Whether reads leave the access clock alone (CLIENT NO-TOUCH).
-    pub no_touch: bool,
-    /// Whether it imports another server's data (CLIENT IMPORT-SOURCE).
-    pub imports: bool,
-    /// Whether the messages of the request wait for a release: see `settle/messages.rs`.
-    pub(crate) holds: bool,
-    /// Its watches, as far as the request concerns them.
-    pub(crate) watch: Option<Box<Watch>>,
-}
-
-impl Requester {
-    #[inline]
-    pub(in crate::engine) fn of(client: &Client) -> Requester {
-        let tracked = client.tracking.as_ref().filter(|tracked| tracked.is_wanted());
-        Requester {
-            client: client.shared.id,
-            user: (!client.is_free()).then(|| Arc::clone(&client.user)),
-            tracker: tracked.map(|tracked| Arc::clone(&tracked.tracker)),
-            no_touch: client.no_touch,
-            imports: client.imports,
-            holds: false,
-            watch: None,
         }
     }
 }
@@ -323,6 +267,12 @@ pub enum Target {
 }
 
 impl Target {
+    /// The partitions to which a request on the whole keyspace is restricted.
+    #[inline]
+    pub(crate) fn cover(self) -> Option<PartitionSet> {
+        if let Target::Partitions(partitions) = self { Some(partitions) } else { None }
+    }
+
     /// The partitions it names.
     pub fn partitions(self) -> Vec<u8> {
         match self {

@@ -1,45 +1,47 @@
-//! Decides where one command runs, once the earlier requests of its pipeline allow it to.
+//! Places one command, once the earlier requests of its pipeline allow it.
 //!
 //! Each step returns `None` if the command is to run here and now. Otherwise it has forwarded or refused the command, or
 //! says what it waits for. The steps have one caller each, and are inlined, as every request in a cluster takes them.
 
-use super::distributed::Distributed;
-use super::forwarded::{self, Part, Target};
+use super::distributed::{Distributed, runs_script};
+use super::forwarded::{self, Part, Parts, Target};
 use super::locked::{self, Passage};
 use super::redirect::moved;
-use super::watch::{self, Watch};
+use super::watch::Watch;
+use super::way::{self, Shape, Span, Way};
 use super::whole::{
     changes_at_once, end_whole, is_refiling_stuck, push_flush, shared, waits_for_transactions, whole,
 };
 use super::{
-    aware, copies, count_for_regions, distribute, is_late, is_misrouted, is_spread, is_staged, leased,
-    must_be_sent_again, note_local_read, note_written, pops, push, push_command, push_distributed, scatter,
-    wanders,
+    aware, copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator,
+    is_spread, is_staged, leased, messages, must_be_sent_again, note_written, pops, push, push_distributed,
+    scatter, waves,
 };
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
 use crate::engine::run::blocking::promises;
 use crate::engine::run::script_run;
-use crate::engine::table::command::{Command, Merge, Spread};
+use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{Needs, is_keyless, needs};
 use crate::engine::table::{self, Row};
 use crate::state::cluster::Route;
 use crate::state::keyspace::{Guard, Held};
 use shoal_protocol::resp::Args;
-use smallvec::smallvec;
 
-/// Places a command whose partitions are `held`.
+/// Places a command whose partitions are `held`. It `is_deferred` if it belongs to a later wave.
 #[inline(always)]
-pub(super) fn decide(
+pub(super) fn place(
     context: &mut RequestContext,
     row: &'static Row,
     args: Args,
     held: &Held<'_>,
+    is_deferred: bool,
 ) -> Option<Flow> {
     let command = row.command;
-    let wanders = if context.client.is_peer() { Some(false) } else { wanders(context, row, args) };
-    if wanders == Some(true) || (!context.client.is_peer() && concerns_all_nodes(command, args)) {
+    if !context.client.is_peer()
+        && (is_script_for_coordinator(context, row, args) || concerns_all_nodes(command, args))
+    {
         push_distributed(context, Distributed::single(row, args));
         return Some(Flow::Next);
     }
@@ -61,7 +63,7 @@ pub(super) fn decide(
         context.answer_error(&error);
         return Some(Flow::Next);
     }
-    by_route(context, row, args, held, wanders.is_none())
+    on_keys(context, row, args, held, is_deferred)
 }
 
 /// Places a command that concerns all partitions, or state that all nodes share.
@@ -81,7 +83,7 @@ fn on_whole_keyspace(
         }
         push(context, parts, merge);
         // It may be sent again, and must not find what later requests have written.
-        context.client.pipeline.is_barred |= command.is(Fact::Sliced);
+        context.client.pipeline.ends_batch |= command.is(Fact::Sliced);
         return Some(Flow::Next);
     }
     // A request that is refused must have done nothing, not even in warm mode: it is sent again.
@@ -107,72 +109,109 @@ fn on_whole_keyspace(
     Some(Flow::Reserved)
 }
 
-/// Places a command by the nodes that serve its keys. It `is_untried` if it is a script of which nobody knows yet whether
-/// it uses undeclared keys.
+/// Chooses the way of a command on keys, and takes it.
 #[inline(always)]
-fn by_route(
+fn on_keys(
     context: &mut RequestContext,
     row: &'static Row,
     args: Args,
     held: &Held<'_>,
-    is_untried: bool,
+    is_deferred: bool,
 ) -> Option<Flow> {
     let command = row.command;
-    let changes_several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
-    let route = context.state.cluster.route(held);
-    if !std::mem::take(&mut context.client.request.needs_primary)
-        && matches!(route, Route::At(_) | Route::Scattered)
-        && leased::may_run(context, command, args, held)
-    {
-        context.client.request.is_untried = is_untried;
-        note_local_read(context);
-        return None;
-    }
     if command.is(Fact::Introspects)
+        && !is_deferred
         && args.get(row.only_key).is_some_and(|key| leased::awaits_report(context, key, &held[0].1))
     {
         return Some(Flow::Reserved);
     }
-    if !matches!(route, Route::Here | Route::Reserved) && copies::may_read(context, command, held) {
-        context.client.request.reads_copy = true;
-        return None;
+    let route = context.state.cluster.route(held);
+    let is_from_peer = context.client.is_peer();
+    let is_elsewhere = !matches!(route, Route::Here | Route::Reserved) && !is_deferred;
+    let is_leased = !std::mem::take(&mut context.client.request.needs_primary)
+        && is_elsewhere
+        && route != Route::Nowhere
+        && leased::may_run(context, command, args, held);
+    let fits_replica = is_leased || (is_elsewhere && copies::may_read(context, command, held));
+    let redirection = if is_elsewhere && !fits_replica { moved(context, command, args) } else { None };
+    let shape = if is_from_peer {
+        Shape { is_from_peer, ..Shape::default() }
+    } else {
+        Shape {
+            span: span(context, row, args, held),
+            needs: if is_elsewhere { needs_of(context, command, held) } else { way::Needs::Keys },
+            is_from_peer,
+            is_deferred,
+            fits_replica,
+            is_redirected: redirection.is_some(),
+            is_staged: route == Route::Here && is_staged(context, command, args, held),
+        }
+    };
+    match way::choose(shape, route) {
+        Way::InPlace if route == Route::Here => return past_locks(context, row, args, held),
+        Way::InPlace => return None,
+        Way::OnReplica => {
+            context.client.request.reads_copy = true;
+            context.stats.local_reads.add(is_leased.into());
+            return None;
+        }
+        way @ (Way::Forwarded | Way::Split) => {
+            if way == Way::Split {
+                scatter(context, command, args);
+            } else {
+                forward(context, row, args, held);
+            }
+            if command.is(Fact::Watches) {
+                note_watch(context, args, held);
+            }
+        }
+        Way::Distributed => push_distributed(context, Distributed::single(row, args)),
+        Way::Later => return Some(Flow::Reserved),
+        Way::Redirected => context.answer_error(&redirection.expect("its shape says so")),
+        Way::Refused => context.client.refuse(),
     }
-    match route {
-        Route::Here | Route::At(_) | Route::Reserved
-            if changes_several && context.state.cluster.is_any_copied(held) =>
-        {
-            push_distributed(context, Distributed::single(row, args));
-            Some(Flow::Next)
-        }
-        Route::Here => served_here(context, row, args, held, is_untried),
-        Route::Reserved => Some(Flow::Reserved),
-        Route::At(_) | Route::Nowhere | Route::Scattered => {
-            served_elsewhere(context, row, args, held, route, is_untried)
-        }
+    Some(Flow::Next)
+}
+
+#[inline(always)]
+fn span(context: &RequestContext, row: &Row, args: Args, held: &Held<'_>) -> Span {
+    let command = row.command;
+    let is_replicated = || context.state.cluster.is_any_copied(held);
+    if command.is(Fact::Watches) && args.len() > 2 {
+        Span::BulkWrite { is_heard: false }
+    } else if held.len() == 1 {
+        Span::One
+    } else if is_spread(command, args) && command.may_change() {
+        Span::BulkWrite { is_heard: context.state.are_events_heard() && is_replicated() }
+    } else if is_spread(command, args) {
+        Span::BulkRead
+    } else if Distributed::changes_several(row) && is_replicated() {
+        Span::JointWrite
+    } else if leased::is_atomic_read(context, command, args, held) && is_replicated() {
+        Span::JointRead
+    } else {
+        Span::Joint
     }
 }
 
-/// Places a command whose keys are all served by this node.
+/// What a command needs that has keys of other nodes.
 #[inline(always)]
-fn served_here(
-    context: &mut RequestContext,
-    row: &'static Row,
-    args: Args,
-    held: &Held<'_>,
-    is_untried: bool,
-) -> Option<Flow> {
+fn needs_of(context: &RequestContext, command: &Command, held: &Held<'_>) -> way::Needs {
+    // The client's node handles shard channels, as it receives the messages of all nodes. WATCH after MULTI is only an error.
+    if answers_by_messages(command) || (command.is(Fact::Watches) && context.client.multi.is_some()) {
+        way::Needs::Nothing
+    } else if held.len() > 1 && pops(command) {
+        // What is popped would be lost with a node that dies before it answers, as a record concerns only one partition.
+        way::Needs::OwnNode
+    } else {
+        way::Needs::Keys
+    }
+}
+
+/// Lets a command on this node's keys run, unless distributed transactions or blocked clients come first.
+#[inline(always)]
+fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
     let command = row.command;
-    if is_staged(context, command, args, held) {
-        let mut part = Part::new(Target::Partition(held[0].0), command, args);
-        part.is_recorded = true;
-        push_command(context, row, args, part, held);
-        return Some(Flow::Next);
-    }
-    // Each partition sends its own events, and only those of a forwarded request are put in order.
-    if held.len() > 1 && has_split_events(context, command, args, held) {
-        scatter(context, command, args);
-        return Some(Flow::Next);
-    }
     let passage = if locked::may_be_locked(held) {
         locked::of_command(context.state, context.client, command, args, held)
     } else {
@@ -190,7 +229,6 @@ fn served_here(
         }
         Passage::Run => {
             count_for_regions(context, command, args, held, false);
-            context.client.request.is_untried = is_untried;
             return None;
         }
         Passage::Wait => return Some(Flow::Reserved),
@@ -203,81 +241,17 @@ fn served_here(
     Some(Flow::Next)
 }
 
-/// Places a command with a key that this node does not serve.
-#[inline(always)]
-fn served_elsewhere(
-    context: &mut RequestContext,
-    row: &'static Row,
-    args: Args,
-    held: &Held<'_>,
-    route: Route,
-    is_untried: bool,
-) -> Option<Flow> {
-    let command = row.command;
-    match route {
-        _ if context.client.is_peer() => context.client.refuse(),
-        Route::At(_) if let Some(error) = moved(context, command, args) => {
-            context.answer_error(&error);
-        }
-        // The client's node handles shard channels, as it receives the messages of all nodes.
-        _ if answers_by_messages(command) => return None,
-        _ if command.is(Fact::Watches) => return watch_elsewhere(context, command, args, held),
-        Route::Nowhere if held.len() > 1 && !matches!(command.spread, Spread::Keys(..)) => {
-            push_distributed(context, Distributed::single(row, args));
-        }
-        Route::At(_) if held.len() > 1 && command.may_change() && is_spread(command, args) => {
-            scatter(context, command, args);
-        }
-        // What is popped would be lost with a node that dies before it answers: a forwarded request is only recorded if
-        // it concerns one partition.
-        Route::At(_) if held.len() > 1 && pops(command) => {
-            push_distributed(context, Distributed::single(row, args));
-        }
-        // That node would refuse it whenever a write is on its way to a replica, and the rest of the pipeline with it.
-        Route::At(_)
-            if leased::is_atomic_read(context, command, args, held)
-                && context.state.cluster.is_any_copied(held) =>
-        {
-            push_distributed(context, Distributed::single(row, args));
-        }
-        Route::Scattered if is_spread(command, args) => scatter(context, command, args),
-        Route::Scattered => push_distributed(context, Distributed::single(row, args)),
-        _ => forward_unchanged(context, row, args, held, is_untried),
-    }
-    Some(Flow::Next)
-}
-
-/// Places a WATCH for keys of other nodes.
-#[inline(always)]
-fn watch_elsewhere(
-    context: &mut RequestContext,
-    command: &Command,
-    args: Args,
-    held: &Held<'_>,
-) -> Option<Flow> {
-    // WATCH is not allowed after MULTI. The command's function writes that error.
-    if context.client.multi.is_some() {
-        return None;
-    }
-    if args.len() == 2 && watch::may_forward(context.state, context.client, args.from(1).iter()) {
-        let part = Part::new(Target::Partition(held[0].0), command, args);
-        push(context, smallvec![part], Merge::Only).caller.watch = Some(Box::new(Watch::Begins));
-        context.client.pipeline.waves.note_watch(held[0].0);
-    } else {
-        push_distributed(context, Distributed::watch(args));
-    }
-    Some(Flow::Next)
+/// Marks the request that has just been forwarded as a WATCH of the `held` partitions.
+fn note_watch(context: &mut RequestContext, args: Args, held: &Held<'_>) {
+    let pipeline = &mut context.client.pipeline;
+    pipeline.forwarded.last_mut().expect("it has been pushed").caller.watch = Some(Box::new(Watch::Begins));
+    // Several keys may have to be sent again one by one, so no read may follow them.
+    pipeline.waves.note_watch((args.len() == 2).then(|| held[0].0));
 }
 
 /// Forwards a command to the node that serves its first key.
 #[inline(always)]
-fn forward_unchanged(
-    context: &mut RequestContext,
-    row: &'static Row,
-    args: Args,
-    held: &Held<'_>,
-    is_untried: bool,
-) {
+fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) {
     let command = row.command;
     let first = if held.len() > 1
         && let Needs::Keys(routed) =
@@ -290,22 +264,16 @@ fn forward_unchanged(
     let request = forwarded::copy(args, context.client.request.len);
     let mut part = Part::of_command(Target::Partition(first), command, request);
     part.is_recorded = held.len() == 1 && command.may_change();
-    let untried = if is_untried { Distributed::called(row, args) } else { None };
-    push_command(context, row, args, part, held).untried = untried;
-    context.client.pipeline.is_barred |= untried.is_some();
+    let mut holds = false;
+    if runs_script(command) {
+        holds = messages::holds_published(context);
+        waves::note_forwarded(context, row, args, held);
+    }
+    push(context, Parts::from_buf([part]), Merge::Only).caller.holds |= holds;
 }
 
 /// Whether a request changes which partitions hold the keys of a database, or the rules for them. A swap may, and
 /// could not be repeated on all nodes if a region moved keys while only some had made it.
 fn concerns_all_nodes(command: &Command, args: Args) -> bool {
     command.is(Fact::Swaps) || command.redefinition(args).is_some()
-}
-
-/// Whether a client's command changes the `held` partitions one by one, and its events are heard.
-fn has_split_events(context: &RequestContext, command: &Command, args: Args, held: &Held<'_>) -> bool {
-    context.state.are_events_heard()
-        && command.may_change()
-        && is_spread(command, args)
-        && !context.client.is_peer()
-        && context.state.cluster.is_any_copied(held)
 }

@@ -9,7 +9,8 @@ use super::forwarded::Forwarded;
 use super::redirect;
 use super::waves::{self, Waves};
 use super::whole::shared;
-use crate::engine::client::Client;
+use crate::engine::client::Requester;
+use crate::engine::context::RequestContext;
 use crate::engine::run::script_run::is_unknown;
 use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
@@ -41,38 +42,44 @@ fn share_stage(one: &Forwarded, next: &Forwarded) -> bool {
 }
 
 /// Ends the present stage of the client's batch; false if the batch has to end instead.
-pub(super) fn begin_next(state: &State, client: &mut Client) -> bool {
+pub(super) fn begin_next(context: &mut RequestContext) -> bool {
+    let may_combine = may_combine_next(context);
+    let client = &mut *context.client;
     let next = client.pipeline.waves.last / WAVES + 1;
     let limit = if client.has_steps() { MAX_STAGES_AFTER_MESSAGE } else { MAX_STAGES };
-    let may_begin = next < limit && !client.pipeline.waves.has_watch() && may_combine(state, client);
+    let may_begin = next < limit && !client.pipeline.waves.has_watch() && may_combine;
     if may_begin {
         client.pipeline.waves = Waves::of_stage(next * WAVES, client.pipeline.forwarded.len());
     }
     may_begin
 }
 
-/// Whether the requests of `client` do the same in one transaction as one by one.
-pub(crate) fn may_combine(state: &State, client: &Client) -> bool {
+/// [`may_combine`] for the request that is being placed.
+pub(super) fn may_combine_next(context: &RequestContext) -> bool {
+    !redirect::is_redirected(context.state, context.client)
+        && may_combine(context.state, &Requester::of(context.client, context.out.proto))
+}
+
+/// Whether the requests of `caller` do the same in one transaction as one by one.
+pub(crate) fn may_combine(state: &State, caller: &Requester) -> bool {
     // Events, invalidations and monitors would show another order.
-    let is_observed = state.are_events_heard() || client.tracking.is_some() || state.monitors.any();
+    let is_observed = state.are_events_heard() || caller.caches || state.monitors.any();
     // Tombstones, lifetimes and fetches treat a transaction as one request.
-    let rules = (state.caches_with_rules() & bit(client.db) != 0).then(|| state.caches.rules(client.db));
+    let rules = (state.caches_with_rules() & bit(caller.db) != 0).then(|| state.caches.rules(caller.db));
     let has_rules = state.warm.is_on()
         || rules.is_some_and(|rules| {
             rules.sliding || rules.ttl_ms > 0 || rules.tombstone_ms > 0 || rules.stale_ms > 0
         });
-    let is_ordinary =
-        !client.imports && !client.request.script_oom && !redirect::is_redirected(state, client);
-    is_ordinary && !is_observed && !has_rules
+    !caller.imports && !caller.script_oom && !is_observed && !has_rules
 }
 
-/// Whether a command uses only the keys that it names, and does the same in a transaction.
+/// Whether a command is expected to use only the keys that it names, and does the same in a transaction.
 pub(crate) fn is_combinable(state: &State, row: &Row, args: Args) -> bool {
     let command = row.command;
     if let Some(called) = Distributed::called(row, args) {
         let mut has_keys = false;
         spec::visit(command, args, &mut |_, _| has_keys = true);
-        return has_keys && state.scripts.wanders(called) == Some(false) && !is_unknown(state, command, args);
+        return has_keys && !state.scripts.has_strayed(called) && !is_unknown(state, command, args);
     }
     let publishes = command.flags.has(flag::SIGNAL) && command.keys.is_empty() && shared(command).is_some();
     let is_on_keys = waves::is_plain(command, args) && !command.flags.any(flag::NO_MULTI | flag::PUBSUB);

@@ -1,13 +1,14 @@
-//! Decides where a transaction runs: here, on one other node, or as a distributed transaction.
+//! Places a transaction: here, on one other node, or as a distributed transaction.
 
-use super::distributed::{Distributed, runs_script};
+use super::distributed::{Distributed, concerns_connection, runs_script};
 use super::forwarded::{Form, Part, Target};
 use super::locked::{self, Passage};
 use super::watch::{self, Watch};
-use super::waves::{self, Turn};
+use super::waves::{self, When};
+use super::way::{self, Needs, Shape, Span, Way};
 use super::{
-    count_for_regions, distribute, is_staged, leased, messages, must_be_sent_again, note_local_read,
-    note_written, push, push_distributed, wanders,
+    count_for_regions, distribute, is_script_for_coordinator, is_staged, leased, messages,
+    must_be_sent_again, note_written, push, push_distributed,
 };
 use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
@@ -15,7 +16,7 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::record;
 use crate::engine::run::blocking::promises::would_forestall;
 use crate::engine::run::script_run;
-use crate::engine::table::command::{Command, Group, Merge, flag};
+use crate::engine::table::command::{Group, Merge, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{is_keyless, moves_keys};
 use crate::engine::table::{self, Row};
@@ -32,20 +33,21 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     }
     let state = context.state;
     let is_peer = context.client.is_peer();
-    let wave = match turn(context, multi, held) {
-        Turn::Now => None,
-        Turn::InWave(wave) => Some(wave),
-        Turn::Distributed => {
+    if !context.client.pipeline.forwarded.is_empty()
+        && queued(multi).any(|(row, _)| super::follows_forwarded(row.command))
+    {
+        return Some(Flow::Contended);
+    }
+    let wave = match when(context, multi, held) {
+        When::Now => None,
+        When::InWave(wave) => Some(wave),
+        When::Distributed => {
             push_distributed(context, Distributed::transaction(&multi.queue, Default::default()));
             return Some(Flow::Next);
         }
-        Turn::Afterwards => return Some(Flow::Contended),
+        When::Afterwards => return Some(Flow::Contended),
     };
-    let wandering: SmallVec<[Option<bool>; 2]> = queued(multi)
-        .filter(|(row, _)| !is_peer && runs_script(row.command))
-        .map(|(row, args)| wanders(context, row, args))
-        .collect();
-    let must_distribute = must_distribute(context, multi, &wandering);
+    let must_distribute = !is_peer && must_distribute(context, multi);
     if held.is_empty() && !must_distribute {
         return context.client.would_overtake(state).then_some(Flow::Contended);
     }
@@ -59,58 +61,80 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     if let Some((row, args)) = queued(multi).find(|(row, _)| !row.command.keys.is_empty()) {
         super::aware::note_keys(state, context.client, row.command, args);
     }
-    let may_read_copies = !std::mem::take(&mut context.client.request.needs_primary) && !must_distribute;
-    let may_meet_readers = state.cluster.read_leases.may_have_readers(context.client.db)
-        || queued(multi).any(|(row, _)| row.is(Fact::Selects));
-    let watching = &context.client.watching;
-    let watches = watching.has_keys();
     let route = state.cluster.route(held);
-    let may_meet_readers_elsewhere = may_meet_readers && matches!(route, Route::At(_));
-    let spans_replicated = held.len() > 1
-        && (may_write(multi) || may_meet_readers_elsewhere)
-        && !is_peer
-        && state.cluster.is_any_copied(held);
-    let takes_watches_along = !watching.elsewhere.is_empty()
-        && matches!(route, Route::At(_))
-        && held.len() == 1
-        && may_take_watches_along(context, multi);
-    let fits_one_node = !must_distribute
-        && !spans_replicated
-        && (watching.elsewhere.is_empty() || is_peer || takes_watches_along);
-    let may_forward = fits_one_node
-        && watching.keys.is_empty()
-        && !wandering.contains(&None)
-        && !queued(multi).any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
-    let has_large_args = may_forward
-        && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
-    match route {
-        _ if wave.is_some() && !may_forward => return Some(Flow::Contended),
-        _ if wave.is_some() => send(context, multi, held, route, wave),
-        Route::At(_) | Route::Scattered
-            if may_read_copies && leased::may_exec(context, &multi.queue, held) =>
-        {
-            note_local_read(context);
+    let shape = Shape {
+        span: span(context, multi, held),
+        needs: needs(context, multi, held, route, must_distribute),
+        is_from_peer: is_peer,
+        is_deferred: wave.is_some(),
+        fits_replica: !std::mem::take(&mut context.client.request.needs_primary)
+            && matches!(route, Route::At(_) | Route::Scattered)
+            && leased::may_exec(context, &multi.queue, held),
+        // Its commands were redirected when they were queued.
+        is_redirected: false,
+        is_staged: queued(multi).any(|(row, args)| is_staged(context, row.command, args, held)),
+    };
+    match way::choose(shape, route) {
+        Way::InPlace if route == Route::Here => return past_locks(context, multi, held),
+        Way::InPlace => return context.client.would_overtake(state).then_some(Flow::Contended),
+        Way::OnReplica => {
+            context.client.request.reads_copy = true;
+            context.stats.local_reads.add(1);
             return None;
         }
-        Route::Reserved if fits_one_node => return Some(Flow::Reserved),
-        Route::Here if fits_one_node && !has_large_args => {
-            return place_here(context, multi, held, may_meet_readers);
-        }
-        _ if is_peer => context.client.refuse(),
-        _ if !watches && queued(multi).all(|(row, _)| is_keyless(row.command)) => {
-            return context.client.would_overtake(state).then_some(Flow::Contended);
-        }
-        Route::Here | Route::At(_) | Route::Nowhere
-            if may_forward && (route != Route::Nowhere || held.len() == 1) =>
-        {
-            send(context, multi, held, route, None);
-        }
-        _ => {
+        Way::Forwarded => send(context, multi, held, wave),
+        Way::Distributed => {
             let watching = std::mem::take(&mut context.client.watching);
             push_distributed(context, Distributed::transaction(&multi.queue, watching));
         }
+        Way::Later => return Some(if shape.is_deferred { Flow::Contended } else { Flow::Reserved }),
+        Way::Refused => context.client.refuse(),
+        Way::Split | Way::Redirected => unreachable!("no transaction has such a shape"),
     }
     Some(Flow::Next)
+}
+
+fn span(context: &RequestContext, multi: &Multi, held: &Held<'_>) -> Span {
+    if held.len() == 1 {
+        Span::One
+    } else if !context.state.cluster.is_any_copied(held) {
+        Span::Joint
+    } else if may_write(multi) {
+        Span::JointWrite
+    } else if may_meet_readers(context, multi) {
+        Span::JointRead
+    } else {
+        Span::Joint
+    }
+}
+
+fn needs(
+    context: &RequestContext,
+    multi: &Multi,
+    held: &Held<'_>,
+    route: Route,
+    must_distribute: bool,
+) -> Needs {
+    let watching = &context.client.watching;
+    let takes_watches_along =
+        || matches!(route, Route::At(_)) && held.len() == 1 && may_take_watches_along(context, multi);
+    if !watching.has_keys() && queued(multi).all(|(row, _)| is_keyless(row.command)) {
+        Needs::Nothing
+    } else if must_distribute || (!watching.elsewhere.is_empty() && !takes_watches_along()) {
+        Needs::Coordinator
+    } else if !watching.keys.is_empty()
+        || queued(multi).any(|(row, _)| concerns_connection(row.command) || table::is_whole(row.command))
+    {
+        Needs::OwnNode
+    } else {
+        Needs::Keys
+    }
+}
+
+/// Whether replicas may answer reads in a database that a transaction uses.
+fn may_meet_readers(context: &RequestContext, multi: &Multi) -> bool {
+    context.state.cluster.read_leases.may_have_readers(context.client.db)
+        || queued(multi).any(|(row, _)| row.is(Fact::Selects))
 }
 
 /// The commands of a transaction, with their arguments.
@@ -122,31 +146,25 @@ fn may_write(multi: &Multi) -> bool {
     queued(multi).any(|(row, _)| row.command.flags.any(flag::WRITE | flag::SCRIPT))
 }
 
-/// Whether a transaction must be distributed wherever its keys are. `wandering` has the result of [`wanders`] for each script.
-fn must_distribute(context: &RequestContext, multi: &Multi, wandering: &[Option<bool>]) -> bool {
-    if wandering.contains(&Some(true)) {
-        return true;
-    }
+/// Whether a client's transaction must be distributed wherever its keys are.
+fn must_distribute(context: &RequestContext, multi: &Multi) -> bool {
     // A script that strays makes the transaction run again, and a command without keys cannot be undone.
-    if !wandering.is_empty() && queued(multi).any(|(row, _)| is_keyless(row.command)) {
+    if queued(multi).any(|(row, _)| runs_script(row.command))
+        && queued(multi).any(|(row, _)| is_keyless(row.command))
+    {
         return true;
     }
-    let concerns_all_nodes = |(row, args): (&Row, Args)| {
-        row.command.redefines_indexes() || moves_keys(&context.state.keyspace.sharding(), row.command, args)
-    };
-    !context.client.is_peer() && queued(multi).any(concerns_all_nodes)
+    queued(multi).any(|(row, args)| {
+        is_script_for_coordinator(context, row, args)
+            || row.command.redefines_indexes()
+            || moves_keys(&context.state.keyspace.sharding(), row.command, args)
+    })
 }
 
-/// Places a transaction whose keys this node serves; `None` if it can run now. It cannot while other transactions have
-/// locked these keys.
-fn place_here(
-    context: &mut RequestContext,
-    multi: &Multi,
-    held: &Held<'_>,
-    may_meet_readers: bool,
-) -> Option<Flow> {
+/// Lets a transaction on this node's keys run, unless distributed transactions or blocked clients come first.
+fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Option<Flow> {
     let state = context.state;
-    let passage = if may_meet_readers && leased::sees_uncommitted(state, held) {
+    let passage = if may_meet_readers(context, multi) && leased::sees_uncommitted(state, held) {
         Passage::Distribute
     } else if locked::may_be_locked(held) {
         locked::of_transaction(state, context.client, &multi.queue, held)
@@ -186,8 +204,7 @@ fn place_here(
 }
 
 /// Forwards a transaction with the client's watches. In a later `wave`, it goes to whichever node serves it by then.
-fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, route: Route, wave: Option<u16>) {
-    let node = waves::node_of(&context.state.cluster, route);
+fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, wave: Option<u16>) {
     let part = Part {
         target: Target::Partition(held[0].0),
         requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),
@@ -198,17 +215,17 @@ fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, route: Rou
     };
     let publishes = queued(multi).any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
     let holds = publishes && messages::holds_published(context);
-    let was_owed = context.client.pipeline.is_owed;
+    let had_local_part = context.client.pipeline.has_local_part;
     let watched = std::mem::take(&mut context.client.watching.elsewhere);
     let caller = &mut push(context, smallvec![part], Merge::Only).caller;
     caller.holds |= holds;
     caller.watch = (!watched.is_empty()).then(|| Box::new(Watch::Requires(watched)));
     if let Some(wave) = wave {
-        context.client.pipeline.defer_last(wave, was_owed);
+        context.client.pipeline.defer_last(wave, had_local_part);
     }
     for (row, args) in queued(multi) {
         record::passed_on(context, row, args);
-        context.client.pipeline.waves.note_forwarded(context.client.db, row, args, node);
+        waves::note_forwarded(context, row, args, held);
     }
 }
 
@@ -227,17 +244,13 @@ fn may_take_watches_along(context: &RequestContext, multi: &Multi) -> bool {
         // Monitors are shown forwarded commands before it is known whether they run.
         && !context.state.monitors.any()
         && !watching.changed.load(Ordering::Relaxed)
-        && watch::may_forward(
-            context.state,
-            context.client,
-            watching.elsewhere.iter().map(|watched| &*watched.key),
-        )
+        && watch::may_forward(context.state, &watching.elsewhere)
 }
 
 /// When a transaction may run, given the requests that its batch has forwarded.
-fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
+fn when(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> When {
     if context.client.pipeline.forwarded.is_empty() && !waves::has_own_changes(context.client, held) {
-        return Turn::Now;
+        return When::Now;
     }
     let mut commands: SmallVec<[_; 4]> = queued(multi).collect();
     // Its messages are held until the earlier requests are answered.
@@ -245,24 +258,11 @@ fn turn(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Turn {
     // The waves know nothing of watched keys.
     let watches = context.client.watching.has_keys();
     if watches && context.client.pipeline.waves.last > 0 {
-        return Turn::Afterwards;
+        return When::Afterwards;
     }
-    match waves::turn(context, &commands, held) {
-        Turn::InWave(_) | Turn::Distributed if watches || held.is_empty() => Turn::Afterwards,
-        Turn::InWave(_) if held.len() > 1 => Turn::Distributed,
-        turn => turn,
-    }
-}
-
-/// Whether a request is about its own connection or node. If it were forwarded in a transaction, it would
-/// subscribe or name the proxy client, or return that client's id.
-fn is_about_the_asker(command: &Command) -> bool {
-    match command.group {
-        Group::Connection | Group::Server => {
-            let is_on_keys = !command.keys.is_empty() || table::is_whole(command);
-            !is_on_keys && !command.is(Fact::Anywhere)
-        }
-        Group::PubSub => crate::engine::pubsub::answers_by_messages(command),
-        _ => false,
+    match waves::when(context, &commands, held) {
+        When::InWave(_) | When::Distributed if watches || held.is_empty() => When::Afterwards,
+        When::InWave(_) if held.len() > 1 => When::Distributed,
+        when => when,
     }
 }

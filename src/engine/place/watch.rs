@@ -1,63 +1,85 @@
-//! WATCH and EXEC as forwarded requests, which is how the usual optimistic update of one key runs. All other watches of keys on other
-//! nodes take a distributed transaction.
+//! WATCH of keys on other nodes. It is forwarded, and the keys' nodes answer with the state of each key.
 //!
-//! The key's node answers WATCH with the key's state. EXEC brings that back as a WATCH at the head of its queue, where no client can put one.
+//! An EXEC within one partition brings these states back as a WATCH at the head of its queue, where no client can put one. Any other is a
+//! distributed transaction.
 
 use super::forwarded::Forwarded;
 use crate::engine::client::Client;
+use crate::engine::error::PROCESS_IS_FULL;
 use crate::engine::table;
 use crate::engine::table::facts::Fact;
+use crate::memory::{self, Grant};
+use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::transaction::{Seen, WatchedKey, encode};
 use bytes::Bytes;
 use shoal_protocol::resp::{Output, OwnedArgs};
+use std::collections::BTreeMap;
 
-/// A client with more watches, or with a longer key, is left to the way that counts their memory.
+/// An EXEC with more watches, or with a longer key, is distributed, as that way counts their memory.
 const MAX_KEYS: usize = 256;
 const MAX_KEY_BYTES: usize = 1 << 10;
-/// Begins the answer to WATCH.
+/// Begins the state of each key in the answer to WATCH.
 const SEEN: &[u8] = b"+";
 
 /// What a forwarded request has to do with watches.
 #[derive(Clone)]
 pub(crate) enum Watch {
-    /// It is a WATCH of one key.
+    /// It is a WATCH.
     Begins,
     /// It is a transaction that runs only if these keys are unchanged.
     Requires(Vec<WatchedKey>),
 }
 
-/// Whether a WATCH or an EXEC of `client` that concerns these `keys` may be forwarded.
-pub(super) fn may_forward<'k>(
-    state: &State,
-    client: &Client,
-    mut keys: impl Iterator<Item = &'k [u8]>,
-) -> bool {
-    client.watching.elsewhere.len() < MAX_KEYS
-        && keys.all(|key| key.len() <= MAX_KEY_BYTES)
+/// Whether the `watched` keys may travel with a forwarded EXEC.
+pub(super) fn may_forward(state: &State, watched: &[WatchedKey]) -> bool {
+    watched.len() < MAX_KEYS
+        && watched.iter().all(|watched| watched.key.len() <= MAX_KEY_BYTES)
         && !state.warm.is_on()
 }
 
-/// Answers a forwarded WATCH.
+/// Appends the state of a key to the answer to a forwarded WATCH.
 pub(crate) fn write_seen(out: &mut Output, seen: Seen) {
     out.raw(SEEN);
     out.raw(&encode(&seen));
 }
 
+/// The states in the `answer` to a forwarded WATCH. An error has none.
+pub(crate) fn read_seen(mut answer: &[u8]) -> impl Iterator<Item = Seen> {
+    std::iter::from_fn(move || {
+        let (seen, rest) = postcard::take_from_bytes(answer.strip_prefix(SEEN)?).ok()?;
+        answer = rest;
+        Some(seen)
+    })
+}
+
 /// Has `client` remember the `answer` to its forwarded WATCH, and returns the reply.
 pub(crate) fn note_seen(client: &mut Client, request: &Forwarded, answer: Bytes) -> Bytes {
-    let Some(seen) = answer.strip_prefix(SEEN).and_then(|seen| postcard::from_bytes(seen).ok()) else {
-        // A retry may have marked the watch as failed, which must not outlive it.
-        if !client.watching.has_keys() {
-            client.watching = Default::default();
-        }
-        return answer;
-    };
-    let (db, args) = (request.db, request.parts[0].requests[0].as_args());
-    if !client.watching.elsewhere.iter().any(|watched| watched.db == db && watched.key == args[1]) {
-        client.watching.elsewhere.push(WatchedKey { db, key: args[1].to_vec(), seen });
+    let watching = &mut client.watching;
+    let db = request.caller.db;
+    let keys = request.parts.iter().flat_map(|part| part.requests[0].as_args().from(1).iter());
+    let mut new: BTreeMap<&[u8], Seen> = keys.zip(read_seen(&answer)).collect_tree();
+    // A key that is watched already keeps its earlier state.
+    for watched in watching.elsewhere.iter().filter(|watched| watched.db == db) {
+        new.remove(&*watched.key);
     }
-    Bytes::from_static(b"+OK\r\n")
+    let reply = if !answer.starts_with(SEEN) {
+        answer
+    } else if let Some(_grant) = Grant::of(memory::list_growth(&watching.elsewhere, new.len())) {
+        watching.elsewhere.extend(new.into_iter().map(|(key, seen)| WatchedKey {
+            db,
+            key: key.to_vec(),
+            seen,
+        }));
+        Bytes::from_static(b"+OK\r\n")
+    } else {
+        PROCESS_IS_FULL.to_reply().into()
+    };
+    // A retry may have marked the watch as failed, which must not outlive it.
+    if !watching.has_keys() {
+        *watching = Default::default();
+    }
+    reply
 }
 
 /// Splits the `requests` of a forwarded transaction into the keys that it requires, and its queue; `None` if they cannot be read.

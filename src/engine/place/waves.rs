@@ -7,14 +7,14 @@
 //! - A *signal*, such as a push, comes after earlier changes: a client that reads "job 7 is queued" looks for the job at once.
 //!   [`Kind`] has the exceptions.
 //! - A change comes after those reads of its key that no record is to hold (`routing/run.rs`).
-//! - A script may turn out to use any key. What follows a forwarded one waits for it, unless it goes to the same node,
-//!   which keeps the order, is the same script again, or only uses the key of the latest call.
+//! - A script may turn out to use any key. What follows a forwarded one waits for it, unless it goes to the same partition, which keeps
+//!   the order. Only a confined script (`confined.rs`) lets more pass.
 //!
 //! Invariant: a request never goes into an earlier wave than one before it in the same [`lane`].
 
 use super::distributed::{Distributed, runs_script};
 use super::forwarded::{Form, Forwarded, Part, Target};
-use super::{is_spread, redirect, stages};
+use super::{confined, is_spread, redirect, stages};
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
@@ -43,14 +43,14 @@ pub(crate) struct Waves {
     pub(crate) last: u16,
     /// How many of them are in earlier stages.
     start: usize,
-    order: Option<Box<Order>>,
+    order: Option<Box<Precedence>>,
     /// What the changes that have run in place have in common, if replicas read: their kind, and their partition. They count as part of the
     /// first wave until the replicas have them.
     own: Option<(Kind, Option<u8>)>,
 }
 
 #[derive(Default)]
-struct Order {
+struct Precedence {
     /// How many of the forwarded requests the next three fields cover.
     seen: usize,
     /// The latest wave of each lane that has requests beyond the first.
@@ -58,12 +58,25 @@ struct Order {
     /// By [`fingerprint`].
     keys: HashMap<u64, Key>,
     changes: BTreeMap<Kind, Changes>,
-    /// What all forwarded scripts have in common, if there are any: their fingerprint, their node.
-    scripts: Option<(Option<u64>, Option<NodeId>)>,
-    /// The only key of the latest script.
-    scripted: Option<u64>,
+    scripts: Option<Scripts>,
     /// The partitions of the forwarded WATCH commands.
     watched: PartitionSet,
+}
+
+/// The forwarded scripts of a stage.
+struct Scripts {
+    /// Their fingerprint, if they all have the same.
+    called: Option<u64>,
+    /// Their node, if they all have the same.
+    node: Option<NodeId>,
+    /// Their partition, if they all have only that.
+    partition: Option<u8>,
+    /// The only key of the latest call.
+    latest_key: Option<u64>,
+    /// The forwarded requests before this index are known to call only confined scripts.
+    confined_until: usize,
+    /// The source or digest of the last of these scripts.
+    confined: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -94,7 +107,7 @@ struct Changes {
 
 /// When a request may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Turn {
+pub(super) enum When {
     /// At once.
     Now,
     /// As a forwarded request of this wave, even if this node serves it.
@@ -119,9 +132,13 @@ impl Waves {
         self.last - self.last % stages::WAVES
     }
 
-    /// Records that a WATCH was forwarded to this `partition`.
-    pub(super) fn note_watch(&mut self, partition: u8) {
-        self.order.get_or_insert_default().watched.insert(partition);
+    /// Records that a WATCH was forwarded to this `partition`, or to any.
+    pub(super) fn note_watch(&mut self, partition: Option<u8>) {
+        let watched = &mut self.order.get_or_insert_default().watched;
+        match partition {
+            Some(partition) => watched.insert(partition),
+            None => *watched = PartitionSet::ALL,
+        }
     }
 
     /// Whether their targets tell all that later requests have to wait for.
@@ -147,20 +164,27 @@ impl Waves {
             !order.watched.is_empty() && !command.is(Fact::Watches) && !follows()
         })
     }
-
-    /// Records that a request, which may be a script, was forwarded to `node` for database `db`.
-    pub(super) fn note_forwarded(&mut self, db: usize, row: &'static Row, args: Args, node: Option<NodeId>) {
-        let Some(called) = Distributed::called(row, args) else { return };
-        let order = self.order.get_or_insert_default();
-        let common = order.scripts.get_or_insert((Some(called), node));
-        *common = (common.0.filter(|other| *other == called), common.1.filter(|other| Some(*other) == node));
-        order.scripted = only_key(db, &[(row, args)]);
-    }
 }
 
-/// The node to which a `route` leads.
-pub(super) fn node_of(cluster: &Cluster, route: Route) -> Option<NodeId> {
-    match route {
+/// Records that a command for the `held` partitions, which may be a script, is forwarded.
+pub(super) fn note_forwarded(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held) {
+    let called @ Some(_) = Distributed::called(row, args) else { return };
+    let node = node_of(&context.state.cluster, held);
+    let partition = only_partition(held);
+    let latest_key = only_key(context.client.db, &[(row, args)]);
+    let waves = &mut context.client.pipeline.waves;
+    let first =
+        Scripts { called, node, partition, latest_key, confined_until: waves.start, confined: Vec::new() };
+    let scripts = waves.order.get_or_insert_default().scripts.get_or_insert(first);
+    scripts.called.take_if(|common| Some(*common) != called);
+    scripts.node.take_if(|common| Some(*common) != node);
+    scripts.partition.take_if(|common| Some(*common) != partition);
+    scripts.latest_key = latest_key;
+}
+
+/// The node that serves all `held` partitions.
+fn node_of(cluster: &Cluster, held: &Held) -> Option<NodeId> {
+    match cluster.route(held) {
         Route::At(node) => Some(node),
         Route::Here => Some(cluster.me()),
         _ => None,
@@ -202,7 +226,7 @@ fn only_partition(held: &Held) -> Option<u8> {
 
 /// When a request for the `held` partitions may run, after others of its batch that were forwarded or that replicas may lack.
 #[inline]
-pub(super) fn turn(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
+pub(super) fn when(context: &mut RequestContext, commands: &Commands, held: &Held) -> When {
     let pipeline = &context.client.pipeline;
     let is_free = pipeline.forwarded.is_empty()
         || pipeline.waves.last == 0
@@ -210,19 +234,19 @@ pub(super) fn turn(context: &mut RequestContext, commands: &Commands, held: &Hel
             && !pipeline.waves.has_wide
             && !pipeline.has_long_answers;
     if is_free && !commands.iter().any(|(row, _)| row.command.flags.has(flag::SIGNAL)) {
-        return Turn::Now;
+        return When::Now;
     }
     plan(context, commands, held)
 }
 
 #[inline(never)]
-fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn {
+fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> When {
     let (state, pipeline) = (context.state, &context.client.pipeline);
     let is_stage_full =
         pipeline.waves.first() > 0 && pipeline.forwarded.len() - pipeline.waves.start >= stages::MAX_REQUESTS;
     // Lanes and partitions depend on the sharding.
     if is_stage_full || !state.keyspace.is_sharded_as(&pipeline.sharding) {
-        return Turn::Afterwards;
+        return When::Afterwards;
     }
     let is_forwardable =
         held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args));
@@ -233,22 +257,22 @@ fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> Turn 
         && !redirect::is_redirected(state, context.client);
     let in_stage = wave_in_stage(context, commands, held, is_in_lanes);
     if in_stage == Some(0) && !(is_in_lanes && context.client.pipeline.queues_own()) {
-        return Turn::Now;
+        return When::Now;
     }
     // Anything but a plain request of this stage is put off only so that it can be combined.
     let may_be_put_off = (is_in_lanes && in_stage.is_some()) || is_combinable();
     if !may_be_put_off {
-        return Turn::Afterwards;
+        return When::Afterwards;
     }
     if !is_forwardable {
-        return if stages::may_combine(state, context.client) { Turn::Distributed } else { Turn::Afterwards };
+        return if stages::may_combine_next(context) { When::Distributed } else { When::Afterwards };
     }
-    if in_stage.is_none() && !stages::begin_next(state, context.client) {
-        return Turn::Afterwards;
+    if in_stage.is_none() && !stages::begin_next(context) {
+        return When::Afterwards;
     }
     let wave = in_stage.unwrap_or(context.client.pipeline.waves.first());
     context.client.pipeline.waves.last = context.client.pipeline.waves.last.max(wave);
-    Turn::InWave(wave)
+    When::InWave(wave)
 }
 
 /// The first wave of the present stage in which a request may run, if any. Unless it `is_in_lanes`, it has to follow all earlier ones.
@@ -298,21 +322,47 @@ pub(crate) fn of_items(context: &mut RequestContext, parts: &[Part]) -> u16 {
 /// Whether a request has to wait for the scripts that were forwarded. If it is a script itself, its key is noted for the next one.
 fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &Held) -> bool {
     let db = context.client.db;
-    let Some(order) = &mut context.client.pipeline.waves.order else { return false };
-    let Some((called, node)) = order.scripts else { return false };
-    let cluster = &context.state.cluster;
-    let is_at_same_node = node.is_some() && !held.is_empty() && node_of(cluster, cluster.route(held)) == node;
-    commands.iter().any(|&(row, args)| {
+    let pipeline = &mut context.client.pipeline;
+    let Some(scripts) = pipeline.waves.order.as_mut().and_then(|order| order.scripts.as_mut()) else {
+        return false;
+    };
+    if held.is_empty() {
+        return commands.iter().any(|(row, _)| runs_script(row.command) || table::is_whole(row.command));
+    }
+    // A script may store a job or queue it, so even a confined one is passed only by what looks like bulk loading.
+    let is_bulk = commands.iter().all(|&(row, args)| {
         let key = only_key(db, &[(row, args)]);
-        let may_go = if runs_script(row.command) {
-            order.scripted = key;
-            called.is_some() && called == Distributed::called(row, args)
+        if runs_script(row.command) {
+            scripts.latest_key = key;
+            scripts.called.is_some() && scripts.called == Distributed::called(row, args)
         } else {
-            let is_keyless = held.is_empty() && !table::is_whole(row.command);
-            is_keyless || (is_plain(row.command, args) && key.is_some() && key == order.scripted)
-        };
-        !may_go && !is_at_same_node
-    })
+            is_plain(row.command, args) && key.is_some() && key == scripts.latest_key
+        }
+    });
+    // The same node would not do for a script that can stray. A failover may lose its entry and keep a later one of another
+    // partition, whose key the script's retry may then use.
+    if scripts.partition.is_some() && scripts.partition == only_partition(held) {
+        return false;
+    }
+    let may_pass =
+        is_bulk || (scripts.node.is_some() && scripts.node == node_of(&context.state.cluster, held));
+    !(may_pass && scripts.are_confined(context.state, &pipeline.forwarded))
+}
+
+impl Scripts {
+    /// Whether they are all confined. They are among these `forwarded` requests.
+    fn are_confined(&mut self, state: &State, forwarded: &[Forwarded]) -> bool {
+        for (command, args) in forwarded[self.confined_until..].iter().flat_map(confined::scripts_of) {
+            if command.is(Fact::CallsFunction) || self.confined != args[1] {
+                if !confined::is_confined(state, command, args) {
+                    return false;
+                }
+                self.confined = args[1].to_vec();
+            }
+        }
+        self.confined_until = forwarded.len();
+        true
+    }
 }
 
 /// Whether a command uses only the keys that it names, and may run later as a forwarded request.
@@ -327,7 +377,7 @@ pub(super) fn is_plain(command: &Command, args: Args) -> bool {
 }
 
 /// The order of all that the client has forwarded. Most pipelines never ask, so it is worked out only now.
-fn current_order<'c>(context: &'c mut RequestContext) -> (&'c Order, &'c Sharding) {
+fn current_order<'c>(context: &'c mut RequestContext) -> (&'c Precedence, &'c Sharding) {
     let pipeline = &mut context.client.pipeline;
     let order = &mut **pipeline.waves.order.get_or_insert_default();
     let seen = std::mem::replace(&mut order.seen, pipeline.forwarded.len());
@@ -340,9 +390,10 @@ fn current_order<'c>(context: &'c mut RequestContext) -> (&'c Order, &'c Shardin
     (order, &pipeline.sharding)
 }
 
-impl Order {
+impl Precedence {
     fn add(&mut self, state: &State, request: &Forwarded, part: &Part, has_long_answers: bool) {
-        let Forwarded { db, wave, ref sharding, .. } = *request;
+        let Forwarded { wave, ref sharding, .. } = *request;
+        let db = request.caller.db;
         let all = part.requests.iter().map(|args| args.as_args()).filter(|_| part.form != Form::Memcached);
         let commands: SmallVec<[_; 2]> =
             all.filter_map(|args| Some((table::find(args).ok()?, args))).collect();

@@ -64,11 +64,11 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         let is_recorded = changes_at_once(command);
         Some((shares.map(|share| Part { is_recorded, ..part(Target::Partitions(share)) }).collect(), merge))
     };
-    let is_owed = context.client.pipeline.is_owed;
+    let has_local_part = context.client.pipeline.has_local_part;
     let on_nodes = |merge| {
         let (nodes, is_message) = (cluster.serving_nodes(), command.flags.has(flag::SIGNAL));
         // Behind earlier messages that wait to be sent, it waits with them, and does not end the batch.
-        let is_alone = nodes == [cluster.me()] && !(is_message && is_owed);
+        let is_alone = nodes == [cluster.me()] && !(is_message && has_local_part);
         (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))
     };
     // WAIT asks all nodes after a change on all nodes.
@@ -109,7 +109,7 @@ pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
     let Some(flush) = context.state.regions.flushes.begin() else { return Flow::Reserved };
     super::push(context, parts, Merge::Same).flush = Some(flush);
     // Steps wait until its whole batch is answered, and a later request might wait for a step.
-    context.client.pipeline.is_barred = true;
+    context.client.pipeline.ends_batch = true;
     Flow::Next
 }
 

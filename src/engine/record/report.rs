@@ -302,7 +302,7 @@ pub(crate) fn answered(
 ) {
     let mut report = std::mem::take(&mut client.report);
     if request.is_counted {
-        let mut tally = Tally::new(state, stats, client, request.db, queue, report.nanos);
+        let mut tally = Tally::new(state, stats, client, request.caller.db, queue, report.nanos);
         stats.hits.add(report.found[0]);
         stats.misses.add(report.found[1]);
         if !report.events.is_empty() {

@@ -1,8 +1,9 @@
-//! Does the long part of RENAME, MOVE, COPY and RESTORE before their commands run, while the worker serves others.
+//! Does the long part of RENAME, MOVE, COPY, DUMP and RESTORE before their commands run, while the worker serves others.
 //!
 //! The request is called again until that is done. Its command then runs at one instant, like any other, and takes the
 //! results. If there are none, as memory is short or the value has changed, it does the work itself.
 
+pub(crate) mod dumping;
 pub(crate) mod moving;
 pub(crate) mod restoring;
 
@@ -16,15 +17,20 @@ use crate::engine::table::facts::Fact;
 use crate::engine::{Single, under_locks};
 use crate::memory::Grant;
 use crate::state::State;
+use crate::state::snapshots::DumpNotice;
+use crate::store::db::Dumping;
 use moving::{Move, Moving};
+use parking_lot::Mutex;
 use restoring::Restoring;
 use shoal_protocol::resp::Args;
+use std::sync::Arc;
 
 /// The bytes that a slice encodes or copies.
 const SLICE_BYTES: usize = 128 << 10;
 
 /// The work that a request has begun.
 pub(super) enum Ahead {
+    Dumping { dumping: Arc<Mutex<Dumping>>, _notice: DumpNotice },
     Moving(Box<Moving>),
     Restoring(Box<Restoring>),
 }
@@ -54,7 +60,8 @@ pub(in crate::engine) fn call(
     let pause = match context.client.request.progress.as_mut().and_then(|progress| progress.ahead.as_mut()) {
         Some(Ahead::Moving(moving)) => moving.step(context.state),
         Some(Ahead::Restoring(restoring)) => restoring.step(context.state, args),
-        None => None,
+        // Its slices need the lock.
+        Some(Ahead::Dumping { .. }) | None => None,
     };
     match pause {
         Some(Pause::Turn) => {
@@ -65,7 +72,11 @@ pub(in crate::engine) fn call(
         None => {}
     }
     let flow = under_locks(context, row, args, &Single(first), |context, keys| {
-        if !has_begun(context.client)
+        if row.is(Fact::Dumps) {
+            if !dumping::slice(context, keys, &args[1]) {
+                return Flow::Contended;
+            }
+        } else if !has_begun(context.client)
             && let Some(ahead) = plan(keys, row.command, args)
         {
             context.client.request.progress.get_or_insert_default().ahead = Some(ahead);

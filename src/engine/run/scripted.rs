@@ -49,7 +49,7 @@ pub(in crate::engine) fn call(
 /// Whether a single node tries the script that is `called` so without the claim. Monitors would see the commands of
 /// scripts mixed, and those that are undone.
 fn may_do_without_claim(state: &State, called: &[u8]) -> bool {
-    !state.monitors.any() && state.scripts.wanders(Scripts::fingerprint(called)) != Some(true)
+    !state.monitors.any() && !state.scripts.has_strayed(Scripts::fingerprint(called))
 }
 
 /// Runs a request whose partitions are locked.
@@ -72,19 +72,12 @@ fn run<'s>(
         run_once(context, row, args, keys);
         return Flow::Next;
     }
-    let (is_untried, mark) = (std::mem::take(&mut context.client.request.is_untried), context.out.mark());
     match undoably(context, keys, way, |context, keys| run_once(context, row, args, keys)) {
-        Ok(()) => {
-            keys.order_messages_by(context.client.db, row.command, args);
-            // A script that has failed may have stopped before it reached an undeclared key.
-            if is_untried && !context.out.since(mark).is_some_and(|reply| reply.starts_with(b"-")) {
-                context.state.scripts.note_wandering(Scripts::fingerprint(&args[1]), false);
-            }
-        }
+        Ok(()) => keys.order_messages_by(context.client.db, row.command, args),
         Err(Stray::Partition) if is_in_cluster => place::strayed(context, Distributed::single(row, args)),
         Err(_) if is_in_cluster => return Flow::Contended,
         Err(_) => {
-            context.state.scripts.note_wandering(Scripts::fingerprint(&args[1]), true);
+            context.state.scripts.note_stray(Scripts::fingerprint(&args[1]));
             return Flow::Contended;
         }
     }

@@ -37,9 +37,7 @@ const UNFINISHED: &[u8] = b"*1\r\n";
 /// How far a request has come.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// All that DUMP needs: it has no walk.
-    pub(super) dump: Option<super::dump::Begun>,
-    /// The same for a request that moves or restores a large value.
+    /// All that a request needs that dumps, moves or restores a large value: it has no walk.
     pub(super) ahead: Option<super::ahead::Ahead>,
     /// The request of a later round.
     later: Option<OwnedArgs>,

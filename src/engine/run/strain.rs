@@ -100,7 +100,8 @@ fn note_slow(state: &State, client: &mut Client, row: &Row, partitions: usize, n
         // The second half of the break is for those that the rest holds.
         state.keyspace.queue.rest(Duration::from_nanos(break_ns() / 2));
     }
-    client.pipeline.is_barred |= is_break_due() || (nanos > LONG_PATH_NS && row.command.group == Group::Json);
+    client.pipeline.ends_batch |=
+        is_break_due() || (nanos > LONG_PATH_NS && row.command.group == Group::Json);
 }
 
 /// Whether other work should come before further slow commands.

@@ -256,7 +256,7 @@ fn add_reported(client: &mut Client, request: &Forwarded) {
     if request.parts.first().is_some_and(|part| part.form == Form::Single && !part.places.is_empty()) {
         let whole = report::join(&request.parts);
         if let Ok(row) = table::find(whole.as_args()) {
-            add_fingerprints(&mut step.keys, request.db, row.command, whole.as_args());
+            add_fingerprints(&mut step.keys, request.caller.db, row.command, whole.as_args());
         }
     }
     client.conditions.messages.get_or_insert_default().add(UNPLACED, step, &Targets::default());

@@ -13,6 +13,7 @@
 use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
 use crate::engine::memcache;
+use crate::engine::place::confined::{is_confined, scripts_of};
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Requester, Target};
 use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::facts::Fact;
@@ -57,7 +58,7 @@ struct Entry {
 /// What a request did.
 enum Did {
     /// It changed nothing. Its bytes are at `request` in [`Unconfirmed::requests`].
-    Read { request: Range<usize>, form: Form, db: usize, proto: Proto, caller: Requester },
+    Read { request: Range<usize>, form: Form, caller: Requester },
     /// It may have changed what is at `footprints` in [`Unconfirmed::footprints`].
     Change { footprints: Range<usize>, is_silent: bool },
     /// It is a transaction that changed nothing, and whose watches have ended.
@@ -98,7 +99,7 @@ impl Before {
             waits: client.conditions.waits.additions(),
             was_due: std::mem::take(&mut client.conditions.lease.is_due),
             changes: context.stats.changes.get() + u64::from(client.unconfirmed.published),
-            caller: client.tracking.is_some().then(|| Requester::of(client)),
+            caller: client.tracking.is_some().then(|| Requester::of(client, context.out.proto)),
             transaction: None,
         }
     }
@@ -192,7 +193,7 @@ impl Before {
         let is_in_time = if is_script { lease.passes(cluster) } else { lease.epoch == cluster.lease_epoch() };
         lease.is_due = !is_in_time;
         // Later requests should not get in the way of running it again.
-        client.pipeline.is_barred |= !is_in_time && is_script;
+        client.pipeline.ends_batch |= !is_in_time && is_script;
         !is_in_time || client.conditions.waits.additions() != self.waits || client.unconfirmed.is_open
     }
 
@@ -214,8 +215,8 @@ impl Before {
         let start = requests.len();
         write(requests);
         let request = start..requests.len();
-        let caller = self.caller.take().unwrap_or_else(|| Requester::of(context.client));
-        let did = Did::Read { request, form, db: context.client.db, proto: context.out.proto, caller };
+        let caller = self.caller.take().unwrap_or_else(|| Requester::of(context.client, context.out.proto));
+        let did = Did::Read { request, form, caller };
         self.list(context, is_partial, did);
     }
 
@@ -351,13 +352,13 @@ impl Unconfirmed {
     /// Lists the `reply` to a request of `client` that was blocked.
     pub(crate) fn served(client: &mut Client, waiter: &Waiter, reply: Range<usize>) {
         let (command, args) = (table::by_number(waiter.row).command, waiter.request.as_args());
-        let (caller, forwarded, this) =
-            (Requester::of(client), client.pipeline.forwarded.len(), &mut client.unconfirmed);
+        let caller = Requester { db: waiter.db, ..Requester::of(client, waiter.proto) };
+        let (forwarded, this) = (client.pipeline.forwarded.len(), &mut client.unconfirmed);
         let did = if only_reads(command) && !reply.is_empty() {
             let start = this.requests.len();
             args.write_request(&mut this.requests);
             let request = start..this.requests.len();
-            Did::Read { request, form: Form::Single, db: waiter.db, proto: waiter.proto, caller }
+            Did::Read { request, form: Form::Single, caller }
         } else {
             let footprints =
                 this.touch(|all| footprint::of_request(&Sharding::default(), command, args, all));
@@ -422,18 +423,15 @@ impl Later<'_> {
                 out.null_array();
                 Revised::Reply(out.take_bytes().into())
             }
-            Did::Read { request, form, db, proto, caller } => {
+            Did::Read { request, form, caller } => {
                 let sharding = self.state.keyspace.sharding();
-                let Some(part) = part(self.state, &sharding, db, form, &requests[request]) else {
+                let Some(part) = part(self.state, &sharding, caller.db, form, &requests[request]) else {
                     return unknown;
                 };
                 let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
                 let (mark, parts) = (Mark::default(), smallvec![part]);
-                let again = Forwarded {
-                    is_counted: false,
-                    sharding,
-                    ..Forwarded::new(mark, db, proto, parts, merge, caller)
-                };
+                let again =
+                    Forwarded { is_counted: false, sharding, ..Forwarded::new(mark, parts, merge, caller) };
                 if self.are_in_the_way(&again) { unknown } else { Revised::Again(Box::new(again)) }
             }
         }
@@ -462,11 +460,15 @@ impl Later<'_> {
     fn are_in_the_way(&self, request: &Forwarded) -> bool {
         let later = if request.parts.iter().all(part_only_reads) { &self.changed } else { &self.used };
         // An unsharded database keeps the order of all its keys.
-        let is_unsharded = self.state.keyspace.sharding().home(request.db).is_some();
+        let is_unsharded = self.state.keyspace.sharding().home(request.caller.db).is_some();
         is_unsharded && !later.is_empty() || later.meet(&self.footprints(request))
     }
 
     fn footprints(&self, request: &Forwarded) -> Vec<Footprint> {
+        // Such a script may have strayed, or may stray when it runs again.
+        if scripts_of(request).any(|(command, args)| !is_confined(self.state, command, args)) {
+            return vec![Footprint::All];
+        }
         let mut all = Vec::new();
         request.parts.iter().for_each(|part| footprint::of_part(self.state, part, &mut all));
         all

@@ -95,6 +95,8 @@ pub(crate) enum Fact {
     OfSentinel,
     /// It does not, although its container does.
     NotOfSentinel,
+    /// It may change the name of its connection.
+    NamesClient,
 }
 
 /// What proxy mode does with a command.

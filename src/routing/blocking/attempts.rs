@@ -1,9 +1,8 @@
 //! Forwards the attempts of a blocking request, so that its connection sees one request with one answer.
 
-use super::{Asker, Ended, shape};
+use super::{Ended, shape};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::engine::admit::permission;
-use crate::engine::client::ReplyMode;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Part, Parts, Target};
 use crate::engine::record::{self, report::Report};
@@ -26,7 +25,7 @@ const FIRST_STREAMS: usize = 16;
 /// How many streams are read at once while the answers are short.
 const MAX_STREAMS: usize = 256;
 
-struct Attempts<'a, 'p> {
+pub(super) struct Attempts<'a, 'p> {
     pending: &'a mut PendingRequest<'p>,
     row: &'static Row,
     args: Args<'a>,
@@ -36,13 +35,13 @@ impl PendingRequest<'_> {
     /// Runs the blocking request in `part` until it ends, and returns its reply.
     pub(in crate::routing) async fn block(&mut self, part: &Part) -> Vec<u8> {
         let args = part.requests[0].as_args();
-        let db = self.request.db;
+        let db = self.request.caller.db;
         let row = table::find(args).expect("it has been placed");
         let net = network::of(self.worker);
         let shared = Arc::clone(&self.client.shared);
-        let mut attempts = Attempts { pending: self, row, args };
-        let mut out = Output::new(attempts.pending.request.proto);
-        match super::run(&net, &mut attempts, &shared, db, row.command, args.into()).await {
+        let attempts = Attempts { pending: self, row, args };
+        let mut out = Output::new(attempts.pending.request.caller.proto);
+        match super::run(&net, attempts, &shared, db, row.command, args.into()).await {
             Ended::Answered(reply) => {
                 // One stream may have failed while the reply has the entries of others.
                 if !reply.starts_with(b"-") {
@@ -87,8 +86,10 @@ impl PendingRequest<'_> {
     }
 }
 
-impl Asker for Attempts<'_, '_> {
-    fn attempt(&mut self, requests: Vec<OwnedArgs>, has_waited: bool) -> Task<'_, Vec<Vec<u8>>> {
+impl Attempts<'_, '_> {
+    /// Runs the `requests`, and returns their answers. The list may end early with an error. A request on several partitions runs as
+    /// a distributed transaction. The future is boxed, so that a waiting client does not keep its memory.
+    pub(super) fn make(&mut self, requests: Vec<OwnedArgs>, has_waited: bool) -> Task<'_, Vec<Vec<u8>>> {
         Box::pin(async move {
             if let Some(refusal) = self.refusal() {
                 return vec![refusal];
@@ -99,12 +100,9 @@ impl Asker for Attempts<'_, '_> {
                 client.report = Report::default();
                 let earlier = std::mem::take(&mut client.conditions.waits);
                 let lease = client.conditions.lease;
-                // Even with CLIENT REPLY OFF, the answer is needed to tell whether the client has to wait.
-                let replies = std::mem::replace(&mut client.replies, ReplyMode::On);
                 client.shared.set_flag(client_flag::ATTEMPTS, true);
                 let answers = self.forward_all(&requests, has_waited).await;
                 let client = &mut *self.pending.client;
-                client.replies = replies;
                 let waits = std::mem::replace(&mut client.conditions.waits, earlier);
                 // The client never sees these empty answers, so a later failover must not make its reply UNKNOWN.
                 if answers.iter().all(|answer| Vain::is(answer)) {
@@ -124,9 +122,7 @@ impl Asker for Attempts<'_, '_> {
             }
         })
     }
-}
 
-impl Attempts<'_, '_> {
     /// The error for a request whose user has lost the rights to it while it waited.
     fn refusal(&mut self) -> Option<Vec<u8>> {
         let PendingRequest { worker, client, .. } = &mut *self.pending;
@@ -166,7 +162,7 @@ impl Attempts<'_, '_> {
         // The deadline limits only the time during which no node serves the keys.
         self.pending.until = Instant::now() + REQUEST_TIMEOUT;
         for args in requests.iter().map(OwnedArgs::as_args) {
-            if shape::is_split(state, all.db, command, args) {
+            if shape::is_split(state, all.caller.db, command, args) {
                 let request = Distributed { has_waited, ..Distributed::single(self.row, args) };
                 return vec![self.pending.distribute_instead(request).await];
             }
@@ -175,7 +171,7 @@ impl Attempts<'_, '_> {
                 remember_elsewhere(state, tracker, args);
             }
             let part = Part { form: Form::Single, ..Part::new(Target::Partition(0), command, args) };
-            let partition = reach_of(state, &all.sharding, all.db, &part).iter().next().unwrap_or(0);
+            let partition = reach_of(state, &all.sharding, all.caller.db, &part).iter().next().unwrap_or(0);
             if command.may_change() {
                 self.pending.client.written.insert(partition);
             }

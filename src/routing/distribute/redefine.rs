@@ -43,7 +43,7 @@ impl PendingRequest<'_> {
         how: Redefinition,
     ) -> Vec<u8> {
         let net = network::of(self.worker);
-        let proto = self.request.proto;
+        let proto = self.request.caller.proto;
         let change = Redefining { net: &net, client: &mut *self.client, proto, row, args, how, turn: None };
         let outcome = change.run().await;
         self.reply_of(outcome)
@@ -194,7 +194,7 @@ impl Redefining<'_> {
         let flush = OwnedArgs::from_iter([&self.args[0], b"FLUSH", &self.args[2], b"LOCAL"]);
         let row = table::find(flush.as_args()).expect("a command");
         let request = Distributed::single(row, flush.as_args());
-        Coordinator::new(self.net, self.client, self.proto, None).run(&request, false).await
+        Coordinator::of(self.net, self.client, self.proto).run(&request, false).await
     }
 
     /// Gathers the keys that would move, and locks all partitions. `None` if that needs the turn after all.
@@ -212,7 +212,7 @@ impl Redefining<'_> {
             }
             crate::upstream::warm::drain(net, dbs.upstream.to_proxy).await?;
             let empty = must_be_empty(state, &dbs);
-            let reserved = Coordinator::new(net, self.client, self.proto, None).freeze_empty(&empty).await?;
+            let reserved = Coordinator::of(net, self.client, self.proto).freeze_empty(&empty).await?;
             let reservation = match reserved {
                 Ok(reservation) => reservation,
                 Err(db) if dbs.upstream.to_warm.contains(&db) => return Err(Switch::not_empty(db).into()),

@@ -12,7 +12,7 @@ use crate::engine::table;
 use crate::engine::table::command::Merge;
 use crate::engine::table::footprint::{self, Footprints, part_changes, part_only_reads};
 use crate::engine::table::needs::reach;
-use crate::routing::here::{IfBlocked, run_here};
+use crate::routing::here::run_here;
 use crate::routing::outcome::Failure;
 use crate::routing::{
     Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, into_vec, is_overdue, large, node_of, send, size,
@@ -73,7 +73,7 @@ impl PendingRequest<'_> {
             if may_split {
                 if let Some(distributed) = as_distributed(part)
                     && !self.request.begins_watch()
-                    && has_scattered(worker, self.request.db, part, &distributed)
+                    && has_scattered(worker, self.request.caller.db, part, &distributed)
                 {
                     return self.distribute_instead(distributed).await;
                 }
@@ -92,11 +92,11 @@ impl PendingRequest<'_> {
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
                         let _staged = if large::is_large(part) {
-                            Box::pin(large::stage(worker, self.request.db, part)).await
+                            Box::pin(large::stage(worker, self.request.caller.db, part)).await
                         } else {
                             Vec::new()
                         };
-                        match run_here(worker, self.client, self.request, part, run, IfBlocked::Waits).await {
+                        match Box::pin(run_here(worker, self.client, self.request, part, run)).await {
                             Ok(answer) => match size::veto(part).and_then(|veto| veto(answer.len())) {
                                 Some(error) => Err(error),
                                 None => return answer,
@@ -245,7 +245,7 @@ fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later:
     let mut footprints = Vec::new();
     footprint::of_part(state, part, &mut footprints);
     read.add(&footprints);
-    let is_unsharded = state.keyspace.sharding().home(request.db).is_some();
+    let is_unsharded = state.keyspace.sharding().home(request.caller.db).is_some();
     // Every read of a pipeline comes here, so most changes are dismissed without a look at their keys.
     let is_apart = |change: &Part| {
         // Footprints place keys by their slots, so this shortcut needs the default sharding.
@@ -253,11 +253,11 @@ fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later:
             change.is_recorded && change.places.len() <= 1 && state.keyspace.sharding().is_default();
         is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
     };
-    let parts = later.iter().flat_map(|other| other.parts.iter().map(|part| (other.db, part)));
+    let parts = later.iter().flat_map(|other| other.parts.iter().map(|part| (other.caller.db, part)));
     parts.filter(|(_, part)| !is_apart(part) && part_changes(part)).any(|(db, change)| {
         footprints.clear();
         footprint::of_part(state, change, &mut footprints);
-        let is_in_same_unsharded_db = is_unsharded && db == request.db;
+        let is_in_same_unsharded_db = is_unsharded && db == request.caller.db;
         is_in_same_unsharded_db || read.meet(&footprints)
     })
 }

@@ -97,7 +97,7 @@ impl PendingRequest<'_> {
 
     /// Splits a part of several keys into one part per key.
     pub(super) fn split_by_key(&self, part: &Part) -> Vec<Part> {
-        split_by_key(&self.request.sharding, self.request.db, part)
+        split_by_key(&self.request.sharding, self.request.caller.db, part)
     }
 }
 

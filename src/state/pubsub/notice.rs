@@ -45,7 +45,7 @@ impl Message {
 }
 
 /// A connection at any node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Publisher {
     pub node: NodeId,
     pub client: u64,

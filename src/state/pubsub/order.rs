@@ -10,9 +10,10 @@
 use super::notice::{Cause, Message, Notice, Publisher, Step, bytes_of};
 use crate::cluster::metadata::NodeId;
 use crate::memory::Aside;
+use crate::ordered::CollectTree;
 use crate::state::replication::recent::EntryId;
 use hashbrown::{HashMap, HashSet};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Hands a message to the subscribers.
 pub(super) type Deliver<'d> = &'d mut dyn FnMut(&Message);
@@ -151,7 +152,7 @@ impl Order {
         me: NodeId,
         deliver: Deliver,
     ) {
-        for publisher in Vec::from_iter(self.lines.keys().copied()) {
+        for publisher in self.lines.keys().copied().collect_tree::<BTreeSet<_>>() {
             self.release_if_orphaned(publisher, is_gone(publisher), me, deliver);
         }
     }
@@ -184,7 +185,7 @@ impl Order {
     pub(super) fn release_overdue(&mut self, is_overdue: impl Fn(u64) -> bool, me: NodeId, deliver: Deliver) {
         let holding = self.lines.iter().filter(|(_, line)| !line.held.is_empty());
         let overdue = holding.filter(|(_, line)| is_overdue(line.held_since_ns));
-        for publisher in Vec::from_iter(overdue.map(|(publisher, _)| *publisher)) {
+        for publisher in overdue.map(|(publisher, _)| *publisher).collect_tree::<BTreeSet<_>>() {
             self.release(publisher, &[], me, deliver);
         }
         if self.is_empty() {

@@ -183,7 +183,7 @@ impl Tracker {
     }
 
     /// Sends a connection the invalidation of these `keys`, or of all.
-    fn tell(&self, keys: Option<&[&[u8]]>) {
+    pub(crate) fn tell(&self, keys: Option<&[&[u8]]>) {
         let Some(owner) = self.client() else { return };
         match &self.redirect {
             None => push_invalidation(owner, false, keys),

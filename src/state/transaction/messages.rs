@@ -58,6 +58,7 @@ pub struct Event {
 pub struct Wanted {
     /// The partition.
     pub partition: u8,
+    /// Keeps its place in the encoding.
     pub(crate) unused_flag: bool,
     /// The keys, in every database.
     pub keys: Vec<Vec<u8>>,
@@ -79,13 +80,6 @@ pub struct WatchedKey {
     pub key: Vec<u8>,
     /// Its state when the watch began.
     pub seen: Seen,
-}
-
-impl WatchedKey {
-    /// A key whose state is yet to be found out.
-    pub fn unseen(key: &[u8]) -> WatchedKey {
-        WatchedKey { db: 0, key: key.to_vec(), seen: Seen::Absent { epoch: 0, removals: 0 } }
-    }
 }
 
 /// A key's state at some moment: while it stays the same, the key has not changed.
@@ -146,7 +140,7 @@ pub enum Ask {
     },
     /// Unused.
     Unused8,
-    /// Return the state of keys of a partition.
+    /// Return the state of keys of a partition. Only 0.3.0 sends this (`upgrade.rs`).
     Look {
         /// The partition.
         partition: u8,
@@ -294,7 +288,7 @@ pub enum Answer {
     Unknown,
     /// The transaction is committed.
     Committed,
-    /// The transaction is not decided yet.
+    /// The transaction is not decided yet. Only 0.3.0 answers this.
     Undecided,
     /// The transaction is aborted for good.
     Aborted,

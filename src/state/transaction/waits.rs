@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::OwnedArgs;
 
 /// Names the wait of one request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WaitId {
     pub(crate) node: NodeId,
     pub(crate) client: u64,

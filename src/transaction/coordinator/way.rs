@@ -110,7 +110,7 @@ impl Coordinator<'_> {
         };
         // The connection's earlier requests have been answered, but what a script publishes must not overtake their
         // messages.
-        attempt.announce(self.client.has_messages_on_their_way());
+        attempt.announce(self.connection.has_messages_on_their_way());
         let has_waited = if request.may_wait() { Some(has_waited) } else { None };
         let delegated = match attempt.delegate(decider, keys, call, source, has_waited).await {
             Ok(delegated) => delegated,
