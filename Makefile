@@ -119,7 +119,7 @@ test-upgrade:
 	if git cat-file -e $(PREVIOUS)^{commit}; then \
 		$(MAKE) target/previous/$(PREVIOUS)/shoal && \
 		SHOAL_PREVIOUS=$(CURDIR)/target/previous/$(PREVIOUS)/shoal cargo test --test it -- upgrade:: by_restarts_in_turn; \
-	else echo "not tested: the upgrade, as this clone lacks the previous release"; fi
+	else echo "not tested: the upgrade, as this clone lacks the previous release"; $(call may_lack,previous); fi
 
 prepare-upgrade:
 	if git cat-file -e $(PREVIOUS)^{commit}; then $(MAKE) target/previous/$(PREVIOUS)/shoal; fi

@@ -162,8 +162,8 @@ fn several_queues_and_streams_take_no_transaction() {
     at_once(format!("XADD {a} 1 n 1"), format!("XADD {c} 1 n 2"));
     let both = format!(r#"[["{c}" [["1-0" ["n" "2"]]]] ["{a}" [["1-0" ["n" "1"]]]]]"#);
     assert_eq!(readers.map(|mut reader| reply(&mut reader).to_string()), [&*both; 2]);
-    assert_eq!(ask(near, &format!("XREAD STREAMS {c} {b} {a} 0 0 0")).to_string(), both);
     assert_eq!(["locked", "ordered"].map(|way| figure(near, &format!("shoal_transactions_{way}"))), [0, 0]);
+    assert_eq!(ask(near, &format!("XREAD STREAMS {c} {b} {a} 0 0 0")).to_string(), both);
 
     ask(far, &format!("XADD {c} 2 n 3"));
     ask(far, &format!("XGROUP DESTROY {b} g"));

@@ -59,6 +59,7 @@ mod outage;
 mod packages;
 mod parallel_scripts;
 mod paused;
+mod pipelines;
 mod probation;
 mod protections;
 mod proxy;

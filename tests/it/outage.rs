@@ -11,7 +11,7 @@ use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, Value};
 
 use crate::harness;
-use crate::harness::cluster::{Cluster, cluster_port, key_at, member_with, serves, signal};
+use crate::harness::cluster::{Cluster, cluster_port, key_at, member_with, signal};
 
 /// Maximum waiting time for an expected state.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -37,29 +37,17 @@ fn eventually(addr: SocketAddr, request: &str, is_it: impl Fn(&str) -> bool) -> 
     }
 }
 
-/// Replies do not wait for a silent replica once a third node keeps what it lacks, and it gets that if it takes
-/// over from the primary.
-#[test]
-fn writes_without_a_silent_replica_outlive_their_primary() {
-    // On a busy machine the replica may be cut off, and the primary left with the only copy, before it is killed.
-    assert!(
-        (0..20).any(|_| outlives_its_primary(Cluster::start(3))),
-        "the replica's lease ends too early each time"
-    );
-}
-
-/// No link was opened to a node that serves no keys, so replies waited for the end of the replica's lease.
+/// The reply comes while the replica is still in sync, as the witness keeps what that lacks.
 #[test]
 fn a_witness_keeps_writes_for_a_silent_replica() {
-    let with_witness = || {
-        let mut cluster = Cluster::start(2);
-        cluster.nodes.insert(0, member_with(Some(&cluster.nodes[0]), &["--witness", "yes"]));
-        cluster
-    };
-    assert!(
-        (0..20).any(|_| outlives_its_primary(with_witness())),
-        "the replica's lease ends too early each time"
-    );
+    let lease = ["--cluster-lease-time", "5000"];
+    let cluster = Cluster::start_with(2, &lease);
+    let _witness = member_with(Some(&cluster.nodes[0]), &[lease, ["--witness", "yes"]].concat());
+    harness::eventually("all keep hints", || cluster.status().contains("hint holders: 3"));
+    let key = harness::cluster::key_at(&cluster.nodes[0], "k");
+    signal(&cluster.nodes[1], "STOP");
+    assert_eq!(cluster.nodes[0].connect().call(&["SET", &key, "v"]).expect("a reply").to_string(), "+OK");
+    assert_eq!(harness::cluster::holders(&cluster.nodes[0], &key).len(), 2, "{}", cluster.logs());
 }
 
 /// PUBLISH went only to the nodes that serve keys.
@@ -87,36 +75,6 @@ fn subscribers_at_a_witness_hear_the_messages_of_all_nodes_once() {
             ["first", "second"]
         );
     }
-}
-
-/// Pauses the third of three nodes, writes to the second, kills that, and looks for the writes. False if the replica's
-/// lease may have ended meanwhile.
-fn outlives_its_primary(mut cluster: Cluster) -> bool {
-    harness::eventually("all keep hints", || cluster.status().contains("hint holders: 3"));
-    let victim = cluster.nodes.remove(1);
-    let keys: Vec<String> = (0..300).map(|i| format!("k{i}")).filter(|key| serves(&victim, key)).collect();
-    let mut client = victim.connect();
-    let paused = Instant::now();
-    signal(&cluster.nodes[1], "STOP");
-    let writes: Vec<u8> = keys.iter().flat_map(|key| encode(&["SET", key, "v"])).collect();
-    client.send_raw(&writes).expect("sent");
-    let replies: Vec<_> = keys.iter().map(|_| client.recv_within(PATIENCE)).collect();
-    signal(&victim, "KILL");
-    let is_in_time = paused.elapsed() < Duration::from_millis(400);
-    signal(&cluster.nodes[1], "CONT");
-    if !is_in_time {
-        return false;
-    }
-    for (key, reply) in keys.iter().zip(replies) {
-        assert_eq!(reply.expect("it stays open").expect("a reply").to_string(), "+OK");
-        assert_eq!(
-            ask(cluster.nodes[0].resp_addr(), &format!("GET {key}")),
-            "\"v\"",
-            "{key}{}",
-            cluster.logs()
-        );
-    }
-    true
 }
 
 /// Requests for many keys that were in progress when their node failed hung for ten seconds and then failed,

@@ -149,6 +149,30 @@ fn searches_are_complete_and_ranked_during_an_upgrade() {
 }
 
 #[test]
+fn both_releases_watch_several_keys_for_each_other() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 2].map(|()| Seat::new());
+    let binaries = [&previous, Path::new(BINARY)];
+    let nodes = seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect();
+    let cluster = Cluster { nodes };
+    cluster.settle(2);
+    for (node, other) in cluster.nodes.iter().zip(cluster.nodes.iter().rev()) {
+        let tag = key_at(other, "tag");
+        let keys = [format!("{{{tag}}}a"), format!("{{{tag}}}b"), key_at(other, "c"), key_at(node, "d")];
+        for watched in [&keys[..2], &keys] {
+            for changed in keys.iter().chain([&tag]) {
+                let mut client = node.connect();
+                let mut says = |line: &str| client.line(line).expect("a reply").to_string();
+                assert_eq!(says(&format!("WATCH {}", watched.join(" "))), "+OK");
+                assert!(other.connect().call(&["INCR", changed]).expect("a reply").int().is_some());
+                let [_, _, reply] = ["MULTI", &format!("SET {tag} 1"), "EXEC"].map(says);
+                assert_eq!(reply == "[+OK]", !watched.contains(changed), "{watched:?} {changed}: {reply}");
+            }
+        }
+    }
+}
+
+#[test]
 fn both_releases_agree_on_the_eviction_policy() {
     let Some(previous) = previous() else { return };
     let seats = [(); 3].map(|()| Seat::new());

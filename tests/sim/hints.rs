@@ -2,16 +2,12 @@
 
 use crate::history::Call;
 use crate::world::{MS, Setting};
-use crate::{SETTLES_MS, checks, clients, faults, network, node, settle, stories};
-use std::rc::Rc;
+use crate::{checks, clients, faults, network, node, stories};
 
 /// Pauses a replica, writes to its primary, and kills that before the replica's lease ends.
 fn lose_primary_of_silent_replica(seed: u64, witness: Option<usize>) {
     let setting = Setting { nodes: 3, copies: 2, witness, reads_locally: false, ..Setting::of(seed) };
-    let mut w = crate::start(setting, Rc::default());
-    w.trouble = false;
-    w.net.is_steady = true;
-    settle(&mut w, SETTLES_MS);
+    let mut w = crate::start_calm(setting);
     w.run_while(|w| (w.group.last().keepers.len() < 3).then(|| "not all keep hints".into()));
     w.run_ms(1000);
     let cast = stories::cast(&w, 0).expect("it has a replica");

@@ -5,6 +5,8 @@
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
 //! events before a failure. The properties that must hold are in `checks.rs`, and at the head of each kind of client's file.
 
+#![cfg(target_os = "linux")]
+
 mod ambushes;
 mod checks;
 mod clients;
@@ -28,6 +30,7 @@ mod messages;
 mod network;
 mod node;
 mod operator;
+mod orphans;
 mod pipelines;
 mod planted;
 mod process;
@@ -111,6 +114,15 @@ fn start(setting: Setting, trace: Rc<RefCell<Trace>>) -> World {
     for _ in 1..w.setting.nodes {
         node::join(&mut w);
     }
+    w
+}
+
+/// A settled world without any fault or delay.
+fn start_calm(setting: Setting) -> World {
+    let mut w = start(setting, Rc::default());
+    w.trouble = false;
+    w.net.is_steady = true;
+    settle(&mut w, SETTLES_MS);
     w
 }
 
@@ -243,6 +255,25 @@ fn messages_invalidations_and_ttls_hold_under_all_faults() {
     run_seeds(|seed| Setting::with_workload(seed, Workload::Messages), 20);
 }
 
+/// Under faults, these clients accept errors and closed connections.
+#[test]
+fn without_faults_no_request_fails() {
+    for seed in seeds(8) {
+        for workload in [Workload::Pipelines, Workload::Messages] {
+            let mut w = start_calm(Setting::with_workload(seed, workload));
+            sessions::begin(&mut w);
+            w.run_ms(3000);
+            w.clients.is_over = true;
+            sessions::end(&mut w);
+            let counts = w.sessions.counts;
+            assert!(
+                counts.covers(workload) && counts.unanswered + counts.closed_subscribers == 0,
+                "seed {seed}: {counts:?}"
+            );
+        }
+    }
+}
+
 #[test]
 fn hot_keys_are_strictly_serializable_under_all_faults() {
     run_seeds(Setting::with_hot_keys, 10);
@@ -290,7 +321,7 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
 /// Runs the [`seeds`] on two threads, and returns the sum of their results.
 fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
     let seeds = seeds(count);
-    let has_default_seeds = seeds == (1..1 + count);
+    let has_default_seeds = seeds.start <= 1 && seeds.end > count;
     let (first, count) = (seeds.start, seeds.end - seeds.start);
     let next = AtomicU64::new(first);
     let total = std::sync::Mutex::new(Report::default());

@@ -105,6 +105,7 @@ pub fn check(w: &mut World) {
             let before = published[&number].publisher.and_then(|publisher| latest.insert(publisher, number));
             assert!(before < Some(number), "message {before:?} has overtaken {number} at n{at}");
         }
+        w.sessions.counts.closed_subscribers += u64::from(!session.is_open(w));
         w.sessions.counts.messages += heard.len() as u64;
         for (number, message) in &published {
             // A subscriber that was closed may lack the last messages, but none before a later one of their publisher.

@@ -92,9 +92,13 @@ fn member(node: &Node) -> Member {
 fn new_state(
     operated: Option<(Persistence, &TempDir)>,
     memory: Option<Memory>,
-    databases: &str,
+    workload: Option<Workload>,
 ) -> Arc<State> {
+    let databases = if workload == Some(Workload::Pipelines) { "2" } else { "1" };
     let mut directives = vec![("appendfsync", "always"), ("databases", databases)];
+    if workload == Some(Workload::Messages) {
+        directives.push(("notify-keyspace-events", "E$"));
+    }
     if let Some((persistence, dir)) = operated {
         directives = vec![("dir", dir.to_str().expect("a plain path")), ("workers", "1")];
         directives.extend(Cache::ALL.into_iter().filter_map(|cache| Some(("cache", cache.directive()?))));
@@ -150,8 +154,7 @@ fn new_process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64)
         |old| old.dir.clone(),
     );
     crate::kernel::set_time(w.now, w.skew(consensus::place(id)));
-    let databases = if w.setting.workload == Some(Workload::Pipelines) { "2" } else { "1" };
-    let state = new_state(persistence.zip(dir.as_deref()), w.setting.memory, databases);
+    let state = new_state(persistence.zip(dir.as_deref()), w.setting.memory, w.setting.workload);
     crate::pipelines::add_users(&state);
     state.cluster.identify(identity(id, incarnation));
     if w.setting.reads_locally {

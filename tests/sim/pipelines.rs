@@ -73,6 +73,10 @@ fn send(w: &mut World, session: Session, mut model: Model) {
             _ => exchanges.push(model.command(w)),
         }
     }
+    let is_last = w.chance(10);
+    if is_last {
+        exchanges.extend(model.read_all(w));
+    }
     let lines = exchanges.iter().map(|(line, _)| line.clone()).collect();
     sessions::send(w, session, lines, move |w, (session, replies)| {
         for ((line, expected), said) in exchanges.iter().zip(&replies.all) {
@@ -85,7 +89,7 @@ fn send(w: &mut World, session: Session, mut model: Model) {
                 "one Redis would reply {expected:?}, not {said}, to {line}"
             );
         }
-        if w.chance(10) {
+        if is_last {
             return sessions::go_on(w, PAUSE_MS, connect);
         }
         sessions::pause(w, PAUSE_MS, |w| send(w, session, model));
@@ -105,6 +109,19 @@ impl Model {
                 (format!("AUTH {} word", if self.is_guest { "guest" } else { "admin" }), "+OK\r\n".into())
             }
         }
+    }
+
+    /// Reads all strings that it may have written.
+    fn read_all(&mut self, w: &World) -> Vec<Exchange> {
+        let mut exchanges = vec![("AUTH admin word".into(), "+OK\r\n".into())];
+        for db in 0..2 {
+            self.db = db;
+            exchanges.push((format!("SELECT {db}"), "+OK\r\n".into()));
+            let keys = (0..KEYS)
+                .flat_map(|nth| ["own", "secret"].map(|kind| name(w, kind, self.number * KEYS + nth)));
+            exchanges.extend(keys.map(|key| (format!("GET {key}"), self.get(&key))));
+        }
+        exchanges
     }
 
     fn select(&mut self, w: &mut World) -> Exchange {

@@ -7,7 +7,7 @@ use crate::world::{Setting, Trace, World};
 use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
 use shoal::routing::header::{FOLLOWS, RequestHeader, TRACKS};
-use shoal::state::clients::Mail;
+use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication::completions::Attempt;
 use shoal::state::replication::{Record, ReplicationStream};
 use shoal::state::transaction::{Answer, Ask, End, Seen, Status, Step, Work};
@@ -158,12 +158,17 @@ pub fn misread_header(w: &World, name: &[u8], header: &mut RequestHeader) {
     }
 }
 
-/// Keeps the blocked clients of node `at` from hearing that their keys have moved.
+/// Takes the blocked clients of node `at` out of the queues of keys that move away, so that they never hear of that.
 pub fn drop_wake_ups(w: &World, at: usize) {
-    if w.setting.planted == Some(Fault::SleepsThroughMoves) {
-        for client in w.nodes[at].state.clients.all() {
-            if let Some(mail) = client.receive().filter(|mail| !matches!(mail, Mail::AskAgain)) {
-                client.send(mail);
+    if w.setting.planted != Some(Fault::SleepsThroughMoves) {
+        return;
+    }
+    let node = &w.nodes[at];
+    for waiter in node.state.clients.all().iter().filter_map(|client| client.waiter.lock().clone()) {
+        for key in &waiter.keys {
+            let assignment = &w.group.last().partitions[usize::from(partition_of(key))];
+            if assignment.primary() != Some(node.id) || assignment.hand_over.is_some() {
+                node.state.keyspace.enter(partition_of(key)).dequeue(&waiter, key);
             }
         }
     }

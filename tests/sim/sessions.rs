@@ -67,11 +67,12 @@ struct Open {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     answered: u64,
-    unanswered: u64,
+    pub unanswered: u64,
     pops: u64,
     flushes: u64,
     broken_watches: u64,
     committed_watches: u64,
+    pub closed_subscribers: u64,
     pub messages: u64,
     pub invalidations: u64,
     pub expiries: u64,
@@ -85,6 +86,7 @@ impl Counts {
         self.flushes += more.flushes;
         self.broken_watches += more.broken_watches;
         self.committed_watches += more.committed_watches;
+        self.closed_subscribers += more.closed_subscribers;
         self.messages += more.messages;
         self.invalidations += more.invalidations;
         self.expiries += more.expiries;

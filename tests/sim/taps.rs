@@ -115,16 +115,20 @@ fn request_arrives(
     let word = |nth: usize| command.items().get(nth).and_then(|word| word.text()).unwrap_or_default();
     let name = word(0);
     // Only keys have a colon.
-    let key =
-        (1..4).map(word).find(|word| word.contains(&b':') && header.kind == Kind::Single && header.db == 0);
+    let key = (1..4).map(word).find(|word| word.contains(&b':') && word.iter().all(u8::is_ascii_graphic));
     w.note(|| {
         let key = key.unwrap_or_default().escape_ascii();
         format!("n{at} gets {conn}/{id}: {} {key}, {:?}", name.escape_ascii(), header.attempt)
     });
-    if key.is_some_and(|key| w.nodes[at].process.with_worker(|worker| worker.is_locked(key))) {
+    let is_plain = header.kind == Kind::Single && header.db == 0;
+    if is_plain && key.is_some_and(|key| w.nodes[at].process.with_worker(|worker| worker.is_locked(key))) {
         w.ways.insert(if name == b"LRANGE" { Way::ReadWaited } else { Way::WriteWaited });
     }
-    let if_run = key.and_then(|key| checks::lateness(w, at, key, header.known));
+    // The operator's databases may be unsharded.
+    let sent = key
+        .filter(|_| header.db == 0 || w.setting.workload.is_some())
+        .map(|key| (key.to_vec(), header.known));
+    let if_run = sent.as_ref().and_then(|(key, known)| checks::lateness(w, at, key, *known));
     tap(w, at, conn).received.insert(id, Received::Forwarded { name: name.to_vec(), if_run });
     let is_retry = header.attempt.before > 0;
     planted::misread_header(w, name, &mut header);
@@ -135,21 +139,33 @@ fn request_arrives(
     if is_retry {
         w.ways.insert(Way::Retried);
         if w.trouble && w.chance(25) {
-            hold_retry(w, at, conn, header.again.partition, frame);
+            hold_retry(w, at, conn, header.again.partition, frame, sent);
             return None;
         }
     }
     Some(frame)
 }
 
-/// Delays a retry while its `partition` goes on.
-fn hold_retry(w: &mut World, at: usize, conn: ConnId, partition: u8, frame: Frame) {
+/// Delays a retry while its `partition` goes on. `sent` has its key, and the version of its sender's map.
+fn hold_retry(
+    w: &mut World,
+    at: usize,
+    conn: ConnId,
+    partition: u8,
+    frame: Frame,
+    sent: Option<(Vec<u8>, u64)>,
+) {
     if w.setting.planted != Some(Fault::TrustsTheClock) {
         faults::crowd_records(w, at, partition);
     }
     let held_ns = w.between_ms(100, 2500);
     w.on_node(at, held_ns, move |w| {
         planted::turn_records_over(w, at, partition, held_ns);
+        let lateness = sent.and_then(|(key, known)| checks::lateness(w, at, &key, known));
+        let received = w.nodes[at].process.links.tap(conn).and_then(|tap| tap.received.get_mut(&frame.id));
+        if let Some(Received::Forwarded { if_run, .. }) = received {
+            *if_run = lateness;
+        }
         links::write(w, at, conn, &[frame]);
     });
 }
