@@ -65,6 +65,11 @@ pub enum Found {
     Unknown,
 }
 
+/// A range of request numbers, which hardly ever has those of two processes.
+fn block(request: u64) -> u64 {
+    request >> 32
+}
+
 /// Records, encoded as effects in one buffer. That is cheap to append to, which matters because each change writes a
 /// record and few are ever read.
 #[derive(Default)]
@@ -129,6 +134,9 @@ pub struct Completions {
     /// Foreign records from before this time may have been dropped. Indexed by the request's lowest bit: blocking
     /// requests can be much older, so they have a time of their own.
     foreign_since_ns: [u64; 2],
+    /// The same by the [`block`] of a request's number, for the last [`LATE_NS`]. A process is also foreign while it is too new for this
+    /// node's map, and its retry may come when it no longer is.
+    dropped_ns: HashMap<u64, u64>,
     /// The latest attempt of each request that was sent again, and when it came.
     repeated: HashMap<u64, (u8, u64)>,
     /// The senders' reports when `repeated` was last pruned. They expose late attempts of the requests that were
@@ -213,10 +221,14 @@ impl Completions {
         });
         self.quoted_bytes = self.quoted.values().map(Quoted::bytes).sum();
         if now_ns.saturating_sub(self.rotated_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
+            self.dropped_ns.retain(|_, at_ns| now_ns.saturating_sub(*at_ns) < LATE_NS);
             std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
                 match senders.status(request) {
                     Status::Awaited => records.push(request, answer),
-                    Status::Foreign => foreign_since_ns[(request & 1) as usize] = self.rotated_ns,
+                    Status::Foreign => {
+                        foreign_since_ns[(request & 1) as usize] = self.rotated_ns;
+                        self.dropped_ns.insert(block(request), self.rotated_ns);
+                    }
                     Status::Done => {}
                 }
                 false
@@ -252,13 +264,17 @@ impl Completions {
         let [older, newer] = &mut self.foreign;
         let found =
             [&mut self.records, newer, older].into_iter().find_map(|records| records.find(attempt.request));
+        // Clocks may differ in speed by a tenth, as for leases.
+        let sent_ns = now_ns.saturating_sub(began.age_ns + began.age_ns / 8 + MARGIN_NS);
         let is_complete = match began.version {
-            Some(version) => self.complete_since.is_some_and(|since| since <= version),
-            None => {
-                // Clocks may differ in speed by a tenth, as for leases.
-                let sent_ns = now_ns.saturating_sub(began.age_ns + began.age_ns / 8 + MARGIN_NS);
-                sent_ns >= self.foreign_since_ns[(attempt.request & 1) as usize]
+            Some(version) => {
+                self.complete_since.is_some_and(|since| since <= version)
+                    && self
+                        .dropped_ns
+                        .get(&block(attempt.request))
+                        .is_none_or(|dropped_ns| sent_ns > *dropped_ns)
             }
+            None => sent_ns >= self.foreign_since_ns[(attempt.request & 1) as usize],
         };
         found.unwrap_or(if is_complete { Found::Nothing } else { Found::Unknown })
     }

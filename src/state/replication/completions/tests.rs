@@ -36,6 +36,21 @@ fn a_record_of_any_size_is_kept_for_as_long_as_its_sender_waits() {
 }
 
 #[test]
+fn a_request_whose_record_was_dropped_before_its_sender_was_known_does_not_run_again() {
+    let ticket = Sender::new().awaited.begin(0, 2);
+    let mut completions = in_sync();
+    completions.add(ticket.number(0, false), Some(b"+OK\r\n"));
+    for now_ns in [FOREIGN_NS, 2 * FOREIGN_NS] {
+        completions.tidy(&Senders::default(), now_ns);
+    }
+    let mut find =
+        |request, age_ns| completions.find(attempt(request, 1), Began { age_ns, ..UNDER_7 }, 21 * SECOND);
+    assert_eq!(find(ticket.number(0, false), 12 * SECOND), Found::Unknown);
+    assert_eq!(find(ticket.number(1, false), SECOND), Found::Nothing);
+    assert_eq!(find(!ticket.number(0, true), 12 * SECOND), Found::Nothing, "another process");
+}
+
+#[test]
 fn an_attempt_that_was_overtaken_never_runs() {
     let sender = Sender::new();
     let mut completions = in_sync();
