@@ -144,6 +144,19 @@ impl Source for Subscription {
 
 impl Subscription {
     async fn subscribe(&mut self) -> Result<(), Error> {
+        // A node that returns closes its subscribers whenever a member says that it has missed messages, which each may do twice.
+        let members = self.named.host.state.cluster.map().members.len();
+        for _ in 0..=2 * members {
+            self.connection = self.connect().await?;
+            if self.connection.is_some() {
+                return Ok(());
+            }
+        }
+        Err(Error::Unavailable(CLOSED.into()))
+    }
+
+    /// A subscribed connection; `None` if the node has closed it.
+    async fn connect(&mut self) -> Result<Option<Connection>, Error> {
         let (host, db) = (&self.named.host, self.named.db().await?);
         if host.state.config.int(id::NOTIFY_KEYSPACE_EVENTS) & NEEDED_CLASSES != NEEDED_CLASSES {
             return Err(Error::EventsOff);
@@ -155,17 +168,16 @@ impl Subscription {
             Request::new("PSUBSCRIBE")
                 .arg([format!("__keyspace@{db}__:").as_bytes(), &self.pattern].concat()),
         ]);
-        loop {
-            match connection.receive(host).await?.ok_or_else(|| Error::Unavailable(CLOSED.into()))? {
+        while let Some(reply) = connection.receive(host).await? {
+            match reply {
                 Reply::Error(text) => return Err(Error::of_reply(&text)),
                 Reply::Push(push) if matches!(&push[..], [Reply::Bulk(kind), ..] if kind == b"psubscribe") => {
-                    break;
+                    return Ok(Some(connection));
                 }
                 _ => {}
             }
         }
-        self.connection = Some(connection);
-        Ok(())
+        Ok(None)
     }
 }
 
