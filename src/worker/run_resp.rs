@@ -7,6 +7,7 @@ use crate::command::cluster::sentinel;
 use crate::config::id;
 use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::settle::unconfirmed::Before;
+use crate::engine::table::command::flag;
 use crate::engine::{self, table};
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
@@ -77,9 +78,12 @@ pub(crate) fn run(
 /// Runs a request, whose bytes are `raw`, and notes whether its reply has to be confirmed.
 #[inline(never)]
 fn call_unconfirmed(context: &mut RequestContext, request: &Next, raw: &[u8]) -> Flow {
-    if !context.client.pipeline.forwarded.is_empty() && context.client.multi.is_none() {
+    if !context.client.pipeline.forwarded.is_empty() {
         let row = request.foreseen.row.or_else(|| table::find_any_count(request.args));
-        if row.is_some_and(|row| engine::place::follows_forwarded(row.command)) {
+        if let Some(row) = row
+            && engine::place::follows_forwarded(row.command)
+            && (context.client.multi.is_none() || row.command.flags.has(flag::RUNS_IN_MULTI))
+        {
             return Flow::Contended;
         }
     }

@@ -124,7 +124,7 @@ fn a_transaction_changes_its_connection_wherever_its_keys_are() {
 fn the_slow_log_has_the_name_under_which_a_request_was_sent() {
     let mut pair = Pair::start();
     pair.run("CONFIG SET slowlog-log-slower-than 0");
-    for later in ["CLIENT SETNAME two", "HELLO 2 SETNAME two", "RESET"] {
+    for later in ["CLIENT SETNAME two", "HELLO 2 SETNAME two", "RESET", "MULTI; RESET"] {
         pair.run(&format!("SLOWLOG RESET; CLIENT SETNAME one; SET a@1 1; {later}"));
         let log = pair.cluster.nodes[0].connect().line("SLOWLOG GET").expect("a reply");
         let entry =
