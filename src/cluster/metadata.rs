@@ -273,7 +273,7 @@ impl Metadata {
 
     /// Whether `partition` has no serving primary.
     pub fn is_unserved(&self, partition: u8) -> bool {
-        !self.is_served(&self.partitions[usize::from(partition)])
+        self.partitions.get(usize::from(partition)).is_some_and(|assignment| !self.is_served(assignment))
     }
 
     /// The number of partitions that a serving primary is copying or handing over.

@@ -87,6 +87,11 @@ impl Group {
         self.maps.iter().rfind(|map| map.version == version).expect("nodes know only committed maps")
     }
 
+    /// Whether `node` is up in all maps from this `version` on.
+    pub fn was_up_since(&self, node: NodeId, version: u64) -> bool {
+        self.maps.iter().filter(|map| map.version >= version).all(|map| map.is_up(node))
+    }
+
     fn end(&self) -> usize {
         self.maps.len() - 1
     }

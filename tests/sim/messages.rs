@@ -2,7 +2,7 @@
 //!
 //! - No message arrives twice, and none that was refused.
 //! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed.
-//! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds.
+//! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds, or its node was down meanwhile.
 
 use crate::lists::{name, new_element};
 use crate::sessions::{self, Session};
@@ -76,8 +76,11 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
         lines.extend(request.split(';').map(String::from));
         messages.push((message, lines.len() - 1));
     }
+    let node = &w.nodes[session.node()];
+    let (id, version) = (node.id, node.state.cluster.version());
     sessions::send(w, session, lines, move |w, (session, replies)| {
-        let is_ordered = replies.are_complete() && w.now - replies.sent < ORDERED_WITHIN;
+        let was_up = w.group.was_up_since(id, version);
+        let is_ordered = was_up && replies.are_complete() && w.now - replies.sent < ORDERED_WITHIN;
         for (number, nth) in messages {
             let said = replies.all[nth].clone();
             let message = Message { publisher: is_ordered.then_some(publisher), sent: replies.sent, said };
