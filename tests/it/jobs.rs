@@ -163,6 +163,7 @@ fn several_queues_and_streams_take_no_transaction() {
     let both = format!(r#"[["{c}" [["1-0" ["n" "2"]]]] ["{a}" [["1-0" ["n" "1"]]]]]"#);
     assert_eq!(readers.map(|mut reader| reply(&mut reader).to_string()), [&*both; 2]);
     assert_eq!(["locked", "ordered"].map(|way| figure(near, &format!("shoal_transactions_{way}"))), [0, 0]);
+    // Without BLOCK, it reads all streams at one instant, which takes a transaction.
     assert_eq!(ask(near, &format!("XREAD STREAMS {c} {b} {a} 0 0 0")).to_string(), both);
 
     ask(far, &format!("XADD {c} 2 n 3"));
