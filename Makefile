@@ -72,8 +72,8 @@ export NEXTEST_TEST_THREADS ?= $(shell echo $$((($$(nproc) * 3 + 1) / 2)))
 test-rust: build-tests nextest
 	rm -f target/tmp/skipped
 	SHOAL_TEST_SKIPPED=$(CURDIR)/target/tmp/skipped \
-		target/debug/examples/with_cluster target/debug/shoal cargo nextest run --workspace $(POOL)
-	@[ ! -e target/tmp/skipped ] || sort -u target/tmp/skipped
+		target/debug/examples/with_cluster target/debug/shoal cargo nextest run --workspace $(POOL); \
+		status=$$?; [ ! -e target/tmp/skipped ] || sort -u target/tmp/skipped; exit $$status
 
 test-docs:
 	cargo test --workspace --doc
