@@ -23,6 +23,8 @@ pub struct Messages {
 }
 
 struct Message {
+    /// The key of its transaction or script, if that was acknowledged. The messages of one key keep their order in any case.
+    key: Option<String>,
     /// Its connection, if it has to keep its order.
     publisher: Option<usize>,
     sent: u64,
@@ -60,7 +62,7 @@ fn connect(w: &mut World, session: Session) {
 
 fn publish(w: &mut World, session: Session, publisher: usize) {
     let mut lines = Vec::new();
-    // Each message, and the index of the reply that acknowledges it.
+    // Each message, the index of the reply that acknowledges it, and the key that is written together with it.
     let mut messages = Vec::new();
     for _ in 0..w.rng.usize(1..6) {
         let message = new_element(w);
@@ -74,16 +76,22 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
             _ => format!("EVAL {} 1 {key} {message}", sessions::as_word(SCRIPT)),
         };
         lines.extend(request.split(';').map(String::from));
-        messages.push((message, lines.len() - 1));
+        messages.push((
+            message,
+            lines.len() - 1,
+            (request.starts_with("MULTI") || request.starts_with("EVAL")).then_some(key),
+        ));
     }
     let node = &w.nodes[session.node()];
     let (id, version) = (node.id, node.state.cluster.version());
     sessions::send(w, session, lines, move |w, (session, replies)| {
         let was_up = w.group.was_up_since(id, version);
         let is_ordered = was_up && replies.are_complete() && w.now - replies.sent < ORDERED_WITHIN;
-        for (number, nth) in messages {
+        for (number, nth, key) in messages {
             let said = replies.all[nth].clone();
-            let message = Message { publisher: is_ordered.then_some(publisher), sent: replies.sent, said };
+            let key = key.filter(|_| matches!(said, Said::Reply(_)));
+            let message =
+                Message { key, publisher: is_ordered.then_some(publisher), sent: replies.sent, said };
             w.messages.published.insert(number, message);
         }
         if is_ordered && w.chance(90) {
@@ -101,11 +109,14 @@ pub fn check(w: &mut World) {
         let at = session.node();
         let mut heard = BTreeSet::new();
         let mut latest = BTreeMap::new();
+        let mut latest_of_key = BTreeMap::new();
         for (_, push) in &session.socket.borrow().pushes {
             let number = crate::lists::element(&push.items()[2]);
             assert!(heard.insert(number), "message {number} has arrived twice at n{at}");
             assert_ne!(published[&number].said, Said::Nobody, "message {number} has arrived at n{at}");
             let before = published[&number].publisher.and_then(|publisher| latest.insert(publisher, number));
+            let before =
+                before.max(published[&number].key.as_ref().and_then(|key| latest_of_key.insert(key, number)));
             assert!(before < Some(number), "message {before:?} has overtaken {number} at n{at}");
         }
         w.sessions.counts.closed_subscribers += u64::from(!session.is_open(w));

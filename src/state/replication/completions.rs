@@ -2,7 +2,7 @@
 //!
 //! If a link ends before the answer to a change has arrived, the client's node cannot know whether the change was made.
 //! So it asks again, and the partition answers from its record, or makes the change now if there is none. The record is
-//! part of the change's entry, so that a replica which becomes the primary has both or neither, and a full sync begins with
+//! part of the change's entry, so that a replica which becomes the primary has both or neither, and a catch-up ends with
 //! the records.
 //!
 //! This is RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015): a record is kept
@@ -30,7 +30,8 @@ pub const FOREIGN_BYTES: usize = 256 << 10;
 const LATE_NS: u64 = 60_000_000_000;
 /// Added to the age of a request, which is rounded, in ns.
 const MARGIN_NS: u64 = 10_000_000;
-/// In a full sync, the record with this number has [`Completions::complete_since`] as its answer.
+/// In a catch-up, a record with this number has [`Completions::complete_since`] as its answer. Those before it have a number from
+/// [`Completions::dropped`] and one more byte. They come first, as 0.3.0 takes them for an unknown version.
 const COMPLETE_SINCE_RECORD: u64 = 0;
 
 /// One of the times that a request is sent.
@@ -134,9 +135,9 @@ pub struct Completions {
     /// Foreign records from before this time may have been dropped. Indexed by the request's lowest bit: blocking
     /// requests can be much older, so they have a time of their own.
     foreign_since_ns: [u64; 2],
-    /// The same by the [`block`] of a request's number, for the last [`LATE_NS`]. A process is also foreign while it is too new for this
-    /// node's map, and its retry may come when it no longer is.
-    dropped_ns: HashMap<u64, u64>,
+    /// For each [`block`], the greatest number whose record was dropped as foreign, and when. A process is also foreign while it is too
+    /// new for this node's map, and its retry may come when it no longer is.
+    dropped: BTreeMap<u64, (u64, u64)>,
     /// The latest attempt of each request that was sent again, and when it came.
     repeated: HashMap<u64, (u8, u64)>,
     /// The senders' reports when `repeated` was last pruned. They expose late attempts of the requests that were
@@ -149,6 +150,13 @@ impl Completions {
     #[inline]
     pub fn add(&mut self, request: u64, answer: Option<&[u8]>) {
         match answer {
+            Some([number @ .., _])
+                if request == COMPLETE_SINCE_RECORD
+                    && let Ok(number) = number.try_into() =>
+            {
+                let number = u64::from_le_bytes(number);
+                self.dropped.insert(block(number), (number, self.rotated_ns));
+            }
             Some(version) if request == COMPLETE_SINCE_RECORD => {
                 self.complete_since = version.try_into().ok().map(u64::from_le_bytes);
             }
@@ -178,6 +186,13 @@ impl Completions {
     /// Appends the effects that give another copy these records.
     pub(crate) fn write_all(&self, effects: &mut Vec<u8>) {
         if let Some(version) = self.complete_since {
+            for (number, _) in self.dropped.values() {
+                effect::write_complete(
+                    effects,
+                    COMPLETE_SINCE_RECORD,
+                    Some(&[&number.to_le_bytes()[..], &[0]].concat()),
+                );
+            }
             effect::write_complete(effects, COMPLETE_SINCE_RECORD, Some(&version.to_le_bytes()));
             // Foreign records are included: one may belong to a new process that the map does not name yet.
             for records in self.foreign.iter().chain([&self.records]) {
@@ -221,13 +236,16 @@ impl Completions {
         });
         self.quoted_bytes = self.quoted.values().map(Quoted::bytes).sum();
         if now_ns.saturating_sub(self.rotated_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
-            self.dropped_ns.retain(|_, at_ns| now_ns.saturating_sub(*at_ns) < LATE_NS);
+            self.dropped.retain(|_, (number, at_ns)| {
+                now_ns.saturating_sub(*at_ns) < LATE_NS || senders.status(*number) != Status::Foreign
+            });
             std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
                 match senders.status(request) {
                     Status::Awaited => records.push(request, answer),
                     Status::Foreign => {
                         foreign_since_ns[(request & 1) as usize] = self.rotated_ns;
-                        self.dropped_ns.insert(block(request), self.rotated_ns);
+                        let latest = self.dropped.entry(block(request)).or_default();
+                        *latest = (request.max(latest.0), now_ns);
                     }
                     Status::Done => {}
                 }
@@ -270,9 +288,9 @@ impl Completions {
             Some(version) => {
                 self.complete_since.is_some_and(|since| since <= version)
                     && self
-                        .dropped_ns
+                        .dropped
                         .get(&block(attempt.request))
-                        .is_none_or(|dropped_ns| sent_ns > *dropped_ns)
+                        .is_none_or(|(greatest, _)| attempt.request > *greatest)
             }
             None => sent_ns >= self.foreign_since_ns[(attempt.request & 1) as usize],
         };

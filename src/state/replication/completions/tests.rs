@@ -43,11 +43,21 @@ fn a_request_whose_record_was_dropped_before_its_sender_was_known_does_not_run_a
     for now_ns in [FOREIGN_NS, 2 * FOREIGN_NS] {
         completions.tidy(&Senders::default(), now_ns);
     }
-    let mut find =
-        |request, age_ns| completions.find(attempt(request, 1), Began { age_ns, ..UNDER_7 }, 21 * SECOND);
-    assert_eq!(find(ticket.number(0, false), 12 * SECOND), Found::Unknown);
-    assert_eq!(find(ticket.number(1, false), SECOND), Found::Nothing);
-    assert_eq!(find(!ticket.number(0, true), 12 * SECOND), Found::Nothing, "another process");
+    let (mut effects, mut copy) = (Vec::new(), Completions::default());
+    completions.write_all(&mut effects);
+    let mut rest = &effects[..];
+    while let Some((request, answer, len)) = first_completion(rest) {
+        copy.add(request, answer);
+        rest = &rest[len..];
+    }
+    for mut completions in [completions, copy] {
+        // A retry that was delayed on its way seems young.
+        let mut find =
+            |request| completions.find(attempt(request, 1), Began { age_ns: 0, ..UNDER_7 }, 21 * SECOND);
+        assert_eq!(find(ticket.number(0, false)), Found::Unknown);
+        assert_eq!(find(ticket.number(1, false)), Found::Nothing);
+        assert_eq!(find(!ticket.number(0, true)), Found::Nothing, "another process");
+    }
 }
 
 #[test]
