@@ -14,8 +14,12 @@
 //!
 //! 0.3.0 forwards a WATCH only if it has one key ([`has_watched_only_the_first`]). For several, it sends `Ask::Look`, which this
 //! release only answers.
+//!
+//! 0.3.0 cannot catch up, and gets full syncs ([`answers_for`]). In those that it sends, the votes and records come with the first
+//! record instead of the last part, and entries come between the parts. A replica applies both like parts.
 
 use crate::state::keyspace::partition::Partition;
+use crate::state::replication::catch_up::{self, Cause, Query};
 use crate::state::replication::completions::{Attempt, Began, Completions, Found};
 use crate::state::transaction::{Answer, TransactionId};
 
@@ -63,6 +67,13 @@ fn recorded(
 /// Whether `error` is the reply to `ITEM.LOCK ... TAGS` of a node that has just started.
 pub(crate) fn refuses_lock_tags(error: &str) -> bool {
     error.contains("a lock takes TAGS only when")
+}
+
+/// What stands for the answers to `queries`, if `error` is how 0.3.0 refuses them.
+pub(crate) fn answers_for(queries: &[Query], error: &str) -> Option<Vec<catch_up::Answer>> {
+    error
+        .contains("unknown kind of request")
+        .then(|| vec![catch_up::Answer::Full(Cause::OldRelease); queries.len()])
 }
 
 /// Whether 0.3.0 has answered a forwarded WATCH of so many `keys`, with so many `states`. Each key must then be sent by itself.

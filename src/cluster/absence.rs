@@ -25,6 +25,11 @@ pub(crate) fn is_written_off(map: &Metadata, node: NodeId) -> bool {
     is_away(map, node) && map.members.get(&node).is_some_and(is_marked)
 }
 
+/// Whether an operator has drained `node`. A node that stops is drained too, but not written off.
+pub(crate) fn is_drained(map: &Metadata, node: NodeId) -> bool {
+    map.draining.contains(&node) && is_written_off(map, node)
+}
+
 /// The members that are away, and expected back.
 pub(crate) fn awaited(map: &Metadata) -> Vec<NodeId> {
     holders(map).into_iter().filter(|node| is_away(map, *node) && !is_written_off(map, *node)).collect()

@@ -31,6 +31,8 @@ pub(crate) enum Key<'a> {
     UsedModules,
     /// The latest version of the map under which a partition has begun empty: `state/cluster/losses.rs`.
     LastLoss,
+    /// The nodes that are to have or get back each partition: `homes.rs`.
+    Homes,
     /// The eviction policy, while its directive holds a stand-in: `command/server/shared_settings.rs`.
     ExactPolicy,
     /// The delayed `flush_all` of each database: `state/memcache/flushes.rs`.
@@ -114,6 +116,7 @@ impl<'a> Key<'a> {
             "hash seed" => Key::HashSeed,
             "has used modules" => Key::UsedModules,
             "partition-last-loss" => Key::LastLoss,
+            "homes of partitions" => Key::Homes,
             "exact maxmemory-policy" => Key::ExactPolicy,
             "delayed flushes" => Key::DelayedFlushes,
             "revision of search" => Key::SearchRevision,
@@ -176,6 +179,7 @@ impl fmt::Display for Key<'_> {
             Key::HashSeed => f.write_str("hash seed"),
             Key::UsedModules => f.write_str("has used modules"),
             Key::LastLoss => f.write_str("partition-last-loss"),
+            Key::Homes => f.write_str("homes of partitions"),
             Key::ExactPolicy => f.write_str("exact maxmemory-policy"),
             Key::DelayedFlushes => f.write_str("delayed flushes"),
             Key::SearchRevision => f.write_str("revision of search"),
@@ -343,6 +347,7 @@ mod tests {
         (Key::HashSeed, "hash seed"),
         (Key::UsedModules, "has used modules"),
         (Key::LastLoss, "partition-last-loss"),
+        (Key::Homes, "homes of partitions"),
         (Key::ExactPolicy, "exact maxmemory-policy"),
         (Key::DelayedFlushes, "delayed flushes"),
         (Key::SearchRevision, "revision of search"),

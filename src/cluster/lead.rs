@@ -2,17 +2,18 @@
 //!
 //! A member leads for a term. It repeatedly proves its leadership, grants leases based on that proof, and
 //! checks the members: a member whose lease has expired is marked down, a member that is heard from again is
-//! marked up, one that keeps failing is put on probation, and [`plan`] does the rest. The time and the metadata are passed in; this module returns
+//! marked up, one that keeps failing is put on probation, and the [plan](super::plan) does the rest. The time and the metadata are passed in; this module returns
 //! changes but makes none.
 //!
 //! Invariants: a member that is about to be marked down is granted nothing from then on. A member that was
 //! down is granted nothing until it has learned of that, since it would serve partitions that other nodes
 //! have taken over.
 
+use super::absence;
 use super::hint_holders;
 use super::lease::{LEASE_MS, Leases};
 use super::metadata::{Change, Member, Metadata, NodeId, Standing};
-use super::plan::plan;
+use super::plan::next_step;
 use super::returning;
 use super::saved::Survey;
 use super::stalls::Stalls;
@@ -79,8 +80,13 @@ pub struct Leader {
     /// Members that are too far away to get a lease.
     far: VecSet<NodeId>,
     hint_holders: hint_holders::Steps,
-    /// The version of the metadata for which the plan had nothing to do, with no member lost.
-    settled: Option<u64>,
+    /// The version of the metadata for which the plan had nothing to do, with no member lost and these awaited.
+    settled: Option<(u64, VecSet<NodeId>)>,
+    /// See [`Leader::delay_rebuilds`].
+    rebuild_delay_ns: u64,
+    loading: VecSet<NodeId>,
+    /// The members that are down or stop, and when this leader first saw that.
+    away: VecMap<NodeId, u64>,
     /// See [`Leader::note_processes`].
     running: VecSet<NodeId>,
     ended: VecSet<NodeId>,
@@ -271,6 +277,23 @@ impl Leader {
         (self.running, self.ended) = (running, ended);
     }
 
+    /// Sets for how long a missing member's copies are not made elsewhere. Unless that is 0, the wait lasts while it is `loading` its files.
+    pub fn delay_rebuilds(&mut self, delay_ns: u64, loading: VecSet<NodeId>) {
+        self.rebuild_delay_ns = delay_ns;
+        self.loading = loading;
+    }
+
+    /// The members whose return the plan still waits for.
+    fn awaited(&mut self, map: &Metadata, now_ns: u64) -> VecSet<NodeId> {
+        let away = absence::holders(map).into_iter().filter(|node| !map.takes_partitions(*node));
+        self.away = away.map(|node| (node, self.away.get(&node).copied().unwrap_or(now_ns))).collect();
+        let is_awaited = |(node, since_ns): &(&NodeId, &u64)| {
+            let has_time = now_ns - **since_ns < self.rebuild_delay_ns && !absence::is_drained(map, **node);
+            has_time || self.rebuild_delay_ns > 0 && self.loading.contains(node)
+        };
+        self.away.iter().filter(is_awaited).map(|(node, _)| *node).collect()
+    }
+
     /// A node that must be removed from the Raft group: it has been one of the `learners` for a while without being
     /// a member. It, or the leader, died while it joined or left.
     pub fn stranger(&mut self, map: &Metadata, learners: &VecSet<NodeId>, now_ns: u64) -> Option<NodeId> {
@@ -324,6 +347,7 @@ impl Leader {
             }
         }
         changes.extend(self.judge.review(map, &changes, &self.heard, now_ns));
+        let awaited = self.awaited(map, now_ns);
         if !changes.is_empty() || !is_clear {
             return changes;
         }
@@ -338,9 +362,12 @@ impl Leader {
                     return step.into_iter().collect();
                 }
                 // Planning copies the metadata, which is most of what an idle leader would do.
-                let inputs = Some(map.version).filter(|_| lost.is_empty());
-                let mut changes =
-                    if inputs.is_some() && inputs == self.settled { Vec::new() } else { plan(map, &lost) };
+                let inputs = Some((map.version, awaited.clone())).filter(|_| lost.is_empty());
+                let mut changes = if inputs.is_some() && inputs == self.settled {
+                    Vec::new()
+                } else {
+                    next_step(map, &lost, &awaited)
+                };
                 self.settled = inputs.filter(|_| changes.is_empty());
                 changes.extend(step);
                 changes

@@ -12,6 +12,7 @@ pub(crate) mod declared;
 pub(crate) mod disks;
 pub(crate) mod forgetting;
 pub mod hint_holders;
+pub(crate) mod homes;
 pub mod joining;
 pub(crate) mod key;
 pub mod lead;

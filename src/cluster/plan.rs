@@ -14,10 +14,13 @@
 //! A node on probation (`probation.rs`) keeps its share of the copies, but hands over every partition that another node has.
 
 use super::capacity::{self, Capacity, Shortage};
-use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};
+use super::homes::Homes;
+use super::key::Key;
+use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal, Setting};
 use super::{disks, probation, zones};
 use crate::ordered::{ColdSort, VecMap, VecSet};
 
+mod returning;
 #[cfg(test)]
 mod tests;
 
@@ -33,23 +36,52 @@ const MOVES: usize = 8;
 /// The changes to propose now. `lost` are members that have been silent for so long that data held only by
 /// them is given up.
 pub fn plan(metadata: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
+    planned(metadata, &Homes::of(metadata), lost, &VecSet::new()).changes
+}
+
+/// [`plan`], followed by the change that records the [`Homes`]. The copies of `awaited` members are not made elsewhere yet.
+pub(super) fn next_step(metadata: &Metadata, lost: &VecSet<NodeId>, awaited: &VecSet<NodeId>) -> Vec<Change> {
+    let homes = Homes::of(metadata);
+    let Planner { next, mut changes, .. } = planned(metadata, &homes, lost, awaited);
+    changes.extend(homes.update(&next));
+    changes
+}
+
+fn planned<'a>(
+    metadata: &Metadata,
+    homes: &'a Homes,
+    lost: &VecSet<NodeId>,
+    awaited: &'a VecSet<NodeId>,
+) -> Planner<'a> {
     let (writers, failing): (Vec<NodeId>, Vec<NodeId>) = {
         let (takers, failing) = (metadata.members.keys().copied(), disks::failing(metadata));
         takers.filter(|node| metadata.takes_partitions(*node)).partition(|node| !failing.contains(node))
     };
     let shortages = Shortage::all(metadata);
     let on_probation = probation::current(metadata).into_keys().collect();
-    let mut planner =
-        Planner { next: metadata.clone(), changes: Vec::new(), shortages, writers, failing, on_probation };
+    let mut planner = Planner {
+        next: metadata.clone(),
+        changes: Vec::new(),
+        shortages,
+        writers,
+        failing,
+        on_probation,
+        homes,
+        awaited,
+    };
     planner.restart_lost(lost);
+    planner.give_back();
     planner.add_copies();
     planner.fall_back_on_failing();
     planner.copy_to_pinned();
     planner.drop_copies();
-    planner.separate_zones();
-    planner.spread_copies();
+    // A balance without the awaited nodes would only have to be undone.
+    if !planner.numbers().any(|partition| planner.waits(partition)) {
+        planner.separate_zones();
+        planner.spread_copies();
+    }
     planner.hand_over();
-    planner.changes
+    planner
 }
 
 /// The metadata after `change` and everything that [`plan`] would do because of it, if all succeeds and
@@ -67,7 +99,7 @@ pub fn completed(mut metadata: Metadata) -> Metadata {
     /// More rounds than any number of partitions and nodes needs.
     const ROUNDS: usize = 10_000;
     for _ in 0..ROUNDS {
-        let changes = plan(&metadata, &VecSet::new());
+        let changes = next_step(&metadata, &VecSet::new(), &VecSet::new());
         let before = metadata.version;
         for change in changes {
             metadata.apply(change);
@@ -94,10 +126,18 @@ impl Outlook {
 
     /// What the plan has left to do.
     pub fn left(&mut self, now: &Metadata, now_ns: u64) -> Movement {
+        // The homes change with every step of the plan.
+        let homes = Key::Homes.setting();
+        let is_input = |(setting, _): &(&Setting, &Option<Vec<u8>>)| **setting != homes;
         let holds = |(then, at_ns): &(Metadata, u64)| {
             now_ns.saturating_sub(*at_ns) < Outlook::LIFE_NS
-                && (&now.members, now.copies, &now.pins, &now.draining, &now.settings)
-                    == (&then.members, then.copies, &then.pins, &then.draining, &then.settings)
+                && (&now.members, now.copies, &now.pins, &now.draining)
+                    == (&then.members, then.copies, &then.pins, &then.draining)
+                && now
+                    .settings
+                    .besides_search()
+                    .filter(is_input)
+                    .eq(then.settings.besides_search().filter(is_input))
                 && now.partitions.iter().any(Assignment::is_moving)
         };
         let last = self.last.take().filter(holds).unwrap_or_else(|| (completed(now.clone()), now_ns));
@@ -149,7 +189,7 @@ fn finish(metadata: &mut Metadata, mut done: impl FnMut(u8) -> bool) {
     }
 }
 
-struct Planner {
+struct Planner<'a> {
     /// The metadata with all planned changes applied.
     next: Metadata,
     changes: Vec<Change>,
@@ -158,12 +198,15 @@ struct Planner {
     writers: Vec<NodeId>,
     failing: Vec<NodeId>,
     on_probation: VecSet<NodeId>,
+    homes: &'a Homes,
+    /// The nodes that are away, and are still waited for.
+    awaited: &'a VecSet<NodeId>,
 }
 
 /// How many partitions or copies each node has.
 type Load = VecMap<NodeId, usize>;
 
-impl Planner {
+impl Planner<'_> {
     fn change(&mut self, change: Change) {
         if self.next.apply(change.clone()) == Outcome::Changed {
             self.changes.push(change);
@@ -274,7 +317,7 @@ impl Planner {
             for partition in self.numbers() {
                 let assignment = &self.next.partitions[usize::from(partition)];
                 let copies = nodes.iter().filter(|node| assignment.involves(**node)).count();
-                if copies != have || !self.next.is_served(assignment) {
+                if copies != have || !self.next.is_served(assignment) || self.waits(partition) {
                     continue;
                 }
                 let room = |node: &NodeId| joining.get(node).is_some_and(|n| *n < REBUILDS_PER_NODE);
@@ -392,7 +435,12 @@ impl Planner {
                 // Never the node with the fewest copies, or it would be given as many again.
                 let gives = load[node] > share && Some(load[node]) > least;
                 let load = if gives { usize::MAX } else { load[node] };
-                (self.shares_zone(&assignment, *node), load, primary != Some(*node))
+                (
+                    self.shares_zone(&assignment, *node),
+                    load,
+                    gives && self.stands_in(partition, *node),
+                    primary != Some(*node),
+                )
             });
             let Some(victim) = victim else { continue };
             if primary != Some(victim) {

@@ -181,6 +181,7 @@ pub(crate) const CLUSTER_ANNOUNCE_CLIENT_PORT: Id = Id::of("cluster-announce-cli
 pub(crate) const CLUSTER_ANNOUNCE_CLIENT_TLS_PORT: Id = Id::of("cluster-announce-client-tls-port");
 pub(crate) const CLUSTER_ANNOUNCE_HOSTNAME: Id = Id::of("cluster-announce-hostname");
 pub(crate) const CLUSTER_PREFERRED_ENDPOINT_TYPE: Id = Id::of("cluster-preferred-endpoint-type");
+pub(crate) const CLUSTER_REBUILD_DELAY: Id = Id::of("cluster-rebuild-delay");
 pub(crate) const CLUSTER_EVICT_DELAY: Id = Id::of("cluster-evict-delay");
 pub(crate) const CLUSTER_REPORT_STALLS: Id = Id::of("cluster-report-stalls");
 pub(crate) const CLUSTER_FORGET_TIMEOUT: Id = Id::of("cluster-forget-timeout");

@@ -55,7 +55,7 @@ pub struct Replayer {
     clock: Option<Clock>,
     /// The client whose changes these are.
     pub author: Author,
-    /// Whether it writes effects of its own for what it applies. A replica in full sync may lack the keys that the given
+    /// Whether it writes effects of its own for what it applies. During a move, a replica may lack the keys that the given
     /// ones build on, and followers must be told which commands they may run.
     pub(crate) records: bool,
     /// At a primary: the keys for which commands have woken blocked clients, perhaps without changing them.
@@ -204,6 +204,7 @@ impl Replayer {
                     if self.records {
                         partition.note_change(db, key);
                     }
+                    partition.remember(db, key);
                     let _gone = partition.dbs[db].expire_fields(hash(key), key, now_ms, count);
                 }
                 Effect::Lifetime { db, key, until_ms } => {
@@ -346,6 +347,7 @@ impl Replayer {
 
     /// Gives the key of `entry` that value.
     fn put(&self, state: &State, partition: &mut Partition, db: usize, entry: Entry, now_ms: i64) {
+        partition.before_replacing(db, entry.key());
         // A transaction has to save what there was, under the key.
         if partition.uncommitted.is_some() || self.records {
             partition.save_copy_of_remains(db, hash(entry.key()), entry.key());
@@ -366,6 +368,7 @@ impl Replayer {
 
 /// Removes `key`. A large value is dropped on a separate thread: the settings for this node's clients do not apply.
 fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
+    partition.before_replacing(db, key);
     let mut old = partition.dbs[db].remove(hash(key), key);
     if let Some(uncommitted) = &mut partition.uncommitted {
         old = uncommitted.save(db, key, old);
@@ -375,11 +378,6 @@ fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
 
 /// Removes all keys of database `db`.
 fn clear(state: &State, partition: &mut Partition, db: usize) {
-    // A full sync is sent the state of the changed keys in place of these effects, and would keep the others: it starts
-    // over.
-    if let Some(own) = &mut partition.replication {
-        own.replicas.retain(|replica| !replica.is_syncing());
-    }
     let table = partition.clear(db);
     match &mut partition.uncommitted {
         Some(uncommitted) => uncommitted.save_table(db, table),
@@ -389,9 +387,10 @@ fn clear(state: &State, partition: &mut Partition, db: usize) {
 
 /// Gives a key its version, its tags and its lock.
 fn attach(partition: &mut Partition, Attach { db, key, cas, attachment }: Attach<'_>, now_ms: i64) {
+    partition.remember(db, key);
     let h = hash(key);
     let table = &mut partition.dbs[db];
-    // A copy that is being synced may lack the key.
+    // A replica may lack the key during a move.
     let Some(entry) = table.find(h, key) else { return };
     if let Some(uncommitted) = &mut partition.uncommitted {
         uncommitted.save_part(db, entry, Part::Nothing);
@@ -403,6 +402,7 @@ fn attach(partition: &mut Partition, Attach { db, key, cas, attachment }: Attach
 
 /// Applies an [`Effect::Amend`]. No transaction has one, so it is never undone.
 fn amend(state: &State, partition: &mut Partition, put: &Put<'_>, in_front: bool, now_ms: i64) {
+    partition.remember(put.db, put.key);
     let (table, h) = (&mut partition.dbs[put.db], hash(put.key));
     table.set_extras(h, put.key, put.extras, now_ms);
     let Some(entry) = table.find_mut(h, put.key) else { return };

@@ -279,6 +279,10 @@ impl Membership {
         let down = map.members.iter().filter(|(_, member)| member.standing == Standing::Down);
         let ended = down.filter(|(_, member)| self.links.has_ended(member));
         self.leader.borrow_mut().note_processes(running, ended.map(|(node, _)| *node).collect());
+        let delay_ns = self.state.config.int(id::CLUSTER_REBUILD_DELAY) as u64 * 1_000_000_000;
+        self.leader
+            .borrow_mut()
+            .delay_rebuilds(delay_ns, self.state.cluster.borrowed.borrowers(self.now_ns()));
         let changes = self.leader.borrow_mut().wants(&map, self.now_ns());
         for change in &changes {
             match change {

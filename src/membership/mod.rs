@@ -80,6 +80,8 @@ mod kind {
     pub const RECOVER: u8 = 0x1f;
     /// Asks a member for its clock, and for the cluster's time.
     pub const CLOCK: u8 = 0x2c;
+    /// Asks a replica how its copies differ from the sender's.
+    pub const QUERIES: u8 = 0x2d;
 }
 
 /// How often a primary checks its replicas while something is in flight.

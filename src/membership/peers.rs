@@ -91,6 +91,7 @@ impl Membership {
             kind::INTRODUCE => encode(&self.profile().await),
             kind::INVITE => self.invited(&payload).await,
             kind::POSITIONS => self.positions(&payload).await,
+            kind::QUERIES => self.answer_queries(&payload).await,
             kind::FORGOTTEN => self.answer_forgotten(sender.peer().node),
             kind::RECOVER => self.answer_recovery(&payload).await,
             _ => Err("unknown kind of request".into()),

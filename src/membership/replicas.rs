@@ -8,6 +8,8 @@ use crate::replication::follower;
 use crate::replication::reconciler::{self, Action, Awaited, Position, Question, Reason, Reconciler};
 use crate::server::jobs::Job;
 use crate::state::State;
+use crate::state::replication::catch_up::{self, Query};
+use crate::upgrade;
 use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use tokio::time::timeout;
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a replica may take to say which entries it has.
 const POSITION_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a replica may take to answer a batch of queries.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Membership {
     /// Gives partitions the roles that the map assigns, whenever the map changes.
@@ -124,6 +128,7 @@ impl Membership {
                 Action::Propose(reason, change) => {
                     drop(spawn_local(Rc::clone(self).propose_for(reason, change)));
                 }
+                Action::Query { node, queries } => drop(spawn_local(Rc::clone(self).query(node, queries))),
                 Action::AskPositions { node, questions } => {
                     drop(spawn_local(Rc::clone(self).ask_positions(node, questions)));
                 }
@@ -143,6 +148,7 @@ impl Membership {
         }
         if let (Change::Cut { replica, .. }, Ok(outcome)) = (&change, &outcome) {
             let name = self.map().name(*replica);
+            self.state.cluster.syncs.lock().replicas_cut_off += u64::from(*outcome == Outcome::Changed);
             match outcome {
                 Outcome::Refused(_) => {
                     tracing::debug!(
@@ -160,6 +166,37 @@ impl Membership {
         let actions =
             self.with_reconciler(move |reconciler, _| reconciler.proposed(reason, &change, outcome)).await;
         self.carry_out(actions);
+    }
+
+    async fn query(self: Rc<Self>, node: NodeId, queries: Vec<Query>) {
+        let ask = async { decode(&self.ask(node, kind::QUERIES, &encode(&queries)?).await?) };
+        let answers = match timeout(self.state.cluster.stretched(QUERY_TIMEOUT), ask).await {
+            Ok(Ok(answers)) => Some(answers),
+            Ok(Err(error)) => upgrade::answers_for(&queries, &error.to_string()),
+            Err(_) => None,
+        };
+        let told = self.with_reconciler(move |reconciler, state| {
+            reconciler.told_answers(state, node, &queries, answers, state.cluster.now_ns())
+        });
+        self.carry_out(told.await);
+    }
+
+    /// Answers a primary's queries about this node's copies.
+    pub(super) async fn answer_queries(&self, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        let queries: Vec<Query> = decode(payload)?;
+        let version = queries.iter().map(|query| query.attempt.version).max().unwrap_or(0);
+        // The primary often has the map a moment earlier. Without it, the answer is to ask again.
+        let seen = self.state.cluster.version();
+        if seen < version {
+            let _ = timeout(POSITION_TIMEOUT, self.state.cluster.newer(seen)).await;
+        }
+        let state = Arc::clone(&self.state);
+        let answer = move || {
+            let answers = catch_up::answer(&state, &queries);
+            crate::memory::report();
+            answers
+        };
+        encode(&tokio::task::spawn_blocking(answer).await?)
     }
 
     async fn ask_positions(self: Rc<Self>, node: NodeId, questions: Vec<Question>) {

@@ -96,6 +96,7 @@ pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
         replay_file(state, &mut replay, &path, is_last)
             .map_err(|why| format!("cannot load {}: {why}", path.display()))?;
     }
+    let interrupted = replay.interrupted();
     let is_refiled = replay.finish(is_member.then_some(restored::Source::Log))?;
     must_fit(state).map_err(|why| format!("cannot load {directory}: {why}"))?;
     tracing::info!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64());
@@ -104,7 +105,7 @@ pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
     if state.cluster.borrowed.has_settings() {
         state.log.append(Item::Sharding(state.keyspace.sharding().unsharded.0));
     }
-    state.keyspace.each(|_, partition| partition.start_logging(&state.log));
+    replay::resume_logging(state, &interrupted);
     if is_refiled {
         state.log.start_over();
     }

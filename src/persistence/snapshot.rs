@@ -170,7 +170,10 @@ impl<'a> Snapshot<'a> {
             if partition.is_led() && (partition.is_locked_whole() || !state.cluster.is_on()) {
                 served.insert(*number);
             }
-            let home = (matches!(scope, Scope::Copies) && partition.filing.has != 0).then_some(*number);
+            // The keys of an outdated copy may belong elsewhere by now, and must not be loaded there.
+            let is_outdated = partition.replication.as_ref().is_some_and(|own| own.restored.is_some());
+            let home = (matches!(scope, Scope::Copies) && (partition.filing.has != 0 || is_outdated))
+                .then_some(*number);
             for (db, table) in partition.dbs.iter_mut().enumerate().filter(|(db, _)| left_out & bit(*db) == 0)
             {
                 table.begin_saving(db, home, &outbox);

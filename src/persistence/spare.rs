@@ -62,9 +62,13 @@ fn load_file(state: &State, cluster: u64, path: &Path, numbers: &[u8]) -> Result
         partition.empty(&state.lazyfree);
         partition.dbs = dbs;
         let Some(own) = &mut partition.replication else { continue };
-        (own.made_in, own.sequence, own.is_whole) = (last.epoch, last.sequence, true);
+        own.begin_at(last);
         own.completions.restart(state.cluster.now_ns());
-        own.restored = Some(Restored { source: Source::Snapshot, sharding: description.sharding });
+        own.restored = Some(Restored {
+            source: Source::Snapshot,
+            behind_since_ns: None,
+            sharding: description.sharding,
+        });
         let unreplicated = own.unreplicated;
         partition.discard_unreplicated(unreplicated, &state.lazyfree);
         replayer

@@ -12,6 +12,7 @@ use crate::memory;
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::state::log::item::Item;
+use crate::state::replication::catch_up::{Attempt, Incoming};
 use crate::state::replication::effect::staged;
 use crate::state::replication::recent::{EntryId, LogEntry, Recent};
 use crate::state::replication::{Head, Record, Replication, Role};
@@ -36,7 +37,7 @@ pub struct Follower {
     replayer: Replayer,
     /// Counters for replayed commands, which keep them out of the node's statistics. Nothing reads them.
     stats: Stats,
-    /// The entries, and the keys of whole copies, that have been applied. They count as changes for `save`.
+    /// The entries, and the keys of catch-ups, that have been applied. They count as changes for `save`.
     pub(crate) changes: u64,
 }
 
@@ -72,7 +73,13 @@ impl Follower {
                     }
                     Record::Entry(_) => Verdict::Wrong,
                     // This copy was to be filled, but has been given up since.
-                    Record::Begin(_) | Record::Part(_) | Record::Last(_) => Verdict::Applied,
+                    Record::Begin(_) | Record::Resume(_) if replication.epoch == head.epoch => {
+                        guard.expect_catch_up(head.partition, Attempt::of(head), &state.lazyfree);
+                        Verdict::Applied
+                    }
+                    Record::Begin(_) | Record::Resume(_) | Record::Part(_) | Record::Last(_) => {
+                        Verdict::Applied
+                    }
                 };
             }
             Some(replication) if replication.role != Role::Replica => return Verdict::Wrong,
@@ -90,8 +97,20 @@ impl Follower {
             || map.partitions[usize::from(head.partition)].in_sync.contains(&state.cluster.me());
         let Some(replication) = &mut guard.replication else { return Verdict::Early };
         replication.staged.follow(head.stream, &state.lazyfree);
-        let is_in_full_sync = !replication.is_whole && replication.stream == head.stream;
+        let incoming = replication.incoming.as_ref();
+        let is_receiving = incoming.is_some_and(|incoming| incoming.is_receiving(head.stream));
         match record {
+            // Only 0.3.0 sends entries between the parts: see `upgrade.rs`.
+            Record::Entry(_) | Record::Part(_) if is_receiving => {
+                self.replay_part(state, guard, head.partition, effects)
+            }
+            Record::Entry(_) if incoming.is_some_and(|incoming| incoming.excludes(head.stream)) => {
+                if counts_as_in_sync() {
+                    Verdict::Wrong
+                } else {
+                    Verdict::Applied
+                }
+            }
             Record::Entry(_) | Record::Part(_)
                 if replication.is_whole && !has_memory_for(replication, record, effects) =>
             {
@@ -117,35 +136,20 @@ impl Follower {
                 }
                 self.replay_entry(state, guard, head.partition, effects)
             }
-            Record::Begin(_) => {
-                guard.begin_resync(&state.lazyfree);
-                if let Some(replication) = &mut guard.replication {
-                    replication.is_whole = false;
-                    replication.stream = head.stream;
-                    replication.read_lease = None;
-                    replication.staged.clear(&state.lazyfree);
-                    replication.completions.restart(state.cluster.now_ns());
-                    replication.forget_notices();
-                    replication.log(Item::Begin(head.partition));
-                }
-                self.replay_part(state, guard, head.partition, effects)
-            }
-            Record::Entry(_) | Record::Part(_) if is_in_full_sync => {
-                self.replay_part(state, guard, head.partition, effects)
-            }
+            Record::Begin(_) | Record::Resume(_) => self.begin(state, guard, record, effects),
             // A staged argument is logged with the entry that refers to it.
             Record::Part(_) if replication.is_whole && staged::refers(effects) => {
                 self.replay(state, guard, head.partition, effects, |_| {})
             }
-            Record::Last(_) if is_in_full_sync => {
-                let Ok(made_in) = effects.try_into().map(u64::from_le_bytes) else { return Verdict::Wrong };
-                replication.sequence = head.sequence;
-                replication.made_in = made_in;
-                replication.is_whole = true;
+            Record::Last(_) if is_receiving => {
+                let Some(last) = named_entry(head, effects) else { return Verdict::Wrong };
+                replication.begin_at(last);
                 replication.restored = None;
+                replication.has_given_way = false;
+                replication.incoming = Some(Incoming::done(Attempt::of(head)));
                 replication.log_applied(head.partition, &[]);
+                self.changes += guard.replaced_keys() as u64;
                 guard.drop_fallback(&state.lazyfree);
-                self.changes += guard.dbs.iter().map(|db| db.len() as u64).sum::<u64>();
                 Verdict::Applied
             }
             // The entry does not follow this copy, and the primary may be counting on it.
@@ -155,6 +159,30 @@ impl Follower {
             // These records belong to a copy that was given up and will be synced again, so nothing depends on them.
             Record::Entry(_) | Record::Part(_) | Record::Last(_) => Verdict::Applied,
         }
+    }
+
+    /// Applies the first record of a catch-up.
+    fn begin(&mut self, state: &State, mut guard: Guard<'_>, record: Record, effects: &[u8]) -> Verdict {
+        let head = record.head();
+        if !guard.expect_catch_up(head.partition, Attempt::of(head), &state.lazyfree) {
+            return Verdict::Applied;
+        }
+        let is_full = matches!(record, Record::Begin(_));
+        // The copy may have been dropped or replaced since it was compared.
+        let fits = |own: &Replication| own.is_whole && Some(own.last_entry()) == named_entry(head, effects);
+        if !is_full && !guard.replication.as_deref().is_some_and(fits) {
+            return Verdict::Wrong;
+        }
+        guard.begin_catch_up(is_full, &state.lazyfree);
+        if let Some(replication) = &mut guard.replication {
+            replication.incoming = Some(Incoming::receiving(Attempt::of(head)));
+            replication.stream = head.stream;
+            replication.read_lease = None;
+            replication.completions.restart(state.cluster.now_ns());
+            replication.forget_notices();
+            replication.log(if is_full { Item::Begin(head.partition) } else { Item::Resume(head.partition) });
+        }
+        self.replay_part(state, guard, head.partition, if is_full { effects } else { &[] })
     }
 
     /// At a new primary: applies the `further` entries that another node has returned for `question`.
@@ -179,6 +207,7 @@ impl Follower {
 
     fn replay_entry(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
         self.replay(state, guard, partition, effects, |replication| {
+            replication.history.advance(replication.last_entry());
             replication.log_applied(partition, effects);
             replication.tidy_completions(&state.cluster);
         })
@@ -200,11 +229,29 @@ impl Follower {
         log: impl FnOnce(&mut Replication),
     ) -> Verdict {
         let applied = self.replayer.apply_and_hold(state, self.stats.worker(0), partition, guard, effects);
-        let Ok(mut guard) = applied else { return Verdict::Wrong };
+        let Ok(mut guard) = applied else {
+            take_back(state, partition);
+            return Verdict::Wrong;
+        };
         if let Some(replication) = &mut guard.replication {
             log(replication);
         }
         Verdict::Applied
+    }
+}
+
+/// The entry that a [`Record::Resume`] or [`Record::Last`] names.
+fn named_entry(head: Head, effects: &[u8]) -> Option<EntryId> {
+    Some(EntryId { epoch: u64::from_le_bytes(effects.try_into().ok()?), sequence: head.sequence })
+}
+
+/// Keeps a record that could not be applied from counting for the copy, which may be kept and catch up later.
+#[cold]
+fn take_back(state: &State, number: u8) {
+    let mut partition = state.keyspace.enter(number);
+    partition.abandon_catch_up(number, &state.lazyfree);
+    if let Some(own) = &mut partition.replication {
+        EntryId { epoch: own.made_in, sequence: own.sequence } = own.history.last();
     }
 }
 

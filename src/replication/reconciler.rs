@@ -10,10 +10,12 @@
 //! a replica as in sync before it asks the control plane to do so, and until the control plane stops doing
 //! so.
 
+mod catching_up;
 mod disk;
 mod files;
 mod holding;
 mod inventory;
+mod keeping;
 mod leaving;
 mod maintenance;
 mod pace;
@@ -40,6 +42,7 @@ use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::ReplicationStream;
+use crate::state::replication::catch_up::Query;
 use crate::state::replication::recent::{EntryId, LogEntry};
 use promoting::Promotion;
 use serde::{Deserialize, Serialize};
@@ -103,6 +106,14 @@ pub enum Action {
         /// The partitions to ask about.
         questions: Vec<Question>,
     },
+    /// Ask a node about the copies with which it is to catch up (it answers with
+    /// [`answer`](crate::state::replication::catch_up::answer)). The answers go to [`Reconciler::told_answers`].
+    Query {
+        /// The node to ask.
+        node: NodeId,
+        /// One query for each partition.
+        queries: Vec<Query>,
+    },
 }
 
 /// Why a change is proposed.
@@ -118,7 +129,7 @@ pub enum Reason {
 pub struct Reconciler {
     me: NodeId,
     incarnation: u64,
-    /// The initial pace of every full sync.
+    /// The initial pace of every catch-up.
     pace: Pace,
     /// The number of commands processed as of the last [`Reconciler::look`].
     calls: u64,
@@ -127,16 +138,17 @@ pub struct Reconciler {
     /// When completion records and notices were last tidied.
     tidied_ns: u64,
     streams: VecMap<NodeId, StreamProgress>,
-    /// The partition that is being synced to each node: one at a time.
-    syncing: VecMap<NodeId, u8>,
+    /// Whether any replica was catching up at the last [`Reconciler::look`].
+    is_catching_up: bool,
+    queries: catching_up::Queries,
+    keeping: keeping::Keeping,
     /// Partitions that this node will serve once it knows what their replicas have.
     promoting: VecMap<u8, Promotion>,
     /// Partitions whose copies here come from disk, and have yet to be compared with the others.
     restoring: restoring::Restoring,
     /// Questions to send to each replica next.
     questions: VecMap<NodeId, Vec<Question>>,
-    /// Replicas that have caught up, and so may count as in sync at any moment: replies wait for them even
-    /// during another full sync.
+    /// Replicas that have caught up, and so may count as in sync at any moment. A promotion treats them as if they did.
     reported: VecSet<(u8, Period, NodeId)>,
     /// The replicas in `reported` whose [`Change::InSync`] is yet to be proposed.
     finished: Finished,
@@ -150,7 +162,7 @@ pub struct Reconciler {
     has_map_since_proposal: bool,
     /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
     is_leaving: bool,
-    /// The bytes that full syncs and moves have sent, by which a node that stops sees its progress.
+    /// The bytes that catch-ups and moves have sent, by which a node that stops sees its progress.
     pub(crate) copied_bytes: u64,
     /// The databases without replicas, by the latest map.
     unreplicated: u64,
@@ -182,7 +194,7 @@ struct LaneProgress {
     since_ns: u64,
     /// The sending task's count of [turns](ReplicationStream::turns) at `since_ns`.
     turns: u64,
-    /// The pace of full syncs in this lane.
+    /// The pace of catch-ups in this lane.
     pace: Pace,
 }
 
@@ -195,7 +207,7 @@ impl StreamProgress {
     }
 }
 
-/// Parts of full syncs, each as the position in its lane where it ends.
+/// Parts of catch-ups, each as the position in its lane where it ends.
 #[derive(Default)]
 pub struct Awaited(Vec<(Arc<ReplicationStream>, u64)>);
 
@@ -224,7 +236,9 @@ impl Reconciler {
             served_ns: None,
             tidied_ns: 0,
             streams: VecMap::new(),
-            syncing: VecMap::new(),
+            is_catching_up: false,
+            queries: catching_up::Queries::default(),
+            keeping: keeping::Keeping::default(),
             promoting: VecMap::new(),
             restoring: restoring::Restoring::default(),
             questions: VecMap::new(),
@@ -253,7 +267,7 @@ impl Reconciler {
         !self.promoting.is_empty() || self.readers.are_awaited() || map.numbered().any(moves)
     }
 
-    /// The parts of full syncs after whose acknowledgement [`Reconciler::look`] may send others.
+    /// The parts of catch-ups after whose acknowledgement [`Reconciler::look`] may send others.
     pub fn awaited(&self) -> Awaited {
         let lanes = self.streams.values().flat_map(|progress| progress.stream.lanes().zip(&progress.lanes));
         Awaited(

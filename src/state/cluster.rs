@@ -22,6 +22,7 @@ mod proposals;
 pub(crate) mod protection;
 pub(crate) mod sealed;
 pub(crate) mod sentinel;
+pub mod syncs;
 mod traffic;
 pub(crate) mod unknown;
 
@@ -146,6 +147,8 @@ pub struct Cluster {
     pub(crate) sentinel_clients: sentinel::RecentClients,
     /// For CLUSTER STATUS: the nodes whose disks the partitions of this one wait for, a line each.
     pub(crate) missing_disks: Mutex<Vec<String>>,
+    /// Figures about catch-ups.
+    pub syncs: Mutex<syncs::Syncs>,
     /// Where moves are expected to end.
     pub outlook: Mutex<Outlook>,
     port: AtomicU16,

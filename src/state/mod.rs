@@ -527,7 +527,7 @@ pub use keyspace::{access, evict, expiry, lazyfree, partition, version};
 #[doc(hidden)]
 pub use pubsub::{remote_subscribers, tracking};
 #[doc(hidden)]
-pub use replication::{completions, effect, full_sync, hints, recent};
+pub use replication::{catch_up as full_sync, completions, effect, hints, recent};
 #[doc(hidden)]
 pub use stats::{command_log, errors, histogram, latency, rates};
 #[doc(hidden)]

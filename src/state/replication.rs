@@ -11,11 +11,12 @@
 //! acknowledged.
 
 mod acknowledgement;
+pub mod catch_up;
 pub mod completions;
 pub mod effect;
 pub(crate) mod exported;
-pub mod full_sync;
 pub mod hints;
+pub mod history;
 mod link;
 pub(crate) mod logged;
 mod notices;
@@ -43,7 +44,7 @@ use super::log::{self, item::Item};
 use crate::cluster::metadata::NodeId;
 use crate::store::prefetch::{prefetch, prefetch_lines};
 use completions::Completions;
-use full_sync::FullSync;
+use history::History;
 use recent::{EntryId, Recent};
 use staging::{Argument, Staged};
 use std::mem::offset_of;
@@ -81,7 +82,7 @@ pub struct Replication {
     /// At the primary: whether the partition is about to be handed over, and accepts no further
     /// distributed transactions.
     pub is_closing: bool,
-    /// Whether the copy is complete up to its [last entry](Replication::last_entry). False during a full sync.
+    /// Whether the copy is complete up to its [last entry](Replication::last_entry). False during a catch-up.
     pub is_whole: bool,
     /// Whether effects are written even if there is no replica.
     pub(crate) is_recording: bool,
@@ -112,6 +113,12 @@ pub struct Replication {
     /// The epoch in which the last entry was written. Two primaries may have written different entries with the same
     /// number.
     pub made_in: u64,
+    /// The latest changes, for copies that have missed them.
+    pub(crate) history: History,
+    /// At a replica: the latest catch-up in this epoch.
+    pub(crate) incoming: Option<catch_up::Incoming>,
+    /// Whether the last copy here was dropped for its memory while it was behind.
+    pub(crate) has_given_way: bool,
     /// At a replica: the number of the stream that it follows or is synced from; 0 if there is none.
     pub stream: u64,
     /// The staged arguments that `effects` refer to.
@@ -122,7 +129,7 @@ pub struct Replication {
     pub(crate) unreplicated: u64,
     /// Set while the keys of unreplicated databases are sent for a hand-over: see `unreplicated.rs`.
     pub(crate) moving: Option<unreplicated::Move>,
-    /// Set until a copy from disk is known to be up to date, or replaced.
+    /// Set while the copy may be outdated: it comes from disk, or has fallen behind.
     pub(crate) restored: Option<restored::Restored>,
     /// At a replica: the most recent entries, if the partition has other replicas.
     pub recent: Recent,
@@ -144,6 +151,9 @@ impl Replication {
             is_closing: false,
             is_whole: false,
             stream: 0,
+            history: History::with_limit(history::MIN_BYTES),
+            incoming: None,
+            has_given_way: false,
             recent: Recent::default(),
             completions: Completions::default(),
             replicas: Vec::new(),
@@ -200,6 +210,7 @@ impl Replication {
         }
         if changes {
             self.completions.prefetch();
+            self.history.prefetch();
             prefetch(self.changed.as_ptr().cast());
             prefetch_lines(self.effects.as_ptr(), self.effects.capacity().div_ceil(64).min(4));
         }
@@ -222,6 +233,7 @@ impl Replication {
 
     /// Records that `key` changed.
     pub fn note(&mut self, db: usize, key: &[u8]) {
+        self.remember(db, key);
         // Repeated changes to one key are mostly consecutive; other duplicates are removed when the keys are
         // taken.
         let is_known = self.changed.last().is_some_and(|(other, known)| *other == db && **known == *key);
@@ -345,11 +357,22 @@ impl Replication {
         }
         self.log_sent(partition, record);
         let id = self.last_entry();
+        self.history.advance(id);
+        if !self.changed.is_empty() {
+            self.remember_changed();
+        }
         if let Some(tail) = &mut self.tail {
             tail.push((previous, id), &self.effects, self.referred.iter().map(|argument| argument.text()));
         }
         let needs_disks = self.logged.as_ref().is_some_and(|logged| logged.log.confirms());
         for replica in &mut self.replicas {
+            if replica.is_syncing() {
+                debug_assert!(
+                    !replica.in_sync || self.role != Role::Primary,
+                    "replies would not wait for this replica"
+                );
+                continue;
+            }
             let head = Head {
                 partition,
                 epoch: self.epoch,
@@ -371,6 +394,14 @@ impl Replication {
         self.effects.clear();
         if self.effects.capacity() > 1 << 16 {
             self.effects = Vec::new();
+        }
+    }
+
+    /// Remembers the changed keys again, as their effects will be in a later entry than the one that has just been sent.
+    #[cold]
+    fn remember_changed(&mut self) {
+        for (db, key) in self.changed.clone() {
+            self.remember(db, &key);
         }
     }
 
@@ -451,7 +482,7 @@ impl Replication {
     /// No reply is sent until all replicas have acknowledged the empty entry; hint holders cannot stand in for that. So
     /// if a replica lacks a confirmed write, that write is from the same epoch as the replica's last entry.
     pub fn begin_to_serve(&mut self, partition: u8) {
-        debug_assert!(!self.is_syncing(), "a replica in a full sync would count as in sync");
+        debug_assert!(!self.is_syncing(), "a replica that catches up would count as in sync");
         self.role = Role::Primary;
         if self.made_in != self.epoch {
             self.send(partition, None, Haste::Now);
@@ -466,9 +497,7 @@ impl Replication {
     /// Starts the present epoch with an empty copy. A copy elsewhere with the same entry number has other entries; the
     /// epoch tells them apart.
     pub(crate) fn begin_empty(&mut self, partition: u8, now_ns: u64) {
-        self.made_in = self.epoch;
-        self.sequence = 0;
-        self.is_whole = true;
+        self.begin_at(EntryId { epoch: self.epoch, sequence: 0 });
         self.completions.restart(now_ns);
         self.forget_notices();
         self.completions.count_from(self.since);
@@ -478,47 +507,14 @@ impl Replication {
 
     /// Writes the entry that clears database `db`, before the partition is served.
     pub(crate) fn note_cleared(&mut self, partition: u8, db: usize) {
+        self.history.forget();
         effect::write_clear(&mut self.effects, db);
         self.commit(partition);
     }
 
-    /// Attaches a replica that is not in sync and needs a full sync, as the map of `version` says.
-    /// `Partition::continue_full_sync` sends it the contents. `ledger` holds the effects that recreate the
-    /// partition's part in transactions.
-    pub fn attach_empty(
-        &mut self,
-        partition: u8,
-        stream: Arc<ReplicationStream>,
-        begun: u64,
-        ledger: &[u8],
-        version: u64,
-    ) {
-        self.count_unnumbered();
-        self.detach(stream.node);
-        let head = Head { partition, epoch: self.epoch, sequence: 0, stream: stream.number, origin: version };
-        let mut replica = ReplicaLink::empty(partition, stream, begun, FullSync::new(version));
-        replica.append(&Record::Begin(head), ledger);
-        replica.first = replica.last;
-        self.replicas.push(replica);
-    }
-
-    /// Whether any replica is in a full sync.
+    /// Whether any replica is catching up.
     pub fn is_syncing(&self) -> bool {
-        self.replicas.iter().any(|replica| replica.full_sync.is_some())
-    }
-
-    /// Whether a full sync has yet to send `key` to some replica.
-    pub fn lacks(&self, db: usize, key: &[u8]) -> bool {
-        self.replicas
-            .iter()
-            .filter_map(|replica| replica.full_sync.as_ref())
-            .any(|full_sync| !full_sync.has(db, key))
-    }
-
-    /// Records that the replicas are sent the state of `key`.
-    pub(super) fn note_state_sent(&mut self, db: usize, key: &[u8]) {
-        let syncs = self.replicas.iter_mut().filter_map(|replica| replica.full_sync.as_mut());
-        syncs.for_each(|full_sync| full_sync.note_state_sent(db, key));
+        self.replicas.iter().any(ReplicaLink::is_syncing)
     }
 
     /// Stops sending to `node`.
@@ -545,14 +541,14 @@ impl Replication {
             .collect()
     }
 
-    /// Whether all replicas have acknowledged every entry. Replicas in a full sync are ignored: they start over under
+    /// Whether all replicas have acknowledged every entry. Replicas that catch up are ignored: they start over under
     /// the next primary, and refuse entries that arrive late.
     pub fn has_all_arrived(&self) -> bool {
         // Nothing depends on a joining node's disk yet, so a hand-over does not wait for its fsync.
         let has_all = |replica: &ReplicaLink| {
             if replica.in_sync { replica.has_caught_up() } else { replica.lane().has(replica.last) }
         };
-        self.replicas.iter().all(|replica| replica.full_sync.is_some() || has_all(replica))
+        self.replicas.iter().all(|replica| replica.is_syncing() || has_all(replica))
     }
 }
 

@@ -225,6 +225,11 @@ impl Db {
         self.table.find_hashed(h, key)
     }
 
+    /// The entries whose keys have the hash `h`.
+    pub(crate) fn with_hash(&self, h: u32) -> impl Iterator<Item = &Entry> {
+        self.table.with_hash(h)
+    }
+
     /// Prefetches the part of the table that [`Db::prefetch`] reads.
     #[inline]
     pub fn prefetch_table(&self, h: u32) {

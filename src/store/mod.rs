@@ -2,6 +2,7 @@
 
 pub(crate) mod attachment;
 pub(crate) mod budget;
+pub(crate) mod checksum;
 pub mod db;
 pub(crate) mod defrag;
 pub mod digest;

@@ -51,6 +51,14 @@ pub(super) const CLUSTER: Group = Group {
              has what is on its disk. Then they go on with their own copies, or empty.",
         ),
         row(
+            "cluster-rebuild-delay",
+            COUNT31,
+            "15",
+            "Seconds for which the cluster waits for a missing member before it copies that member's partitions \
+             elsewhere. Unless this is 0, it also waits while the member loads its files.",
+        )
+        .shared(),
+        row(
             "cluster-evict-delay",
             COUNT31,
             "300",

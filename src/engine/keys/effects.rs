@@ -51,8 +51,7 @@ impl<'a> Keys<'a> {
                 !self.state.exports.taps.is_on()
                     || self.index_of(*number).is_some_and(|at| self.export_command(at, command, args))
             };
-            let replayed =
-                partition.filter(|_| is_known).filter(suits_followers).map(|number| (number, command));
+            let replayed = partition.filter(|_| is_known).filter(suits_followers);
             self.write_effects(replayed, args);
         }
     }
@@ -143,13 +142,13 @@ impl<'a> Keys<'a> {
     pub(crate) fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.effect_time());
         let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) else { return };
-        let keys = || Some(vec![(db, key.into())]);
+
         if !self.held[at].1.is_followed() {
-            return self.held[at].1.note_command(db, now_ms, args, keys);
+            return self.held[at].1.note_command(db, now_ms, args);
         }
         let args = OwnedArgs::from_iter(args);
         if table::find(args.as_args()).is_ok_and(|row| self.export_command(at, row.command, args.as_args())) {
-            self.held[at].1.note_command(db, now_ms, args.as_args().iter(), keys);
+            self.held[at].1.note_command(db, now_ms, args.as_args().iter());
         } else {
             self.held[at].1.note_states();
         }
@@ -189,13 +188,11 @@ impl<'a> Keys<'a> {
     }
 
     #[cold]
-    fn write_effects(&mut self, replayed: Option<(u8, &Command)>, args: Args) {
+    fn write_effects(&mut self, replayed: Option<u8>, args: Args) {
         let (db, now_ms) = (self.db, self.effect_time());
         for (number, partition) in &mut self.held {
             match replayed {
-                Some((at, command)) if at == *number => {
-                    partition.note_command(db, now_ms, args.iter(), || keys_of(db, command, args));
-                }
+                Some(at) if at == *number => partition.note_command(db, now_ms, args.iter()),
                 // A transaction may hold all partitions, of which each command changes few.
                 _ if !partition.replication.as_ref().is_some_and(|own| own.has_changed()) => {}
                 _ => partition.note_states(),
@@ -311,11 +308,4 @@ impl<'a> Keys<'a> {
 #[inline]
 fn has_news(own: &mut Replication) -> bool {
     !own.effects().is_empty() || own.notice().is_some()
-}
-
-/// The keys of a command on database `db`; `None` if it does not name them all.
-fn keys_of(db: usize, command: &Command, args: Args) -> Option<Vec<DbKey>> {
-    let mut keys = Vec::new();
-    let mut add = |at: usize| keys.push((db, args[at].into()));
-    command.keys.iter().all(|spec| spec.visit(args, &mut add)).then_some(keys)
 }

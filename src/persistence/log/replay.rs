@@ -85,14 +85,22 @@ impl<'s> Replay<'s> {
                 let mut partition = self.apply(number, effects)?;
                 partition.drop_fallback(lazyfree);
                 let own = own(&mut partition);
-                (own.made_in, own.sequence, own.is_whole) = (id.epoch, id.sequence, true);
+                if own.is_whole {
+                    own.made_in = id.epoch;
+                    own.sequence = id.sequence;
+                    own.history.advance(id);
+                } else {
+                    own.begin_at(id);
+                }
             }
             Item::Part(number, effects) => drop(self.apply(number, effects)?),
-            Item::Begin(number) => {
+            Item::Begin(number) => keyspace.enter(number).begin_catch_up(true, lazyfree),
+            Item::Resume(number) => {
                 let mut partition = keyspace.enter(number);
-                partition.begin_resync(lazyfree);
-                own(&mut partition).is_whole = false;
-                own(&mut partition).staged.clear(lazyfree);
+                if !own(&mut partition).is_whole {
+                    return Err("a record builds on a copy that the log does not have");
+                }
+                partition.begin_catch_up(false, lazyfree);
             }
             Item::FallBack(number) => keyspace.enter(number).fall_back(lazyfree),
             Item::Drop(number) => {
@@ -126,6 +134,11 @@ impl<'s> Replay<'s> {
         Ok(guard)
     }
 
+    /// The partitions that the log leaves in the middle of a catch-up, which [`Replay::finish`] undoes.
+    pub(super) fn interrupted(&self) -> Vec<u8> {
+        (0..=u8::MAX).filter(|number| self.state.keyspace.enter(*number).has_fallback()).collect()
+    }
+
     /// Ends the loading. The copies of a member of a cluster come from `source`, and are served once they are confirmed.
     /// Any other node serves all that it has. Returns whether keys had to move to other partitions for that.
     pub(crate) fn finish(self, source: Option<Source>) -> Result<bool, String> {
@@ -147,7 +160,8 @@ impl<'s> Replay<'s> {
             own.completions.restart(now_ns);
             // The log has the keys that a move has brought, but not what has become of them since.
             own.moving = None;
-            own.restored = source.map(|source| Restored { source, sharding: self.sharding });
+            own.restored =
+                source.map(|source| Restored { source, behind_since_ns: None, sharding: self.sharding });
             if source.is_none() {
                 *own = Replication::alone();
                 // Only the cluster knew the outcome of a transaction that is prepared.
@@ -192,12 +206,22 @@ impl<'s> Replay<'s> {
     }
 }
 
+/// Has all partitions append to the log again. It must say that the `interrupted` catch-ups were undone, or the next entry would pass
+/// for their end.
+pub(super) fn resume_logging(state: &State, interrupted: &[u8]) {
+    state.keyspace.each(|_, partition| partition.start_logging(&state.log));
+    for number in interrupted {
+        own(&mut state.keyspace.enter(*number)).log(Item::FallBack(*number));
+    }
+}
+
 fn own<'p>(partition: &'p mut Guard<'_>) -> &'p mut Replication {
     partition.replication.as_deref_mut().expect("a replay gives every partition one")
 }
 
 /// For the simulation: starts a member with `appendfsync always` from the `records` that [`store`] has given it before.
 pub fn restore(state: &State, mut records: &[u8]) {
+    let mut interrupted = Vec::new();
     if !records.is_empty() {
         let mut replay = Replay::new(state);
         while let Some((head, rest)) = records.split_at_checked(RECORD_HEAD) {
@@ -205,11 +229,12 @@ pub fn restore(state: &State, mut records: &[u8]) {
             replay.record(items).expect("records of this version");
             records = rest;
         }
+        interrupted = replay.interrupted();
         replay.finish(Some(Source::Log)).expect("no settings");
     }
     state.log.set_on(true);
     state.log.note_complete(true);
-    state.keyspace.each(|_, partition| partition.start_logging(&state.log));
+    resume_logging(state, &interrupted);
 }
 
 /// For the simulation: moves all records that are queued to `disk`, where they count as synced.

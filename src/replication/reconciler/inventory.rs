@@ -20,7 +20,7 @@ pub struct Inventory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Copy {
     Nothing,
-    /// A copy from disk that ends with this entry, and may be outdated.
+    /// A copy that ends with this entry, and may be outdated: it comes from disk, or has fallen behind.
     Disk(EntryId, Source),
     /// A copy that replication has kept up to date.
     Live,

@@ -3,7 +3,7 @@
 
 use super::pace::Urgency;
 use super::room::{affordable_bytes, is_last_copy};
-use super::{ACK_TIMEOUT_NS, ACK_TIMEOUT_NS_PER_BYTE, Action, Finished, Reconciler, SERVING_TIMEOUT_NS};
+use super::{ACK_TIMEOUT_NS, ACK_TIMEOUT_NS_PER_BYTE, Action, Reconciler, SERVING_TIMEOUT_NS};
 use crate::cluster::disks;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome};
 use crate::ordered::{ColdSort, VecSet};
@@ -20,7 +20,7 @@ const URGENT_REPORT_DELAY_NS: u64 = 200_000_000;
 /// A promotion that takes longer than this is shown as waiting for a missing node, in ns.
 const SLOW_PROMOTION_NS: u64 = 1_000_000_000;
 
-/// How often completion records and notices are tidied, in ns.
+/// How often completion records, notices and histories are tidied, in ns.
 const TIDY_INTERVAL_NS: u64 = 500_000_000;
 /// A node without commands and acknowledgements for this long is idle, in ns.
 const IDLE_AFTER_NS: u64 = 1_000_000_000;
@@ -48,7 +48,7 @@ impl Reconciler {
         if map.is_founded() {
             self.apply_after_leases(state, &map, now_ns);
             self.assign_deferred(state, &map, now_ns);
-            self.tidy_completions(state, now_ns);
+
             let calls = state.stats.commands_processed();
             if calls != self.calls {
                 self.calls = calls;
@@ -60,30 +60,31 @@ impl Reconciler {
                     proposals.push(cut);
                 }
             }
+            if now_ns.saturating_sub(self.tidied_ns) >= TIDY_INTERVAL_NS {
+                self.tidied_ns = now_ns;
+                Self::tidy_completions(state, now_ns);
+                self.tidy_histories(state, &map, now_ns);
+            }
             proposals.extend(self.drop_refused(state));
             proposals.extend(self.restore(state, &map, now_ns));
             let mut handed_over = Vec::new();
             let finished = std::mem::take(&mut self.finished);
             self.clear_oversized();
-            self.syncing.retain(|node, number| {
-                let Some(mut partition) = state.keyspace.enter_unless_scripted(*number) else { return true };
-                let replica =
-                    partition.replication.as_mut().and_then(|replication| replication.replica(*node));
-                replica.is_some_and(|replica| replica.is_syncing())
-            });
+            self.review_kept(state, &map, now_ns);
             self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
             self.set_backlog_aside(state);
             let led = self.by_urgency(state, &map);
             for (_, number) in led.iter().copied() {
                 let assignment = &map.partitions[usize::from(number)];
                 self.promote(state, &map, number, now_ns);
-                self.sync_joining(state, &map, number, now_ns, &finished);
+                self.attach_joining(state, &map, number, now_ns, &finished);
                 // A partition is not served during its hand-over, so this starts only when the change can be
                 // proposed at once.
                 if self.proposals.is_empty() {
                     handed_over.extend(self.demote(state, number, assignment, now_ns));
                 }
             }
+            self.continue_catch_ups(state, &map, led.iter().map(|(_, number)| *number), now_ns);
             if !handed_over.is_empty() {
                 proposals.push(Change::Several(handed_over));
             }
@@ -123,11 +124,7 @@ impl Reconciler {
 
     /// Drops the completion records and notices that nobody waits for. Busy partitions also do that as they are
     /// written.
-    fn tidy_completions(&mut self, state: &State, now_ns: u64) {
-        if now_ns.saturating_sub(self.tidied_ns) < TIDY_INTERVAL_NS {
-            return;
-        }
-        self.tidied_ns = now_ns;
+    fn tidy_completions(state: &State, now_ns: u64) {
         for number in 0..=u8::MAX {
             let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
             let is_in_use = partition.is_paused || partition.uncommitted.is_some();
@@ -185,11 +182,11 @@ impl Reconciler {
     }
 
     /// The change that makes finished copies count as in sync. `None` if there are none, or if the report can wait for
-    /// a full sync that is still running.
+    /// a catch-up that is still running.
     fn report(&mut self, urgency: Urgency, now_ns: u64) -> Option<Change> {
         let first_ns = *self.finished.values().min()?;
         let delay_ns = if urgency == Urgency::Missing { URGENT_REPORT_DELAY_NS } else { REPORT_DELAY_NS };
-        let can_wait = !self.syncing.is_empty() && !self.is_leaving && now_ns - first_ns < delay_ns;
+        let can_wait = self.is_catching_up && !self.is_leaving && now_ns - first_ns < delay_ns;
         if can_wait {
             return None;
         }
@@ -271,84 +268,6 @@ impl Reconciler {
             // The replica may have a new copy by now, which may have to be cut off as well.
             Some(_) if self.has_map_since_proposal => {}
             Some(_) => drop(self.cut_off.insert(replica)),
-        }
-    }
-
-    /// Syncs the copies of joining nodes, and records those that have caught up. `finished` has the copies that had
-    /// caught up at the last call; they still count if they are still attached.
-    fn sync_joining(&mut self, state: &State, map: &Metadata, number: u8, now_ns: u64, finished: &Finished) {
-        let assignment = &map.partitions[usize::from(number)];
-        let version = map.version;
-        for node in &assignment.joining {
-            let copy = (number, assignment.period(), *node);
-            if self.streams.get(node).is_some_and(|progress| progress.stream.is_broken()) {
-                continue;
-            }
-            let stream = self.stream(state, *node, now_ns);
-            // A script may hold the partition for long, and waiting would hold up the work on all others.
-            let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
-            let is_last = is_last_copy(map, assignment);
-            if self.check_shortage(&mut partition, number, *node, is_last) {
-                continue;
-            }
-            let Some(replication) = &mut partition.replication else { continue };
-            if replication.role != Role::Primary || replication.epoch != assignment.epoch {
-                continue;
-            }
-            let was_finished = finished.contains_key(&copy);
-            match replication.replica(*node) {
-                // From now on replies wait for this replica, so it may be counted as in sync.
-                Some(replica) if replica.has_caught_up() || (replica.in_sync && was_finished) => {
-                    replica.count_in_sync();
-                    self.reported.insert(copy);
-                    self.finished.insert(copy, finished.get(&copy).map_or(now_ns, |since_ns| *since_ns));
-                    continue;
-                }
-                Some(_) => {}
-                // Replies wait for this replica, so it is synced at once.
-                None if self.reported.contains(&copy) => {
-                    partition.full_sync(number, stream, assignment.given_up, version, self.pace.part());
-                    continue;
-                }
-                None if self.syncing.contains_key(node) => continue,
-                None => {
-                    if !partition.ask_for_rest(state.cluster.now_ns()) {
-                        continue;
-                    }
-                    partition.begin_full_sync(number, stream, assignment.given_up, version);
-                    self.syncing.insert(*node, number);
-                }
-            }
-            drop(partition);
-            self.continue_full_sync(state, number, *node, is_last, now_ns);
-        }
-    }
-
-    /// Sends further parts of a partition to a node in a full sync. The partition is served in between.
-    fn continue_full_sync(&mut self, state: &State, number: u8, node: NodeId, is_last: bool, now_ns: u64) {
-        let Some(progress) = self.streams.get_mut(&node) else { return };
-        loop {
-            let entered = state.keyspace.enter_unless_scripted(number);
-            let Some(mut partition) = entered else { return };
-            let Some(pace) = progress.pace_of(&partition) else { return };
-            if !pace.has_room(now_ns) || partition.lacks_room(node, is_last).is_some() {
-                return;
-            }
-            if !partition.ask_for_rest(state.cluster.now_ns()) {
-                return;
-            }
-            let Some((end, bytes)) = partition.continue_full_sync(number, node, pace.part()) else {
-                // If this sync is complete, the node is free for that of the next partition.
-                let replica =
-                    partition.replication.as_mut().and_then(|replication| replication.replica(node));
-                let is_syncing = replica.is_some_and(|replica| replica.is_syncing());
-                if !is_syncing && self.syncing.get(&node) == Some(&number) {
-                    self.syncing.remove(&node);
-                }
-                return;
-            };
-            pace.sent(end, bytes, now_ns);
-            self.copied_bytes += bytes as u64;
         }
     }
 

@@ -1,4 +1,4 @@
-//! The pace of a full sync: as fast as the link and the other node allow, while clients wait no longer than its
+//! The pace of a catch-up: as fast as the link and the other node allow, while clients wait no longer than its
 //! [`Urgency`] justifies.
 //!
 //! A node applies what it is sent in order, so a change that a client waits for queues behind the parts in flight. The
@@ -10,7 +10,7 @@
 //!
 //! Times are in ns; sockets and partitions are unknown here.
 
-use crate::state::replication::full_sync::PART_BYTES;
+use crate::state::replication::catch_up::PART_BYTES;
 use std::collections::VecDeque;
 
 /// The smallest window, in parts.
@@ -45,7 +45,7 @@ impl Urgency {
     }
 }
 
-/// The pace of full syncs to one node.
+/// The pace of catch-ups to one node.
 #[derive(Clone)]
 pub struct Pace {
     /// The approximate number of bytes of a partition in one record: requests wait while it is built and

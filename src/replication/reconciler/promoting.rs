@@ -1,10 +1,11 @@
 //! Promotion: before a new primary serves a partition, it finds out what the replicas and hint holders have, and makes
 //! all copies equal.
 
+use super::catching_up::send_part;
 use super::{ACK_TIMEOUT_NS, Action, Position, Question, Reason, Recall, Reconciler};
 use crate::cluster::hint_holders;
 use crate::cluster::lead::patience_ns;
-use crate::cluster::metadata::{Change, Metadata, NodeId};
+use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
@@ -113,6 +114,15 @@ impl Reconciler {
         self.try_to_serve(state, number, epoch, now_ns);
     }
 
+    /// The joining nodes of a partition that have been reported as caught up, and so may count as in sync at any moment.
+    pub(super) fn reported_of(&self, number: u8, assignment: &Assignment) -> impl Iterator<Item = NodeId> {
+        assignment
+            .joining
+            .iter()
+            .copied()
+            .filter(move |node| self.reported.contains(&(number, assignment.period(), *node)))
+    }
+
     /// Records that the process of `node`, which did not answer, has ended.
     pub fn note_ended(&mut self, node: NodeId) {
         for promotion in self.promoting.values_mut() {
@@ -178,10 +188,11 @@ impl Reconciler {
             let answer = promotion.answers.get(node).copied().flatten()?;
             Some((*node, answer.last))
         };
-        let Some(positions) = assignment.replicas().iter().map(position_of).collect::<Option<Vec<_>>>()
+        let Some(mut positions) = assignment.replicas().iter().map(position_of).collect::<Option<Vec<_>>>()
         else {
             return;
         };
+        positions.extend(self.reported_of(number, assignment).map(|node| (node, None)));
         let begun = assignment.given_up;
         let mut partition = state.keyspace.enter(number);
         let Some(replication) = &partition.replication else { return };
@@ -203,10 +214,14 @@ impl Reconciler {
             let is_attached = replica_last
                 .is_some_and(|replica_last| replication.attach_behind(number, &stream, begun, replica_last));
             if !is_attached {
-                partition.begin_full_sync(number, stream, begun, map.version);
+                replication.attach_to_catch_up(number, stream, begun, map.version);
             }
         }
-        if !fill_replicas(&mut partition, number, self.pace.part()) {
+        // No transaction can end before the partition is served, so a catch-up cannot wait for that.
+        if partition.is_syncing() && partition.is_dirty() {
+            partition.roll_back();
+        }
+        if !fill_replicas(state, &mut partition, number, self.pace.part()) {
             return;
         }
         if let Some(replication) = &mut partition.replication {
@@ -217,8 +232,8 @@ impl Reconciler {
     }
 }
 
-/// Continues the full syncs of all replicas that need one; returns whether everything has been sent.
-fn fill_replicas(partition: &mut Partition, number: u8, part: usize) -> bool {
+/// Continues the catch-ups of all replicas that need one; returns whether everything has been sent.
+fn fill_replicas(state: &State, partition: &mut Partition, number: u8, part: usize) -> bool {
     let Some(replication) = &partition.replication else { return false };
     let streams: Vec<_> = replication
         .replicas
@@ -228,7 +243,7 @@ fn fill_replicas(partition: &mut Partition, number: u8, part: usize) -> bool {
         .collect();
     for stream in streams {
         while stream.unsent_bytes() < MAX_UNSENT_BYTES {
-            if partition.continue_full_sync(number, stream.node, part).is_none() {
+            if send_part(state, partition, number, stream.node, part).is_none() {
                 break;
             }
         }

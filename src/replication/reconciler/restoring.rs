@@ -5,21 +5,24 @@
 //! hands over to a better copy. Otherwise it waits for the members that may have one, and then goes through a usual
 //! promotion, which makes the copies equal.
 //!
-//! So a node keeps all copies that it has loaded, also *spare* ones of partitions that the map does not give it, until
-//! their primaries have a live one. If only its files have the best copy, it is asked to load that (`persistence/spare.rs`).
+//! So a node keeps all copies that it has loaded, at least until their primaries have a live one (`keeping.rs`). A copy that has fallen
+//! behind in memory competes like a snapshot. If only a node's files have the best copy, it is asked to load that (`persistence/spare.rs`).
 
 use super::Reconciler;
 use super::inventory::{Copy, Inventory};
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
 use crate::cluster::saved::{Saved, Survey};
 use crate::cluster::{disks, returning};
+use crate::config::cache::POLICIES;
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{Partition, PartitionSet, UNFILED};
-use crate::state::log::item::Item;
-use crate::state::replication::Replication;
+use crate::state::replication::recent::EntryId;
 use crate::state::replication::restored::Source;
+use crate::state::replication::{Replication, effect};
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
 
 /// How often a node that is up is asked for its inventory, in ns.
 const ASK_INTERVAL_NS: u64 = 20_000_000;
@@ -33,8 +36,6 @@ const LOG_INTERVAL_NS: u64 = 10_000_000_000;
 pub(super) struct Restoring {
     /// The partitions being restored, each with the time when that began.
     pub(super) partitions: VecMap<u8, u64>,
-    /// The partitions of which this node has loaded a copy that the map does not assign to it.
-    pub(super) spares: VecSet<u8>,
     /// The latest answer of each node.
     inventories: VecMap<NodeId, Inventory>,
     /// When the last request to each node ended; `None` while one is in flight.
@@ -169,21 +170,15 @@ impl Restoring {
         }
     }
 
-    /// Drops the spare copies of partitions that are served.
-    fn drop_spares(&mut self, state: &State, map: &Metadata, now_ns: u64) {
-        for number in self.spares.clone() {
-            let assignment = &map.partitions[usize::from(number)];
-            let Some(primary) = assignment.primary().filter(|node| map.serves(*node)) else { continue };
-            if self.copy(map, primary, number, assignment.epoch) != Some(Copy::Live) {
-                self.ask(primary, true, now_ns);
-            } else if let Some(mut partition) = state.keyspace.enter_unless_scripted(number) {
-                self.spares.remove(&number);
-                drop_copy(state, &mut partition, number);
-                if let Some(replication) = &mut partition.replication {
-                    replication.restored = None;
-                }
-            }
+    /// Whether the primary of partition `number` is known to have a live copy, so that it needs no other. If not, it is asked.
+    pub(super) fn is_live(&mut self, map: &Metadata, number: u8, now_ns: u64) -> bool {
+        let assignment = &map.partitions[usize::from(number)];
+        let Some(primary) = assignment.primary().filter(|node| map.serves(*node)) else { return false };
+        let is_live = self.copy(map, primary, number, assignment.epoch) == Some(Copy::Live);
+        if !is_live {
+            self.ask(primary, true, now_ns);
         }
+        is_live
     }
 }
 
@@ -210,7 +205,7 @@ impl Reconciler {
     pub fn note_loaded(&mut self, state: &State, numbers: PartitionSet) {
         let map = state.cluster.map();
         let is_spare = |number: &u8| !map.partitions[usize::from(*number)].involves(self.me);
-        self.restoring.spares.extend(numbers.iter().filter(is_spare));
+        self.keeping.kept.extend(numbers.iter().filter(is_spare));
     }
 
     /// Records the `inventory` of `node`, which is `None` if it did not answer, and whether its process `has_ended`.
@@ -235,7 +230,6 @@ impl Reconciler {
 
     /// Takes the next step for each partition that is being restored; returns the change that this needs.
     pub(super) fn restore(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Option<Change> {
-        self.restoring.drop_spares(state, map, now_ns);
         self.restoring.wanted.clear();
         // The node must have learned the cluster's sharding first, because that cannot change once keys are served.
         if self.restoring.partitions.is_empty() || state.cluster.is_learning() {
@@ -308,11 +302,26 @@ impl Reconciler {
         let Some(mut replication) = partition.replication.take() else { return };
         let is_from_snapshot =
             replication.restored.is_some_and(|restored| restored.source == Source::Snapshot);
+        let is_given_up =
+            !is_from_snapshot && replication.made_in < map.partitions[usize::from(number)].empty_since;
+        let behind_since_ns = replication.restored.and_then(|restored| restored.behind_since_ns);
         let sharding = state.keyspace.sharding();
         let filed_by = replication.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
         if !replication.is_whole {
             state.cluster.note_begun_empty(map.version);
             replication.begin_empty(number, now_ns);
+        } else if is_given_up || behind_since_ns.is_some() {
+            let how = behind_since_ns.map_or_else(
+                || "is from before this node's restart".into(),
+                |since_ns| format!("fell behind {:.1} s ago", (now_ns - since_ns) as f64 / 1e9),
+            );
+            let EntryId { epoch, sequence } = replication.last_entry();
+            tracing::warn!(
+                "partition {number} has lost all copies in sync, and goes on from one that {how}. Any writes after \
+                 entry {sequence} of epoch {epoch} are lost"
+            );
+            state.cluster.note_loss(map.version);
+            stand_in(state, partition, &mut replication, number, now_ns);
         }
         // The sharding has changed since the file was written. With regions, keys may now belong to other partitions.
         if filed_by != sharding.unsharded && sharding.version != 0 {
@@ -327,7 +336,7 @@ impl Reconciler {
                 replication.note_cleared(number, db);
             }
         }
-        if is_from_snapshot {
+        if is_from_snapshot || is_given_up {
             partition.suspect_keys(state, replication.effects());
             replication.commit(number);
         }
@@ -345,29 +354,35 @@ impl Reconciler {
     }
 }
 
-/// Drops a copy that was loaded from a log, if the partition has begun empty since its last entry. The copy could bring
-/// back keys whose deletion was confirmed as durable.
-pub(super) fn drop_if_obsolete(
+/// Prepares the copy of partition `number`, which is known to lack acknowledged writes, for being served.
+fn stand_in(
     state: &State,
     partition: &mut Partition,
+    replication: &mut Replication,
     number: u8,
-    assignment: &Assignment,
+    now_ns: u64,
 ) {
-    let is_obsolete = |replication: &Replication| {
-        replication.restored.is_some_and(|restored| restored.source == Source::Log)
-            && replication.made_in < assignment.empty_since
-    };
-    if partition.replication.as_deref().is_some_and(is_obsolete) {
-        drop_copy(state, partition, number);
+    replication.completions.restart(now_ns);
+    replication.completions.count_from(replication.since);
+    partition.withhold_pending_writes();
+    // Whoever saves snapshots has chosen old values over none.
+    if matches!(state.saved(), Some(Saved::Snapshots(_))) {
+        return;
     }
-}
-
-fn drop_copy(state: &State, partition: &mut Partition, number: u8) {
-    if let Some(replication) = &mut partition.replication
-        && replication.is_whole
-    {
-        replication.is_whole = false;
-        replication.log(Item::Drop(number));
-        partition.empty(&state.lazyfree);
+    // The clients of a cache that evicts expect misses, but no old values.
+    for db in 0..state.keyspace.databases() {
+        let policy = POLICIES[state.caches.policy(&state.config, db)];
+        if policy.starts_with("allkeys") && !partition.dbs[db].holds_nothing() {
+            state.lazyfree.add(Garbage::Tables(vec![partition.dbs.take(db)]));
+            replication.note_cleared(number, db);
+        } else if policy.starts_with("volatile") {
+            let volatile = partition.dbs[db].iter().filter(|entry| entry.expires_at().is_some());
+            for key in Vec::from_iter(volatile.map(|entry| entry.key().to_vec())) {
+                partition.dbs[db].remove(hash(&key), &key);
+                replication.remember(db, &key);
+                effect::write_remove(replication.effects(), db, &key);
+            }
+            replication.commit(number);
+        }
     }
 }

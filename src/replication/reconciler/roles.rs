@@ -1,7 +1,7 @@
 //! The role of each partition on this node under a new map.
 
 use super::promoting::Promotion;
-use super::{Action, Reconciler, restoring};
+use super::{Action, Reconciler, keeping};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
 use crate::ordered::VecSet;
 use crate::state::State;
@@ -19,7 +19,9 @@ impl Reconciler {
         self.unreplicated = unreplicated::databases(&map);
         state.cluster.read_leases.pledges.follow(&map, self.unreplicated);
         self.readers.note_dropped(state, &before, &map, now_ns);
+        self.keeping.wanted = keeping::wanted(&map, self.me);
         self.assign_all(state, &before, &map, now_ns);
+        self.publish_kept(state);
         self.cut_off.clear();
         self.has_map_since_proposal = true;
         self.reported
@@ -116,15 +118,9 @@ impl Reconciler {
         if !is_primary || !is_same_epoch {
             partition.roll_back();
         }
-        if !assignment.involves(self.me) {
-            partition.drop_fallback(&state.lazyfree);
-        } else if !is_same_epoch && partition.has_fallback() {
-            partition.fall_back(&state.lazyfree);
-            if let Some(replication) = &mut partition.replication {
-                replication.log(Item::FallBack(number));
-            }
+        if !assignment.involves(self.me) || !is_same_epoch {
+            partition.abandon_catch_up(number, &state.lazyfree);
         }
-        restoring::drop_if_obsolete(state, partition, number, assignment);
         let mut replication =
             partition.replication.take().unwrap_or_else(|| Box::new(Replication::new(Role::None, 0)));
         let is_new_epoch = replication.epoch != assignment.epoch;
@@ -152,7 +148,12 @@ impl Reconciler {
             replication.read_lease = None;
         }
         replication.set_unreplicated(number, self.unreplicated);
-        self.restoring.spares.remove(&number);
+        if falls_behind(&replication, assignment, self.me) && self.keeping.wanted.contains(number) {
+            replication.count_unnumbered();
+            replication.recent.clear();
+            replication.forget_notices();
+            replication.restored = Some(unconfirmed(state, Some(now_ns)));
+        }
         if is_new_epoch {
             debug_assert!(replication.epoch < assignment.epoch, "maps are adopted in order");
             let was_handed_here = is_primary && assignment.was_handed_over;
@@ -162,6 +163,7 @@ impl Reconciler {
                 partition.discard_unreplicated(self.unreplicated, &state.lazyfree);
             }
             replication.since = map.version;
+            replication.incoming = None;
         }
         if is_primary {
             if is_new_epoch {
@@ -172,10 +174,9 @@ impl Reconciler {
                 partition.empty(&state.lazyfree);
             }
         } else if assignment.involves(self.me) {
-            become_replica(state, &mut replication, assignment.epoch, is_in_sync);
+            become_replica(&mut replication, assignment.epoch, is_in_sync);
         } else if replication.restored.is_some() && replication.is_whole {
-            // The primary may yet need this copy from disk: see `restoring.rs`.
-            self.restoring.spares.insert(number);
+            replication.replicas.clear();
             replication.role = Role::None;
             replication.epoch = assignment.epoch;
             replication.stream = 0;
@@ -187,6 +188,11 @@ impl Reconciler {
         }
         if is_in_sync {
             replication.completions.count_from(map.version);
+        }
+        if !is_in_sync && replication.restored.is_some() {
+            self.keeping.kept.insert(number);
+        } else {
+            self.keeping.kept.remove(&number);
         }
         partition.replication = Some(replication);
         was_deposed
@@ -215,13 +221,12 @@ impl Reconciler {
             replication.epoch != assignment.epoch || matches!(replication.role, Role::None | Role::Replica);
         // The founder brings its keys into the first epoch.
         let is_founding = replication.epoch == 0 && assignment.epoch == 1;
-        let lacks_copy =
-            replication.epoch == 0 || !replication.is_whole || replication.epoch < assignment.empty_since;
+        let lacks_copy = replication.epoch == 0 || !replication.is_whole;
         let must_empty = is_new && lacks_copy && !is_founding && replication.restored.is_none();
         if must_empty {
             replication.log(Item::Drop(number));
             replication.is_whole = false;
-            replication.restored = Some(unconfirmed(state));
+            replication.restored = Some(unconfirmed(state, None));
         }
         if replication.restored.is_some() {
             replication.replicas.clear();
@@ -276,6 +281,7 @@ impl Reconciler {
         replication.replicas.clear();
         let promotion = Promotion::new(replication.epoch, replication.last_entry(), now_ns, hint_holders);
         if assignment.replicas().is_empty()
+            && self.reported_of(number, assignment).next().is_none()
             && !promotion.awaits_hint_holders(self.me, now_ns)
             && !self.readers.must_delay_promotion(number, assignment, now_ns)
         {
@@ -350,19 +356,23 @@ impl Reconciler {
     }
 }
 
+/// Whether the copy of node `me` has been complete and live, but may lack acknowledged writes under this `assignment`.
+fn falls_behind(replication: &Replication, assignment: &Assignment, me: NodeId) -> bool {
+    let was_live = replication.is_whole && replication.restored.is_none() && replication.epoch != 0;
+    // A joining copy that is complete has just caught up, and follows the primary of its epoch.
+    let follows =
+        assignment.in_sync.contains(&me) || assignment.involves(me) && replication.epoch == assignment.epoch;
+    was_live && (!follows || replication.epoch < assignment.empty_since)
+}
+
 /// Makes this node a replica of the partition in `epoch`. It is a joining one unless it `is_in_sync`.
-fn become_replica(state: &State, replication: &mut Replication, epoch: u64, is_in_sync: bool) {
+fn become_replica(replication: &mut Replication, epoch: u64, is_in_sync: bool) {
     if !is_in_sync && replication.role != Role::Replica && replication.restored.is_none() {
         replication.is_whole = false;
     }
     replication.replicas.clear();
     if replication.epoch != epoch {
         replication.stream = 0;
-        // A copy that was finished but not reported is newer than this node's files. If the partition has to
-        // be restored, this copy is compared instead of them.
-        if replication.is_whole && !is_in_sync && state.keeps_data() {
-            replication.restored.get_or_insert(unconfirmed(state));
-        }
     }
     replication.role = Role::Replica;
     replication.epoch = epoch;
@@ -377,13 +387,14 @@ fn forget_copy(replication: &mut Replication, number: u8, epoch: u64, now_ns: u6
     replication.is_whole = false;
     replication.stream = 0;
     replication.restored = None;
+    replication.history.restart(replication.last_entry());
     replication.role = Role::None;
     replication.epoch = epoch;
     replication.completions.restart(now_ns);
     replication.forget_notices();
 }
 
-/// Marks a partition in memory that has to be compared with the copies on disk.
-fn unconfirmed(state: &State) -> Restored {
-    Restored { source: Source::Snapshot, sharding: state.keyspace.sharding().unsharded }
+/// Marks a partition in memory that has to be compared with all other copies before it is served.
+fn unconfirmed(state: &State, behind_since_ns: Option<u64>) -> Restored {
+    Restored { source: Source::Snapshot, behind_since_ns, sharding: state.keyspace.sharding().unsharded }
 }

@@ -72,13 +72,14 @@ impl Partition {
     pub(super) fn lacks_room(&mut self, node: NodeId, is_last: bool) -> Option<u64> {
         let replica = self.replication.as_mut()?.replica(node).filter(|replica| !replica.in_sync)?;
         let room = replica.stream.room(is_last);
-        if room == u64::MAX {
+        // Only the acknowledgement of the first record tells the present room.
+        if room == u64::MAX || replica.catch_up.as_ref().is_some_and(|catch_up| !catch_up.has_begun()) {
             return None;
         }
         if replica.lane().has(replica.first) {
             replica.most_room = replica.most_room.max(room);
         }
-        let next = replica.full_sync.as_ref().map_or(0, |sync| sync.next_large_bytes(&self.dbs)) as u64;
+        let next = replica.catch_up.as_ref().map_or(0, |sync| sync.next_large_bytes(&self.dbs)) as u64;
         (room <= next).then_some(replica.most_room.max(next))
     }
 

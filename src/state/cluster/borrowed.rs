@@ -21,6 +21,8 @@ const VALID_NS: u64 = 2_000_000_000;
 const FAILOVER_LEASES: u64 = 3;
 /// How long a borrower's list of transactions counts, and how much younger than it a transaction may be that it lacks, in ns.
 const RUNNING_NS: u64 = 500_000_000;
+/// For how long after its last request a borrower counts as loading, in ns. That includes the time until it is admitted.
+const LOADING_NS: u64 = 5_000_000_000;
 
 /// The state of borrowing.
 #[derive(Default)]
@@ -99,6 +101,16 @@ impl Borrowed {
     /// Notes that `node` borrows from this one, and coordinates the `running` transactions.
     pub(crate) fn note_borrower(&self, node: NodeId, running: Vec<u64>, now_ns: u64) {
         self.borrowers.lock().insert(node, (now_ns, running));
+    }
+
+    /// The members that are loading their files, as they have borrowed the map lately.
+    pub(crate) fn borrowers(&self, now_ns: u64) -> crate::ordered::VecSet<NodeId> {
+        self.borrowers
+            .lock()
+            .iter()
+            .filter(|(_, (asked_ns, _))| now_ns < asked_ns + LOADING_NS)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// Whether a borrower needs this claim. It is down, so it cannot be asked, and its claims would end at once.

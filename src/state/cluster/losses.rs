@@ -7,7 +7,7 @@ use crate::cluster::key::Key;
 use crate::cluster::metadata::{Metadata, Settings};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The latest version of the map under which a partition has begun empty.
+/// The latest version of the map under which a partition has begun empty, or from a copy that was behind.
 fn last_loss(map: &Metadata) -> u64 {
     map.number(Key::LastLoss).unwrap_or(0)
 }
@@ -16,6 +16,11 @@ impl Cluster {
     /// Counts a partition that this node serves from this `version` of the map on although all its copies are lost.
     pub(crate) fn note_begun_empty(&self, version: u64) {
         self.begun_empty.fetch_add(1, Relaxed);
+        self.note_loss(version);
+    }
+
+    /// Notes that this node serves a partition from this `version` of the map on, which lacks acknowledged writes.
+    pub(crate) fn note_loss(&self, version: u64) {
         self.last_loss.fetch_max(version, Relaxed);
     }
 

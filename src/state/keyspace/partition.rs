@@ -2,14 +2,12 @@
 //!
 //! Invariant: a key lies in the partition of its slot, unless it belongs to a region (`sharding.rs`).
 
-use super::lazyfree::{Garbage, Lazyfree};
-use crate::cluster::metadata::NodeId;
+use super::lazyfree::Lazyfree;
 use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
 use crate::state::pubsub::tracking::Reader;
 use crate::state::replication::effect;
-use crate::state::replication::exported::Exported;
-use crate::state::replication::{Head, Record, Replication, ReplicationStream, Role};
+use crate::state::replication::{Replication, Role};
 use crate::state::transaction::Ledger;
 use crate::state::warm::notes::Notes;
 use crate::store::db::Db;
@@ -75,7 +73,7 @@ pub struct Partition {
     ledger: Option<Box<Ledger>>,
     /// The changes that a transaction or script may yet undo, while it runs a command. In between, a transaction's claim has them.
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
-    /// The copy that was here before the one that is being received.
+    /// What the present catch-up has replaced.
     fallback: Option<Box<fallback::Fallback>>,
     /// Its part in regions.
     pub(crate) filing: filing::Filing,
@@ -158,6 +156,31 @@ impl Partition {
         }
     }
 
+    /// [`Replication::remember`], for a change that is not [noted](Partition::note_change) as it has an effect of its own.
+    #[inline]
+    pub(crate) fn remember(&mut self, db: usize, key: &[u8]) {
+        if let Some(replication) = &mut self.replication {
+            replication.remember(db, key);
+        }
+    }
+
+    /// Writes the effect of a deterministic command that has run on `db` at `now_ms`, if it has changed anything here.
+    #[inline]
+    pub(crate) fn note_command<'a>(
+        &mut self,
+        db: usize,
+        now_ms: i64,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) {
+        let Some(own) = self.replication.as_mut().filter(|own| own.has_changed()) else { return };
+        // Sent as a state, a staged string becomes the key's value at the replica without being copied.
+        if own.is_moving(db) || own.has_staged() && own.may_refer_to_changed(&self.dbs) {
+            return self.note_states();
+        }
+        own.forget_changed();
+        own.write_command(db, now_ms, args);
+    }
+
     /// Runs `change`, which removes `count` fields of `key` that expired by `now_ms`, and tells the replicas
     /// that instead of the key's new state.
     pub fn note_expired_fields(
@@ -170,11 +193,8 @@ impl Partition {
     ) {
         let noted = self.replication.as_ref().map(|own| own.noted());
         change(self);
-        let is_lacking =
-            self.replication.as_ref().is_some_and(|own| own.lacks(db, key)) && !self.defer_if_large(db, key);
         if let Some(own) = &mut self.replication
             && own.is_copied()
-            && !is_lacking
             && own.noted() == noted.unwrap_or(0) + 1
         {
             own.retract();
@@ -202,7 +222,6 @@ impl Partition {
     fn note_states_by(&mut self, mut put: impl FnMut(&mut Replication, usize, &Entry)) {
         let Some(replication) = &mut self.replication else { return };
         replication.drain_changed(|replication, db, key| {
-            replication.note_state_sent(db, key);
             match self.dbs[db].find(crate::store::hasher::hash(key), key) {
                 Some(entry) => put(replication, db, entry),
                 None => effect::write_remove(replication.effects(), db, key),
@@ -218,14 +237,14 @@ impl Partition {
         self.note_states();
     }
 
-    /// Whether a replica is in a full sync, and may lack keys that a command needs.
+    /// Whether a replica is catching up.
     pub fn is_syncing(&self) -> bool {
         self.replication.as_ref().is_some_and(|own| own.is_syncing())
     }
 
-    /// Whether a replica may lack keys: during its full sync, or while those of caches without replicas are handed over.
+    /// Whether a replica may lack keys, as those of caches without replicas are handed over.
     pub(crate) fn may_replicas_lack_keys(&self) -> bool {
-        self.replication.as_ref().is_some_and(|own| own.is_syncing() || own.moving.is_some())
+        self.replication.as_ref().is_some_and(|own| own.moving.is_some())
     }
 
     /// Sends replicas the changes that no client waits for, such as expiry. `number` is the partition's own.
@@ -277,28 +296,7 @@ impl Partition {
         self.roll_back();
         (self.ledger, self.filing.has) = (None, 0);
         self.warm.clear();
-        let tables: Vec<Db> =
-            self.dbs.iter_mut().filter(|db| !db.holds_nothing()).map(std::mem::take).collect();
-        if !tables.is_empty() {
-            lazyfree.add(Garbage::Tables(tables));
-        }
-    }
-
-    /// Starts a full sync to the node of `stream`: see [`Replication::attach_empty`]. `number` is the
-    /// partition's own.
-    pub fn begin_full_sync(&mut self, number: u8, stream: Arc<ReplicationStream>, begun: u64, version: u64) {
-        if self.is_dirty() {
-            self.roll_back();
-        }
-        let mut effects = self.ledger_effects();
-        if let Some(own) = &mut self.replication {
-            own.completions.write_all(&mut effects);
-            own.write_notices(&mut effects);
-            if own.is_followed() {
-                Exported::Followed.write(&mut effects);
-            }
-            own.attach_empty(number, stream, begun, &effects, version);
-        }
+        fallback::discard(&mut self.dbs, lazyfree);
     }
 
     /// The effects that give another copy this one's prepared changes and decisions, its stamp, and its notes of warm mode.
@@ -313,59 +311,10 @@ impl Partition {
         effects
     }
 
-    /// Performs a whole full sync at once, in parts of about `size` bytes. The replica counts as in sync, so
-    /// replies wait for it from now on.
-    pub fn full_sync(
-        &mut self,
-        number: u8,
-        stream: Arc<ReplicationStream>,
-        begun: u64,
-        version: u64,
-        size: usize,
-    ) {
-        let node = stream.node;
-        self.begin_full_sync(number, stream, begun, version);
-        while self.continue_full_sync(number, node, size).is_some() {}
-        if let Some(replica) = self.replication.as_mut().and_then(|own| own.replica(node)) {
-            replica.count_in_sync();
-        }
-    }
-
-    /// Sends the next part of about `size` bytes to `node`, if it is in a full sync; returns the part's end
-    /// in its lane, and its length.
-    pub fn continue_full_sync(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
-        debug_assert!(!self.is_dirty(), "a full sync would send uncommitted changes");
-        let mut own = self.replication.take()?;
-        let (epoch, sequence, made_in) = (own.epoch, own.sequence, own.made_in);
-        let skipped = own.unreplicated;
-        let sent = own.replica(node).and_then(|replica| {
-            let mut full_sync = replica.full_sync.take()?;
-            let head = Head {
-                partition: number,
-                epoch,
-                sequence,
-                stream: replica.stream.number,
-                origin: full_sync.version,
-            };
-            let mut part = Vec::with_capacity(size + size / 4);
-            full_sync.skipped = skipped;
-            let is_all = full_sync.next_part(&mut self.dbs, size, &mut part);
-            replica.append(&Record::Part(head), &part);
-            if is_all {
-                replica.append(&Record::Last(head), &made_in.to_le_bytes());
-                replica.sync_end = replica.last;
-            } else {
-                replica.full_sync = Some(full_sync);
-            }
-            Some((replica.last, part.len()))
-        });
-        self.replication = Some(own);
-        sent
-    }
-
     /// Takes all entries out of `db`, and notifies their watchers.
     pub fn clear(&mut self, db: usize) -> Db {
         self.break_claims();
+        self.remember_all(db, db);
         self.effect(|out| effect::write_clear(out, db));
         self.touch_all(db, None);
         self.dbs.take(db)
@@ -380,9 +329,8 @@ impl Partition {
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.note_swap(a, b);
         }
-        if let Some(own) = &mut self.replication {
-            // The part of either database that was already sent is now wrong: full syncs start over.
-            own.replicas.retain(|replica| !replica.is_syncing());
+        for (db, source) in [(a, a), (a, b), (b, a), (b, b)] {
+            self.remember_all(db, source);
         }
         self.effect(|out| effect::write_swap(out, a, b));
         self.touch_all(a, Some(b));

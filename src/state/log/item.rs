@@ -9,11 +9,13 @@ use crate::state::replication::recent::EntryId;
 pub(crate) enum Item<'a> {
     /// After these effects, the copy is complete up to this entry.
     Entry(u8, EntryId, &'a [u8]),
-    /// Effects that are no entry: a part of a full sync, or a staged value.
+    /// Effects that are no entry: a part of a catch-up, or a staged value.
     Part(u8, &'a [u8]),
     /// A full sync begins. A complete copy is kept to fall back on.
     Begin(u8),
-    /// The full sync is given up for that copy.
+    /// Any other catch-up begins. The copy keeps its keys until parts replace them, and can fall back too.
+    Resume(u8),
+    /// The catch-up is undone.
     FallBack(u8),
     /// The copy is given up.
     Drop(u8),
@@ -37,6 +39,7 @@ mod kind {
     pub(super) const SHARDING: u8 = 7;
     pub(super) const SYNCED: u8 = 8;
     pub(super) const REFILE: u8 = 9;
+    pub(super) const RESUME: u8 = 10;
 }
 
 /// An item takes at most so many bytes besides its effects or settings.
@@ -63,6 +66,7 @@ impl<'a> Item<'a> {
             }
             Item::Part(partition, _) => out.extend_from_slice(&[kind::PART, partition]),
             Item::Begin(partition) => out.extend_from_slice(&[kind::BEGIN, partition]),
+            Item::Resume(partition) => out.extend_from_slice(&[kind::RESUME, partition]),
             Item::FallBack(partition) => out.extend_from_slice(&[kind::FALL_BACK, partition]),
             Item::Drop(partition) => out.extend_from_slice(&[kind::DROP, partition]),
             Item::Settings(_) => out.push(kind::SETTINGS),
@@ -98,6 +102,7 @@ impl<'a> Item<'a> {
             }
             kind::PART => Item::Part(reader.byte()?, reader.bytes()?),
             kind::BEGIN => Item::Begin(reader.byte()?),
+            kind::RESUME => Item::Resume(reader.byte()?),
             kind::FALL_BACK => Item::FallBack(reader.byte()?),
             kind::DROP => Item::Drop(reader.byte()?),
             kind::SETTINGS => Item::Settings(reader.bytes()?),
@@ -145,6 +150,7 @@ mod tests {
             Item::Entry(255, id, b"effects"),
             Item::Part(0, b""),
             Item::Begin(1),
+            Item::Resume(1),
             Item::FallBack(2),
             Item::Drop(3),
             Item::Settings(b"settings"),

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the unacknowledged records that change a partition are in one lane. The replica need not know of lanes.
 
-use super::full_sync::FullSync;
+use super::catch_up::CatchUp;
 use super::staging::Argument;
 use super::{Haste, Record, ReplicationStream};
 use crate::state::sync::worker::present_worker;
@@ -32,13 +32,13 @@ pub struct ReplicaLink {
     pub(crate) last: u64,
     /// The position of the last record that all replies wait for: see [`Haste`].
     pub(super) awaited: u64,
-    /// The progress of the full sync, while there is one.
-    pub(crate) full_sync: Option<FullSync>,
-    /// The position at which the full sync began.
+    /// The progress of the catch-up, while there is one.
+    pub(crate) catch_up: Option<CatchUp>,
+    /// The position at which the catch-up began; the greatest number until it does.
     pub(crate) first: u64,
-    /// The most free bytes that the node has reported since the full sync began.
+    /// The most free bytes that the node has reported since the catch-up began.
     pub(crate) most_room: u64,
-    /// The position at which the full sync ended.
+    /// The position at which the catch-up ended.
     pub(crate) sync_end: u64,
     /// The arguments of requests that are staged at this replica.
     pub(super) staged: Vec<Weak<Argument>>,
@@ -50,7 +50,7 @@ impl ReplicaLink {
             stream,
             in_sync: false,
             begun,
-            full_sync: None,
+            catch_up: None,
             lane: 0,
             last: 0,
             awaited: 0,
@@ -61,16 +61,16 @@ impl ReplicaLink {
         }
     }
 
-    /// The link to a replica that needs a full sync of `partition`. If records for its previous copy are still in
+    /// The link to a replica that has to catch up on `partition`. If records for its previous copy are still in
     /// flight, the sync uses their lane, so that they cannot arrive after it has begun.
-    pub(super) fn empty(
+    pub(super) fn behind(
         partition: u8,
         stream: Arc<ReplicationStream>,
         begun: u64,
-        full_sync: FullSync,
+        catch_up: CatchUp,
     ) -> ReplicaLink {
         let lane = stream.lanes().skip(1).find(|lane| lane.carries(partition)).map_or(0, |lane| lane.index());
-        ReplicaLink { lane, full_sync: Some(full_sync), ..ReplicaLink::new(stream, begun) }
+        ReplicaLink { lane, first: u64::MAX, catch_up: Some(catch_up), ..ReplicaLink::new(stream, begun) }
     }
 
     /// The lane that the partition is in.
@@ -115,7 +115,7 @@ impl ReplicaLink {
         }
     }
 
-    /// Makes replies wait for this replica. Hint holders have nothing of its full sync, so they stand in for it only once
+    /// Makes replies wait for this replica. Hint holders have nothing of its catch-up, so they stand in for it only once
     /// it has acknowledged that.
     pub fn count_in_sync(&mut self) {
         if !std::mem::replace(&mut self.in_sync, true) {
@@ -125,12 +125,12 @@ impl ReplicaLink {
 
     /// Whether the replica is fully synced, has that on its disk, and has acknowledged every record.
     pub fn has_caught_up(&self) -> bool {
-        self.full_sync.is_none() && self.lane().has(self.last) && self.lane().has_stored(self.sync_end)
+        self.catch_up.is_none() && self.lane().has(self.last) && self.lane().has_stored(self.sync_end)
     }
 
-    /// Whether the replica is in a full sync.
+    /// Whether the replica is catching up. It gets no entries meanwhile.
     pub fn is_syncing(&self) -> bool {
-        self.full_sync.is_some()
+        self.catch_up.is_some()
     }
 }
 
@@ -188,9 +188,8 @@ mod tests {
         let (mut primary, stream) = primary_with_two_lanes();
         assert_eq!(write(&mut primary, 1), [0, 1]);
         primary.detach(2);
-        primary.attach_empty(3, Arc::clone(&stream), 1, &[], 1);
-        stream.lane(1).ack(2);
-        assert_eq!(write(&mut primary, 0), [0, 3]);
+        primary.attach_to_catch_up(3, Arc::clone(&stream), 1, 1);
+        assert_eq!(primary.replicas[0].lane().index(), 1);
     }
 
     #[test]

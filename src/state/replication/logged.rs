@@ -31,6 +31,9 @@ impl Partition {
                 // A script that was paused when the log was last turned off has left these.
                 replication.take_changed();
                 replication.effects.clear();
+                if replication.epoch != 0 {
+                    replication.count_unnumbered();
+                }
             }
             replication.logged = Some(Logged { log: Arc::clone(log), last: 0, stamp: 0, durable: 0 });
         }
@@ -47,7 +50,11 @@ impl Partition {
 impl Replication {
     /// The state of a partition of a node outside any cluster.
     pub(crate) fn alone() -> Replication {
-        Replication { is_whole: true, ..Replication::new(Role::Primary, 0) }
+        Replication {
+            is_whole: true,
+            history: super::History::with_limit(0),
+            ..Replication::new(Role::Primary, 0)
+        }
     }
 
     /// Logs `item`, if the log is on.

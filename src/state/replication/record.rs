@@ -10,11 +10,11 @@ pub struct Head {
     pub partition: u8,
     /// The epoch of the partition's primary.
     pub epoch: u64,
-    /// The number of the entry; in a full sync, that of the partition's last entry.
+    /// The number of the entry; in a catch-up, that of the partition's last entry.
     pub sequence: u64,
     /// The number of the stream that carries the record.
     pub stream: u64,
-    /// In a full sync: the version of the map under which the sync began. In an entry that an earlier primary wrote:
+    /// In a catch-up: the version of the map under which the sync began. In an entry that an earlier primary wrote:
     /// that primary's epoch. Otherwise 0.
     pub origin: u64,
 }
@@ -26,11 +26,14 @@ pub enum Record {
     Entry(Head),
     /// A part of the partition's contents, or of a staged argument, as effects.
     Part(Head),
-    /// The end of a full sync: the copy is now complete. Instead of effects it carries the epoch in which the
+    /// The end of a catch-up: the copy is now complete. Instead of effects it carries the epoch in which the
     /// last entry was written, as 8 bytes in little-endian order.
     Last(Head),
     /// The start of a full sync: the replica clears its copy and applies these effects.
     Begin(Head),
+    /// The start of any other catch-up: the replica keeps its keys. Its copy must end with the entry that has the header's number,
+    /// and the epoch that the record carries like [`Record::Last`].
+    Resume(Head),
 }
 
 /// The size of a record's header, in bytes: kind, partition, epoch, sequence, stream, origin, length.
@@ -38,8 +41,12 @@ const RECORD_HEAD: usize = 1 + 1 + 8 + 8 + 8 + 8 + 8;
 
 impl Record {
     /// The record's header.
-    pub(crate) fn head(self) -> Head {
-        let (Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head)) = self;
+    pub fn head(self) -> Head {
+        let (Record::Entry(head)
+        | Record::Begin(head)
+        | Record::Resume(head)
+        | Record::Part(head)
+        | Record::Last(head)) = self;
         head
     }
 
@@ -49,6 +56,7 @@ impl Record {
             Record::Part(head) => (1, head),
             Record::Last(head) => (2, head),
             Record::Begin(head) => (3, head),
+            Record::Resume(head) => (4, head),
         };
         crate::memory::extend_capacity(out, RECORD_HEAD + effects.len());
         let numbers = [head.epoch, head.sequence, head.stream, head.origin, effects.len() as u64];
@@ -74,6 +82,7 @@ impl Record {
             1 => Record::Part(head),
             2 => Record::Last(head),
             3 => Record::Begin(head),
+            4 => Record::Resume(head),
             _ => return None,
         };
         let (effects, rest) = rest.split_at_checked(len)?;

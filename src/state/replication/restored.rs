@@ -25,10 +25,13 @@ pub enum Source {
     Snapshot,
 }
 
-/// Marks a partition whose state comes from disk, and has not been confirmed.
+/// Marks a copy that may be outdated: it comes from disk and has not been confirmed, or it has fallen behind.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restored {
+    /// A copy that has fallen behind in memory counts as a snapshot.
     pub(crate) source: Source,
+    /// Since when the copy is known to be behind, unless it comes from disk.
+    pub(crate) behind_since_ns: Option<u64>,
     /// The databases that were unsharded when its keys were filed.
     pub(crate) sharding: Unsharded,
 }
@@ -105,13 +108,14 @@ impl Description {
 impl Replication {
     /// Advances the sequence number of a primary without replicas, log or followers. Such a primary writes no entries,
     /// so copies from before and after its changes would otherwise seem equal.
-    pub(super) fn count_unnumbered(&mut self) {
+    pub(crate) fn count_unnumbered(&mut self) {
         if self.role == Role::Primary
             && self.replicas.is_empty()
             && self.logged.is_none()
             && self.tail.is_none()
         {
             self.sequence += 1;
+            self.history.advance(self.last_entry());
         }
     }
 

@@ -3,7 +3,7 @@
 //! A replica applies its stream in order, so a large record would delay all records behind it. Instead the replica
 //! builds the value beside its keys, under a number ([`Staged`]), from the effects of `effect/staged.rs`.
 //! Two things are staged: the large arguments of a request, before it runs ([`Argument`]), and the large values of a full
-//! sync (`full_sync/transfer.rs`).
+//! sync (`catch_up/transfer.rs`).
 //!
 //! Invariant: only the replicas that have a staged value can apply an entry which refers to it. Such an entry begins
 //! with a mark. It is never kept for other replicas, and hint holders stand in for a replica only after that replica

@@ -57,13 +57,15 @@ impl Replication {
             effect::write_clear(&mut effects, db);
         }
         if !effects.is_empty() {
+            // A copy that was away all the while still has the keys from before.
+            self.history.forget();
             self.log(Item::Part(partition, &effects));
         }
     }
 
     /// Whether database `db` is part of a move. Replicas then get changes to keys that they may not have yet.
     #[inline]
-    pub(super) fn is_moving(&self, db: usize) -> bool {
+    pub(crate) fn is_moving(&self, db: usize) -> bool {
         self.moving.is_some() && self.unreplicated & bit(db) != 0
     }
 

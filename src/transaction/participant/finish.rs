@@ -187,7 +187,7 @@ impl<'n> Response<'n> {
             is_decided_elsewhere: vote.ballot.decider.is_some(),
         };
         if !vote.ballot.is_ordered {
-            let (mut partition, applies) = self.keep_prepared(id, (number, partition), &change)?;
+            let mut partition = self.keep_prepared(id, (number, partition), &change)?;
             let decision = Decision {
                 partitions: vote.ballot.partitions,
                 record: Some(record),
@@ -200,7 +200,7 @@ impl<'n> Response<'n> {
             // The entry is not urgent: a replica that takes over has the vote, and finds out that the transaction is
             // committed.
             self.replicate((number, &mut partition), Haste::WithNext, |out| {
-                effect::write_finish(out, id, applies);
+                effect::write_finish(out, id, true);
                 decision.write(out, id);
             });
             partition.ledger_mut().decisions.insert(id, decision);
@@ -234,42 +234,30 @@ impl<'n> Response<'n> {
         Some(record)
     }
 
-    /// Makes the prepared `change` of `id` final, and removes its claim. Also returns true if the replicas are to apply
-    /// their copy of the change, and false if they get the keys' new state instead. `None` if the change cannot be
-    /// decoded.
+    /// Makes the prepared `change` of `id` final, and removes its claim. `None` if the change cannot be decoded.
     pub(in crate::transaction) fn keep_prepared(
         &mut self,
         id: TransactionId,
         (number, mut partition): (u8, Guard<'n>),
         change: &PartitionChange,
-    ) -> Option<(Guard<'n>, bool)> {
+    ) -> Option<Guard<'n>> {
         let is_in_place = partition.claim(id).is_some_and(|claim| claim.uncommitted.is_some());
         self.keep(id, (number, &mut partition));
         let is_empty = change.effects.is_empty() && change.events.is_empty();
         if is_in_place || is_empty {
-            return Some((partition, true));
+            return Some(partition);
         }
         // This node has taken the partition over, or has undone the change for a snapshot.
         let state = self.state();
         let mut replayer = Replayer::new(self.state());
         replayer.author =
             Author { node: if id.node == state.cluster.me() { 0 } else { id.node }, client: change.client };
-        let Some(mut partition) =
-            replayer.change(state, self.net.worker().stats(), number, partition, change, &mut self.ready)
-        else {
+        let changed =
+            replayer.change(state, self.net.worker().stats(), number, partition, change, &mut self.ready);
+        if changed.is_none() {
             tracing::error!("a change of another node's transaction cannot be understood");
-            return None;
-        };
-        // A replica in full sync may lack the keys that the change builds on, so it gets their new state.
-        let sends_state = partition.is_syncing();
-        if sends_state {
-            partition.note_states_of(&change.keys);
-            let mut filing = Vec::new();
-            partition.write_filing(&mut filing);
-            partition.write_warm_notes(&mut filing);
-            partition.effect(|out| out.extend(filing));
         }
-        Some((partition, !sends_state))
+        changed
     }
 
     /// Commits what the ordered transaction `id` has done in its turn. It must have been resumed in this partition,

@@ -53,12 +53,12 @@ pub(super) async fn apply(net: &Net, id: TransactionId, partitions: PartitionSet
         let Prepared { change, terms: Terms::TwoPhase { partners, .. } } = &mut **prepared else { continue };
         let change = std::mem::take(change);
         let others: PartitionSet = partners.iter().copied().filter(|other| *other != number).collect();
-        let Some((mut partition, applies)) = response.keep_prepared(id, (number, partition), &change) else {
+        let Some(mut partition) = response.keep_prepared(id, (number, partition), &change) else {
             answer = Answer::Unknown;
             continue;
         };
         let mut effects = Vec::new();
-        effect::write_finish(&mut effects, id, applies);
+        effect::write_finish(&mut effects, id, true);
         // Without a decision, the other partners would take the transaction for aborted.
         if !others.is_empty() {
             let since_ns = response.state().cluster.now_ns();

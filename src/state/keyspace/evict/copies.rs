@@ -23,6 +23,9 @@ const EXCESS_DIVISOR: usize = 4;
 /// While partitions move, a limit may be exceeded by one part in this many before keys are evicted. A copy that is being
 /// replaced is there twice, and one that turns out not to fit has partly arrived.
 const MOVING_DIVISOR: usize = 16;
+/// Copies that are behind are dropped once a limit is exceeded by one part in this many. A full node is always about at its limit,
+/// and would only have to get them again.
+const KEPT_DIVISOR: usize = 8;
 /// A process with so much free memory counts as unlimited, which keeps its acknowledgements empty.
 const AMPLE_BYTES: u64 = 4 << 30;
 
@@ -48,6 +51,8 @@ pub(crate) struct Copies {
     pub(crate) claim: AtomicCell<Claim>,
     /// The claim of those that it gives up when clients need the memory, if it has any.
     pub(crate) giving_way: AtomicCell<Option<Claim>>,
+    /// Whether it has copies that are behind, which give way before any key does.
+    pub(crate) has_kept: AtomicBool,
     /// Whether partitions move, or are about to.
     pub(crate) are_moving: AtomicBool,
     /// By database, the bytes beyond its quota that a cache may take for the copies of other nodes.
@@ -60,9 +65,9 @@ pub(crate) struct Copies {
 
 impl Default for Copies {
     fn default() -> Copies {
-        let (claim, giving_way, are_moving, placed_for, lowered_at) = Default::default();
+        let (claim, giving_way, has_kept, are_moving, placed_for, lowered_at) = Default::default();
         let allowances = std::array::from_fn(|_| AtomicUsize::new(0));
-        Copies { claim, giving_way, are_moving, allowances, placed_for, lowered_at }
+        Copies { claim, giving_way, has_kept, are_moving, allowances, placed_for, lowered_at }
     }
 }
 
@@ -84,8 +89,9 @@ impl Copies {
 pub(super) fn grant_excess(state: &State, scope: Scope) -> usize {
     let (copies, limit) = (&state.eviction.copies, scope.limit(state));
     let moving = if copies.are_moving.load(Relaxed) { limit / MOVING_DIVISOR } else { 0 };
+    let kept = if copies.has_kept.load(Relaxed) { limit / EXCESS_DIVISOR } else { 0 };
     if scope != Scope::Shared {
-        return moving;
+        return moving.max(kept);
     }
     let giving_way = if copies.giving_way.load() == Some(Claim::Free) { limit / EXCESS_DIVISOR } else { 0 };
     let mut lowered = 0;
@@ -95,14 +101,20 @@ pub(super) fn grant_excess(state: &State, scope: Scope) -> usize {
         let at = copies.lowered_at.compare_exchange(0, used, Relaxed, Relaxed).err().unwrap_or(used);
         lowered = (at + at / MOVING_DIVISOR).saturating_sub(limit);
     }
-    moving.max(giving_way).max(lowered)
+    moving.max(kept).max(giving_way).max(lowered)
 }
 
 /// Whether writes go on although `scope` has this `excess` and nothing to evict, as copies are about to give way.
 pub(super) fn give_way_to(state: &State, scope: Scope, excess: usize) -> bool {
-    scope == Scope::Shared
-        && state.eviction.copies.giving_way.load().is_some()
+    let copies = &state.eviction.copies;
+    (copies.has_kept.load(Relaxed) || scope == Scope::Shared && copies.giving_way.load().is_some())
         && excess < scope.limit(state) / EXCESS_DIVISOR
+}
+
+/// Whether copies that are behind have to be dropped for their memory.
+pub(crate) fn must_drop_kept(state: &State) -> bool {
+    crate::memory::is_short()
+        || Scope::all(state).any(|scope| scope.excess(state) > scope.limit(state) / KEPT_DIVISOR)
 }
 
 /// The bytes of the cache with database `db` that cannot be evicted, if it takes so many `bytes`.

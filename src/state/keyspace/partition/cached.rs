@@ -45,19 +45,19 @@ impl Partition {
         let extras = Extras { expires_at: Some(until_ms), ..entry.extras() };
         self.dbs[db].set_extras(h, key, extras, now_ms);
         self.dbs[db].set_default_lifetime(h, key, true);
-        self.cache_effect(db, |out| effect::write_lifetime(out, db, key, until_ms));
+        self.cache_effect(db, key, |out| effect::write_lifetime(out, db, key, until_ms));
     }
 
     /// Keeps the value of an entry that has expired and was just removed, until `until_ms`. The effect precedes that of
     /// the removal.
     pub(crate) fn keep_stale(&mut self, db: usize, entry: Entry, until_ms: i64, now_ms: i64) {
-        self.cache_effect(db, |out| effect::write_keep_stale(out, db, entry.key(), until_ms));
+        self.cache_effect(db, entry.key(), |out| effect::write_keep_stale(out, db, entry.key(), until_ms));
         self.dbs[db].keep_stale(entry, until_ms, now_ms);
     }
 
     /// Gives a key these `remains`, in place of any entry that a dropped write has made. A lock stays.
     pub(crate) fn put_remains(&mut self, db: usize, remains: Entry, now_ms: i64) {
-        self.cache_effect(db, |out| effect::write_remains(out, db, &remains));
+        self.cache_effect(db, remains.key(), |out| effect::write_remains(out, db, &remains));
         let old = self.dbs[db].remove(hash(remains.key()), remains.key());
         if let Some(old) = &old
             && let Some(lock) = old.attachment().lock
@@ -72,7 +72,7 @@ impl Partition {
     /// Removes the remains of `key`.
     pub(crate) fn drop_remains(&mut self, db: usize, key: &[u8]) {
         let old = self.dbs[db].take_remains(hash(key), key);
-        self.cache_effect(db, |out| effect::write_drop_remains(out, db, key));
+        self.cache_effect(db, key, |out| effect::write_drop_remains(out, db, key));
         self.save_remains(db, key, old);
     }
 
@@ -122,8 +122,9 @@ impl Partition {
         }
     }
 
-    /// Writes an effect, unless database `db` has no replicas and no log.
-    pub(super) fn cache_effect(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    /// Writes an effect that changes `key`, unless database `db` has no replicas and no log.
+    pub(super) fn cache_effect(&mut self, db: usize, key: &[u8], write: impl FnOnce(&mut Vec<u8>)) {
+        self.remember(db, key);
         if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db)) {
             write(own.effects());
         }

@@ -52,12 +52,16 @@ impl Partition {
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.save(db, key, old);
         }
-        self.cache_effect(db, |out| effect::write_remove(out, db, key));
+        self.cache_effect(db, key, |out| effect::write_remove(out, db, key));
         true
     }
 
     /// Tells the replicas the version, the tags and the lock of `key`. A replica that lacks the key ignores that.
     pub(crate) fn note_attachment(&mut self, db: usize, key: &[u8]) {
+        self.remember(db, key);
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.attached.push((db, key.into()));
+        }
         if let Some(replication) = &mut self.replication
             && replication.copies(db)
             && let Some(entry) = self.dbs[db].find(hash(key), key)

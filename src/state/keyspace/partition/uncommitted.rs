@@ -1,6 +1,6 @@
 //! The changes that a transaction or script has made to a partition in place, and may yet have to undo.
 //!
-//! Nobody else sees them: other requests wait for the partition's lock or for the locks of the keys, and a full sync waits for
+//! Nobody else sees them: other requests wait for the partition's lock or for the locks of the keys, and a catch-up waits for
 //! the outcome. Watchers, caching clients, subscribers and replicas hear of them once they are committed.
 //!
 //! Invariant: only a primary has uncommitted changes, and those of a distributed transaction never outlive its
@@ -54,6 +54,8 @@ pub(crate) struct Uncommitted {
     saved: HashTable<usize>,
     /// Keys of which something expired. That is not undone, so replicas need their state after a rollback.
     expired: Vec<DbKey>,
+    /// The keys whose version, tags or lock have become an effect. A read may give a version, which the log does not undo.
+    pub(super) attached: Vec<DbKey>,
     /// The keys whose watchers and caching clients are yet to be told.
     changed: Vec<(DbKey, Author)>,
     /// The flags to raise for the watched keys of databases that were cleared or swapped.
@@ -271,6 +273,7 @@ impl Partition {
             log: Vec::new(),
             saved: HashTable::new(),
             expired: Vec::new(),
+            attached: Vec::new(),
             changed: Vec::new(),
             watchers: Vec::new(),
             events: Vec::new(),
@@ -354,6 +357,9 @@ impl Partition {
             "only a primary has uncommitted changes"
         );
         self.commit_pending_writes(state, uncommitted.number, &uncommitted.warm_keys);
+        if uncommitted.owner.is_some() {
+            self.remember_again(&uncommitted);
+        }
         let Uncommitted { log, removed, changed, watchers, events, effects, .. } = *uncommitted;
         removed.into_iter().for_each(|(db, h)| self.dbs[db].count_removal(h));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
@@ -371,6 +377,23 @@ impl Partition {
         effects
     }
 
+    /// Remembers the changes of a distributed transaction under the entry that commits them. Others have been sent since they were made.
+    fn remember_again(&mut self, uncommitted: &Uncommitted) {
+        let Some(own) = &mut self.replication else { return };
+        for undo in &uncommitted.log {
+            match (undo, undo.key()) {
+                (_, Some((db, key))) => own.remember(db, key),
+                (Undo::Remains((db, key), _), _) => own.remember(*db, key),
+                (Undo::Table(_, table), _) if table.holds_nothing() => {}
+                _ => own.history.forget(),
+            }
+        }
+        let others = uncommitted.expired.iter().chain(uncommitted.changed()).chain(&uncommitted.attached);
+        others
+            .filter(|(db, key)| !uncommitted.has_saved(*db, key))
+            .for_each(|(db, key)| own.remember(*db, key));
+    }
+
     /// Undoes the changes of the script or transaction that is running, if there is one.
     pub(crate) fn undo(&mut self) {
         let Some(mut uncommitted) = self.end_undoable() else { return };
@@ -380,12 +403,7 @@ impl Partition {
             let moved = uncommitted.log.iter().filter(|undo| matches!(undo, Undo::Moved(..)));
             uncommitted.expired.extend(moved.filter_map(Undo::key).map(|(db, key)| (db, Box::from(key))));
         }
-        // A full sync has counted the changed keys as sent.
-        let lacking = if self.is_syncing() {
-            uncommitted.keys()
-        } else {
-            uncommitted.expired.iter().map(|(db, key)| (*db, key.to_vec())).collect()
-        };
+        let lacking = Vec::from_iter(uncommitted.expired.iter().map(|(db, key)| (*db, key.to_vec())));
         let now_ms = unix_ms();
         let mut undone: HashSet<u32> =
             uncommitted.log.iter().filter_map(Undo::key).map(|(_, key)| hash(key)).collect();

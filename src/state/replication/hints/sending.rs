@@ -234,7 +234,11 @@ mod tests {
     fn nothing_rests_on_hint_holders_while_an_in_sync_replica_is_filled() {
         let stream = ReplicationStream::new(2, 7);
         let mut primary = Replication::new(Role::Primary, 1);
-        primary.attach_empty(0, Arc::clone(&stream), 0, &[], 1);
+        primary.attach(Arc::clone(&stream), 0);
+        // This entry stands for the last part of a catch-up.
+        primary.replicas[0].in_sync = false;
+        primary.effects().extend(b"part");
+        primary.commit(0);
         stream.keep(1);
         primary.replicas[0].count_in_sync();
         assert!(!stream.is_safe(1));

@@ -71,21 +71,28 @@ impl Drop for Argument {
 }
 
 impl Replication {
+    /// The replicas that are sent entries.
+    #[inline]
+    fn following(&self) -> impl Iterator<Item = &crate::state::replication::ReplicaLink> {
+        self.replicas.iter().filter(|replica| !replica.is_syncing())
+    }
+
     /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all are connected.
     pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Long>) -> Option<Arc<Argument>> {
-        if self.replicas.is_empty() || self.replicas.iter().any(|replica| !replica.lane().is_connected()) {
+        if self.following().next().is_none() || self.following().any(|replica| !replica.lane().is_connected())
+        {
             return None;
         }
         let head = |stream| Head { partition, epoch: self.epoch, sequence: 0, stream, origin: 0 };
         let streams =
-            self.replicas.iter().map(|replica| (Arc::clone(replica.lane()), head(replica.stream.number)));
+            self.following().map(|replica| (Arc::clone(replica.lane()), head(replica.stream.number)));
         let argument = Arc::new(Argument {
             number: unique_number(),
             bytes,
             streams: streams.collect(),
             is_sent: AtomicBool::new(false),
         });
-        for replica in &mut self.replicas {
+        for replica in self.replicas.iter_mut().filter(|replica| !replica.is_syncing()) {
             replica.lane().begin_staging(argument.bytes.len());
             replica.staged.retain(|earlier| earlier.strong_count() > 0);
             replica.staged.push(Arc::downgrade(&argument));
@@ -96,12 +103,12 @@ impl Replication {
     /// The arguments of `len` bytes that have been sent in full to all replicas.
     fn find_staged(&self, len: usize) -> impl Iterator<Item = Arc<Argument>> {
         // A transaction's recorded effects are applied later, when the argument may have been released.
-        let candidates: &[Weak<Argument>] = match self.replicas.first() {
+        let candidates: &[Weak<Argument>] = match self.following().next() {
             Some(first) if is_worth_staging(len) && !self.is_recording => &first.staged,
             _ => &[],
         };
         let is_at_all_replicas = |argument: &&Weak<Argument>| {
-            self.replicas.iter().all(|replica| replica.staged.iter().any(|staged| staged.ptr_eq(argument)))
+            self.following().all(|replica| replica.staged.iter().any(|staged| staged.ptr_eq(argument)))
         };
         candidates
             .iter()
@@ -110,9 +117,12 @@ impl Replication {
             .filter(move |argument| argument.bytes.len() == len && argument.is_sent.load(Ordering::Acquire))
     }
 
-    /// Whether `entry` is a string that is likely to be staged.
-    pub(crate) fn may_refer_to(&self, entry: &Entry) -> bool {
-        matches!(entry.value(), ValueRef::Shared(text) if self.find_staged(text.len()).next().is_some())
+    /// Whether a key that has changed in `dbs` has a string that is likely to be staged.
+    #[cold]
+    pub(crate) fn may_refer_to_changed(&self, dbs: &crate::state::keyspace::partition::Dbs) -> bool {
+        let mut entries =
+            self.changed().iter().filter_map(|(db, key)| dbs[*db].find(crate::store::hasher::hash(key), key));
+        entries.any(|entry| matches!(entry.value(), ValueRef::Shared(text) if self.find_staged(text.len()).next().is_some()))
     }
 
     /// The number under which `bytes` are staged at all replicas, if they are. The argument then stays staged until the
@@ -168,8 +178,8 @@ impl Replication {
     /// Whether any argument is being staged.
     #[inline]
     pub(crate) fn has_staged(&self) -> bool {
-        self.replicas
-            .first()
+        self.following()
+            .next()
             .is_some_and(|first| first.staged.iter().any(|argument| argument.strong_count() > 0))
     }
 }

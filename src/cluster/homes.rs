@@ -1,0 +1,59 @@
+//! The *homes* of each partition: the nodes that have a copy in sync, or have had one and are to get it back.
+//!
+//! The map forgets a copy as soon as it falls behind. This record lets the plan wait for its node and return the partition there,
+//! and tells that node to keep what it has. The leader stores it under [`Key::Homes`], in one change with each step of the plan.
+//! It is only advice: a record that is missing or outdated costs copying, and never data.
+
+use super::key::Key;
+use super::metadata::{Change, Metadata, NodeId};
+use super::{absence, disks};
+
+/// The homes of all partitions, each with the oldest first. So the nodes that stand in for others come last.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Homes(Vec<Vec<NodeId>>);
+
+/// The nodes, and the homes as indexes into them.
+type Stored = (Vec<NodeId>, Vec<Vec<usize>>);
+
+impl Homes {
+    pub(crate) fn of(map: &Metadata) -> Homes {
+        let (nodes, homes): Stored = map.decoded(Key::Homes).unwrap_or_default();
+        Homes(
+            homes
+                .iter()
+                .map(|indexes| indexes.iter().filter_map(|at| nodes.get(*at)).copied().collect())
+                .collect(),
+        )
+    }
+
+    pub(crate) fn get(&self, partition: u8) -> &[NodeId] {
+        self.0.get(usize::from(partition)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The change that brings the record up to date with `planned`, the map after a step of the plan; `None` if it is so already.
+    pub(super) fn update(&self, planned: &Metadata) -> Option<Change> {
+        let nodes = absence::holders(planned);
+        let present = Vec::from_iter(disks::writers(planned));
+        let mut next = Homes(Vec::new());
+        for (partition, assignment) in planned.numbered() {
+            // If the plan could have given a node its copy back, it has had a reason not to.
+            let is_passed_over = |node: &NodeId| {
+                present.contains(node) && planned.is_served(assignment) && !assignment.involves(*node)
+            };
+            let homes = next.0.push_mut(Vec::new());
+            for node in self.get(partition).iter().chain(&assignment.in_sync) {
+                if nodes.contains(node) && !is_passed_over(node) && !homes.contains(node) {
+                    homes.push(*node);
+                }
+            }
+        }
+        if next == *self {
+            return None;
+        }
+        let indexes = |homes: &Vec<NodeId>| {
+            homes.iter().filter_map(|home| nodes.iter().position(|node| node == home)).collect()
+        };
+        let stored: Stored = (nodes.clone(), next.0.iter().map(indexes).collect());
+        Some(Change::Set(vec![Key::Homes.entry(postcard::to_stdvec(&stored).ok())]))
+    }
+}

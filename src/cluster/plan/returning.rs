@@ -1,0 +1,63 @@
+//! The plan for nodes that are away: their copies are not made elsewhere at once, and they get their own partitions back.
+
+use super::{Planner, add};
+use crate::cluster::capacity::Capacity;
+use crate::cluster::metadata::{Assignment, Change, NodeId};
+
+impl Planner<'_> {
+    /// The number of copies of `partition` that nodes have or are being given, without those on nodes that are away.
+    fn present_copies(&self, partition: u8) -> usize {
+        self.writers
+            .iter()
+            .filter(|node| self.next.partitions[usize::from(partition)].involves(**node))
+            .count()
+    }
+
+    /// Whether `partition` lacks copies, but only those of nodes that are still waited for.
+    pub(super) fn waits(&self, partition: u8) -> bool {
+        let awaited = self.homes.get(partition).iter().filter(|node| self.awaited.contains(node)).count();
+        let present = self.present_copies(partition);
+        // A node that stops must not take the last copy with it.
+        (1..self.next.copies).contains(&present) && present + awaited >= self.next.copies
+    }
+
+    /// Whether `node` got its copy of `partition` when that had as many homes as copies.
+    pub(super) fn stands_in(&self, partition: u8, node: NodeId) -> bool {
+        let homes = self.homes.get(partition);
+        homes.get(..self.next.copies).is_some_and(|first| !first.contains(&node))
+    }
+
+    /// Returns partitions to their homes, and gives up the rebuilds that this makes needless. Catching up is quick, so a node
+    /// gets all its partitions at once.
+    pub(super) fn give_back(&mut self) {
+        let nodes = self.nodes();
+        let wanted = self.next.copies.min(nodes.len());
+        let (mut load, share) = self.weighed(&nodes, wanted, Assignment::involves);
+        let is_limited = Capacity::is_any_limited(&self.next, nodes.iter().copied());
+        for partition in self.numbers() {
+            for node in self.homes.get(partition).iter().copied().filter(|node| nodes.contains(node)) {
+                let assignment = &self.next.partitions[usize::from(partition)];
+                // Its share may have shrunk meanwhile.
+                let has_room = load[&node] < share + 2 || (!is_limited && assignment.in_sync.len() < wanted);
+                if assignment.involves(node)
+                    || !self.next.is_served(assignment)
+                    || !has_room
+                    || !self.may_fit(partition, node)
+                {
+                    continue;
+                }
+                let epoch = assignment.epoch;
+                let rebuild = assignment
+                    .joining
+                    .iter()
+                    .copied()
+                    .rfind(|other| !self.homes.get(partition).contains(other));
+                if let Some(node) = rebuild.filter(|_| self.present_copies(partition) >= wanted) {
+                    self.change(Change::DropCopy { partition, epoch, node });
+                }
+                self.change(Change::AddCopy { partition, epoch, node });
+                add(&mut load, node);
+            }
+        }
+    }
+}

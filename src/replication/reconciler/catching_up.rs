@@ -1,0 +1,257 @@
+//! Schedules the catch-ups of this node's replicas (`state/replication/catch_up.rs`).
+//!
+//! A node is asked about all its copies in one batch, so a short absence takes a few round trips in all. Comparisons take memory, so
+//! only a few run at a time. Parts are sent at the [pace](super::pace) of their lane: first for the copies that lack little, and then
+//! for one full sync after the other.
+
+use super::room::is_last_copy;
+use super::{ACK_TIMEOUT_NS, Action, Finished, Reconciler};
+use crate::cluster::metadata::{Metadata, NodeId};
+use crate::ordered::{ColdSort, VecMap, VecSet};
+use crate::state::State;
+use crate::state::cluster::syncs::Left;
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::Role;
+use crate::state::replication::catch_up::{Answer, CatchUp, Query};
+
+/// How many copies of one node are compared at a time. They share their round trips.
+const COMPARISONS_PER_NODE: usize = 8;
+/// The slices of surveys that one [`Reconciler::look`] does for each node. New maps wait meanwhile.
+const SLICES_PER_LOOK: usize = 32;
+
+/// The batches of queries to other nodes.
+#[derive(Default)]
+pub(super) struct Queries {
+    in_flight: VecSet<NodeId>,
+    /// Since when all batches to a node have failed.
+    failing_since_ns: VecMap<NodeId, u64>,
+}
+
+/// A catch-up that is under way. They are worked on in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Task {
+    is_full: bool,
+    /// False once the catch-up is comparing or sending.
+    awaits_turn: bool,
+    is_served: bool,
+    /// The partition's rank by urgency.
+    rank: usize,
+    number: u8,
+}
+
+impl Reconciler {
+    /// Attaches the joining nodes of a partition, and records those that have caught up. `finished` has the copies that had caught
+    /// up at the last call; they still count if they are still attached.
+    pub(super) fn attach_joining(
+        &mut self,
+        state: &State,
+        map: &Metadata,
+        number: u8,
+        now_ns: u64,
+        finished: &Finished,
+    ) {
+        let assignment = &map.partitions[usize::from(number)];
+        for node in &assignment.joining {
+            let copy = (number, assignment.period(), *node);
+            let stream = self.stream(state, *node, now_ns);
+            // A script may hold the partition for long, and waiting would hold up the work on all others.
+            let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
+            if stream.is_broken()
+                || self.check_shortage(&mut partition, number, *node, is_last_copy(map, assignment))
+            {
+                continue;
+            }
+            let Some(replication) = &mut partition.replication else { continue };
+            if replication.role != Role::Primary || replication.epoch != assignment.epoch {
+                continue;
+            }
+            match replication.replica(*node) {
+                // From now on replies wait for this replica, so it may be counted as in sync.
+                Some(replica)
+                    if replica.has_caught_up() || (replica.in_sync && finished.contains_key(&copy)) =>
+                {
+                    replica.count_in_sync();
+                    self.reported.insert(copy);
+                    self.finished.insert(copy, finished.get(&copy).map_or(now_ns, |since_ns| *since_ns));
+                }
+                Some(_) => {}
+                None => {
+                    debug_assert!(
+                        !self.reported.contains(&copy),
+                        "a promotion attaches the replicas that may count as in sync"
+                    );
+                    replication.attach_to_catch_up(number, stream, assignment.given_up, map.version);
+                }
+            }
+        }
+    }
+
+    /// Takes the next steps of all catch-ups in the partitions that are `led` here, the most urgent first.
+    pub(super) fn continue_catch_ups(
+        &mut self,
+        state: &State,
+        map: &Metadata,
+        led: impl Iterator<Item = u8>,
+        now_ns: u64,
+    ) {
+        let mut all = VecMap::<NodeId, Vec<Task>>::new();
+        for (rank, number) in led.enumerate() {
+            let is_served = !self.promoting.contains_key(&number);
+            if is_served && map.partitions[usize::from(number)].joining.is_empty() {
+                continue;
+            }
+            let Some(partition) = state.keyspace.enter_unless_scripted(number) else { continue };
+            for replica in partition.replication.iter().flat_map(|own| &own.replicas) {
+                let Some(catch_up) = replica.catch_up.as_ref().filter(|_| !replica.stream.is_broken()) else {
+                    continue;
+                };
+                let awaits_turn = !catch_up.is_comparing() && !catch_up.has_begun();
+                let task = Task { is_full: catch_up.cause().is_some(), awaits_turn, is_served, rank, number };
+                all.entry(replica.stream.node).or_default().push(task);
+            }
+        }
+        self.queries.failing_since_ns.retain(|node, _| all.contains_key(node));
+        let mut left = VecMap::new();
+        for (node, mut tasks) in all {
+            tasks.cold_sort();
+            compare(state, node, &tasks);
+            // A promotion sends its parts itself, as fast as it can.
+            for task in tasks.iter().filter(|task| task.is_served) {
+                let is_last = is_last_copy(map, &map.partitions[usize::from(task.number)]);
+                if !self.send_parts(state, task.number, node, is_last, now_ns) && task.is_full {
+                    break;
+                }
+            }
+            left.extend(self.ask(state, node, &tasks).map(|of_node| (node, of_node)));
+        }
+        self.is_catching_up = !left.is_empty();
+        state.cluster.syncs.lock().left = left;
+    }
+
+    /// Sends `node` as many parts of a partition as the pace allows; returns whether the last one has been sent.
+    fn send_parts(&mut self, state: &State, number: u8, node: NodeId, is_last: bool, now_ns: u64) -> bool {
+        while let Some(mut partition) = state.keyspace.enter_unless_scripted(number) {
+            let Some(catch_up) = partition.catch_up(node) else { return true };
+            let Some(pace) = self.streams.get_mut(&node).and_then(|progress| progress.pace_of(&partition))
+            else {
+                break;
+            };
+            if !catch_up.is_ready()
+                || !pace.has_room(now_ns)
+                || partition.lacks_room(node, is_last).is_some()
+                || !partition.ask_for_rest(state.cluster.now_ns())
+            {
+                break;
+            }
+            if let Some((end, bytes @ 1..)) = send_part(state, &mut partition, number, node, pace.part()) {
+                pace.sent(end, bytes, now_ns);
+                self.copied_bytes += bytes as u64;
+            }
+        }
+        false
+    }
+
+    /// Sends `node` the queries of its `tasks`, unless it has yet to answer earlier ones. Returns what is left to do, if anything.
+    fn ask(&mut self, state: &State, node: NodeId, tasks: &[Task]) -> Option<Left> {
+        let mut queries = Vec::new();
+        let mut left: Option<Left> = None;
+        for Task { number, .. } in tasks {
+            let Some(partition) = state.keyspace.enter_unless_scripted(*number) else { continue };
+            let Some(catch_up) = partition.catch_up(node) else { continue };
+            let left = left.get_or_insert_default();
+            left.keys += catch_up.keys_left(&partition.dbs);
+            match catch_up.cause() {
+                Some(cause) => left.full[cause as usize] += 1,
+                None if catch_up.is_ready() => left.catching_up += 1,
+                None => left.comparing += 1,
+            }
+            if !self.queries.in_flight.contains(&node) {
+                queries.extend(partition.replication.as_ref().and_then(|own| own.query(*number, node)));
+            }
+        }
+        if !queries.is_empty() {
+            self.queries.in_flight.insert(node);
+            self.actions.push(Action::Query { node, queries });
+        }
+        left
+    }
+
+    /// Takes the `answers` of `node` to an [`Action::Query`]; `None` if it has not answered.
+    pub fn told_answers(
+        &mut self,
+        state: &State,
+        node: NodeId,
+        queries: &[Query],
+        answers: Option<Vec<Answer>>,
+        now_ns: u64,
+    ) -> Vec<Action> {
+        self.queries.in_flight.remove(&node);
+        let Some(answers) = answers else {
+            let since_ns = *self.queries.failing_since_ns.entry(node).or_insert(now_ns);
+            if now_ns - since_ns > state.cluster.stretched_ns(ACK_TIMEOUT_NS)
+                && let Some(progress) = self.streams.get(&node)
+            {
+                tracing::warn!("node {} does not say what its copies lack", state.cluster.map().name(node));
+                progress.stream.break_off();
+            }
+            return Vec::new();
+        };
+        self.queries.failing_since_ns.remove(&node);
+        let bytes = postcard::experimental::serialized_size(&(queries, &answers)).unwrap_or(0) as u64;
+        state.cluster.syncs.lock().bytes += bytes;
+        if answers.iter().all(|answer| *answer == Answer::Later) {
+            return Vec::new();
+        }
+        self.copied_bytes += bytes;
+        for (query, answer) in queries.iter().zip(answers) {
+            if let Some(mut partition) = state.keyspace.enter_unless_scripted(query.partition) {
+                partition.take_answer(node, query, answer);
+            }
+        }
+        self.look(state, now_ns)
+    }
+}
+
+/// Computes checksums for the first of the `tasks` that need a comparison with `node`.
+fn compare(state: &State, node: NodeId, tasks: &[Task]) {
+    let enter = |task: &Task| {
+        let partition = state.keyspace.enter_unless_scripted(task.number)?;
+        partition.catch_up(node).is_some_and(CatchUp::needs_comparison).then_some(partition)
+    };
+    let mut slices = 0;
+    for task in tasks.iter().filter(|task| !task.is_full && enter(task).is_some()).take(COMPARISONS_PER_NODE)
+    {
+        while slices < SLICES_PER_LOOK
+            && let Some(mut partition) = enter(task)
+            && partition.ask_for_rest(state.cluster.now_ns())
+        {
+            if !partition.catch_up(node).is_some_and(CatchUp::is_comparing) {
+                state.cluster.syncs.lock().comparisons += 1;
+            }
+            if !partition.continue_comparison(node) {
+                break;
+            }
+            slices += 1;
+        }
+    }
+}
+
+/// [`Partition::continue_catch_up`], which also counts the part and a catch-up that ends with it.
+pub(super) fn send_part(
+    state: &State,
+    partition: &mut Partition,
+    number: u8,
+    node: NodeId,
+    size: usize,
+) -> Option<(u64, usize)> {
+    let cause = partition.catch_up(node)?.cause();
+    let (end, bytes) = partition.continue_catch_up(number, node, size)?;
+    let mut syncs = state.cluster.syncs.lock();
+    syncs.bytes += bytes as u64;
+    match cause {
+        _ if partition.catch_up(node).is_some() => {}
+        Some(cause) => syncs.full_syncs[cause as usize] += 1,
+        None => syncs.catch_ups += 1,
+    }
+    Some((end, bytes))
+}

@@ -1,0 +1,291 @@
+//! Catching up: a primary makes another node's copy equal to its own, by sending the present state of the keys that differ.
+//!
+//! | stage | what happens | file |
+//! |---|---|---|
+//! | asking | the replica says where its copy ends. If both histories reach back to a common entry, they name the keys | `history.rs` |
+//! | comparing | otherwise both nodes compute checksums, and narrow down where these differ | `catch_up/comparing.rs` |
+//! | sending | the keys are sent in parts, and then those that have changed meanwhile | `catch_up/sending.rs` |
+//!
+//! A *full sync* is the catch-up of an empty copy, in which all keys differ. The partition is served throughout, and the replica gets
+//! no entries until the last part. Its side is in `catch_up/receiving.rs`.
+
+mod comparing;
+mod large;
+mod messages;
+mod receiving;
+mod sending;
+mod survey;
+mod transfer;
+
+pub use messages::{Answer, Cause, Query};
+pub use receiving::answer;
+pub(crate) use receiving::{Attempt, Incoming};
+pub(crate) use sending::PART_BYTES;
+
+use super::exported::Exported;
+use super::recent::EntryId;
+use super::{Head, Record, ReplicaLink, Replication, ReplicationStream};
+use crate::cluster::metadata::NodeId;
+use crate::state::caches::bit;
+use crate::state::keyspace::partition::{Dbs, Partition};
+use crate::store::db::Db;
+use crate::store::table::Keyed;
+use comparing::Comparison;
+use messages::Ask;
+use sending::Sending;
+use std::sync::Arc;
+
+/// If more keys than this are flushed or swapped during a catch-up, it starts over. Naming them would hold the lock for too long.
+const MAX_NAMED_AT_ONCE: usize = 1 << 16;
+
+/// The progress of one replica's catch-up, at the primary.
+pub(crate) struct CatchUp {
+    /// The version of the map under which it was started.
+    version: u64,
+    stage: Stage,
+}
+
+enum Stage {
+    Asking,
+    /// The copy, which ends with this entry, waits for its turn to be compared.
+    Waiting(EntryId),
+    Comparing(EntryId, Box<Comparison>),
+    Sending(Box<Sending>),
+}
+
+impl CatchUp {
+    /// Records that `key` has changed.
+    #[cold]
+    pub(super) fn note(&mut self, db: usize, key: &[u8]) {
+        match &mut self.stage {
+            Stage::Asking | Stage::Waiting(_) => {}
+            Stage::Comparing(_, comparison) => _ = comparison.differing.insert((db, key.into())),
+            Stage::Sending(sending) => sending.note(db, key),
+        }
+    }
+
+    fn sending(&self) -> Option<&Sending> {
+        if let Stage::Sending(sending) = &self.stage { Some(sending) } else { None }
+    }
+
+    /// Whether it is known which keys to send.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.sending().is_some()
+    }
+
+    /// Whether the replica has been told that parts follow.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.sending().is_some_and(|sending| sending.has_begun)
+    }
+
+    /// Why this is a full sync, if it is one.
+    pub(crate) fn cause(&self) -> Option<Cause> {
+        self.sending()?.base.err()
+    }
+
+    /// Whether the copies are being compared, or wait for that.
+    pub(crate) fn needs_comparison(&self) -> bool {
+        matches!(self.stage, Stage::Waiting(_) | Stage::Comparing(..))
+    }
+
+    pub(crate) fn is_comparing(&self) -> bool {
+        matches!(self.stage, Stage::Comparing(..))
+    }
+
+    /// About how many keys are known to be left to send.
+    pub(crate) fn keys_left(&self, dbs: &Dbs) -> usize {
+        self.sending().map_or(0, |sending| sending.keys_left(dbs))
+    }
+
+    /// The memory that the next large value takes, in bytes.
+    pub(crate) fn next_large_bytes(&self, dbs: &Dbs) -> usize {
+        self.sending().map_or(0, |sending| sending.large.next_bytes(dbs))
+    }
+
+    fn make_full(&mut self, cause: Cause) {
+        self.stage = Stage::Sending(Box::new(Sending::everything(cause)));
+    }
+
+    /// Goes on to sending if a comparison has ended.
+    fn conclude(&mut self) {
+        let Stage::Comparing(last, comparison) = &mut self.stage else { return };
+        if comparison.is_done() {
+            self.stage =
+                Stage::Sending(Box::new(Sending::keys(*last, std::mem::take(&mut comparison.differing))));
+        } else if comparison.is_futile() {
+            self.make_full(Cause::MostlyChanged);
+        }
+    }
+}
+
+impl Replication {
+    /// Attaches a replica that has to catch up, as the map of `version` says. For `begun`, see [`Replication::attach`].
+    pub fn attach_to_catch_up(
+        &mut self,
+        partition: u8,
+        stream: Arc<ReplicationStream>,
+        begun: u64,
+        version: u64,
+    ) {
+        self.count_unnumbered();
+        self.detach(stream.node);
+        self.replicas.push(ReplicaLink::behind(
+            partition,
+            stream,
+            begun,
+            CatchUp { version, stage: Stage::Asking },
+        ));
+    }
+
+    /// What to ask `node` next. The query stays the same until it is answered.
+    pub(crate) fn query(&self, partition: u8, node: NodeId) -> Option<Query> {
+        let replica = self.replicas.iter().find(|replica| replica.stream.node == node)?;
+        let catch_up = replica.catch_up.as_ref()?;
+        let ask = match &catch_up.stage {
+            Stage::Asking => Ask::History(self.history.spans()),
+            Stage::Comparing(_, comparison) => comparison.ask()?,
+            Stage::Waiting(_) | Stage::Sending(_) => return None,
+        };
+        let attempt = Attempt { stream: replica.stream.number, version: catch_up.version };
+        Some(Query { partition, epoch: self.epoch, attempt, ask })
+    }
+}
+
+impl Partition {
+    /// The catch-up of the replica on `node`, if there is one.
+    pub(crate) fn catch_up(&self, node: NodeId) -> Option<&CatchUp> {
+        self.replication
+            .as_ref()?
+            .replicas
+            .iter()
+            .find(|replica| replica.stream.node == node)?
+            .catch_up
+            .as_ref()
+    }
+
+    /// Takes the `answer` of `node`, unless `query` was for an earlier catch-up.
+    pub(crate) fn take_answer(&mut self, node: NodeId, query: &Query, answer: Answer) {
+        let Some(own) = self.replication.as_deref_mut().filter(|own| own.epoch == query.epoch) else {
+            return;
+        };
+        let is_asked = |replica: &&mut ReplicaLink| {
+            (replica.stream.node, replica.stream.number) == (node, query.attempt.stream)
+        };
+        let catch_up = own.replicas.iter_mut().find(is_asked).and_then(|replica| replica.catch_up.as_mut());
+        let Some(catch_up) = catch_up.filter(|catch_up| catch_up.version == query.attempt.version) else {
+            return;
+        };
+        match (&mut catch_up.stage, answer) {
+            (Stage::Sending(_), _) | (_, Answer::Later) => {}
+            (_, Answer::Full(cause)) => catch_up.make_full(cause),
+            (Stage::Asking, Answer::History { last, common, keys }) => {
+                catch_up.stage = match common.and_then(|common| own.history.changed_after(common)) {
+                    Some(mut changed) => {
+                        changed.extend(keys);
+                        Stage::Sending(Box::new(Sending::keys(last, changed)))
+                    }
+                    None => Stage::Waiting(last),
+                };
+            }
+            (Stage::Comparing(_, comparison), answer) => {
+                comparison.take(answer, &self.dbs);
+                catch_up.conclude();
+            }
+            (Stage::Asking | Stage::Waiting(_), _) => {}
+        }
+    }
+
+    /// Begins or continues the comparison with the copy on `node`. Returns whether there were checksums to compute.
+    pub(crate) fn continue_comparison(&mut self, node: NodeId) -> bool {
+        debug_assert!(!self.is_dirty(), "a checksum would include uncommitted changes");
+        let Some(own) = self.replication.as_deref_mut() else { return false };
+        let skipped = own.unreplicated;
+        let Some(catch_up) = own.replica(node).and_then(|replica| replica.catch_up.as_mut()) else {
+            return false;
+        };
+        if let Stage::Waiting(last) = catch_up.stage {
+            catch_up.stage = Stage::Comparing(last, Box::new(Comparison::new(fastrand::u64(..), skipped)));
+        }
+        let Stage::Comparing(_, comparison) = &mut catch_up.stage else { return false };
+        let has_worked = comparison.survey_more(&self.dbs);
+        catch_up.conclude();
+        has_worked
+    }
+
+    /// Sends `node` the next record of its catch-up: the first, which is empty, or a part of about `size` bytes. Returns the
+    /// record's end in its lane, and the part's length; `None` if nothing can be sent. `number` is the partition's own.
+    pub(crate) fn continue_catch_up(
+        &mut self,
+        number: u8,
+        node: NodeId,
+        size: usize,
+    ) -> Option<(u64, usize)> {
+        debug_assert!(!self.is_dirty(), "a catch-up would send uncommitted changes");
+        let own = self.replication.as_deref_mut()?;
+        let Replication { epoch, sequence, made_in, unreplicated, .. } = *own;
+        let replica = own.replica(node)?;
+        let CatchUp { version, stage: Stage::Sending(sending) } = replica.catch_up.as_mut()? else {
+            return None;
+        };
+        let head =
+            Head { partition: number, epoch, sequence, stream: replica.stream.number, origin: *version };
+        if !std::mem::replace(&mut sending.has_begun, true) {
+            match sending.base {
+                Ok(base) => replica.append(
+                    &Record::Resume(Head { sequence: base.sequence, ..head }),
+                    &base.epoch.to_le_bytes(),
+                ),
+                Err(_) => replica.append(&Record::Begin(head), &[]),
+            }
+            replica.first = replica.last;
+            return Some((replica.last, 0));
+        }
+        let mut part = Vec::with_capacity(size + size / 4);
+        let is_last = sending.next_part(&mut self.dbs, unreplicated, size, &mut part);
+        if is_last {
+            self.write_all_but_keys(&mut part);
+        }
+        let replica = self.replication.as_mut()?.replica(node)?;
+        replica.append(&Record::Part(head), &part);
+        if is_last {
+            replica.append(&Record::Last(head), &made_in.to_le_bytes());
+            replica.sync_end = replica.last;
+            replica.catch_up = None;
+        }
+        Some((replica.last, part.len()))
+    }
+
+    /// Writes what a copy has besides its keys. That is little and short-lived, so it is always sent whole.
+    fn write_all_but_keys(&self, out: &mut Vec<u8>) {
+        out.append(&mut self.ledger_effects());
+        if let Some(own) = &self.replication {
+            own.completions.write_all(out);
+            own.write_notices(out);
+            if own.is_followed() {
+                Exported::Followed.write(out);
+            }
+        }
+    }
+
+    /// [`Replication::remember`] in database `db` for all keys that are in `source` now, which is about to be flushed or swapped.
+    pub(crate) fn remember_all(&mut self, db: usize, source: usize) {
+        let keys = &self.dbs[source];
+        let Some(own) = self.replication.as_deref_mut().filter(|own| own.unreplicated & bit(db) == 0) else {
+            return;
+        };
+        if keys.holds_nothing() {
+            return;
+        }
+        own.history.forget();
+        let tables = || [Some(keys), keys.remains()].into_iter().flatten();
+        for catch_up in own.replicas.iter_mut().filter_map(|replica| replica.catch_up.as_mut()) {
+            match catch_up.stage {
+                Stage::Asking | Stage::Waiting(_) => {}
+                _ if tables().map(Db::len).sum::<usize>() > MAX_NAMED_AT_ONCE => {
+                    catch_up.make_full(catch_up.cause().unwrap_or(Cause::MostlyChanged));
+                }
+                _ => tables().flat_map(Db::iter).for_each(|entry| catch_up.note(db, entry.key())),
+            }
+        }
+    }
+}

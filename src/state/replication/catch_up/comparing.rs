@@ -1,0 +1,177 @@
+//! Finds the keys in which two copies differ, without any history.
+//!
+//! Both nodes make a [`Survey`]. The primary asks for the sum of all checksums, and then splits each range that differs in four, as
+//! in a Merkle tree, until the range has at most one key on either side. Equal copies cost a few bytes, and a key that differs about
+//! a hundred.
+//!
+//! The replica's copy stands still meanwhile, but the primary's does not. So every key that changes counts as differing.
+
+use super::messages::{Answer, Ask};
+use super::survey::{Range, Short, Summary, Survey, lengthen, shorten};
+use crate::state::keyspace::partition::{DbKey, Dbs};
+use std::collections::{BTreeSet, VecDeque};
+
+/// The most ranges of either kind in one query.
+const RANGES_PER_QUERY: usize = 512;
+/// An answer ends with the key that brings its names to this many bytes.
+const NAME_BYTES: usize = 32 << 10;
+/// About how many bytes it takes to split one range.
+const SPLIT_BYTES: usize = 20;
+/// A comparison may always take this many bytes, and one part in this many of a full sync.
+const FREE_BYTES: usize = 512;
+const FREE_DIVISOR: usize = 12;
+
+/// A comparison, at the primary.
+pub(super) struct Comparison {
+    survey: Survey,
+    /// The summary of the replica's copy, once it has answered.
+    total: Option<Summary>,
+    /// The ranges to split, each with the replica's sum. Their numbers ascend.
+    splits: VecDeque<(Range, u64)>,
+    /// The ranges in which the replica has one key, which differs. Their numbers ascend.
+    singles: VecDeque<Range>,
+    /// The keys that are known to differ.
+    pub(super) differing: BTreeSet<DbKey>,
+    /// The number of keys that are known to be equal.
+    equal: usize,
+    spent_bytes: usize,
+}
+
+impl Comparison {
+    pub(super) fn new(seed: u64, skipped: u64) -> Comparison {
+        Comparison {
+            survey: Survey::new(seed, skipped),
+            total: None,
+            splits: VecDeque::new(),
+            singles: VecDeque::new(),
+            differing: BTreeSet::new(),
+            equal: 0,
+            spent_bytes: 0,
+        }
+    }
+
+    /// Does one slice of this node's survey; returns false if that was done already.
+    pub(super) fn survey_more(&mut self, dbs: &Dbs) -> bool {
+        if self.survey.is_done() {
+            return false;
+        }
+        self.survey.advance(dbs);
+        self.compare_totals(dbs);
+        true
+    }
+
+    /// Starts at the root, if both surveys are done.
+    fn compare_totals(&mut self, dbs: &Dbs) {
+        if let Some(total) = self.total.filter(|_| self.survey.is_done()) {
+            self.compare(Range::ALL, total, dbs);
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.survey.is_done() && self.total.is_some() && self.splits.is_empty() && self.singles.is_empty()
+    }
+
+    /// Whether it has cost a good part of a full sync, and has found few keys that need not be sent.
+    pub(super) fn is_futile(&self) -> bool {
+        self.spent_bytes > FREE_BYTES + self.survey.bytes / FREE_DIVISOR
+            && self.equal <= self.survey.total.count / 8
+    }
+
+    /// What to ask the replica; `None` while only this node has work to do.
+    pub(super) fn ask(&self) -> Option<Ask> {
+        if self.total.is_none() {
+            return Some(Ask::Total { seed: self.survey.seed, skipped: self.survey.skipped });
+        }
+        let own_name = |range: &Range| self.survey.items(*range).next().map(|item| shorten(item.name));
+        self.survey.is_done().then(|| Ask::Ranges {
+            splits: distances(self.splits.iter().map(|(range, _)| *range)).collect(),
+            singles: distances(self.singles.iter().copied()).zip(self.singles.iter().map(own_name)).collect(),
+        })
+    }
+
+    /// Takes the answer to [`Comparison::ask`].
+    pub(super) fn take(&mut self, answer: Answer, dbs: &Dbs) {
+        match answer {
+            Answer::Total(total) if self.total.is_none() => {
+                self.total = Some(total);
+                self.compare_totals(dbs);
+            }
+            Answer::Ranges { splits, singles } => {
+                self.singles.drain(..singles.len().min(self.singles.len()));
+                self.differing.extend(singles.into_iter().flatten());
+                for (counts, sums) in splits {
+                    let Some((range, sum)) = self.splits.pop_front() else { return };
+                    let [a, b, c] = sums.map(lengthen);
+                    let sums = [a, b, c, sum.wrapping_sub(a + b + c)];
+                    for (nth, quarter) in range.quarters().into_iter().flatten().enumerate() {
+                        self.compare(
+                            quarter,
+                            Summary { count: usize::from(counts >> (2 * nth) & 3), sum: sums[nth] },
+                            dbs,
+                        );
+                    }
+                    self.spent_bytes += SPLIT_BYTES;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn compare(&mut self, range: Range, theirs: Summary, dbs: &Dbs) {
+        let ours = self.survey.summary(range);
+        if shorten(ours.sum) == shorten(theirs.sum) {
+            self.equal += ours.count;
+            return;
+        }
+        // If the replica has nothing here, splitting only bounds the number of keys that are named under one lock.
+        let most = if theirs.count == 0 { 16 } else { 1 };
+        if ours.count > most || theirs.count > 1 {
+            return self.splits.push_back((range, theirs.sum));
+        }
+        self.differing.extend(self.survey.items(range).filter_map(|item| self.survey.key(dbs, item)));
+        if theirs.count == 1 {
+            self.singles.push_back(range);
+        }
+    }
+}
+
+/// The first of these ascending `ranges`, as [`Ask::Ranges`] has them.
+fn distances(ranges: impl Iterator<Item = Range>) -> impl Iterator<Item = u64> {
+    ranges.take(RANGES_PER_QUERY).scan(0, |last, range| Some(range.0 - std::mem::replace(last, range.0)))
+}
+
+fn ranges(distances: impl Iterator<Item = u64>) -> impl Iterator<Item = Range> {
+    distances.scan(0_u64, |last, distance| {
+        *last = last.checked_add(distance)?;
+        Some(Range(*last))
+    })
+}
+
+/// The replica's answer to [`Ask::Ranges`]; `None` if two keys have the same hash, and cannot be told apart.
+pub(super) fn describe(
+    survey: &Survey,
+    dbs: &Dbs,
+    splits: &[u64],
+    singles: &[(u64, Option<Short>)],
+) -> Option<Answer> {
+    let split = |range: Range| {
+        let quarters = range.quarters()?.map(|quarter| survey.summary(quarter));
+        let counts = quarters.iter().rev().fold(0, |bits, quarter| bits << 2 | quarter.count.min(2) as u8);
+        Some((counts, [0, 1, 2].map(|nth| shorten(quarters[nth].sum))))
+    };
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    for (range, (_, known)) in ranges(singles.iter().map(|(distance, _)| *distance)).zip(singles) {
+        let item = survey.items(range).next().filter(|item| Some(shorten(item.name)) != *known);
+        let key = item.and_then(|item| survey.key(dbs, item));
+        bytes += key.as_ref().map_or(0, |(_, key)| key.len());
+        keys.push(key);
+        if bytes >= NAME_BYTES {
+            break;
+        }
+    }
+    Some(Answer::Ranges {
+        splits: ranges(splits.iter().copied()).map(split).collect::<Option<_>>()?,
+        singles: keys,
+    })
+}

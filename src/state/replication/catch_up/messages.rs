@@ -1,0 +1,79 @@
+//! What a primary asks a replica that is to catch up, and the answers. They cross links in postcard's encoding.
+//!
+//! A query may be lost, repeated or late. None changes the keys of a complete copy.
+
+use super::Attempt;
+use super::survey::{Short, Summary};
+use crate::state::keyspace::partition::DbKey;
+use crate::state::replication::history::Span;
+use crate::state::replication::recent::EntryId;
+use serde::{Deserialize, Serialize};
+
+/// A primary's question about the copy of one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Query {
+    /// The partition.
+    pub partition: u8,
+    pub(super) epoch: u64,
+    pub(crate) attempt: Attempt,
+    pub(super) ask: Ask,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Ask {
+    /// Asks for [`Answer::History`]. The primary knows all changes since any entry in these spans.
+    History(Vec<Span>),
+    /// Asks for [`Answer::Total`], with this seed and without the `skipped` databases.
+    Total { seed: u64, skipped: u64 },
+    /// Asks for [`Answer::Ranges`]. Each range is given as its distance from the one before, which mostly takes one byte.
+    Ranges {
+        splits: Vec<u64>,
+        /// Ranges with one key, each with the hash of the primary's key there. Mostly both are the same, and need not be named.
+        singles: Vec<(u64, Option<Short>)>,
+    },
+}
+
+/// A replica's answer to a [`Query`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// Ask again: the replica lacks the map, or has more checksums to compute.
+    Later,
+    /// The replica needs all keys.
+    Full(Cause),
+    /// Where the copy ends, and what the replica remembers.
+    History {
+        /// The copy's last entry.
+        last: EntryId,
+        /// The number of the latest entry that both histories reach back to.
+        common: Option<u64>,
+        /// The keys that the replica has changed since then.
+        keys: Vec<DbKey>,
+    },
+    /// The summary of the whole copy.
+    Total(Summary),
+    /// What is in the ranges that were asked for.
+    Ranges {
+        /// For each range to split: the counts of its quarters in two bits each, and the sums of all but the last.
+        splits: Vec<(u8, [Short; 3])>,
+        /// The keys of the first ranges that have a single one; `None` for a key that the primary has too.
+        singles: Vec<Option<DbKey>>,
+    },
+}
+
+/// Why a replica needs a full sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Cause {
+    /// It has no complete copy: it is new to the partition, or has restarted without files.
+    NoCopy,
+    /// It has dropped its copy, as it needed the memory.
+    Memory,
+    /// Finding the keys that differ would cost more than sending all.
+    MostlyChanged,
+    /// It runs a release that cannot catch up.
+    OldRelease,
+}
+
+impl Cause {
+    pub(crate) const ALL: [Cause; 4] =
+        [Cause::NoCopy, Cause::Memory, Cause::MostlyChanged, Cause::OldRelease];
+}

@@ -1,0 +1,181 @@
+//! The replica's side of a catch-up: it answers its primary's queries, and knows which records belong to the present attempt.
+//!
+//! Queries and records travel on different links, and a primary may give up an attempt and begin another. So both name their attempt.
+//!
+//! Invariant: from the first query of an attempt until its last record, no other record changes the copy.
+
+use super::comparing::describe;
+use super::messages::{Answer, Ask, Cause, Query};
+use super::survey::Survey;
+use crate::state::State;
+use crate::state::keyspace::lazyfree::Lazyfree;
+use crate::state::keyspace::partition::{DbKey, Partition};
+use crate::state::log::item::Item;
+use crate::state::replication::{Head, Role};
+use serde::{Deserialize, Serialize};
+
+/// The slices of surveys that are done for one batch of queries.
+const SLICES_PER_BATCH: usize = 64;
+/// The bytes of names in one answer at most, and in a batch before the rest is put off. Leases are renewed over the same link.
+const MAX_NAME_BYTES: usize = 256 << 10;
+
+/// Identifies a catch-up within an epoch. A later one is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    /// The number of the stream that carries its records.
+    pub(crate) stream: u64,
+    /// The version of the map under which it was started.
+    pub(crate) version: u64,
+}
+
+impl Attempt {
+    /// The attempt that a record of a catch-up belongs to.
+    pub(crate) fn of(head: Head) -> Attempt {
+        Attempt { stream: head.stream, version: head.origin }
+    }
+}
+
+/// The latest catch-up that a replica has heard of in this epoch.
+pub(crate) struct Incoming {
+    pub(crate) attempt: Attempt,
+    stage: Stage,
+}
+
+enum Stage {
+    /// No part has come yet, or those that came have been undone.
+    Asked(Option<Box<Survey>>),
+    Receiving,
+    Done,
+}
+
+impl Incoming {
+    pub(crate) fn receiving(attempt: Attempt) -> Incoming {
+        Incoming { attempt, stage: Stage::Receiving }
+    }
+
+    pub(crate) fn done(attempt: Attempt) -> Incoming {
+        Incoming { attempt, stage: Stage::Done }
+    }
+
+    /// Whether parts are arriving through `stream`.
+    pub(crate) fn is_receiving(&self, stream: u64) -> bool {
+        matches!(self.stage, Stage::Receiving) && self.attempt.stream == stream
+    }
+
+    /// Whether an entry from `stream` was meant for a copy that has been given up, and must not be applied to this one.
+    #[inline]
+    pub(crate) fn excludes(&self, stream: u64) -> bool {
+        !matches!(self.stage, Stage::Done) && stream <= self.attempt.stream
+    }
+}
+
+impl Partition {
+    /// Ends any earlier catch-up for this `attempt`. Returns false if a later one is known. `number` is the partition's own.
+    pub(crate) fn expect_catch_up(&mut self, number: u8, attempt: Attempt, lazyfree: &Lazyfree) -> bool {
+        let Some(own) = self.replication.as_mut().filter(|own| own.stream <= attempt.stream) else {
+            return false;
+        };
+        let known = own.incoming.as_ref().map(|incoming| incoming.attempt);
+        if known < Some(attempt) {
+            own.incoming = Some(Incoming { attempt, stage: Stage::Asked(None) });
+            self.abandon_catch_up(number, lazyfree);
+        }
+        known <= Some(attempt)
+    }
+
+    /// Undoes an unfinished catch-up, if the copy was complete before. Its further parts are ignored.
+    pub(crate) fn abandon_catch_up(&mut self, number: u8, lazyfree: &Lazyfree) {
+        let had_fallback = self.has_fallback();
+        self.fall_back(lazyfree);
+        let Some(own) = &mut self.replication else { return };
+        if had_fallback {
+            own.log(Item::FallBack(number));
+        }
+        if let Some(incoming) =
+            own.incoming.as_mut().filter(|incoming| !matches!(incoming.stage, Stage::Done))
+        {
+            incoming.stage = Stage::Asked(None);
+        }
+    }
+
+    /// The answer to `query`; `None` if this has only done a slice of the survey.
+    fn answer(&mut self, query: &Query, lazyfree: &Lazyfree) -> Option<Answer> {
+        // The primary will hear that the copy has been given up, or that it has been replaced.
+        let is_meant = self
+            .replication
+            .as_ref()
+            .is_some_and(|own| own.epoch == query.epoch && own.role == Role::Replica);
+        if !is_meant || !self.expect_catch_up(query.partition, query.attempt, lazyfree) {
+            return Some(Answer::Later);
+        }
+        let own = self.replication.as_deref_mut().expect("it has a role");
+        let last = own.last_entry();
+        let (Some(Incoming { stage: Stage::Asked(survey), .. }), true) = (&mut own.incoming, own.is_whole)
+        else {
+            return Some(Answer::Full(if own.has_given_way { Cause::Memory } else { Cause::NoCopy }));
+        };
+        match &query.ask {
+            Ask::History(spans) => {
+                let common = own.history.last_common(spans);
+                let keys = common.and_then(|common| own.history.changed_after(common));
+                let keys = keys.filter(|keys| name_bytes(keys) <= MAX_NAME_BYTES);
+                Some(Answer::History {
+                    last,
+                    common: keys.as_ref().and(common),
+                    keys: keys.into_iter().flatten().collect(),
+                })
+            }
+            Ask::Total { seed, skipped } => {
+                let survey = survey.get_or_insert_with(|| Box::new(Survey::new(*seed, *skipped)));
+                survey.advance(&self.dbs);
+                survey.is_done().then_some(Answer::Total(survey.total))
+            }
+            Ask::Ranges { splits, singles } => {
+                let survey = survey.as_ref().filter(|survey| survey.is_done());
+                let answer = survey.and_then(|survey| describe(survey, &self.dbs, splits, singles));
+                Some(
+                    answer
+                        .filter(|answer| answer.name_bytes() <= MAX_NAME_BYTES)
+                        .unwrap_or(Answer::Full(Cause::MostlyChanged)),
+                )
+            }
+        }
+    }
+}
+
+impl Answer {
+    fn name_bytes(&self) -> usize {
+        match self {
+            Answer::History { keys, .. } => name_bytes(keys),
+            Answer::Ranges { singles, .. } => name_bytes(singles.iter().flatten()),
+            Answer::Later | Answer::Full(_) | Answer::Total(_) => 0,
+        }
+    }
+}
+
+fn name_bytes<'k>(keys: impl IntoIterator<Item = &'k DbKey>) -> usize {
+    keys.into_iter().map(|(_, key)| key.len()).sum()
+}
+
+/// Answers a primary's `queries`. That may take some ten milliseconds, in which each partition is locked only briefly.
+pub fn answer(state: &State, queries: &[Query]) -> Vec<Answer> {
+    let mut slices = 0;
+    let mut bytes = 0;
+    let answer = |query: &Query| {
+        while state.cluster.version() >= query.attempt.version
+            && bytes < MAX_NAME_BYTES
+            && let Some(mut partition) = state.keyspace.enter_unless_scripted(query.partition)
+        {
+            if let Some(answer) = partition.answer(query, &state.lazyfree) {
+                bytes += answer.name_bytes();
+                return answer;
+            }
+            slices += 1;
+            if slices >= SLICES_PER_BATCH {
+                break;
+            }
+        }
+        Answer::Later
+    };
+    queries.iter().map(answer).collect()
+}

@@ -1,0 +1,174 @@
+//! Sends a replica the keys that differ, in parts between which the partition is served.
+//!
+//! This works in rounds, like the live migration of a virtual machine. The first sends the keys that were found to differ, or all
+//! keys in a full sync. Each further round sends those that have changed during the one before. A round that fits into one part is
+//! the last, as nothing can change meanwhile. Parts double in size with each round, so one will fit however fast keys change.
+//!
+//! Invariant: a key differs from the replica's only if it is in `queue`, `changed` or `large`, or the scan has yet to reach it.
+
+use super::Cause;
+use super::large::{LargeValues, is_large};
+use crate::state::caches::bit;
+use crate::state::keyspace::partition::{DbKey, Dbs};
+use crate::state::replication::effect;
+use crate::state::replication::recent::EntryId;
+use crate::state::replication::staging::is_worth_staging;
+use crate::store::db::Db;
+use crate::store::entry::Entry;
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+use std::collections::BTreeSet;
+
+/// The usual size of a part, in bytes.
+pub(crate) const PART_BYTES: usize = 8 << 10;
+
+/// What is left to send.
+pub(super) struct Sending {
+    /// The last entry of the replica's copy, or why it begins empty.
+    pub(super) base: Result<EntryId, Cause>,
+    pub(super) has_begun: bool,
+    /// The position of a full sync in its first round.
+    scan: Option<Scan>,
+    /// The keys of this round, and those of the next.
+    queue: BTreeSet<DbKey>,
+    changed: BTreeSet<DbKey>,
+    pub(super) large: LargeValues,
+    /// The number of rounds that have ended.
+    rounds: u32,
+}
+
+/// A position in the order of [`Db::scan_until`]. The keys of a database come before its remains.
+#[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
+struct Scan {
+    db: usize,
+    is_at_remains: bool,
+    cursor: u64,
+}
+
+impl Sending {
+    /// Sends these `keys` to a replica whose copy ends with the entry `base`.
+    pub(super) fn keys(base: EntryId, keys: BTreeSet<DbKey>) -> Sending {
+        Sending { base: Ok(base), scan: None, queue: keys, ..Sending::everything(Cause::NoCopy) }
+    }
+
+    /// Sends all keys to a replica that begins empty.
+    pub(super) fn everything(cause: Cause) -> Sending {
+        Sending {
+            base: Err(cause),
+            has_begun: false,
+            scan: Some(Scan::default()),
+            queue: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            large: LargeValues::default(),
+            rounds: 0,
+        }
+    }
+
+    /// Records that `key` has changed.
+    pub(super) fn note(&mut self, db: usize, key: &[u8]) {
+        let position = || Scan { db, is_at_remains: false, cursor: hash(key).reverse_bits().into() };
+        if self.scan.is_some_and(|scan| scan <= position()) {
+            return;
+        }
+        let key = (db, key.into());
+        if !self.queue.contains(&key) && !self.large.contains(&key) {
+            self.changed.insert(key);
+        }
+    }
+
+    pub(super) fn keys_left(&self, dbs: &Dbs) -> usize {
+        let unscanned = self.scan.map_or(0, |scan| {
+            let len = dbs.get(scan.db).map_or(0, Db::len);
+            let passed = if scan.is_at_remains { len } else { ((len as u64 * scan.cursor) >> 32) as usize };
+            dbs.used().skip(scan.db).map(Db::len).sum::<usize>() - passed
+        });
+        unscanned + self.queue.len() + self.changed.len() + self.large.len()
+    }
+
+    /// Writes the next `part`, without the `skipped` databases; returns whether it is the last. `size` is that of the first round.
+    pub(super) fn next_part(&mut self, dbs: &mut Dbs, skipped: u64, size: usize, part: &mut Vec<u8>) -> bool {
+        let mut is_round_in_part = false;
+        loop {
+            let size = size.saturating_mul(2_usize.saturating_pow(self.rounds.saturating_sub(1)));
+            let large = self.large.len();
+            while part.len() < size && self.send_more(dbs, skipped, size, part) {}
+            // A new large value ends the part, so that the caller can check whether the replica has room for it.
+            let has_more = self.scan.is_some() || !self.queue.is_empty() || self.large.len() > large;
+            if has_more || !self.large.send(dbs, size, part) {
+                return false;
+            }
+            if is_round_in_part {
+                self.large.finish(dbs, part);
+                return true;
+            }
+            self.queue = std::mem::take(&mut self.changed);
+            self.rounds += 1;
+            is_round_in_part = true;
+        }
+    }
+
+    /// Writes some keys of this round, and puts off the large ones. Returns false if there are none.
+    fn send_more(&mut self, dbs: &Dbs, skipped: u64, size: usize, part: &mut Vec<u8>) -> bool {
+        let replicated = |db| dbs.get(db).filter(|_| skipped & bit(db) == 0);
+        if let Some(scan) = self.scan {
+            self.scan = Some(self.continue_scan(replicated(scan.db), scan, size, part))
+                .filter(|scan| scan.db < dbs.used().count());
+            return true;
+        }
+        let Some((db, key)) = self.queue.pop_first() else { return false };
+        match replicated(db) {
+            Some(keys) if keys.find(hash(&key), &key).is_some_and(|entry| is_large(entry, size)) => {
+                self.large.insert(db, &key)
+            }
+            Some(keys) => write_key(part, db, keys, &key, self.rounds > 0),
+            None => {}
+        }
+        true
+    }
+
+    /// Writes the entries of `keys` that follow `scan`; returns the position after them.
+    fn continue_scan(&mut self, keys: Option<&Db>, scan: Scan, size: usize, part: &mut Vec<u8>) -> Scan {
+        let table = if scan.is_at_remains { keys.and_then(Db::remains) } else { keys };
+        let cursor = table.map_or(0, |table| {
+            table.scan_until(scan.cursor, |entry| {
+                if scan.is_at_remains {
+                    write_remains(part, scan.db, entry);
+                } else if is_large(entry, size) {
+                    self.large.insert(scan.db, entry.key());
+                } else {
+                    effect::write_put(part, scan.db, entry);
+                }
+                part.len() >= size
+            })
+        });
+        match cursor {
+            0 if scan.is_at_remains => Scan { db: scan.db + 1, ..Scan::default() },
+            0 => Scan { is_at_remains: true, cursor, ..scan },
+            _ => Scan { cursor, ..scan },
+        }
+    }
+}
+
+/// Writes the state of `key` in database `db`, which has these `keys`. A replica drops the key's remains by itself only when it
+/// first hears of it, and not if it `may_be_repeated`.
+pub(super) fn write_key(out: &mut Vec<u8>, db: usize, keys: &Db, key: &[u8], may_be_repeated: bool) {
+    let h = hash(key);
+    if let Some(entry) = keys.find(h, key) {
+        effect::write_put(out, db, entry);
+    } else {
+        effect::write_remove(out, db, key);
+        if may_be_repeated {
+            effect::write_drop_remains(out, db, key);
+        }
+    }
+    if let Some(remains) = keys.remains().and_then(|remains| remains.find(h, key)) {
+        write_remains(out, db, remains);
+    }
+}
+
+/// Stale values are left out if they have tags, or are large enough to delay other records.
+fn write_remains(out: &mut Vec<u8>, db: usize, remains: &Entry) {
+    if !is_worth_staging(remains.weight()) && !remains.is_attached() {
+        effect::write_remains(out, db, remains);
+    }
+}
