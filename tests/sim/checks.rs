@@ -222,12 +222,14 @@ pub fn copies_are_alike(w: &World) {
     for (number, a) in w.group.last().numbered() {
         let contents: Vec<_> =
             a.in_sync.iter().map(|id| contents(w, consensus::place(*id), number)).collect();
+        let checksum = |id: NodeId| w.nodes[consensus::place(id)].state.keyspace.enter(number).checksum();
         for (id, copy) in a.in_sync.iter().zip(&contents) {
             assert_eq!(
                 *copy, contents[0],
                 "copies differ: partition {number} at {id} and at {}",
                 a.in_sync[0]
             );
+            assert_eq!(checksum(*id), checksum(a.in_sync[0]), "copies differ: partition {number} at {id}");
         }
     }
 }

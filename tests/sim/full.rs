@@ -93,7 +93,7 @@ fn filled(seed: u64, nodes: usize, memory: Memory, trace: Rc<RefCell<Trace>>) ->
     w
 }
 
-fn keys(w: &World) -> usize {
+pub fn keys(w: &World) -> usize {
     let of = |(number, primary)| checks::contents(w, consensus::place(primary), number).1.len();
     w.group.last().numbered().map(|(number, a)| (number, a.in_sync[0])).map(of).sum()
 }

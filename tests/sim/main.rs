@@ -8,6 +8,7 @@
 #![cfg(target_os = "linux")]
 
 mod ambushes;
+mod catching_up;
 mod checks;
 mod clients;
 mod clocks;
@@ -76,6 +77,7 @@ struct Report {
     unanswered: u64,
     transactions: u64,
     sessions: sessions::Counts,
+    catch_ups: catching_up::Counts,
     ways: BTreeSet<Way>,
     excused: u64,
     settled_ms: u64,
@@ -139,6 +141,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         faults::begin(&mut w);
     }
     transfers::begin(&mut w);
+    catching_up::begin(&mut w);
     sessions::begin(&mut w);
     if let Plan::Once(ambush) = w.setting.ambushes {
         // The first burst makes the keys hot.
@@ -195,6 +198,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         unanswered: w.clients.unanswered,
         transactions: w.transfers.answered(),
         sessions: w.sessions.counts,
+        catch_ups: w.catch_ups.counts,
         ways: w.ways.clone(),
         excused: w.checks.excused.iter().filter(|excused| **excused).count() as u64,
         settled_ms,
@@ -339,6 +343,7 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
                     total.unanswered += report.unanswered;
                     total.transactions += report.transactions;
                     total.sessions.add(report.sessions);
+                    total.catch_ups.add(report.catch_ups);
                     total.ways.extend(report.ways);
                     total.excused += report.excused;
                     total.settled_ms = total.settled_ms.max(report.settled_ms);

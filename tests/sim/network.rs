@@ -12,6 +12,7 @@ use shoal::cluster::lead::Asker;
 use shoal::cluster::metadata::{Change, Member, Outcome};
 use shoal::cluster::time::Reading;
 use shoal::replication::reconciler::{Position, Question};
+use shoal::state::replication::catch_up;
 use shoal::state::replication::{Acknowledgement, Record};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +30,7 @@ pub enum Body {
     Clock,
     Propose(Change),
     Positions(Vec<Question>),
+    Queries(Vec<catch_up::Query>),
     Join(Member, u64),
     /// Records of a replication stream.
     Replication(Bytes),
@@ -46,6 +48,7 @@ pub enum Answer {
     Clock(Reading),
     Outcome(Outcome),
     Positions(Vec<Position>),
+    Copies(Vec<catch_up::Answer>),
 }
 
 /// The outcome of a request.
@@ -147,12 +150,10 @@ impl Network {
         else {
             return true;
         };
-        let Some((Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head), _)) =
-            Record::read(&mut &records[..])
-        else {
+        let Some((record, _)) = Record::read(&mut &records[..]) else {
             return true;
         };
-        head.partition != *held || left.checked_sub(1).map(|less| *left = less).is_some()
+        record.head().partition != *held || left.checked_sub(1).map(|less| *left = less).is_some()
     }
 
     /// The node that opened a connection.

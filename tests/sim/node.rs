@@ -423,6 +423,10 @@ pub fn handle(w: &mut World, at: usize, conn: ConnId, id: u64, body: Body) {
             }
             network::reply(w, conn, id, positions.ok().map(Answer::Positions));
         }
+        Body::Queries(queries) => {
+            let answers = crate::catching_up::answer(w, at, &queries);
+            network::reply(w, conn, id, Some(Answer::Copies(answers)));
+        }
         Body::Join(member, replaces) => {
             if w.nodes[at].raft.role == Role::Leader {
                 return admit(w, at, member, replaces, move |w, admitted| {
@@ -538,6 +542,7 @@ fn look_after_members(w: &mut World, at: usize) {
     let ended = map.members.keys().filter(|node| network::refuses(w, at, consensus::place(**node)));
     let ended = ended.copied().collect();
     w.nodes[at].leader.note_processes(VecSet::new(), ended);
+    w.nodes[at].leader.delay_rebuilds(w.setting.rebuild_delay_ms * MS, VecSet::new());
     let mut changes = w.nodes[at].leader.wants(&map, now_ns);
     let is_wiped = |node: &&NodeId| {
         let at = consensus::place(**node);
@@ -609,11 +614,13 @@ pub fn care_once(w: &mut World, at: usize) {
     crate::disks::ask_inventories(w, at);
 }
 
-fn carry_out(w: &mut World, at: usize, actions: Vec<Action>) {
+pub fn carry_out(w: &mut World, at: usize, actions: Vec<Action>) {
+    crate::catching_up::after_reconciling(w, at);
     for action in actions {
         match action {
             Action::Send(stream) => streams::begin_stream(w, at, stream),
             Action::Propose(reason, change) => propose_for(w, at, reason, change),
+            Action::Query { node, queries } => crate::catching_up::query(w, at, node, queries),
             Action::AskPositions { node, questions } => ask_positions(w, at, node, questions),
         }
     }

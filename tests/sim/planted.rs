@@ -83,6 +83,12 @@ pub enum Fault {
     HoldsNoMessages,
     /// A replica skips the entries of flushes.
     MissesFlushes,
+    /// A former primary that catches up does not name the keys of its writes that nobody else has got.
+    KeepsUnconfirmedWrites,
+    /// A catch-up leaves out the keys of the first entry that the copy has missed.
+    SkipsFirstMissedEntry,
+    /// A comparison overlooks the keys that only the replica has.
+    KeepsDeletedKeys,
     /// A primary takes entries for arrived that its replica has refused.
     OverlooksRefusals,
     /// A replica refuses the whole stream for one record. `refusals.rs` looks for this one.
@@ -94,7 +100,10 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 32] = [
+const FAULTS: [(Fault, &[&str]); 35] = [
+    (Fault::KeepsUnconfirmedWrites, &["differs after catching up"]),
+    (Fault::SkipsFirstMissedEntry, &["differs after catching up"]),
+    (Fault::KeepsDeletedKeys, &["differs after catching up"]),
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::OutstaysItsReadLease, &["no order explains"]),
@@ -312,6 +321,9 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         Fault::OutstaysItsReadLease => Setting { copies: 2, ..crate::local_reads::setting(seed) },
         Fault::OvertakesRefused | Fault::IgnoresUsers => Setting::with_workload(seed, Workload::Pipelines),
         Fault::TracksNothing | Fault::HoldsNoMessages => Setting::with_workload(seed, Workload::Messages),
+        Fault::KeepsUnconfirmedWrites | Fault::SkipsFirstMissedEntry | Fault::KeepsDeletedKeys => {
+            crate::catching_up::setting(seed)
+        }
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
         Fault::FlushesTwice => losing_answers(Setting::with_workload(seed, Workload::Flushes)),
         Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),

@@ -248,8 +248,12 @@ pub fn apply_records(w: &mut World, at: usize) {
                         effects.clear();
                     }
                 }
+                let head = record.head();
+                let was_whole = crate::catching_up::is_whole(w, at, head.partition);
                 match applier.follower.apply(&state, record, &effects) {
-                    Verdict::Applied => {}
+                    Verdict::Applied => {
+                        crate::catching_up::after_record(w, w.net.maker(conn), at, record, was_whole)
+                    }
                     Verdict::Early => {
                         applier.waits_since = Some(state.cluster.version());
                         break;
@@ -257,10 +261,7 @@ pub fn apply_records(w: &mut World, at: usize) {
                     Verdict::Wrong => {
                         w.note(|| format!("n{at} refuses {record:?}"));
                         w.nodes[at].streams.refusals += 1;
-                        let (Record::Entry(head)
-                        | Record::Begin(head)
-                        | Record::Part(head)
-                        | Record::Last(head)) = record;
+
                         applier.refused.push(Refused { partition: head.partition, epoch: head.epoch });
                     }
                 }

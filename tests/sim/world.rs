@@ -5,6 +5,7 @@
 //! which they were added, so a seed always gives the same run.
 
 use crate::ambushes::{Ambushes, Plan};
+use crate::catching_up::CatchUps;
 use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::consensus::Group;
@@ -51,6 +52,10 @@ pub struct Setting {
     pub partitions: usize,
     pub clients: usize,
     pub keys: usize,
+    /// Number of further keys, which rarely change: see `catching_up.rs`.
+    pub ballast: usize,
+    /// The value of `cluster-rebuild-delay`, in ms.
+    pub rebuild_delay_ms: u64,
     /// Number of accounts for distributed transactions, which run only if there are any.
     pub accounts: usize,
     /// What the clients of `sessions.rs` do, if there are any.
@@ -93,6 +98,8 @@ impl Setting {
             partitions: [2, 4, 4, 8, 8, 16][rng.usize(..6)],
             clients: rng.usize(3..=6),
             keys: rng.usize(4..=12),
+            ballast: 0,
+            rebuild_delay_ms: if seed % 7 < 3 { 0 } else { 3000 },
             accounts: 0,
             workload: None,
             ambushes: Plan::Random,
@@ -241,6 +248,7 @@ pub struct World {
     pub messages: Messages,
     pub caches: Vec<Cache>,
     pub checks: Checks,
+    pub catch_ups: CatchUps,
     pub ambushes: Ambushes,
     /// The ways that requests have taken.
     pub ways: BTreeSet<Way>,
@@ -267,6 +275,7 @@ impl World {
             messages: Messages::default(),
             caches: Vec::new(),
             checks: Checks::new(setting.partitions),
+            catch_ups: CatchUps::default(),
             ambushes: Ambushes::default(),
             ways: BTreeSet::new(),
             trouble: true,

@@ -376,3 +376,19 @@ fn the_leader_keeps_the_last_vote_when_the_third_member_is_forgotten() {
     map.apply(Change::Leave(3));
     assert_eq!(chosen(&map), Some(VecSet::from([2])));
 }
+
+#[test]
+fn a_missing_member_is_awaited_for_the_delay_and_while_it_loads() {
+    let (mut map, mut leader) = (cluster(3), Leader::default());
+    map.apply(Change::Down(2));
+    for (delay_ms, loading, now_ms, is_awaited) in [
+        (100, None, 0, true),
+        (100, None, 99, true),
+        (100, None, 100, false),
+        (100, Some(2), 500, true),
+        (0, Some(2), 500, false),
+    ] {
+        leader.delay_rebuilds(delay_ms * MS, loading.into_iter().collect());
+        assert_eq!(leader.awaited(&map, now_ms * MS).contains(&2), is_awaited, "{now_ms} ms");
+    }
+}

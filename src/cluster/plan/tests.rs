@@ -440,3 +440,54 @@ fn a_drain_with_one_copy_ends_beside_a_node_on_probation() {
         assert!(metadata.partitions.iter().all(|a| !a.involves(1)) && held(&metadata) <= before);
     }
 }
+
+/// Takes up to so many steps as the leader does; returns the nodes that were given copies.
+fn lead(metadata: &mut Metadata, awaited: &[NodeId], steps: usize) -> VecSet<NodeId> {
+    let mut receivers = VecSet::new();
+    for _ in 0..steps {
+        finish(metadata, |_| true);
+        let changes = next_step(metadata, &VecSet::new(), &awaited.iter().copied().collect());
+        if changes.is_empty() {
+            break;
+        }
+        for change in changes {
+            if let Change::AddCopy { node, .. } = change {
+                receivers.insert(node);
+            }
+            metadata.apply(change);
+        }
+    }
+    receivers
+}
+
+#[test]
+fn a_node_that_returns_gets_its_own_partitions_back_however_far_their_rebuild_has_come() {
+    for (nodes, copies) in [(3, 2), (5, 2), (5, 3)] {
+        let before = completed(cluster(nodes, copies));
+        for steps in [0, 1, 2, 1000] {
+            let mut metadata = before.clone();
+            metadata.apply(Change::Down(2));
+            assert!(lead(&mut metadata, &[2], 1000).is_empty(), "it is waited for");
+            assert_eq!(lead(&mut metadata, &[], steps).is_empty(), steps == 0);
+            metadata.apply(Change::Up { node: 2, incarnation: metadata.members[&2].incarnation });
+            metadata.apply(Change::Several(next_step(&metadata, &VecSet::new(), &VecSet::new())));
+            for (now, then) in metadata.partitions.iter().zip(&before.partitions) {
+                assert_eq!(
+                    now.joining,
+                    if then.involves(2) { vec![2] } else { vec![] },
+                    "{nodes} nodes, {steps} steps"
+                );
+            }
+            assert_eq!(lead(&mut metadata, &[], 1000), VecSet::new(), "{nodes} nodes, {steps} steps");
+            assert_even(&metadata, &Vec::from_iter(1..=nodes));
+        }
+    }
+}
+
+#[test]
+fn a_last_copy_does_not_wait_for_the_node_that_stops_with_it() {
+    let mut metadata = completed(cluster(2, 1));
+    metadata.apply(Change::Drain { node: 2, drain: true });
+    lead(&mut metadata, &[2], 1000);
+    assert_even(&metadata, &[1]);
+}

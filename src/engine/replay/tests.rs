@@ -1,4 +1,5 @@
 mod attached;
+mod catching_up;
 mod large;
 mod transactions;
 
@@ -16,6 +17,7 @@ use crate::state::clients::guests::{Bell, Guest, Origin};
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
+use crate::state::replication::catch_up::{Answer, Cause};
 use crate::state::replication::effect;
 use crate::state::replication::recent::EntryId;
 use crate::state::replication::{Head, Record, Replication, ReplicationStream, Role, Waits};
@@ -34,6 +36,9 @@ fn node(role: Role, stream: Option<&Arc<ReplicationStream>>) -> State {
     let state = State::new(Config::default(), 1, crate::command::server::acl::catalogue());
     state.keyspace.each(|_, partition| {
         let mut own = Box::new(Replication::new(role, 1));
+        if role == Role::Primary {
+            own.begin_at(EntryId { epoch: 1, sequence: 0 });
+        }
         if let Some(stream) = stream {
             own.attach(Arc::clone(stream), 0);
         }
@@ -58,6 +63,16 @@ fn run(state: &State, client: &mut Client, line: &str) -> Vec<u8> {
         assert!(crate::engine::run::ahead::has_begun(context.client), "nothing else makes it wait");
     }
     out.take_bytes()
+}
+
+impl Partition {
+    fn begin_full_sync(&mut self, number: u8, stream: &Arc<ReplicationStream>) {
+        let own = self.replication.as_mut().unwrap();
+        own.attach_to_catch_up(number, Arc::clone(stream), 0, 0);
+        let query = own.query(number, stream.node).unwrap();
+        self.take_answer(stream.node, &query, Answer::Full(Cause::NoCopy));
+        self.continue_catch_up(number, stream.node, 1);
+    }
 }
 
 /// A client for a peer's request, which was sent under the map of version `known`.
@@ -365,8 +380,8 @@ fn contents_make_an_equal_partition() {
     let copy = node(Role::Replica, None);
     let (stream, mut follower) = (ReplicationStream::new(2, 1), Follower::new(&copy, 1));
     source.keyspace.each(|number, partition| {
-        partition.begin_full_sync(number, Arc::clone(&stream), 0, 0);
-        while partition.continue_full_sync(number, 2, 16).is_some() {}
+        partition.begin_full_sync(number, &stream);
+        while partition.continue_catch_up(number, 2, 16).is_some() {}
     });
     follow(&copy, &mut follower, &stream);
     assert_eq!(contents(&source), contents(&copy));
@@ -428,9 +443,9 @@ fn a_copy_is_synced_while_the_partition_changes() {
         while !is_whole {
             let mut guard = primary.keyspace.enter(number);
             if guard.replication.as_mut().and_then(|own| own.replica(2)).is_none() {
-                guard.begin_full_sync(number, Arc::clone(&stream), 0, 0);
+                guard.begin_full_sync(number, &stream);
             }
-            is_whole = guard.continue_full_sync(number, 2, 200).is_some() && !guard.is_syncing();
+            is_whole = guard.continue_catch_up(number, 2, 200).is_some() && !guard.is_syncing();
             drop(guard);
             for _ in 0..rng.usize(..12) {
                 let verb = verbs[rng.usize(..verbs.len())];

@@ -4,6 +4,7 @@ use crate::cluster::metadata::{self, Member};
 use crate::config::Config;
 use crate::ordered::VecSet;
 use crate::state::acl::catalogue::Catalogue;
+use crate::state::replication::catch_up::{Answer, Cause};
 use crate::state::replication::{Acknowledgement, Refused, Role, Waits};
 use crate::state::transaction::{KeyLocks, Mode, TransactionId};
 use crate::store::entry::{Entry, Extras, Payload};
@@ -102,8 +103,19 @@ impl Fixture {
     fn look(&mut self) -> (Vec<Arc<ReplicationStream>>, Vec<Change>) {
         let mut streams = Vec::new();
         let mut changes = Vec::new();
-        for action in self.reconciler.look(&self.state, self.now_ns) {
+        let mut actions = VecDeque::from(self.reconciler.look(&self.state, self.now_ns));
+        while let Some(action) = actions.pop_front() {
             match action {
+                Action::Query { node, queries } => {
+                    let answers = Some(vec![Answer::Full(Cause::NoCopy); queries.len()]);
+                    actions.extend(self.reconciler.told_answers(
+                        &self.state,
+                        node,
+                        &queries,
+                        answers,
+                        self.now_ns,
+                    ));
+                }
                 Action::Send(stream) => streams.push(stream),
                 Action::Propose(_, change) => changes.push(change),
                 Action::AskPositions { .. } => panic!("nothing is promoted"),
@@ -185,7 +197,9 @@ fn a_finished_copy_is_reported_with_the_next_unless_that_takes_long_or_the_node_
 fn a_finished_copy_that_has_to_be_made_again_is_not_reported() {
     let mut fixture = Fixture::new();
     fixture.finish_one_of_two();
-    fixture.state.keyspace.enter(3).replication.as_mut().expect("it is a member").detach(2);
+    let epoch = fixture.map.partitions[3].epoch;
+    fixture.apply(Change::DropCopy { partition: 3, epoch, node: 2 });
+    fixture.begin_copy(3);
     fixture.now_ns += 1000 * MS;
     assert_eq!((fixture.reports(), fixture.reports()), (vec![], vec![]));
 }
@@ -202,6 +216,7 @@ fn copies_are_synced_one_after_the_other() {
                 .replication
                 .as_mut()
                 .and_then(|replication| replication.replica(2))
+                .filter(|replica| replica.last > 0)
                 .map(|replica| !replica.is_syncing())
         })
     };
@@ -363,6 +378,7 @@ fn given_up_partitions_are_freed_on_another_thread() {
     let period = fixture.map.partitions[3].period();
     fixture.apply(Change::HandOver { partition: 3, epoch: period.epoch, to: Some(2) });
     fixture.apply(Change::HandedOver { partition: 3, period, to: 2 });
+    fixture.apply(Change::Copies(1));
     assert_eq!(fixture.state.lazyfree.pending(), 0);
     let epoch = fixture.map.partitions[3].epoch;
     fixture.apply(Change::DropCopy { partition: 3, epoch, node: 1 });
@@ -451,6 +467,7 @@ fn entries_of_one_number_may_differ() {
     let asked = [Question { partition: 3, epoch, last: EntryId { epoch: 3, sequence: 12 } }];
     let actions = fixture.reconciler.told_positions(&fixture.state, 2, &asked, Some(&told), fixture.now_ns);
     let [Action::Send(stream)] = &actions[..] else { panic!("a stream begins") };
+    fixture.look();
     assert_eq!(stream.end(), 4, "all there is, is sent, and the first entry of the epoch");
 }
 
@@ -496,6 +513,7 @@ fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
         [Position { last: Some(EntryId { epoch: 0, sequence: 11 }), further: vec![], recall: Recall::All }];
     drop(fixture.reconciler.told_positions(&fixture.state, 2, &asked, Some(&told), fixture.now_ns));
     let stream = fixture.reconciler.stream(&fixture.state, 2, fixture.now_ns);
+    fixture.look();
     let mut turns = 0;
     while fixture.role(3) == Some(Role::Promoting) {
         assert!(stream.unsent_bytes() < 3 << 20);
@@ -536,9 +554,11 @@ fn replies_wait_for_a_reported_replica_during_its_resync() {
     streams[0].ack(streams[0].end());
     let (_, changes) = fixture.look();
     assert!(matches!(changes[..], [Change::InSync { .. }]));
-    if let Some(replication) = &mut fixture.state.keyspace.enter(3).replication {
-        replication.detach(2);
-    }
+    // The loss of another partition ends all streams.
+    fixture.map.partitions[4].in_sync = vec![2];
+    fixture.map.partitions[4].epoch += 1;
+    fixture.apply(Change::Keeper { node: 1, keeps: true });
+    assert_eq!(fixture.role(3), Some(Role::Promoting));
     drop(fixture.look());
     let mut waits = Waits::default();
     if let Some(replication) = &fixture.state.keyspace.enter(3).replication {

@@ -202,7 +202,7 @@ impl History {
     }
 
     /// The keys that have changed after the entry with this number; `None` if some are forgotten.
-    pub(super) fn changed_after(&self, sequence: u64) -> Option<BTreeSet<DbKey>> {
+    pub(crate) fn changed_after(&self, sequence: u64) -> Option<BTreeSet<DbKey>> {
         let later = self.older.iter().chain(self.newer.iter()).filter(|(at, ..)| *at > sequence);
         (sequence >= self.since).then(|| {
             let mut keys = BTreeSet::new();

@@ -4,7 +4,7 @@ use super::*;
 use crate::state::unix_ms;
 
 /// `K` stands for a key of the partition of `{t}`, `T` for a tag, `H` and `V` for the first key's handle and version.
-const LINES: &[&str] = &[
+pub(super) const LINES: &[&str] = &[
     "SET K 1 TAGS 2 T T",
     "SET K text EX 1000 TAGS 1 T",
     "SET K 2 KEEPTTL",
@@ -48,10 +48,10 @@ const LINES: &[&str] = &[
 ];
 
 /// Lines that concern whole databases.
-const RARE_LINES: &[&str] = &["SWAPDB 0 1", "FLUSHDB", "TAG.DEL ANY T"];
+pub(super) const RARE_LINES: &[&str] = &["SWAPDB 0 1", "FLUSHDB", "TAG.DEL ANY T"];
 
 /// One of `lines`, with random keys and tags.
-fn any_of(rng: &mut fastrand::Rng, state: &State, lines: &[&str]) -> String {
+pub(super) fn any_of(rng: &mut fastrand::Rng, state: &State, lines: &[&str]) -> String {
     let (line, mut first) = (lines[rng.usize(..lines.len())], None);
     let mut word = |word: &str| {
         let partition = state.keyspace.enter(partition_of(b"{t}"));
@@ -77,7 +77,7 @@ fn any_of(rng: &mut fastrand::Rng, state: &State, lines: &[&str]) -> String {
 }
 
 /// All that the entries of the partition of `{t}` hold, after a check of the index.
-fn entries(state: &State) -> Vec<String> {
+pub(super) fn entries(state: &State) -> Vec<String> {
     let partition = state.keyspace.enter(partition_of(b"{t}"));
     assert!(partition.dbs.iter().all(|db| db.has_exact_index()));
     let all = (0..2).flat_map(|db| partition.dbs[db].iter().map(move |entry| (db, entry)));
@@ -91,7 +91,7 @@ fn entries(state: &State) -> Vec<String> {
 }
 
 /// Does the housekeeping of the partition of `{t}` at `now_ms`.
-fn remove_due(state: &State, now_ms: i64) {
+pub(super) fn remove_due(state: &State, now_ms: i64) {
     let (number, mut expiry) = (partition_of(b"{t}"), Expiry::new(state, state.stats.worker(0), now_ms));
     while expiry.remove_due(number, &mut state.keyspace.enter(number), 8) {}
 }
@@ -115,16 +115,16 @@ fn replicas_follow_also_during_a_full_sync_and_nothing_is_left_behind() {
             }
             let mut partition = primary.keyspace.enter(number);
             if step % 200 == 100 || !partition.replication.as_ref().is_some_and(|own| own.is_copied()) {
-                partition.begin_full_sync(number, Arc::clone(&stream), 0, 0);
+                partition.begin_full_sync(number, &stream);
             }
-            partition.continue_full_sync(number, 2, 32);
+            partition.continue_catch_up(number, 2, 32);
             let is_syncing = partition.is_syncing();
             drop(partition);
             follow(&replica, &mut follower, &stream);
             let [ours, theirs] = [&primary, &replica].map(entries);
             assert!(is_syncing || ours == theirs, "seed {seed}, step {step}: {line}\n{ours:#?}\n{theirs:#?}");
         }
-        while primary.keyspace.enter(number).continue_full_sync(number, 2, 32).is_some() {}
+        while primary.keyspace.enter(number).continue_catch_up(number, 2, 32).is_some() {}
         (0..25).for_each(|key| drop(run(&primary, &mut client, &format!("EXPIRE {{t}}{key} 1000"))));
         remove_due(&primary, unix_ms() + 3_000_000);
         follow(&replica, &mut follower, &stream);

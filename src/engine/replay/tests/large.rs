@@ -9,19 +9,19 @@ use crate::store::value::Object;
 const PART: usize = 200;
 
 /// A primary, and a replica of the partition of `{t}`.
-struct Pair {
-    primary: State,
+pub(super) struct Pair {
+    pub(super) primary: State,
     client: Client,
-    replica: State,
-    follower: Follower,
-    stream: Arc<ReplicationStream>,
-    number: u8,
+    pub(super) replica: State,
+    pub(super) follower: Follower,
+    pub(super) stream: Arc<ReplicationStream>,
+    pub(super) number: u8,
     /// The size of the largest record so far.
     largest: usize,
 }
 
 impl Pair {
-    fn new() -> Pair {
+    pub(super) fn new() -> Pair {
         let (primary, replica) = (node(Role::Primary, None), node(Role::Replica, None));
         let (client, follower) = (peer(&primary, u64::MAX, None), Follower::new(&replica, 1));
         let (stream, number) = (ReplicationStream::new(2, 1), partition_of(b"{t}"));
@@ -29,7 +29,7 @@ impl Pair {
     }
 
     /// Makes a large value of each type.
-    fn filled() -> Pair {
+    pub(super) fn filled() -> Pair {
         let mut pair = Pair::new();
         let many = |each: &dyn Fn(usize) -> String| (0..700).map(each).collect::<String>();
         pair.run(&format!("SADD {{t}}s{}", many(&|n| format!(" {n}"))));
@@ -51,22 +51,22 @@ impl Pair {
         pair
     }
 
-    fn run(&mut self, line: &str) {
+    pub(super) fn run(&mut self, line: &str) {
         drop(run(&self.primary, &mut self.client, line));
     }
 
-    fn begin(&mut self) {
-        self.primary.keyspace.enter(self.number).begin_full_sync(self.number, Arc::clone(&self.stream), 0, 0);
+    pub(super) fn begin(&mut self) {
+        self.primary.keyspace.enter(self.number).begin_full_sync(self.number, &self.stream);
     }
 
     /// Sends a part; returns whether there was one.
-    fn send(&mut self) -> bool {
-        let sent = self.primary.keyspace.enter(self.number).continue_full_sync(self.number, 2, PART);
+    pub(super) fn send(&mut self) -> bool {
+        let sent = self.primary.keyspace.enter(self.number).continue_catch_up(self.number, 2, PART);
         self.follow();
         sent.is_some()
     }
 
-    fn follow(&mut self) {
+    pub(super) fn follow(&mut self) {
         let bytes = take_sent(&self.stream);
         let mut rest = &bytes[..];
         while let Some((record, effects)) = Record::read(&mut rest) {
@@ -75,7 +75,7 @@ impl Pair {
         }
     }
 
-    fn assert_equal(&mut self, what: &str) {
+    pub(super) fn assert_equal(&mut self, what: &str) {
         self.follow();
         let [ours, theirs] = [&self.primary, &self.replica].map(|state| values(state, self.number));
         assert_eq!(ours.keys().collect::<Vec<_>>(), theirs.keys().collect::<Vec<_>>(), "{what}");
@@ -119,54 +119,60 @@ fn large_values_are_synced_in_small_parts() {
     assert!(pair.largest < 9000, "{}", pair.largest);
 }
 
+/// Changes of the values of [`Pair::filled`]. `N` stands for a number.
+pub(super) const CHANGES: &[&str] = &[
+    "SADD {t}s N",
+    "SREM {t}s N",
+    "SPOP {t}s",
+    "SMOVE {t}s {t}few N",
+    "SMOVE {t}few {t}s N",
+    "HSET {t}h N v",
+    "HDEL {t}h N",
+    "HINCRBY {t}h N 1",
+    "HPEXPIRE {t}h 100000 FIELDS 1 N",
+    "HPERSIST {t}h FIELDS 1 N",
+    "ZADD {t}z N N",
+    "ZINCRBY {t}z 0.5 N",
+    "ZREM {t}z N",
+    "ZPOPMIN {t}z",
+    "ZREMRANGEBYRANK {t}z 5 6",
+    "LPUSH {t}l N",
+    "RPOP {t}l",
+    "LSET {t}l N changed",
+    "LREM {t}l 0 changed",
+    "LMOVE {t}l {t}m LEFT RIGHT",
+    "RPUSH {t}short N",
+    "LMPOP 2 {t}l {t}short LEFT",
+    "XADD {t}x * f N",
+    "XDEL {t}x 1-N",
+    "XTRIM {t}x MAXLEN 650",
+    "XREADGROUP GROUP g two COUNT 2 STREAMS {t}x >",
+    "XACK {t}x g 1-N",
+    "XCLAIM {t}x g three 0 1-N",
+    "XNACK {t}x g FATAL IDS 1 1-N",
+    "XGROUP CREATE {t}x other 0",
+    "XREADGROUP GROUP other one STREAMS {t}x >",
+    "XGROUP DESTROY {t}x other",
+    "SETBIT {t}b N0 1",
+    "APPEND {t}b N",
+    "BF.ADD {t}f N",
+    "BF.MADD {t}f N N0 N1",
+    "BF.LOADCHUNK {t}f N0 bytes",
+    "JSON.SET {t}j $.m-N N",
+    "JSON.DEL {t}j $.m-N",
+    "JSON.ARRINSERT {t}j $.a N N",
+    "JSON.ARRPOP {t}j $.a N",
+    r#"JSON.STRAPPEND {t}j $.s "-N""#,
+    "PEXPIRE {t}z 100000",
+];
+
+pub(super) fn with_number(line: &str, number: usize) -> String {
+    line.replace(" N", &format!(" {number}")).replace("-N", &format!("-{number}"))
+}
+
 /// Each change of a large value that a full sync had not reached yet sent the whole value to all replicas.
 #[test]
 fn large_values_change_while_they_are_synced() {
-    let changes = [
-        "SADD {t}s N",
-        "SREM {t}s N",
-        "SPOP {t}s",
-        "SMOVE {t}s {t}few N",
-        "SMOVE {t}few {t}s N",
-        "HSET {t}h N v",
-        "HDEL {t}h N",
-        "HINCRBY {t}h N 1",
-        "HPEXPIRE {t}h 100000 FIELDS 1 N",
-        "HPERSIST {t}h FIELDS 1 N",
-        "ZADD {t}z N N",
-        "ZINCRBY {t}z 0.5 N",
-        "ZREM {t}z N",
-        "ZPOPMIN {t}z",
-        "ZREMRANGEBYRANK {t}z 5 6",
-        "LPUSH {t}l N",
-        "RPOP {t}l",
-        "LSET {t}l N changed",
-        "LREM {t}l 0 changed",
-        "LMOVE {t}l {t}m LEFT RIGHT",
-        "RPUSH {t}short N",
-        "LMPOP 2 {t}l {t}short LEFT",
-        "XADD {t}x * f N",
-        "XDEL {t}x 1-N",
-        "XTRIM {t}x MAXLEN 650",
-        "XREADGROUP GROUP g two COUNT 2 STREAMS {t}x >",
-        "XACK {t}x g 1-N",
-        "XCLAIM {t}x g three 0 1-N",
-        "XNACK {t}x g FATAL IDS 1 1-N",
-        "XGROUP CREATE {t}x other 0",
-        "XREADGROUP GROUP other one STREAMS {t}x >",
-        "XGROUP DESTROY {t}x other",
-        "SETBIT {t}b N0 1",
-        "APPEND {t}b N",
-        "BF.ADD {t}f N",
-        "BF.MADD {t}f N N0 N1",
-        "BF.LOADCHUNK {t}f N0 bytes",
-        "JSON.SET {t}j $.m-N N",
-        "JSON.DEL {t}j $.m-N",
-        "JSON.ARRINSERT {t}j $.a N N",
-        "JSON.ARRPOP {t}j $.a N",
-        r#"JSON.STRAPPEND {t}j $.s "-N""#,
-        "PEXPIRE {t}z 100000",
-    ];
     let replacements = [
         "DEL {t}h",
         "DEL {t}f",
@@ -196,11 +202,8 @@ fn large_values_change_while_they_are_synced() {
         // A command that only marks a consumer as seen is not replicated, so none may follow the last part.
         while pair.send() && pair.primary.keyspace.enter(pair.number).is_syncing() {
             for _ in 0..rng.usize(..3) {
-                let lines = if seed % 2 == 1 && rng.u8(..40) == 0 { &replacements[..] } else { &changes };
-                let (verb, rest) = lines[rng.usize(..lines.len())].split_once(' ').unwrap();
-                let number = rng.usize(1..700).to_string();
-                let rest = rest.replace(" N", &format!(" {number}")).replace("-N", &format!("-{number}"));
-                pair.run(&format!("{verb} {rest}"));
+                let lines = if seed % 2 == 1 && rng.u8(..40) == 0 { &replacements[..] } else { CHANGES };
+                pair.run(&with_number(lines[rng.usize(..lines.len())], rng.usize(1..700)));
             }
         }
         pair.assert_equal(&format!("seed {seed}"));

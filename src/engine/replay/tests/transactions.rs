@@ -77,11 +77,12 @@ fn change() -> PartitionChange {
     PartitionChange { effects, ..PartitionChange::default() }
 }
 
-/// A replica that has begun a full sync of the `source`.
+/// A replica that has got a full sync of the `source`.
 fn synced(source: &mut Partition) -> State {
     let copy = node(Role::Replica, None);
     let stream = ReplicationStream::new(2, 1);
-    source.begin_full_sync(number(), Arc::clone(&stream), 0, 0);
+    source.begin_full_sync(number(), &stream);
+    while source.continue_catch_up(number(), 2, 200).is_some() {}
     follow(&copy, &mut Follower::new(&copy, 1), &stream);
     assert_eq!(copy.keyspace.enter(number()).ledger_effects(), source.ledger_effects());
     copy
