@@ -16,8 +16,10 @@ use crate::cluster::probation::{self, Cause};
 use crate::command::cluster::health::Health;
 use crate::engine::table;
 use crate::ordered::{CollectTree, VecMap};
+use crate::state::cluster::syncs::{self, Syncs};
 use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::partition::SLOTS_PER_PARTITION;
+use crate::state::replication::catch_up;
 use crate::state::stats::errors::{OUTAGES, REFUSALS};
 use crate::state::stats::histogram::Latencies;
 use crate::state::stats::requests::{BOUNDS_US, RequestTotals, Service};
@@ -276,6 +278,7 @@ impl Scrape {
             self.add(metric, &[], value as f64);
         }
         self.add_probations(map);
+        self.add_syncs(&cluster.syncs.lock());
         // A node that has come back without its disk has the address of its former identity.
         let mut lags: BTreeMap<String, u64> = BTreeMap::new();
         for (member, lag) in
@@ -286,6 +289,24 @@ impl Scrape {
         lags.iter().for_each(|(replica, lag)| {
             self.add(names::REPLICATION_LAG, &[("replica", replica)], *lag as f64)
         });
+    }
+
+    fn add_syncs(&mut self, figures: &Syncs) {
+        for (metric, value) in [
+            (names::CATCH_UPS, figures.catch_ups),
+            (names::SYNC_BYTES, figures.bytes),
+            (names::REPLICAS_CUT_OFF, figures.replicas_cut_off),
+            (names::COMPARISONS, figures.comparisons),
+            (names::HISTORY_BYTES, figures.history_bytes as u64),
+            (names::KEPT_COPIES, figures.kept_copies as u64),
+            (names::SYNC_COPIES_LEFT, figures.all_left().copies() as u64),
+            (names::SYNC_KEYS_LEFT, figures.all_left().keys as u64),
+        ] {
+            self.add(metric, &[], value as f64);
+        }
+        for (cause, count) in catch_up::Cause::ALL.into_iter().zip(figures.full_syncs) {
+            self.add(names::FULL_SYNCS, &[("cause", syncs::label(cause))], count as f64);
+        }
     }
 
     fn add_probations(&mut self, map: &Metadata) {

@@ -7,7 +7,7 @@ use crate::config::id;
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::activity::Activity;
-use crate::state::cluster::load::{Load, Storage, free_disk_bytes};
+use crate::state::cluster::load::{Load, Report, Storage, free_disk_bytes};
 use crate::transport::data::kind;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
@@ -34,10 +34,13 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             let room =
                 if state.config.flag(id::WITNESS) { usize::MAX } else { crate::memory::room_for_work() };
             let activity = Activity::of(state);
+            let map = state.cluster.map();
+            state.cluster.syncs.lock().note_absences(&map, state.cluster.now_ns());
+            let progress = state.cluster.syncs.lock().progress();
             announcer.tell(
                 &worker,
                 kind::LOAD,
-                &(Load::of(state), storage, &activity, room, &activity.error_codes),
+                &(Load::of(state), storage, &activity, room, &activity.error_codes, progress),
             );
         }
     }
@@ -57,8 +60,11 @@ async fn measure_disk(state: Arc<State>) {
 
 /// Takes in what `node` has sent. What follows the known parts is ignored, so a later version may add more.
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
-    if let Ok((load, storage, activity, room, error_codes)) = postcard::from_bytes(payload) {
+    if let Ok(((load, storage, activity, room, error_codes), rest)) = postcard::take_from_bytes(payload) {
         let activity = Activity { error_codes, ..activity };
-        state.cluster.loads.learn(node, load, storage, activity, room, state.cluster.now_ns());
+        // The reports of 0.3.0 end here.
+        let progress = postcard::from_bytes(rest).unwrap_or_default();
+        let report = Report { load, storage, activity, room, progress };
+        state.cluster.loads.learn(node, report, state.cluster.now_ns());
     }
 }

@@ -6,6 +6,7 @@
 //! with one member. `cluster-map one-shard` shows another map (`shard.rs`).
 
 mod admin;
+pub(crate) mod catching_up;
 mod disks;
 pub(crate) mod each;
 pub(crate) mod files;

@@ -4,10 +4,13 @@ use super::{Answer, shown};
 use crate::admin::members::{self, Condition};
 use crate::admin::session::{Session, bytes, items, pairs, text};
 use crate::cluster::metadata::{Assignment, Member, NodeId, PARTITIONS};
+use crate::command::cluster::catching_up::{self, Wait};
 use crate::command::cluster::health::Health;
 use crate::config::id;
 use crate::ordered::{ColdSort, VecSet};
 use crate::state::State;
+use crate::state::cluster::syncs::{self, Left, Progress};
+use crate::state::replication::catch_up::Cause;
 use axum::{Extension, Json};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -48,6 +51,7 @@ fn of_lone_node(state: &State) -> Value {
         "moving": 0,
         "pinned": 0,
         "failovers": 0,
+        "full_syncs": by_cause([0; Cause::ALL.len()]),
         "nodes": [{
             "id": null,
             "address": null,
@@ -59,6 +63,8 @@ fn of_lone_node(state: &State) -> Value {
             "serves": PARTITIONS,
             "copies": 0,
             "disk": disk(state, state.cluster.me()),
+            "catching_up": null,
+            "waited_for": null,
         }],
         "partitions": vec![partition; PARTITIONS],
     })
@@ -69,6 +75,7 @@ fn of_cluster(state: &State) -> Value {
     let (map, doubted) = (&*health.map, cluster.doubted());
     let mut members: Vec<&Member> = map.members.values().collect();
     members.cold_sort_by_key(|member| (&member.host, member.port, !map.is_up(member.id)));
+    let progress = catching_up::progress(state, &health);
     let place = |node: &NodeId| members.iter().position(|member| member.id == *node);
     let partition = |assignment: &Assignment| Partition {
         primary: health.server(assignment).as_ref().and_then(place),
@@ -84,12 +91,19 @@ fn of_cluster(state: &State) -> Value {
         "moving": map.moving(),
         "pinned": map.pins.len(),
         "failovers": cluster.failovers(),
-        "nodes": members.iter().map(|member| node(state, &health, &doubted, member)).collect::<Vec<_>>(),
+        "full_syncs": by_cause(progress.full_syncs),
+        "nodes": members.iter().map(|member| node(state, &health, &doubted, &progress, member)).collect::<Vec<_>>(),
         "partitions": map.partitions.iter().map(partition).collect::<Vec<_>>(),
     })
 }
 
-fn node(state: &State, health: &Health, doubted: &VecSet<NodeId>, member: &Member) -> Value {
+fn node(
+    state: &State,
+    health: &Health,
+    doubted: &VecSet<NodeId>,
+    progress: &Progress,
+    member: &Member,
+) -> Value {
     let (map, id) = (&*health.map, member.id);
     let count = |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
     json!({
@@ -103,7 +117,22 @@ fn node(state: &State, health: &Health, doubted: &VecSet<NodeId>, member: &Membe
         "serves": count(&|a| health.server(a) == Some(id)),
         "copies": count(&|a| a.replicas().contains(&id)),
         "disk": disk(state, id),
+        "catching_up": progress.left.get(&id).map(left_to_do),
+        "waited_for": Wait::of(state, health, id),
     })
+}
+
+fn left_to_do(left: &Left) -> Value {
+    json!({
+        "copies": left.copies(),
+        "keys": left.keys,
+        "comparing": left.comparing,
+        "full_syncs": by_cause(left.full.map(|count| count as u64)),
+    })
+}
+
+fn by_cause(counts: [u64; Cause::ALL.len()]) -> Value {
+    Cause::ALL.into_iter().map(syncs::label).zip(counts).collect()
 }
 
 fn disk(state: &State, node: NodeId) -> Option<Value> {

@@ -58,6 +58,22 @@ pub(super) const FAILOVERS: Metric = ("shoal_failovers_total", "Failovers that t
 pub(super) const ON_PROBATION: Metric =
     ("shoal_member_on_probation", "Whether a member is kept from serving, as it keeps failing or is slow.");
 pub(super) const SLOW: Metric = ("shoal_member_slow", "Whether a member is on probation for being slow.");
+pub(super) const CATCH_UPS: Metric =
+    ("shoal_catch_ups_total", "Copies that this node has brought up to date by the keys that differed.");
+pub(super) const FULL_SYNCS: Metric = ("shoal_full_syncs_total", "Copies that it has sent whole.");
+pub(super) const SYNC_BYTES: Metric =
+    ("shoal_sync_bytes_total", "Bytes of its catch-ups, comparisons and full syncs.");
+pub(super) const REPLICAS_CUT_OFF: Metric =
+    ("shoal_replicas_cut_off_total", "How often it has had a node's copies taken out of sync.");
+pub(super) const COMPARISONS: Metric =
+    ("shoal_comparisons_total", "Comparisons by checksums that it has begun.");
+pub(super) const HISTORY_BYTES: Metric =
+    ("shoal_history_bytes", "Memory for the names of recently changed keys.");
+pub(super) const KEPT_COPIES: Metric = ("shoal_kept_copies", "Copies on this node that are behind.");
+pub(super) const SYNC_COPIES_LEFT: Metric =
+    ("shoal_sync_copies_left", "Copies that this node is bringing up to date.");
+pub(super) const SYNC_KEYS_LEFT: Metric =
+    ("shoal_sync_keys_left", "About how many keys it is known to have left to send.");
 pub(super) const REPLICATION_LAG: Metric =
     ("shoal_replication_lag_records", "Records that a replica has not acknowledged.");
 

@@ -4,6 +4,12 @@ import { toneOf } from "./stats.js";
 
 const SLOTS_PER_PARTITION = 64;
 const TONES = { up: "good", witness: "good", draining: "warn", drained: "warn", unreached: "bad", down: "bad" };
+const CAUSES = {
+  no_copy: "the replica had no copy",
+  memory: "the copy was dropped to free memory",
+  mostly_changed: "most keys had changed",
+  old_release: "the replica ran an older release",
+};
 
 /** The addresses of all nodes that have been seen, so that each keeps its colour. */
 const seen = [];
@@ -25,7 +31,7 @@ export function showNodes(cluster, stats, may) {
   });
   const columns = [
     ["Node", describe],
-    ["State", ({ state }) => el(`span.pill.${TONES[state]}`, state)],
+    ["State", (node) => el("div", el(`span.pill.${TONES[node.state]}`, node.state), ...recovery(node).map((fact) => el("small", fact)))],
     ["Version", ({ figures }) => (figures ? version(figures) : "–")],
     ["Memory", ({ figures }) => (figures ? memory(figures) : "–")],
     ["Disk", (node) => (node.disk ? disk(node.disk) : "–"), "broad"],
@@ -35,7 +41,22 @@ export function showNodes(cluster, stats, may) {
     ["Partitions", (node) => (cluster ? el("span", node.serves, el("small", plural(node.copies, "replica"))) : "–"), "number"],
     ["", (node) => rows.length > 1 && actionFor(node, may), "number"],
   ];
-  show("nodes", table(columns, rows));
+  const sent = causes(cluster?.full_syncs ?? {});
+  show("nodes", table(columns, rows), sent !== "" && el("small", `Full syncs sent by the running nodes: ${sent}.`));
+}
+
+const causes = (counts) => Object.entries(counts).filter(([, number]) => number > 0).map(([cause, number]) => `${number} as ${CAUSES[cause]}`).join(", ");
+
+/** What there is to say about a node that is waited for, or catches up. */
+function recovery({ waited_for: wait, catching_up: left }) {
+  if (wait) return [wait.is_loading ? "waited for while it loads" : `waited for, about ${span(1000 * wait.left_s)} more`];
+  if (!left) return [];
+  const full = causes(left.full_syncs);
+  return [
+    `catching up: ${plural(left.copies, "copy", "copies")} and about ${count(left.keys)} keys left`,
+    left.comparing > 0 && `${left.comparing} being compared`,
+    full && `full syncs: ${full}`,
+  ].filter(Boolean);
 }
 
 function describe(node) {

@@ -56,7 +56,8 @@ function outageOf(cluster, loss) {
   if (cluster.unserved > 0) return ["bad", "Keys are unavailable", `${loss}Nobody serves ${plural(cluster.unserved, "partition")}.`];
   if (cluster.degraded === 0) return null;
   const answer = cluster.moving > 0 ? "Rebuilding copies" : "Copies are missing";
-  return ["warn", answer, `${loss}${cluster.degraded} of 256 partitions have too few copies; all are served.`];
+  const waits = cluster.nodes.filter((node) => node.waited_for).map(({ address }) => ` The cluster waits for ${address} before it rebuilds its copies.`);
+  return ["warn", answer, `${loss}${cluster.degraded} of 256 partitions have too few copies; all are served.${waits.join("")}`];
 }
 
 /** What a cluster that has all its copies could still lose. */

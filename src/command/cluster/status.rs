@@ -69,6 +69,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         } else {
             left(map, cluster.outlook.lock().left(&health.map, cluster.now_ns()), &mut text);
         }
+        super::catching_up::describe(cx.state, &health, &mut text);
         hint_holders(map, &cx.state.hints.sizes(), &mut text);
         super::memory::describe(map, &mut text);
         super::files::describe(cx.state, map, &mut text);

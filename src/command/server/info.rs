@@ -577,6 +577,16 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_keys_served", keys);
     line(text, "shoal_requests_served_for_others", cx.state.stats.sum(|worker| &worker.reported));
     line(text, "shoal_local_reads", cx.state.stats.sum(|worker| &worker.local_reads));
+    let syncs = cluster.syncs.lock();
+    line(text, "shoal_catch_ups", syncs.catch_ups);
+    line(text, "shoal_full_syncs", syncs.full_syncs.iter().sum::<u64>());
+    line(text, "shoal_sync_bytes", syncs.bytes);
+    line(text, "shoal_replicas_cut_off", syncs.replicas_cut_off);
+    line(text, "shoal_comparisons", syncs.comparisons);
+    line(text, "shoal_history_bytes", syncs.history_bytes);
+    line(text, "shoal_kept_copies", syncs.kept_copies);
+    line(text, "shoal_sync_copies_left", syncs.all_left().copies());
+    line(text, "shoal_sync_keys_left", syncs.all_left().keys);
 }
 
 fn sentinel(cx: &mut Cx, text: &mut Vec<u8>) {

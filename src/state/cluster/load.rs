@@ -1,6 +1,7 @@
 //! How full and how busy the other nodes are, and what they keep on disk, as they last told.
 
 use super::activity::Activity;
+use super::syncs::Progress;
 use crate::cluster::metadata::NodeId;
 use crate::config::{Config, id};
 use crate::memory;
@@ -18,8 +19,8 @@ const LIFE_NS: u64 = 3_000_000_000;
 /// The failure of a log that makes no progress.
 pub(crate) const HANGS: &str = "the disk does not respond";
 
-/// The figures of a node. Nodes exchange these, followed by their [`Storage`], their [`Activity`], their free memory and
-/// their errors by code.
+/// The figures of a node. Nodes exchange these, followed by their [`Storage`], their [`Activity`], their free memory,
+/// their errors by code and their [`Progress`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub used_bytes: usize,
@@ -94,12 +95,18 @@ pub(crate) fn free_disk_bytes(config: &Config) -> Option<u64> {
     crate::process::free_disk_bytes(config.path(id::DBFILENAME)?.parent()?)
 }
 
+/// What a node tells the others.
+pub(crate) struct Report {
+    pub load: Load,
+    pub storage: Storage,
+    pub activity: Activity,
+    pub room: usize,
+    pub progress: Progress,
+}
+
 /// What a node has told, and when.
 struct Told {
-    load: Load,
-    storage: Storage,
-    activity: Activity,
-    room: usize,
+    report: Report,
     /// The bytes of this node's own data at that time, and at the report before.
     counted: usize,
     counted_before: usize,
@@ -117,40 +124,37 @@ pub(crate) struct Loads {
 
 impl Loads {
     /// Records what `node` has told.
-    pub(crate) fn learn(
-        &self,
-        node: NodeId,
-        load: Load,
-        storage: Storage,
-        activity: Activity,
-        room: usize,
-        now_ns: u64,
-    ) {
+    pub(crate) fn learn(&self, node: NodeId, report: Report, now_ns: u64) {
         let mut all = self.told.lock();
         all.retain(|_, told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
         let counted = memory::counted();
         let counted_before = all.get(&node).map_or(counted, |told| told.counted);
-        all.insert(node, Told { load, storage, activity, room, counted, counted_before, at_ns: now_ns });
+        all.insert(node, Told { report, counted, counted_before, at_ns: now_ns });
     }
 
     /// The figures of `node`, if it has told them lately.
     pub(crate) fn of(&self, node: NodeId, now_ns: u64) -> Option<Load> {
-        self.read(node, now_ns, |told| told.load)
+        self.read(node, now_ns, |told| told.report.load)
     }
 
     /// The same for its storage.
     pub(crate) fn storage_of(&self, node: NodeId, now_ns: u64) -> Option<Storage> {
-        self.read(node, now_ns, |told| told.storage.clone())
+        self.read(node, now_ns, |told| told.report.storage.clone())
     }
 
     /// The same for its figures together with its activity.
     pub(crate) fn activity_of(&self, node: NodeId, now_ns: u64) -> Option<(Load, Activity)> {
-        self.read(node, now_ns, |told| (told.load, told.activity.clone()))
+        self.read(node, now_ns, |told| (told.report.load, told.report.activity.clone()))
+    }
+
+    /// The same for the catch-ups of its replicas.
+    pub(crate) fn progress_of(&self, node: NodeId, now_ns: u64) -> Option<Progress> {
+        self.read(node, now_ns, |told| told.report.progress.clone())
     }
 
     /// The free memory of the process of `node`, if it has told that lately.
     pub(crate) fn room_of(&self, node: NodeId, now_ns: u64) -> Option<usize> {
-        self.read(node, now_ns, |told| told.room)
+        self.read(node, now_ns, |told| told.report.room)
     }
 
     /// The least free memory that the process of another node is likely to have, in bytes. If it `may_lag`, its report
@@ -166,7 +170,7 @@ impl Loads {
                 told.counted
             })
         };
-        recent.map(|told| told.room.saturating_sub(grown(told))).min().unwrap_or(usize::MAX)
+        recent.map(|told| told.report.room.saturating_sub(grown(told))).min().unwrap_or(usize::MAX)
     }
 
     fn read<T>(&self, node: NodeId, now_ns: u64, read: impl FnOnce(&Told) -> T) -> Option<T> {
