@@ -15,6 +15,7 @@ use crate::memory;
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
+use crate::state::replication::Role;
 use crate::state::snapshots::{Job, Reload};
 use crate::store::digest::Digest;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
@@ -69,6 +70,7 @@ fn debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
     match (&*name, args.len()) {
+        ("copies", 2) => return copies(cx),
         ("costs", 2) => return costs(cx),
         ("digest", 2) => return digest(cx),
         ("digest-value", _) => return digest_value(cx, args),
@@ -133,6 +135,30 @@ fn advance(cx: &mut Cx, ms: &[u8]) -> Result<(), CmdError> {
     cx.state.advance_time(ms).map_err(|why| CmdError::with(format!("ERR {why}")))?;
     // The rest of the pipeline has to see it. A transaction keeps the time at which it began.
     cx.clock.sync();
+    Ok(())
+}
+
+/// DEBUG COPIES
+fn copies(cx: &mut Cx) -> Result<(), CmdError> {
+    let mut lines = Vec::new();
+    for number in 0..=u8::MAX {
+        cx.keys.with_partition(number, |partition| {
+            let Some(own) = &partition.replication else { return };
+            if own.is_whole && own.restored.is_none() && own.role != Role::None {
+                let last = own.last_entry();
+                lines.push(format!(
+                    "{number} {} {} {:016x}",
+                    last.epoch,
+                    last.sequence,
+                    partition.checksum()
+                ));
+            }
+        });
+    }
+    cx.out.array(lines.len());
+    for line in lines {
+        cx.out.bulk(line.as_bytes());
+    }
     Ok(())
 }
 
@@ -500,6 +526,8 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
             "    Show the memory of each connection, largest first (maxmemory-clients).",
             "CONFIG-REWRITE-FORCE-ALL",
             "    Like CONFIG REWRITE.",
+            "COPIES",
+            "    List this node's copies in use: partition, epoch, last entry and checksum.",
             "COSTS",
             "    Count what this node has sent to others for requests, and has allocated.",
             "DIGEST",
