@@ -195,6 +195,7 @@ complete -c shoal -n $node -l cluster-secret -r
 complete -c shoal -n $node -l cluster-secret-previous -r
 complete -c shoal -n $node -l cluster-lease-time -r
 complete -c shoal -n $node -l cluster-disk-timeout -r
+complete -c shoal -n $node -l cluster-rebuild-delay -r
 complete -c shoal -n $node -l cluster-evict-delay -r
 complete -c shoal -n $node -l cluster-report-stalls -x -a 'yes no'
 complete -c shoal -n $node -l cluster-forget-timeout -r

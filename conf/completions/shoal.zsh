@@ -194,6 +194,7 @@ _shoal_words() {
             --cluster-secret-previous
             --cluster-lease-time
             --cluster-disk-timeout
+            --cluster-rebuild-delay
             --cluster-evict-delay
             --cluster-report-stalls
             --cluster-forget-timeout
