@@ -37,7 +37,7 @@ impl Host {
     fn start(&self, first: &Host, directives: &[&str]) -> Server {
         let (mut command, memcached) = (harness::command(), free_port().expect("a free port"));
         self.machine.host(&mut command);
-        self.place.tell(&mut command);
+        self.place.tell(command.args(harness::NO_REBUILD_DELAY));
         command.args(["--workers", "2", "--cluster-lease-time", "2000"]).args(directives);
         command.args(["--memcached-port", &memcached.to_string()]);
         if first.place.addr != self.place.addr {

@@ -10,6 +10,7 @@ use shoal_testkit::{Server, Value};
 
 pub mod aspnet;
 pub mod cluster;
+pub mod copies;
 pub mod disk;
 pub mod machine;
 pub mod network;
@@ -18,6 +19,10 @@ pub mod stutter;
 
 /// The path of the binary.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_shoal");
+
+/// Has a lost node's copies rebuilt at once, as many tests wait for that. The harness gives it to the members that it starts,
+/// before a test's own directives, which may override it.
+pub const NO_REBUILD_DELAY: [&str; 2] = ["--cluster-rebuild-delay", "0"];
 
 /// Starts a node for one test, with additional directives in `args`.
 pub fn node(args: &[&str]) -> Server {

@@ -30,7 +30,7 @@ fn start_at(place: &Place, seed: Option<&Server>, slow_ms: i64) -> (Machine, Ser
     if let Some(seed) = seed {
         command.args(["--join", &seed.resp_addr().to_string()]);
     }
-    place.tell(&mut command);
+    place.tell(command.args(harness::NO_REBUILD_DELAY));
     (machine, Server::other(command, Some(place.addr), None).expect("a node starts"))
 }
 

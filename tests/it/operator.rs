@@ -180,6 +180,7 @@ impl Site for Processes {
         let mut directives = vec![
             ("cluster-lease-time", &lease_ms[..]),
             ("cluster-evict-delay", "3000"),
+            ("cluster-rebuild-delay", "2"),
             ("admin-port", &admin_port),
         ];
         directives.extend(self.persistence.directives());
@@ -249,6 +250,12 @@ impl Site for Processes {
             status.split_once(" with fewer").and_then(|(text, _)| text.rsplit(' ').next()?.parse().ok());
         let ((served, copied), with_fewer) = held.zip(with_fewer).ok_or(status)?;
         Ok(Copies { partitions: 256, held: served + copied, with_fewer })
+    }
+
+    fn compare_copies(&mut self, nodes: &[usize]) -> Outcome {
+        let servers = Vec::from_iter(nodes.iter().map(|node| self.machines[*node].host.server()));
+        // A plan may end with too few healthy nodes for a second copy.
+        harness::copies::await_equal(&servers, 1)
     }
 
     fn send(&mut self, node: usize, requests: &[Request]) -> Vec<Value> {

@@ -127,7 +127,7 @@ mod long {
             (Place::new(dir.to_path_buf()).expect("free ports"), cluster.nodes[0].resp_addr());
         let start = || {
             let mut command = harness::command();
-            place.tell(&mut command);
+            place.tell(command.args(harness::NO_REBUILD_DELAY));
             command.args(["--workers", "1", "--join", &seed.to_string()]);
             Server::other(command, Some(place.addr), None).expect("a node starts")
         };

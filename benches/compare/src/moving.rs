@@ -149,6 +149,8 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     let all = contender::all_cores();
     let keys = if options.quick { row.keys / 4 } else { row.keys };
     let mut cluster = Cluster::start(row.nodes, row.copies, &all, options)?;
+    // The wait for a killed node would count as time for copying.
+    cluster.nodes[0].ask("CONFIG SET cluster-rebuild-delay 0")?;
     let fill = Workload { op: Op::Set, value: row.value, pipeline: 16, ..RESP };
     load::run(cluster.nodes[0].addr(), &fill, CONNECTIONS, 0, Keys::Each { from: 0, to: keys })?;
     // The third node is the one that is drained or killed.

@@ -53,6 +53,7 @@ async function startNode(zone, joins = true) {
     "cluster-port": clusterPort,
     "cluster-secret": "the secret of this test",
     "cluster-lease-time": 2000,
+    "cluster-rebuild-delay": 0,
     "admin-port": adminPort,
     "availability-zone": zone,
     ...(joins && nodes[0] && { join: `${nodes[0].address}@${nodes[0].clusterPort}` }),

@@ -144,6 +144,7 @@ fn joined(seed: Option<String>, directives: &[&str]) -> Server {
 pub fn joined_by(start: impl Fn(&[&str]) -> Server, seed: Option<String>, directives: &[&str]) -> Server {
     let cluster_port = free_port().expect("a free port").to_string();
     let mut args = vec!["--cluster-port", &cluster_port];
+    args.extend(harness::NO_REBUILD_DELAY);
     if let Some(seed) = &seed {
         args.extend(["--join", seed]);
     }

@@ -106,6 +106,7 @@ impl Host {
         self.place.tell(&mut command);
         command
             .args(["--workers", "2", "--enable-debug-command", "yes", "--logfile", "node.log"])
+            .args(super::NO_REBUILD_DELAY)
             .args(&self.args);
         command.env("LD_PRELOAD", library().expect("it is compiled")).env("DISK", &*self.dir);
         self.machine.iter().for_each(|machine| machine.host(&mut command));

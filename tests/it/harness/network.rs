@@ -33,6 +33,7 @@ pub fn start_at(network: &Network, space: usize, bind: &str, port: u16, seed: Op
     let addr = SocketAddr::new(IpAddr::V4(network.node(space)), port);
     let mut command = command(network, space, BINARY);
     command.args(["--bind", bind, "--port", &port.to_string(), "--memcached-port", "0", "--workers", "2"]);
+    command.args(super::NO_REBUILD_DELAY);
     if let Some(seed) = seed {
         command.args(["--join", seed]);
     }

@@ -14,6 +14,7 @@ pub fn distant(speeds: &[Speed], directives: &[&str]) -> Cluster {
         let seed = cluster.nodes.first().map(|first| first.resp_addr().to_string());
         let mut args = vec!["--cluster-port", &port, "--cluster-announce-bus-port", &announced];
         args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
+        args.extend(super::NO_REBUILD_DELAY);
         args.extend(directives);
         cluster.nodes.push(super::node(&args));
     }

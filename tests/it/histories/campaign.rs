@@ -8,6 +8,7 @@ use shoal_testkit::stalls::repeat_if_stalled;
 
 use super::driver::{Run, Workload, seed, setting};
 use super::nodes::{Fault, NODES, Nodes, Setup};
+use crate::harness::copies;
 
 /// How much longer a run may go on if its workload [needs more](Workload::needs_more).
 const EXTRA_SECONDS: u64 = 120;
@@ -55,5 +56,7 @@ pub fn run<W: Workload + Clone>(workload: W, setup: Setup, faults: Faults) {
         }
         run.await_progress(&nodes.cluster);
         run.judge(&nodes.cluster);
+        copies::await_equal(&Vec::from_iter(&nodes.cluster.nodes), 2)
+            .unwrap_or_else(|why| panic!("{why}{}", nodes.cluster.logs()));
     });
 }

@@ -237,6 +237,8 @@ impl<'a> Nodes<'a> {
                 Links::Direct | Links::Distant => Command::new(campaign_binary()),
             };
             command.args(["--workers", "2", "--cluster-lease-time", &self.setup.lease_ms.to_string()]);
+            // Some faults end before the rebuild begins, some during it, and some after it.
+            command.args(["--cluster-rebuild-delay", "1", "--enable-debug-command", "yes"]);
             place.tell(command.args(self.setup.directives));
             if *port != place.cluster_port {
                 command.args(["--cluster-announce-bus-port", &port.to_string()]);

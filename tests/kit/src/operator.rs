@@ -87,6 +87,10 @@ pub trait Site {
     fn settled(&mut self, node: usize) -> Outcome;
     /// How many partitions the node says to have fewer copies than they should, and how many it has itself.
     fn copies(&mut self, node: usize) -> Outcome<Copies>;
+    /// Waits until the copies at these nodes are equal, if the site can tell. This is not tried again.
+    fn compare_copies(&mut self, _nodes: &[usize]) -> Outcome {
+        Ok(())
+    }
 
     /// Sends requests in a pipeline. Those without a reply get an error.
     fn send(&mut self, node: usize, requests: &[Request]) -> Vec<Value>;
@@ -177,6 +181,10 @@ pub fn play(plan: &Plan, site: &mut dyn Site) -> Outcome {
                 .and_then(|()| operator.check_status());
             outcome.map_err(|why| format!("step {} ({step}): {why}", nth + 1))?;
         }
+    }
+    let running = operator.running();
+    if running.len() > 1 {
+        operator.site.compare_copies(&running).map_err(|why| format!("at the end: {why}"))?;
     }
     Ok(())
 }
