@@ -6,6 +6,7 @@ mod append_log;
 mod asking;
 mod batches;
 mod caches;
+mod catching_up;
 mod check_config;
 mod clocks;
 mod cluster;

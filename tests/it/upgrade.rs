@@ -17,6 +17,8 @@ use shoal_testkit::{Server, TempDir, Value};
 use crate::contention::load::Load;
 use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
 use crate::harness::{BINARY, eventually, text};
+use crate::keyspace::info;
+use crate::scripts::pipeline;
 
 /// The ports and the directory of a node, which both releases use.
 struct Seat {
@@ -146,6 +148,46 @@ fn searches_are_complete_and_ranked_during_an_upgrade() {
         cluster.settle(3);
     }
     assert_eq!(says(&cluster.nodes[0], "FT.SEARCH notes sock NOCONTENT LIMIT 0 2"), r#"[:200 "199" "198"]"#);
+}
+
+/// A node of each release returns with an outdated log. All nodes have all partitions, so each can serve what it was sent.
+#[test]
+fn both_releases_send_each_other_full_syncs() {
+    const KEYS: usize = 1000;
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let binaries = [&previous, Path::new(BINARY), &previous];
+    let start =
+        |at: usize| seats[at].start_with(binaries[at], &seats[0], &["--appendonly", "yes", "--copies", "3"]);
+    let mut cluster = Cluster { nodes: (0..3).map(start).collect() };
+    let await_copies = |cluster: &Cluster| {
+        cluster.await_that("all have their copies", || {
+            let status = cluster.status();
+            status.contains("(3 possible now); 0 with fewer") && status.contains("left to do: nothing")
+        });
+    };
+    await_copies(&cluster);
+    let mut client = cluster.nodes[0].connect();
+    let for_all = |line: &'static str| (0..KEYS).map(move |n| line.replace('#', &n.to_string()));
+    for at in [1, 2] {
+        assert_eq!(pipeline(&mut client, for_all("MSET {#}changed old {#}deleted old")), ["+OK"; KEYS]);
+        signal(&cluster.nodes[at], "KILL");
+        cluster.nodes[at].wait(SETTLES).expect("the node ends");
+        cluster.await_that("it is down", || cluster.status().contains("DOWN"));
+        assert_eq!(pipeline(&mut client, for_all("SET {#}changed new")), ["+OK"; KEYS]);
+        assert_eq!(pipeline(&mut client, for_all("DEL {#}deleted")), [":1"; KEYS]);
+        cluster.nodes[at] = start(at);
+        await_copies(&cluster);
+
+        let mut returned = cluster.nodes[at].connect();
+        let order =
+            format!("CLUSTER MOVE 0-16383 {}", text(&returned.line("CLUSTER MYID").expect("a reply")));
+        cluster.await_that(&order, || pipeline(&mut client, [&order]) == ["+OK"]);
+        cluster.await_that("it serves all", || info(&mut returned, "shoal_partitions_served") == 256);
+        assert_eq!(pipeline(&mut returned, for_all("MGET {#}changed {#}deleted")), [r#"["new" nil]"#; KEYS]);
+    }
+    // The newer node was the primary of all partitions when the older one returned.
+    assert!(info(&mut cluster.nodes[1].connect(), "shoal_full_syncs") >= 256, "{}", cluster.logs());
 }
 
 #[test]
