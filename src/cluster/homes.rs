@@ -9,7 +9,7 @@ use super::metadata::{Change, Metadata, NodeId};
 use super::{absence, disks};
 
 /// The homes of all partitions, each with the oldest first. So the nodes that stand in for others come last.
-#[derive(PartialEq, Eq)]
+#[derive(Default, PartialEq, Eq)]
 pub(crate) struct Homes(Vec<Vec<NodeId>>);
 
 /// The nodes, and the homes as indexes into them.
@@ -40,9 +40,12 @@ impl Homes {
             let is_passed_over = |node: &NodeId| {
                 present.contains(node) && planned.is_served(assignment) && !assignment.involves(*node)
             };
-            let homes = next.0.push_mut(Vec::new());
-            for node in self.get(partition).iter().chain(&assignment.in_sync) {
-                if nodes.contains(node) && !is_passed_over(node) && !homes.contains(node) {
+            let stays = |node: &NodeId| nodes.contains(node) && !is_passed_over(node);
+            let homes = next.0.push_mut(self.get(partition).iter().copied().filter(stays).collect());
+            for node in assignment.in_sync.iter().filter(|node| stays(node)) {
+                // A copy that moves for balance gets its new home only when it has left the old one.
+                let in_sync = homes.iter().filter(|home| assignment.in_sync.contains(home)).count();
+                if in_sync < planned.copies && !homes.contains(node) {
                     homes.push(*node);
                 }
             }

@@ -75,8 +75,8 @@ fn planned<'a>(
     planner.fall_back_on_failing();
     planner.copy_to_pinned();
     planner.drop_copies();
-    // A balance without the awaited nodes would only have to be undone.
-    if !planner.numbers().any(|partition| planner.waits(partition)) {
+    // A balance before all nodes have their copies back would only have to be undone.
+    if !planner.numbers().any(|partition| planner.is_returning(partition)) {
         planner.separate_zones();
         planner.spread_copies();
     }
@@ -432,15 +432,11 @@ impl Planner<'_> {
             let own = assignment.in_sync.iter().filter(|node| nodes.contains(node) && Some(**node) != pinned);
             let least = own.clone().map(|node| load[node]).min();
             let victim = own.copied().max_by_key(|node| {
+                let has_stood_in = load[node] >= share && self.has_stood_in(partition, *node);
                 // Never the node with the fewest copies, or it would be given as many again.
                 let gives = load[node] > share && Some(load[node]) > least;
                 let load = if gives { usize::MAX } else { load[node] };
-                (
-                    self.shares_zone(&assignment, *node),
-                    load,
-                    gives && self.stands_in(partition, *node),
-                    primary != Some(*node),
-                )
+                (self.shares_zone(&assignment, *node), has_stood_in, load, primary != Some(*node))
             });
             let Some(victim) = victim else { continue };
             if primary != Some(victim) {

@@ -191,7 +191,11 @@ impl Follower {
         for entry in further {
             let mut guard = state.keyspace.enter(question.partition);
             let Some(replication) = &mut guard.replication else { return };
-            if replication.role != Role::Promoting || replication.epoch != question.epoch {
+            // Replicas are attached once all answers that matter are in. They would not get the entries of a later one.
+            if replication.role != Role::Promoting
+                || replication.epoch != question.epoch
+                || !replication.replicas.is_empty()
+            {
                 return;
             }
             // Skip entries that were already applied from another node's answer.

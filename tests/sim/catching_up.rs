@@ -261,7 +261,8 @@ fn a_copy_that_is_behind_stands_in_when_the_last_one_in_sync_is_lost() {
         let pair = w.group.last().partitions[usize::from(w.clients.keys[0].partition)].in_sync.clone();
         let [behind, lost] = [0, 1].map(|nth| consensus::place(pair[(nth + seed as usize) % 2]));
         faults::pause(&mut w, behind, 4000 * MS);
-        w.run_ms(3900);
+        // In some runs, the copy is still away when the other node is back.
+        w.run_ms(if seed % 4 == 0 { 2000 } else { 3900 });
         node::stop(&mut w, lost);
         assert!(w.checks.excused.contains(&true), "seed {seed}: no partition has lost its last copy in sync");
         // Either the node returns empty, or it is given up.

@@ -21,10 +21,24 @@ impl Planner<'_> {
         (1..self.next.copies).contains(&present) && present + awaited >= self.next.copies
     }
 
-    /// Whether `node` got its copy of `partition` when that had as many homes as copies.
-    pub(super) fn stands_in(&self, partition: u8, node: NodeId) -> bool {
-        let homes = self.homes.get(partition);
-        homes.get(..self.next.copies).is_some_and(|first| !first.contains(&node))
+    /// Whether `node` got its copy of `partition` in place of a home that is in sync again.
+    pub(super) fn has_stood_in(&self, partition: u8, node: NodeId) -> bool {
+        let in_sync = &self.next.partitions[usize::from(partition)].in_sync;
+        let homes = self.homes.get(partition).split_at_checked(self.next.copies);
+        homes.is_some_and(|(first, later)| {
+            later.contains(&node) && first.iter().all(|home| in_sync.contains(home))
+        })
+    }
+
+    /// Whether a home of `partition` is awaited or catches up, or a node that has stood in for it is handing over.
+    pub(super) fn is_returning(&self, partition: u8) -> bool {
+        let assignment = &self.next.partitions[usize::from(partition)];
+        let catches_up = self.homes.get(partition).iter().any(|home| assignment.joining.contains(home));
+        let hands_back = assignment
+            .hand_over
+            .and(assignment.primary())
+            .is_some_and(|node| self.has_stood_in(partition, node));
+        self.waits(partition) || self.next.is_served(assignment) && (catches_up || hands_back)
     }
 
     /// Returns partitions to their homes, and gives up the rebuilds that this makes needless. Catching up is quick, so a node
@@ -37,8 +51,8 @@ impl Planner<'_> {
         for partition in self.numbers() {
             for node in self.homes.get(partition).iter().copied().filter(|node| nodes.contains(node)) {
                 let assignment = &self.next.partitions[usize::from(partition)];
-                // Its share may have shrunk meanwhile.
-                let has_room = load[&node] < share + 2 || (!is_limited && assignment.in_sync.len() < wanted);
+                // Its share may have shrunk meanwhile, and a node with a limit would evict keys for more.
+                let has_room = !is_limited || load[&node] < share + 2;
                 if assignment.involves(node)
                     || !self.next.is_served(assignment)
                     || !has_room

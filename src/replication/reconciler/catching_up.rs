@@ -100,11 +100,13 @@ impl Reconciler {
             if is_served && map.partitions[usize::from(number)].joining.is_empty() {
                 continue;
             }
-            let Some(partition) = state.keyspace.enter_unless_scripted(number) else { continue };
-            for replica in partition.replication.iter().flat_map(|own| &own.replicas) {
-                let Some(catch_up) = replica.catch_up.as_ref().filter(|_| !replica.stream.is_broken()) else {
+            let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
+            let Partition { replication, dbs, .. } = &mut *partition;
+            for replica in replication.iter_mut().flat_map(|own| &mut own.replicas) {
+                let Some(catch_up) = replica.catch_up.as_mut().filter(|_| !replica.stream.is_broken()) else {
                     continue;
                 };
+                catch_up.bound_memory(dbs);
                 let awaits_turn = !catch_up.is_comparing() && !catch_up.has_begun();
                 let task = Task { is_full: catch_up.cause().is_some(), awaits_turn, is_served, rank, number };
                 all.entry(replica.stream.node).or_default().push(task);

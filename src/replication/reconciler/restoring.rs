@@ -10,10 +10,12 @@
 
 use super::Reconciler;
 use super::inventory::{Copy, Inventory};
+use crate::cluster::homes::Homes;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
 use crate::cluster::saved::{Saved, Survey};
 use crate::cluster::{disks, returning};
 use crate::config::cache::POLICIES;
+use crate::config::id;
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Garbage;
@@ -43,6 +45,11 @@ pub(super) struct Restoring {
     to_ask: Vec<NodeId>,
     /// The partitions of which each node's files have a better copy than any that is known to be loaded.
     wanted: VecMap<NodeId, PartitionSet>,
+    /// The homes of the partitions, and for how long one that may run is waited for if no copy is found without it.
+    homes: Homes,
+    home_patience_ns: u64,
+    /// The partitions whose copies here have been out of sync since they were loaded.
+    pub(super) out_of_sync: PartitionSet,
     /// Nodes whose processes are known to have ended.
     ended: VecSet<NodeId>,
     logged_ns: Option<u64>,
@@ -130,10 +137,17 @@ impl Restoring {
                     && returning::disk_timeout_s(map, *node).is_some()
             }
         };
+        let may_keep_copy = |node: &NodeId| {
+            found.is_none()
+                && epoch != assignment.empty_since
+                && self.homes.get(number).contains(node)
+                && !self.ended.contains(node)
+                && now_ns - since_ns < self.home_patience_ns
+        };
         let is_awaited = |node: &&NodeId| {
             let is_silent = **node != me && copy(node).is_none();
             let has_time = self.left_ns(map, **node, since_ns, now_ns) > 0;
-            if is_silent && map.serves(**node) {
+            if is_silent && (map.serves(**node) || may_keep_copy(node)) {
                 return true;
             }
             let is_worth_waiting = || has_saved_better(node) || (is_silent && may_have_better(node));
@@ -240,6 +254,8 @@ impl Reconciler {
         // For each awaited node: how many partitions wait for it, and the shortest time left.
         let mut awaited = VecMap::<NodeId, (usize, u64)>::new();
         let files = Survey::of(map);
+        self.restoring.homes = Homes::of(map);
+        self.restoring.home_patience_ns = state.config.int(id::CLUSTER_REBUILD_DELAY) as u64 * 1_000_000_000;
         let begun_empty = state.cluster.begun_empty();
         for (number, since_ns) in self.restoring.partitions.clone() {
             let mut partition = state.keyspace.enter(number);
@@ -250,7 +266,14 @@ impl Reconciler {
                         if has_saved_better {
                             self.restoring.wanted.entry(node).or_default().insert(number);
                         }
-                        let left_ns = self.restoring.left_ns(map, node, since_ns, now_ns);
+                        let is_only_home = returning::disk_timeout_s(map, node).is_none()
+                            && !has_saved_better
+                            && !map.partitions[usize::from(number)].involves(node);
+                        let left_ns = if is_only_home {
+                            self.restoring.home_patience_ns.saturating_sub(now_ns - since_ns)
+                        } else {
+                            self.restoring.left_ns(map, node, since_ns, now_ns)
+                        };
                         let (count, least_ns) = awaited.entry(node).or_insert((0, left_ns));
                         *count += 1;
                         *least_ns = left_ns.min(*least_ns);
@@ -302,8 +325,11 @@ impl Reconciler {
         let Some(mut replication) = partition.replication.take() else { return };
         let is_from_snapshot =
             replication.restored.is_some_and(|restored| restored.source == Source::Snapshot);
-        let is_given_up =
-            !is_from_snapshot && replication.made_in < map.partitions[usize::from(number)].empty_since;
+        // A log is behind if the nodes in sync have been given up, or have come back without their disks.
+        let is_rescued = self.restoring.out_of_sync.contains(number)
+            && map.members.keys().any(|node| returning::is_wiped(map, *node));
+        let is_given_up = !is_from_snapshot
+            && (is_rescued || replication.made_in < map.partitions[usize::from(number)].empty_since);
         let behind_since_ns = replication.restored.and_then(|restored| restored.behind_since_ns);
         let sharding = state.keyspace.sharding();
         let filed_by = replication.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);

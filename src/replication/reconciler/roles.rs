@@ -191,6 +191,7 @@ impl Reconciler {
         }
         if !is_in_sync && replication.restored.is_some() {
             self.keeping.kept.insert(number);
+            self.restoring.out_of_sync.insert(number);
         } else {
             self.keeping.kept.remove(&number);
         }

@@ -26,6 +26,7 @@ use super::exported::Exported;
 use super::recent::EntryId;
 use super::{Head, Record, ReplicaLink, Replication, ReplicationStream};
 use crate::cluster::metadata::NodeId;
+use crate::memory::Aside;
 use crate::state::caches::bit;
 use crate::state::keyspace::partition::{Dbs, Partition};
 use crate::store::db::Db;
@@ -37,12 +38,16 @@ use std::sync::Arc;
 
 /// If more keys than this are flushed or swapped during a catch-up, it starts over. Naming them would hold the lock for too long.
 const MAX_NAMED_AT_ONCE: usize = 1 << 16;
+/// About how much memory the name of a key takes in a set.
+const NAME_BYTES: usize = 64;
 
 /// The progress of one replica's catch-up, at the primary.
 pub(crate) struct CatchUp {
     /// The version of the map under which it was started.
     version: u64,
     stage: Stage,
+    /// The memory of the names. A full cache must not evict keys for it, as each would add a name.
+    memory: Aside,
 }
 
 enum Stage {
@@ -106,6 +111,19 @@ impl CatchUp {
         self.stage = Stage::Sending(Box::new(Sending::everything(cause)));
     }
 
+    /// Turns into a full sync if it holds the names of most keys of a large partition. Call this regularly.
+    pub(crate) fn bound_memory(&mut self, dbs: &Dbs) {
+        let named = match &self.stage {
+            Stage::Asking | Stage::Waiting(_) => 0,
+            Stage::Comparing(_, comparison) => comparison.differing.len(),
+            Stage::Sending(sending) => sending.named(),
+        };
+        self.memory.set(named * NAME_BYTES);
+        if self.cause().is_none() && named > MAX_NAMED_AT_ONCE + dbs.used().map(Db::len).sum::<usize>() / 2 {
+            self.make_full(Cause::MostlyChanged);
+        }
+    }
+
     /// Goes on to sending if a comparison has ended.
     fn conclude(&mut self) {
         let Stage::Comparing(last, comparison) = &mut self.stage else { return };
@@ -133,7 +151,7 @@ impl Replication {
             partition,
             stream,
             begun,
-            CatchUp { version, stage: Stage::Asking },
+            CatchUp { version, stage: Stage::Asking, memory: Aside::default() },
         ));
     }
 
@@ -224,7 +242,7 @@ impl Partition {
         let own = self.replication.as_deref_mut()?;
         let Replication { epoch, sequence, made_in, unreplicated, .. } = *own;
         let replica = own.replica(node)?;
-        let CatchUp { version, stage: Stage::Sending(sending) } = replica.catch_up.as_mut()? else {
+        let CatchUp { version, stage: Stage::Sending(sending), .. } = replica.catch_up.as_mut()? else {
             return None;
         };
         let head =
@@ -255,7 +273,7 @@ impl Partition {
         Some((replica.last, part.len()))
     }
 
-    /// Writes what a copy has besides its keys. That is little and short-lived, so it is always sent whole.
+    /// Writes what a copy has besides its keys. That is mostly short-lived, so it is sent whole.
     fn write_all_but_keys(&self, out: &mut Vec<u8>) {
         out.append(&mut self.ledger_effects());
         if let Some(own) = &self.replication {

@@ -149,6 +149,8 @@ impl History {
             all().map(|(sequence, db, key)| ((db, key), sequence)).collect();
         let bytes: usize = latest.keys().map(|(_, key)| HEAD_BYTES + key.len()).sum();
         if bytes > most {
+            // Another try would fail too, and clients wait for it.
+            self.is_needed = false;
             return false;
         }
         let mut names = Names { bytes: Vec::with_capacity(bytes), latest: 0 };

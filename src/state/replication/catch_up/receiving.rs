@@ -99,13 +99,13 @@ impl Partition {
     }
 
     /// The answer to `query`; `None` if this has only done a slice of the survey.
-    fn answer(&mut self, query: &Query, lazyfree: &Lazyfree) -> Option<Answer> {
+    fn answer(&mut self, query: &Query, state: &State) -> Option<Answer> {
         // The primary will hear that the copy has been given up, or that it has been replaced.
         let is_meant = self
             .replication
             .as_ref()
             .is_some_and(|own| own.epoch == query.epoch && own.role == Role::Replica);
-        if !is_meant || !self.expect_catch_up(query.partition, query.attempt, lazyfree) {
+        if !is_meant || !self.expect_catch_up(query.partition, query.attempt, &state.lazyfree) {
             return Some(Answer::Later);
         }
         let own = self.replication.as_deref_mut().expect("it has a role");
@@ -116,7 +116,10 @@ impl Partition {
         };
         match &query.ask {
             Ask::History(spans) => {
-                let common = own.history.last_common(spans);
+                // Snapshots omit stale values, also as the base of a log. Only a comparison finds those.
+                let lacks_stale = own.restored.is_some_and(|restored| restored.behind_since_ns.is_none())
+                    && state.caches.all().iter().any(|cache| cache.stale_ms > 0);
+                let common = own.history.last_common(spans).filter(|_| !lacks_stale);
                 let keys = common.and_then(|common| own.history.changed_after(common));
                 let keys = keys.filter(|keys| name_bytes(keys) <= MAX_NAME_BYTES);
                 Some(Answer::History {
@@ -166,7 +169,7 @@ pub fn answer(state: &State, queries: &[Query]) -> Vec<Answer> {
             && bytes < MAX_NAME_BYTES
             && let Some(mut partition) = state.keyspace.enter_unless_scripted(query.partition)
         {
-            if let Some(answer) = partition.answer(query, &state.lazyfree) {
+            if let Some(answer) = partition.answer(query, state) {
                 bytes += answer.name_bytes();
                 return answer;
             }

@@ -82,7 +82,12 @@ impl Sending {
             let passed = if scan.is_at_remains { len } else { ((len as u64 * scan.cursor) >> 32) as usize };
             dbs.used().skip(scan.db).map(Db::len).sum::<usize>() - passed
         });
-        unscanned + self.queue.len() + self.changed.len() + self.large.len()
+        unscanned + self.named()
+    }
+
+    /// The number of keys whose names it holds.
+    pub(super) fn named(&self) -> usize {
+        self.queue.len() + self.changed.len() + self.large.len()
     }
 
     /// Writes the next `part`, without the `skipped` databases; returns whether it is the last. `size` is that of the first round.
@@ -153,13 +158,13 @@ impl Sending {
 /// first hears of it, and not if it `may_be_repeated`.
 pub(super) fn write_key(out: &mut Vec<u8>, db: usize, keys: &Db, key: &[u8], may_be_repeated: bool) {
     let h = hash(key);
-    if let Some(entry) = keys.find(h, key) {
-        effect::write_put(out, db, entry);
-    } else {
-        effect::write_remove(out, db, key);
-        if may_be_repeated {
-            effect::write_drop_remains(out, db, key);
-        }
+    let entry = keys.find(h, key);
+    match entry {
+        Some(entry) => effect::write_put(out, db, entry),
+        None => effect::write_remove(out, db, key),
+    }
+    if may_be_repeated && entry.is_none_or(Entry::is_no_key) {
+        effect::write_drop_remains(out, db, key);
     }
     if let Some(remains) = keys.remains().and_then(|remains| remains.find(h, key)) {
         write_remains(out, db, remains);
