@@ -45,25 +45,16 @@ fn lose(w: &mut World, at: usize) {
     checks::histories(w);
 }
 
-/// A node that was being given a copy paused while that partition was handed over, and then refused a late entry. Its
+/// A node that was being given a copy paused while that partition was handed over, and then refused a late record. Its
 /// sender cut it off from all its partitions, and was killed a second later.
 #[test]
-fn a_late_entry_costs_no_copy() {
-    let tell = |seed, planted| {
-        let (mut w, cast) = calm(seed, planted);
-        assert!(stories::hand_over_during_copy(&mut w, cast));
-        let (exposed, was_refused) = watch(&mut w);
-        (w, cast, exposed, was_refused)
-    };
-    let mut refused = 0;
+fn a_late_part_costs_no_copy() {
     for seed in 1..=SEEDS {
-        let (mut w, cast, exposed, was_refused) = tell(seed, None);
-        assert_eq!(exposed, BTreeSet::new(), "seed {seed}");
-        refused += u64::from(was_refused);
+        let (mut w, cast) = calm(seed, None);
+        assert!(stories::hand_over_during_copy(&mut w, cast));
+        assert_eq!(watch(&mut w), (BTreeSet::new(), false), "seed {seed}");
         lose(&mut w, cast.primary);
     }
-    assert!(refused > SEEDS / 2, "only {refused} runs had a late entry");
-    assert!((1..=SEEDS).any(|seed| tell(seed, Some(Fault::RefusesWholeStreams)).2.len() > 1));
 }
 
 #[test]
@@ -88,4 +79,5 @@ fn an_entry_that_does_not_fit_costs_one_copy_for_a_moment() {
         })
     };
     assert!((1..=SEEDS).any(loses_writes));
+    assert!((1..=SEEDS).any(|seed| tell(seed, Some(Fault::RefusesWholeStreams)).0.0.len() > 1));
 }

@@ -92,14 +92,14 @@ fn hand_over(w: &mut World, cast: Cast) {
     lose_heir(w, cast, cast.primary, false);
 }
 
-/// A partition is handed over while a node that is being given a copy receives nothing, so that an entry reaches that node
+/// A partition is handed over while a node that is being given a copy receives nothing, so that a part reaches that node
 /// under the next primary. False if all nodes have a copy.
 pub fn hand_over_during_copy(w: &mut World, cast: Cast) -> bool {
     let (partition, before) = (cast.partition, assignment(w, cast.partition).clone());
     let Some(node) = w.group.last().serving_nodes().find(|node| !before.involves(*node)) else {
         return false;
     };
-    w.note(|| format!("n{} is to get an entry of n{} too late", place(node), cast.primary));
+    w.note(|| format!("n{} is to get a part of n{} too late", place(node), cast.primary));
     // Enough for the full sync to take several round trips.
     for nth in 0..20 {
         let key = format!("{{{}}}:ballast{nth}", w.clients.keys[cast.key].name);

@@ -36,7 +36,9 @@ func withRueidis(mode string, addresses []string) (client, error) {
 			return nil, nil
 		},
 		"topic.publish": func(ctx context.Context, channel, message string) (any, error) {
-			return db.Do(ctx, db.B().Publish().Channel(channel).Message(message).Build()).AsInt64()
+			// Alone, a command without keys goes to a random node, even to a dead one of InitAddress.
+			keyed := db.B().Exists().Key(channel).Build()
+			return db.DoMulti(ctx, keyed, db.B().Publish().Channel(channel).Message(message).Build())[1].AsInt64()
 		},
 		"topic.heard": heard,
 		"scan": func(ctx context.Context, pattern, _ string) (any, error) {
