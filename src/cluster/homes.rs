@@ -30,15 +30,20 @@ impl Homes {
         self.0.get(usize::from(partition)).map_or(&[], Vec::as_slice)
     }
 
-    /// The change that brings the record up to date with `planned`, the map after a step of the plan; `None` if it is so already.
-    pub(super) fn update(&self, planned: &Metadata) -> Option<Change> {
+    /// The change that brings the record up to date with a step of the plan from `map` to `planned`; `None` if it is so already.
+    pub(super) fn update(&self, map: &Metadata, planned: &Metadata) -> Option<Change> {
         let nodes = absence::holders(planned);
         let present = Vec::from_iter(disks::writers(planned));
         let mut next = Homes(Vec::new());
-        for (partition, assignment) in planned.numbered() {
+        for ((partition, assignment), before) in planned.numbered().zip(&map.partitions) {
+            // One step may drop a copy, and begin it again for balance.
+            let is_dropped =
+                |node: &NodeId| before.in_sync.contains(node) && !assignment.in_sync.contains(node);
             // If the plan could have given a node its copy back, it has had a reason not to.
             let is_passed_over = |node: &NodeId| {
-                present.contains(node) && planned.is_served(assignment) && !assignment.involves(*node)
+                present.contains(node)
+                    && planned.is_served(assignment)
+                    && (is_dropped(node) || !assignment.involves(*node))
             };
             let stays = |node: &NodeId| nodes.contains(node) && !is_passed_over(node);
             let homes = next.0.push_mut(self.get(partition).iter().copied().filter(stays).collect());

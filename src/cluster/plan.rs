@@ -43,7 +43,7 @@ pub fn plan(metadata: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
 pub(super) fn next_step(metadata: &Metadata, lost: &VecSet<NodeId>, awaited: &VecSet<NodeId>) -> Vec<Change> {
     let homes = Homes::of(metadata);
     let Planner { next, mut changes, .. } = planned(metadata, &homes, lost, awaited);
-    changes.extend(homes.update(&next));
+    changes.extend(homes.update(metadata, &next));
     changes
 }
 

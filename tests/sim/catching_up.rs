@@ -76,7 +76,7 @@ pub fn answer(w: &mut World, at: usize, queries: &[Query]) -> Vec<catch_up::Answ
             }
             catch_up::Answer::Total(_) => w.catch_ups.counts.compared += 1,
             catch_up::Answer::Ranges { singles, .. } if w.errs(Fault::KeepsDeletedKeys, 100) => {
-                singles.fill(None)
+                singles.iter_mut().flatten().for_each(|key| *key = Default::default())
             }
             _ => {}
         }
@@ -207,10 +207,14 @@ fn placement(w: &World) -> Vec<BTreeSet<NodeId>> {
 #[test]
 fn a_node_that_returns_gets_its_own_partitions_back_without_a_full_sync() {
     for seed in crate::seeds(8) {
-        // Without a delay, the copies are rebuilt elsewhere first.
+        // Without a delay, the copies are rebuilt elsewhere first. With two copies on three nodes, that unbalances nothing.
         let rebuild_delay_ms = if seed % 4 == 0 { 0 } else { 15_000 };
-        let mut w =
-            crate::start_calm(Setting { has_disks: true, partitions: 16, rebuild_delay_ms, ..setting(seed) });
+        let usual = Setting { has_disks: true, partitions: 16, rebuild_delay_ms, ..setting(seed) };
+        let mut w = crate::start_calm(if rebuild_delay_ms == 0 {
+            Setting { nodes: 3, copies: 2, ..usual }
+        } else {
+            usual
+        });
         begin(&mut w);
         w.run_ms(500);
         let before = placement(&w);
@@ -235,7 +239,7 @@ fn a_node_that_returns_gets_its_own_partitions_back_without_a_full_sync() {
             settle(&mut w, SETTLES_MS);
             let counts = w.catch_ups.counts;
             assert!(counts.full == full && counts.resumed > resumed, "seed {seed}, way {way}: {counts:?}");
-            assert!(rebuild_delay_ms == 0 || placement(&w) == before, "seed {seed}, way {way}");
+            assert_eq!(placement(&w), before, "seed {seed}, way {way}");
             checks::copies_are_alike(&w);
         }
     }

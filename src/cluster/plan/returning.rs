@@ -30,15 +30,18 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether a home of `partition` is awaited or catches up, or a node that has stood in for it is handing over.
+    /// Whether a home of `partition` is awaited, is being replaced or catches up, or a node that has stood in for it is handing over.
     pub(super) fn is_returning(&self, partition: u8) -> bool {
         let assignment = &self.next.partitions[usize::from(partition)];
         let catches_up = self.homes.get(partition).iter().any(|home| assignment.joining.contains(home));
+        let is_rebuilt = self.homes.get(partition).iter().any(|home| !self.writers.contains(home))
+            && assignment.in_sync.len() < self.next.copies
+            && !assignment.joining.is_empty();
         let hands_back = assignment
             .hand_over
             .and(assignment.primary())
             .is_some_and(|node| self.has_stood_in(partition, node));
-        self.waits(partition) || self.next.is_served(assignment) && (catches_up || hands_back)
+        self.waits(partition) || self.next.is_served(assignment) && (catches_up || is_rebuilt || hands_back)
     }
 
     /// Returns partitions to their homes, and gives up the rebuilds that this makes needless. Catching up is quick, so a node

@@ -469,16 +469,23 @@ fn a_node_that_returns_gets_its_own_partitions_back_however_far_their_rebuild_ha
             metadata.apply(Change::Down(2));
             assert!(lead(&mut metadata, &[2], 1000).is_empty(), "it is waited for");
             assert_eq!(lead(&mut metadata, &[], steps).is_empty(), steps == 0);
+            // After a whole rebuild, the remaining nodes may be balanced anew, which has to be undone.
+            let has_moved = |(now, then): (&Assignment, &Assignment)| {
+                now.in_sync.len() + now.joining.len() > copies
+                    || then.in_sync.iter().any(|node| *node != 2 && !now.involves(*node))
+            };
+            let is_rebalanced = metadata.partitions.iter().zip(&before.partitions).any(has_moved);
+            assert!(!is_rebalanced || nodes > 3 && steps > 1);
             metadata.apply(Change::Up { node: 2, incarnation: metadata.members[&2].incarnation });
             metadata.apply(Change::Several(next_step(&metadata, &VecSet::new(), &VecSet::new())));
             for (now, then) in metadata.partitions.iter().zip(&before.partitions) {
-                assert_eq!(
-                    now.joining,
-                    if then.involves(2) { vec![2] } else { vec![] },
-                    "{nodes} nodes, {steps} steps"
-                );
+                assert_eq!(now.joining.contains(&2), then.involves(2), "{nodes} nodes, {steps} steps");
+                assert!(is_rebalanced || now.joining.iter().all(|node| *node == 2), "a rebuild goes on");
             }
-            assert_eq!(lead(&mut metadata, &[], 1000), VecSet::new(), "{nodes} nodes, {steps} steps");
+            assert!(
+                lead(&mut metadata, &[], 1000).is_empty() || is_rebalanced,
+                "{nodes} nodes, {steps} steps"
+            );
             assert_even(&metadata, &Vec::from_iter(1..=nodes));
         }
     }

@@ -127,7 +127,9 @@ impl CatchUp {
     /// Goes on to sending if a comparison has ended.
     fn conclude(&mut self) {
         let Stage::Comparing(last, comparison) = &mut self.stage else { return };
-        if comparison.is_done() {
+        if comparison.is_done() && !comparison.adds_up() {
+            self.stage = Stage::Waiting(*last);
+        } else if comparison.is_done() {
             self.stage =
                 Stage::Sending(Box::new(Sending::keys(*last, std::mem::take(&mut comparison.differing))));
         } else if comparison.is_futile() {

@@ -156,9 +156,14 @@ fn the_bytes_grow_with_the_changes_and_not_with_the_data() {
     (0..KEYS).for_each(|key| set(&mut pair, key, 0));
     pair.own(&pair.primary, |own| own.history.set_limit(1 << 20, false));
     let full = pair.catch_up(false);
-    for (round, (forgets, percent, most_permille)) in
-        (1..).zip([(false, 0, 1), (true, 0, 1), (false, 1, 11), (true, 1, 40), (true, 100, 1200)])
-    {
+    for (round, (forgets, percent, most_permille)) in (1..).zip([
+        (false, 0, 1),
+        (true, 0, 1),
+        (false, 1, 11),
+        (true, 1, 25),
+        (true, 10, 200),
+        (true, 100, 1100),
+    ]) {
         (0..KEYS * percent / 100).for_each(|key| set(&mut pair, key, round));
         let bytes = pair.catch_up(forgets);
         assert!(bytes * 1000 <= full * most_permille, "{bytes} of {full} bytes for {percent} %");
@@ -184,4 +189,22 @@ fn the_records_of_an_attempt_that_was_given_up_change_nothing() {
     assert!(entries(&pair.replica).is_empty());
     while pair.step().is_some() {}
     pair.assert_equal("the later attempt");
+}
+
+#[test]
+fn a_comparison_that_overlooks_a_difference_starts_over() {
+    let mut pair = Pair::new();
+    pair.run("SET {t}deleted 1");
+    let mut pair = pair.synced();
+    pair.run("RENAME {t}deleted {t}added");
+    pair.resume(true);
+    (0..2).for_each(|_| _ = pair.step());
+    let query = pair.own(&pair.primary, |own| own.query(pair.number, 2)).unwrap();
+    let mut answer = catch_up::answer(&pair.replica, std::slice::from_ref(&query)).remove(0);
+    let Answer::Ranges { singles, .. } = &mut answer else { panic!("{answer:?}") };
+    // The short hashes of both names happen to be the same.
+    assert!(singles[0].take().is_some());
+    pair.primary.keyspace.enter(pair.number).take_answer(2, &query, answer);
+    while pair.step().is_some() {}
+    pair.assert_equal("compared again");
 }

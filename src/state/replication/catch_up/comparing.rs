@@ -2,7 +2,10 @@
 //!
 //! Both nodes make a [`Survey`]. The primary asks for the sum of all checksums, and then splits each range that differs in four, as
 //! in a Merkle tree, until the range has at most one key on either side. Equal copies cost a few bytes, and a key that differs about
-//! a hundred.
+//! fifty.
+//!
+//! Only 24 bits of each sum are sent, so a difference is overlooked now and then. But in the end, the equal ranges and the differing
+//! keys must add up to all 64 bits of the replica's total. If they do not, the comparison starts over with another seed.
 //!
 //! The replica's copy stands still meanwhile, but the primary's does not. So every key that changes counts as differing.
 
@@ -16,10 +19,10 @@ const RANGES_PER_QUERY: usize = 512;
 /// An answer ends with the key that brings its names to this many bytes.
 const NAME_BYTES: usize = 32 << 10;
 /// About how many bytes it takes to split one range.
-const SPLIT_BYTES: usize = 20;
+const SPLIT_BYTES: usize = 11;
 /// A comparison may always take this many bytes, and one part in this many of a full sync.
 const FREE_BYTES: usize = 512;
-const FREE_DIVISOR: usize = 12;
+const FREE_DIVISOR: usize = 16;
 
 /// A comparison, at the primary.
 pub(super) struct Comparison {
@@ -34,6 +37,8 @@ pub(super) struct Comparison {
     pub(super) differing: BTreeSet<DbKey>,
     /// The number of keys that are known to be equal.
     equal: usize,
+    /// How much of the replica's total is accounted for.
+    explained: u64,
     spent_bytes: usize,
 }
 
@@ -46,6 +51,7 @@ impl Comparison {
             singles: VecDeque::new(),
             differing: BTreeSet::new(),
             equal: 0,
+            explained: 0,
             spent_bytes: 0,
         }
     }
@@ -69,6 +75,11 @@ impl Comparison {
 
     pub(super) fn is_done(&self) -> bool {
         self.survey.is_done() && self.total.is_some() && self.splits.is_empty() && self.singles.is_empty()
+    }
+
+    /// Whether a comparison that is done has found all differences.
+    pub(super) fn adds_up(&self) -> bool {
+        self.total.is_some_and(|total| total.sum == self.explained)
     }
 
     /// Whether it has cost a good part of a full sync, and has found few keys that need not be sent.
@@ -96,9 +107,14 @@ impl Comparison {
                 self.total = Some(total);
                 self.compare_totals(dbs);
             }
-            Answer::Ranges { splits, singles } => {
-                self.singles.drain(..singles.len().min(self.singles.len()));
-                self.differing.extend(singles.into_iter().flatten());
+            Answer::Ranges { splits, singles, sum } => {
+                self.explained = self.explained.wrapping_add(sum);
+                for key in singles {
+                    let Some(range) = self.singles.pop_front() else { return };
+                    let assumed = self.survey.items(range).next().filter(|_| key.is_none());
+                    self.explained = self.explained.wrapping_sub(assumed.map_or(0, |item| item.name));
+                    self.differing.extend(key);
+                }
                 for (counts, sums) in splits {
                     let Some((range, sum)) = self.splits.pop_front() else { return };
                     let [a, b, c] = sums.map(lengthen);
@@ -119,7 +135,8 @@ impl Comparison {
 
     fn compare(&mut self, range: Range, theirs: Summary, dbs: &Dbs) {
         let ours = self.survey.summary(range);
-        if shorten(ours.sum) == shorten(theirs.sum) {
+        if shorten(ours.sum) == shorten(theirs.sum) && ours.count.min(2) == theirs.count.min(2) {
+            self.explained = self.explained.wrapping_add(ours.sum);
             self.equal += ours.count;
             return;
         }
@@ -161,9 +178,13 @@ pub(super) fn describe(
     };
     let mut keys = Vec::new();
     let mut bytes = 0;
+    let mut sum = 0_u64;
     for (range, (_, known)) in ranges(singles.iter().map(|(distance, _)| *distance)).zip(singles) {
-        let item = survey.items(range).next().filter(|item| Some(shorten(item.name)) != *known);
-        let key = item.and_then(|item| survey.key(dbs, item));
+        let item = survey.items(range).next()?;
+        let is_known = Some(shorten(item.name)) == *known;
+        sum = sum.wrapping_add(survey.summary(range).sum).wrapping_add(if is_known { item.name } else { 0 });
+        // Remains may have ended since the survey. Any name will do for those, as a needless one only has its key sent.
+        let key = (!is_known).then(|| survey.key(dbs, item).unwrap_or_default());
         bytes += key.as_ref().map_or(0, |(_, key)| key.len());
         keys.push(key);
         if bytes >= NAME_BYTES {
@@ -173,5 +194,6 @@ pub(super) fn describe(
     Some(Answer::Ranges {
         splits: ranges(splits.iter().copied()).map(split).collect::<Option<_>>()?,
         singles: keys,
+        sum,
     })
 }

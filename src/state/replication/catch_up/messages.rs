@@ -57,6 +57,8 @@ pub enum Answer {
         splits: Vec<(u8, [Short; 3])>,
         /// The keys of the first ranges that have a single one; `None` for a key that the primary has too.
         singles: Vec<Option<DbKey>>,
+        /// The sum of those keys' whole checksums, and of the whole hashes of the keys that are not named.
+        sum: u64,
     },
 }
 

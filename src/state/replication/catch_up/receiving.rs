@@ -129,6 +129,7 @@ impl Partition {
                 })
             }
             Ask::Total { seed, skipped } => {
+                survey.take_if(|survey| survey.seed != *seed);
                 let survey = survey.get_or_insert_with(|| Box::new(Survey::new(*seed, *skipped)));
                 survey.advance(&self.dbs);
                 survey.is_done().then_some(Answer::Total(survey.total))

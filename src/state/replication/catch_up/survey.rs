@@ -22,16 +22,16 @@ const STEP_COST: usize = 16 << 10;
 /// Keys are spread over buckets by so many leading bits of their hashes, and a slice sorts only some buckets.
 const BUCKET_BITS: u32 = 8;
 
-/// The low 48 bits of a sum or a hash. Each comparison has a new seed, so a difference is missed with a chance of 2^-48.
-pub(super) type Short = [u8; 6];
+/// The low 24 bits of a sum or a hash.
+pub(super) type Short = [u8; 3];
 
 pub(super) fn shorten(number: u64) -> Short {
-    let [short @ .., _, _] = number.to_le_bytes();
-    short
+    let [a, b, c, ..] = number.to_le_bytes();
+    [a, b, c]
 }
 
-pub(super) fn lengthen([a, b, c, d, e, f]: Short) -> u64 {
-    u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
+pub(super) fn lengthen([a, b, c]: Short) -> u64 {
+    u32::from_le_bytes([a, b, c, 0]).into()
 }
 
 /// The hashes that begin with the bits which follow this number's highest one.
