@@ -5,7 +5,7 @@
 //! messages takes one more round trip, however long it is. Replies that leave early, after a distributed transaction, take their
 //! messages along (`routing/batch.rs`).
 
-use crate::engine::client::Client;
+use crate::engine::client::{Client, Ending};
 use crate::engine::context::RequestContext;
 use crate::engine::keys::Keys;
 use crate::engine::keys::messages::add_fingerprints;
@@ -241,10 +241,15 @@ pub(crate) fn skipped(client: &mut Client, request: &Forwarded, index: usize) {
     if request.is_counted
         && let Some(messages) = &mut client.conditions.messages
     {
+        let before = messages.steps.len();
         messages.steps.retain(|(place, step)| {
             let was_forwarded = place % 2 == 1;
             *place <= 2 * index || was_forwarded || !step.holds.is_empty()
         });
+        // Their replies would say that they were delivered.
+        if messages.steps.len() < before {
+            client.ending = Ending::Now;
+        }
     }
 }
 
