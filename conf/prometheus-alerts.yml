@@ -31,7 +31,7 @@ groups:
         expr: sum by (job) (increase(shoal_partitions_begun_empty_total[30m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "Partitions have begun again, empty, as all their copies were lost."
+          summary: "Partitions have begun again, empty or from older copies, as all copies in sync were lost."
       - alert: ShoalPartitionsDegraded
         expr: min by (job) (shoal_partitions_degraded) > 0
         for: 10m

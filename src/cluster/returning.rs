@@ -77,7 +77,7 @@ pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], oth
     if changes.len() == 1 { changes.remove(0) } else { Change::Several(changes) }
 }
 
-/// The changes that put `node` into the in-sync set of a partition that `primary` does not serve, without a full sync.
+/// The changes that put `node` into the in-sync set of a partition that `primary` does not serve, without a catch-up.
 pub(crate) fn count_in_sync(
     partition: u8,
     assignment: &Assignment,

@@ -621,7 +621,7 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "FAILOVER [FORCE|TAKEOVER]",
             "    Have this node take over what it keeps copies of, until REBALANCE.",
             "FORGET <node> [FORCE]",
-            "    Take <node>, which is down for good, out of the cluster; with FORCE what only it had begins anew, empty.",
+            "    Take <node>, which is down for good, out of the cluster; with FORCE what only it had begins anew, empty or from an older copy.",
             "GETKEYSINSLOT <slot> <count>",
             "    Return key names stored by current node in a slot.",
             "GETSLOTMIGRATIONS",

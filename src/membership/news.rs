@@ -16,7 +16,9 @@ pub(super) fn tell(old: &Metadata, new: &Metadata) {
     let lost = count(&|partition| is_lost(old, new, partition));
     // Any member's files may have them, which only their new primaries find out.
     if lost > 0 && new.members.keys().all(|node| disk_timeout_s(new, *node).is_none()) {
-        tracing::warn!("{lost} partitions begin anew, empty: all nodes that had copies of them are gone");
+        tracing::warn!(
+            "{lost} partitions begin anew, empty or from older copies: all nodes that had them in sync are gone"
+        );
     }
     if now > before {
         tracing::warn!(

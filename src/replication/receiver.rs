@@ -2,7 +2,7 @@
 //!
 //! They are acknowledged in order, once the append-only log has them as far as `appendfsync` asks. If the log cannot be
 //! written, the node first has to tell the cluster: from then on its copies count as copies in memory only. A frame that
-//! ends a full sync is acknowledged once it is synced, and later ones do not wait for that.
+//! ends a catch-up is acknowledged once it is synced, and later ones do not wait for that.
 //!
 //! A record that does not fit its partition is left out, and the acknowledgement says so.
 
@@ -32,9 +32,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 const RETRIES: usize = 1000;
 /// How long a value that was decoded ahead waits for the entry that finishes its transaction.
 const OFFER_TIME: Duration = Duration::from_secs(10);
-/// The shortest time slice in which parts of a full sync are applied before the task yields to clients.
+/// The shortest time slice in which parts of a catch-up are applied before the task yields to clients.
 const MIN_SLICE: Duration = Duration::from_micros(200);
-/// The longest time slice for parts of a full sync.
+/// The longest time slice for parts of a catch-up.
 const MAX_SLICE: Duration = Duration::from_millis(1);
 
 /// Waits until `log` can take more records. Returns false after [`RETRIES`] checks; the primary has cut this node off
@@ -73,7 +73,7 @@ pub(crate) struct Applier {
     /// The refusals in the last frame that had records. The answer to an empty frame repeats them, because the sender
     /// takes it as the acknowledgement of the frame before.
     refused: RefCell<Vec<Refused>>,
-    /// When the current time slice for parts of a full sync ends.
+    /// When the current time slice for parts of a catch-up ends.
     slice_ends: Cell<Instant>,
     follower: RefCell<Follower>,
 }
@@ -197,7 +197,7 @@ impl Applier {
         }
     }
 
-    /// Lets others run between the parts of a full sync. The next slice is as long as their turn was, so that a busy worker
+    /// Lets others run between the parts of a catch-up. The next slice is as long as their turn was, so that a busy worker
     /// is shared equally.
     async fn give_way(&self) {
         let began = Instant::now();
@@ -208,7 +208,7 @@ impl Applier {
         }
     }
 
-    /// Applies the records of a frame, and notes those that are refused. Returns whether any of them ends a full sync;
+    /// Applies the records of a frame, and notes those that are refused. Returns whether any of them ends a catch-up;
     /// `None` if a record is malformed.
     async fn apply(&self, payload: &Bytes) -> Option<bool> {
         let mut records = &payload[..];

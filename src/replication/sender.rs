@@ -3,9 +3,9 @@
 //!
 //! Each lane has one task on its worker, and uses that worker's link. When the link ends or the other node refuses a whole frame, the
 //! stream is broken for good, and the control thread has that node removed from the in-sync replicas. A new
-//! stream starts with a full sync.
+//! stream starts with a catch-up.
 //!
-//! A frame that ends a full sync is answered only once the copy is on disk. Clients must not wait for that, so an empty
+//! A frame that ends a catch-up is answered only once the copy is on disk. Clients must not wait for that, so an empty
 //! frame follows it, whose answer acknowledges its records.
 
 use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, WorkerTurn};
@@ -87,7 +87,7 @@ struct Sending {
     sender: Sender,
     /// Unacknowledged frames, each with the position after it.
     in_flight: VecDeque<(u64, Reply)>,
-    /// Unanswered frames that may end a full sync, each with the position before it.
+    /// Unanswered frames that may end a catch-up, each with the position before it.
     unstored: VecDeque<(u64, Reply)>,
     /// The position up to which frames were sent.
     sent: u64,
@@ -184,7 +184,7 @@ impl Sending {
         Ok(true)
     }
 
-    /// Publishes up to which position the full syncs are on the node's disk.
+    /// Publishes up to which position the catch-ups are on the node's disk.
     fn note_stored(&self) {
         self.stream.note_stored(self.unstored.front().map_or(u64::MAX, |(before, _)| *before));
     }

@@ -20,6 +20,8 @@ pub struct CatchUps {
     /// How many each process has ended, by incarnation.
     ended: BTreeMap<u64, u64>,
     pub counts: Counts,
+    /// How many parts have arrived under a later primary.
+    pub late_parts: u64,
 }
 
 type Contents = (u64, BTreeMap<Vec<u8>, Vec<u8>>);
@@ -110,6 +112,10 @@ pub fn is_whole(w: &World, at: usize, number: u8) -> bool {
 
 /// Follows a `record` that node `at` has taken from node `from`. `was_whole` tells whether its copy was complete before.
 pub fn after_record(w: &mut World, from: usize, at: usize, record: Record, was_whole: bool) {
+    if let Record::Part(head) = record {
+        let epoch = w.nodes[at].state.cluster.map().partitions[usize::from(head.partition)].epoch;
+        w.catch_ups.late_parts += u64::from(head.epoch < epoch);
+    }
     if matches!(record, Record::Entry(_) | Record::Part(_)) {
         return;
     }

@@ -132,3 +132,32 @@ pub fn check(w: &mut World) {
         }
     }
 }
+
+/// A node that was cut off gave up a write, and discarded the message that followed it. But it replied that this had been delivered.
+#[test]
+fn a_message_that_is_discarded_is_not_acknowledged() {
+    use crate::world::{MS, Setting};
+    let mut w =
+        crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, sessions::Workload::Messages) });
+    sessions::go_on(&mut w, PAUSE_MS, subscribe);
+    w.run_ms(1000);
+    sessions::go_on(&mut w, PAUSE_MS, |w, session| {
+        let at = session.node();
+        crate::faults::isolate(w, at, 20_000 * MS);
+        let nth = w
+            .clients
+            .keys
+            .iter()
+            .position(|key| !crate::checks::serves(w, at, key.partition))
+            .expect("another node's key");
+        // Until the lease has ended, the write would be sent, and its outcome be unknown.
+        w.after(1000 * MS, move |w| {
+            let lines = vec![format!("INCR {}", name(w, "topic", nth)), "PUBLISH news 1".into()];
+            sessions::send(w, session, lines, |w, (_, replies)| {
+                assert!(!matches!(replies.all[1], Said::Reply(_)), "{:?}", replies.all[1]);
+                w.clients.is_over = true;
+            });
+        });
+    });
+    w.run_while(|w| (!w.clients.is_over).then(|| "the pipeline still waits".into()));
+}

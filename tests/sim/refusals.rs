@@ -49,12 +49,16 @@ fn lose(w: &mut World, at: usize) {
 /// sender cut it off from all its partitions, and was killed a second later.
 #[test]
 fn a_late_part_costs_no_copy() {
+    let mut late = 0;
     for seed in 1..=SEEDS {
         let (mut w, cast) = calm(seed, None);
+        let before = w.catch_ups.late_parts;
         assert!(stories::hand_over_during_copy(&mut w, cast));
         assert_eq!(watch(&mut w), (BTreeSet::new(), false), "seed {seed}");
+        late += u64::from(w.catch_ups.late_parts > before);
         lose(&mut w, cast.primary);
     }
+    assert!(late > SEEDS / 2, "only {late} runs had a late part");
 }
 
 #[test]

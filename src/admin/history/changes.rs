@@ -91,7 +91,10 @@ impl Outline {
             all.push((Tone::Warn, "Failover: replicas have taken over the partitions of a node".into()));
         }
         if self.begun_empty > before.begun_empty {
-            all.push((Tone::Bad, "Data is lost: some partitions have begun again, empty".into()));
+            all.push((
+                Tone::Bad,
+                "Data is lost: some partitions have begun again, empty or from older copies".into(),
+            ));
         }
         match (before.unserved, self.unserved) {
             (0, count @ 1..) => all.push((Tone::Bad, format!("Nobody serves {count} of the partitions"))),

@@ -52,7 +52,7 @@ pub(super) const PARTITIONS_UNSERVED: Metric =
     ("shoal_partitions_unserved", "Partitions that nobody serves.");
 pub(super) const PARTITIONS_BEGUN_EMPTY: Metric = (
     "shoal_partitions_begun_empty_total",
-    "Partitions that began again here, empty, as all copies were lost.",
+    "Partitions that began again here, empty or from a copy that was behind, as all copies in sync were lost.",
 );
 pub(super) const FAILOVERS: Metric = ("shoal_failovers_total", "Failovers that this node has seen.");
 pub(super) const ON_PROBATION: Metric =

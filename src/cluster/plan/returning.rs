@@ -17,6 +17,11 @@ impl Planner<'_> {
     pub(super) fn waits(&self, partition: u8) -> bool {
         let awaited = self.homes.get(partition).iter().filter(|node| self.awaited.contains(node)).count();
         let present = self.present_copies(partition);
+        // A drained node may give up its copy only once the others have all.
+        let is_drained = |node: &NodeId| self.next.is_draining(*node) && !self.awaited.contains(node);
+        if self.next.partitions[usize::from(partition)].in_sync.iter().any(is_drained) {
+            return false;
+        }
         // A node that stops must not take the last copy with it.
         (1..self.next.copies).contains(&present) && present + awaited >= self.next.copies
     }

@@ -498,3 +498,13 @@ fn a_last_copy_does_not_wait_for_the_node_that_stops_with_it() {
     lead(&mut metadata, &[2], 1000);
     assert_even(&metadata, &[1]);
 }
+
+#[test]
+fn a_drain_does_not_wait_for_a_missing_node() {
+    let mut metadata = completed(cluster(4, 3));
+    metadata::tests::admit(&mut metadata, member(5, ""));
+    metadata.apply(Change::Down(2));
+    metadata.apply(Change::Drain { node: 3, drain: true });
+    lead(&mut metadata, &[2], 1000);
+    assert!(metadata.partitions.iter().all(|assignment| !assignment.involves(3)));
+}

@@ -337,7 +337,7 @@ fn refusal(why: Refusal) -> CmdError {
         Refusal::Up => IS_UP,
         Refusal::LastCopy => {
             "ERR that node has the only copy of some partitions: wait until it is back, or for 30 seconds (ten minutes if its machine does not answer, its cluster-disk-timeout if it has a disk), after which they begin anew; \
-             CLUSTER FORGET node FORCE has them begin anew, empty, at once"
+             CLUSTER FORGET node FORCE has them begin anew, empty or from older copies, at once"
         }
         Refusal::Founded | Refusal::OldIncarnation | Refusal::OldEpoch => {
             "ERR the cluster has changed meanwhile: ask again"

@@ -523,7 +523,7 @@ impl Writer<'_, '_> {
     }
 }
 
-/// Whether a partition is in the middle of a full sync. Its next records build on values that no snapshot holds.
+/// Whether a partition is in the middle of a catch-up. Its next records build on values that no snapshot holds.
 fn is_half_synced(partition: &Partition) -> bool {
     let is_filled = partition
         .replication

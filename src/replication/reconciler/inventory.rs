@@ -30,7 +30,7 @@ impl Copy {
     pub(super) fn of(replication: &Replication) -> Copy {
         match replication.restored {
             Some(restored) if replication.is_whole => Copy::Disk(replication.last_entry(), restored.source),
-            // This includes a copy in a full sync: the node either has its old copy to fall back on, or is not in sync.
+            // This includes a copy in a catch-up: the node either has its old copy to fall back on, or is not in sync.
             None if replication.role != Role::None => Copy::Live,
             _ => Copy::Nothing,
         }

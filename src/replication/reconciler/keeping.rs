@@ -36,6 +36,8 @@ pub(super) struct Keeping {
     pub(super) kept: VecSet<u8>,
     /// The partitions of which a copy is worth keeping, by the latest map.
     pub(super) wanted: PartitionSet,
+    /// When this node was last seen to have a lease. It hears only after a pause that its copies have fallen behind during it.
+    pub(super) leased_ns: Option<u64>,
     /// When the histories were last aged.
     aged_ns: u64,
     /// The bytes of each history, when its partition was last free to be looked at.
@@ -99,6 +101,9 @@ impl Reconciler {
     pub(super) fn tidy_histories(&mut self, state: &State, map: &Metadata, now_ns: u64) {
         // A node without a lease may not know who is behind.
         let has_lease = state.cluster.has_lease();
+        if has_lease {
+            self.keeping.leased_ns = Some(now_ns);
+        }
         let is_due =
             now_ns.saturating_sub(self.keeping.aged_ns) >= state.cluster.stretched_ns(HISTORY_PERIOD_NS);
         if is_due {

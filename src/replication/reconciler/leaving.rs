@@ -40,7 +40,7 @@ pub(crate) struct LastCopies {
 impl Reconciler {
     /// The change that hands over every partition this node serves, and keeps others from handing any to this node. The
     /// plan first copies the partitions that no other node has. `None` if there is nothing to hand over, or no node to
-    /// take it. From now on, full syncs run at the urgent pace.
+    /// take it. From now on, catch-ups run at the urgent pace.
     pub fn hand_over_all(&mut self, map: &Metadata) -> Option<Change> {
         self.is_leaving = true;
         let me = Some(self.me);

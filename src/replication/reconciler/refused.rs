@@ -3,7 +3,7 @@
 //!
 //! | why the replica refused them | what ends the wait |
 //! |---|---|
-//! | this node has handed the partition over | the map that says so. The replica was in a full sync, and begins again |
+//! | this node has handed the partition over | the map that says so. The replica was catching up, and begins again |
 //! | this node has been deposed | the map that says so. All streams are then lost, and replies that wait for them fail |
 //! | they do not fit its copy | the map without that copy. The plan then makes a new one |
 //!
@@ -24,7 +24,7 @@ impl Reconciler {
                 let Refused { partition, epoch } = refusal.refused;
                 let Some(mut guard) = state.keyspace.enter_unless_scripted(partition) else { continue };
                 let replication = guard.replication.as_mut().filter(|replication| replication.epoch == epoch);
-                // The refusal does not concern a copy whose full sync began after these records.
+                // The refusal does not concern a copy whose catch-up began after these records.
                 let is_counted = replication
                     .and_then(|replication| replication.replica(lane.node))
                     .is_some_and(|replica| Arc::ptr_eq(replica.lane(), lane) && replica.first <= refusal.end);

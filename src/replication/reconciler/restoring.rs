@@ -170,6 +170,16 @@ impl Restoring {
         Step::Propose(changes)
     }
 
+    /// Whether this node's log of partition `number`, which ends in the epoch `made_in`, is the best copy only because the nodes in
+    /// sync have been given up, or have come back without their disks.
+    fn is_log_behind(&self, map: &Metadata, number: u8, made_in: u64) -> bool {
+        let assignment = &map.partitions[usize::from(number)];
+        let has_copy =
+            |node: &NodeId| self.copy(map, *node, number, assignment.epoch).and_then(Copy::last).is_some();
+        made_in < assignment.empty_since
+            || self.out_of_sync.contains(number) && !assignment.replicas().iter().any(has_copy)
+    }
+
     /// Queues a request for the inventory of `node`, unless one is in flight or has just ended.
     fn ask(&mut self, node: NodeId, is_urgent: bool, now_ns: u64) {
         let interval_ns = if is_urgent { ASK_INTERVAL_NS } else { ASK_MISSING_INTERVAL_NS };
@@ -256,7 +266,7 @@ impl Reconciler {
         let files = Survey::of(map);
         self.restoring.homes = Homes::of(map);
         self.restoring.home_patience_ns = state.config.int(id::CLUSTER_REBUILD_DELAY) as u64 * 1_000_000_000;
-        let begun_empty = state.cluster.begun_empty();
+        let mut begun_empty = 0;
         for (number, since_ns) in self.restoring.partitions.clone() {
             let mut partition = state.keyspace.enter(number);
             let Some(replication) = &partition.replication else { continue };
@@ -280,14 +290,17 @@ impl Reconciler {
                     }
                 }
                 Step::Propose(more) => changes.extend(more),
-                Step::Serve => self.confirm(state, &mut partition, number, map, now_ns),
+                Step::Serve => {
+                    begun_empty += usize::from(!replication.is_whole);
+                    self.confirm(state, &mut partition, number, map, now_ns);
+                }
             }
         }
         for node in awaited.keys() {
             self.restoring.ask(*node, map.is_up(*node), now_ns);
         }
         awaited.retain(|node, _| !map.is_up(*node));
-        if let count @ 1.. = state.cluster.begun_empty() - begun_empty {
+        if let count @ 1.. = begun_empty {
             tracing::warn!("{count} partitions begin again, empty: no node has them in memory or in a file");
         }
         self.report_missing(state, map, &awaited, now_ns);
@@ -325,11 +338,7 @@ impl Reconciler {
         let Some(mut replication) = partition.replication.take() else { return };
         let is_from_snapshot =
             replication.restored.is_some_and(|restored| restored.source == Source::Snapshot);
-        // A log is behind if the nodes in sync have been given up, or have come back without their disks.
-        let is_rescued = self.restoring.out_of_sync.contains(number)
-            && map.members.keys().any(|node| returning::is_wiped(map, *node));
-        let is_given_up = !is_from_snapshot
-            && (is_rescued || replication.made_in < map.partitions[usize::from(number)].empty_since);
+        let is_given_up = !is_from_snapshot && self.restoring.is_log_behind(map, number, replication.made_in);
         let behind_since_ns = replication.restored.and_then(|restored| restored.behind_since_ns);
         let sharding = state.keyspace.sharding();
         let filed_by = replication.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
@@ -339,14 +348,14 @@ impl Reconciler {
         } else if is_given_up || behind_since_ns.is_some() {
             let how = behind_since_ns.map_or_else(
                 || "is from before this node's restart".into(),
-                |since_ns| format!("fell behind {:.1} s ago", (now_ns - since_ns) as f64 / 1e9),
+                |since_ns| format!("fell behind about {:.0} s ago", (now_ns - since_ns) as f64 / 1e9),
             );
             let EntryId { epoch, sequence } = replication.last_entry();
             tracing::warn!(
                 "partition {number} has lost all copies in sync, and goes on from one that {how}. Any writes after \
                  entry {sequence} of epoch {epoch} are lost"
             );
-            state.cluster.note_loss(map.version);
+            state.cluster.note_begun_empty(map.version);
             stand_in(state, partition, &mut replication, number, now_ns);
         }
         // The sharding has changed since the file was written. With regions, keys may now belong to other partitions.

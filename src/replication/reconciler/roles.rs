@@ -152,7 +152,7 @@ impl Reconciler {
             replication.count_unnumbered();
             replication.recent.clear();
             replication.forget_notices();
-            replication.restored = Some(unconfirmed(state, Some(now_ns)));
+            replication.restored = Some(unconfirmed(state, self.keeping.leased_ns.or(Some(now_ns))));
         }
         if is_new_epoch {
             debug_assert!(replication.epoch < assignment.epoch, "maps are adopted in order");

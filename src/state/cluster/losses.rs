@@ -13,14 +13,9 @@ fn last_loss(map: &Metadata) -> u64 {
 }
 
 impl Cluster {
-    /// Counts a partition that this node serves from this `version` of the map on although all its copies are lost.
+    /// Counts a partition that this node serves from this `version` of the map on although all copies in sync are lost.
     pub(crate) fn note_begun_empty(&self, version: u64) {
         self.begun_empty.fetch_add(1, Relaxed);
-        self.note_loss(version);
-    }
-
-    /// Notes that this node serves a partition from this `version` of the map on, which lacks acknowledged writes.
-    pub(crate) fn note_loss(&self, version: u64) {
         self.last_loss.fetch_max(version, Relaxed);
     }
 

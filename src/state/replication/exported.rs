@@ -73,7 +73,7 @@ pub(crate) enum Exported<'a> {
     Command(Audience, usize, &'a [u8]),
     /// Marks the entry as part of a request that changed all these partitions. The number identifies the request.
     Together(u64, PartitionSet),
-    /// Begins a full sync, and tells the new copy to keep a tail.
+    /// Comes with the last part of a catch-up, and tells the copy to keep a tail.
     Followed,
     /// Each of these partitions makes this change, even if it has no such keys.
     Whole(Whole, PartitionSet),

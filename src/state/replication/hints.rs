@@ -11,7 +11,7 @@
 //! successor learns of it, or its primary learns that it was deposed and answers no client.
 //!
 //! Hint holders hold entries in memory only and never apply them. They are of no use to an in-sync replica that lacks a part of
-//! a full sync or the first entry of the epoch, so replies wait for such a replica itself.
+//! a catch-up or the first entry of the epoch, so replies wait for such a replica itself.
 
 mod sending;
 

@@ -1,8 +1,8 @@
 //! The latest entries that a replica has applied.
 //!
 //! When a primary fails, some of its replicas may have received entries that others lack. The new primary
-//! first fetches the entries it lacks itself, and then sends each replica what that one lacks; a full sync
-//! would take seconds. A single replica cannot differ from others, so it keeps nothing.
+//! first fetches the entries it lacks itself, and then sends each replica what that one lacks; a catch-up
+//! would take further round trips. A single replica cannot differ from others, so it keeps nothing.
 
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;

@@ -51,9 +51,9 @@ pub struct ReplicationStream {
     due: AtomicU64,
     /// The position up to which records count as acknowledged. It stops before the first open refusal.
     acked: AtomicU64,
-    /// The position of the last record that ends a full sync.
+    /// The position of the last record that ends a catch-up.
     sync_end: AtomicU64,
-    /// The acknowledged full syncs that end up to this position are on the node's disk.
+    /// The acknowledged catch-ups that end up to this position are on the node's disk.
     stored: AtomicU64,
     /// The position up to which enough hint holders have all entries: see [`hints`](super::hints).
     kept: AtomicU64,
@@ -160,7 +160,7 @@ impl ReplicationStream {
     }
 
     /// An empty stream with one lane for each worker. Worker `first` sends the first lane, which normally carries the
-    /// full syncs.
+    /// catch-ups.
     pub(crate) fn for_workers(
         node: NodeId,
         number: u64,
@@ -473,17 +473,17 @@ impl ReplicationStream {
         self.wake(|at| self.is_safe(at));
     }
 
-    /// Whether a record after `position` ends a full sync.
+    /// Whether a record after `position` ends a catch-up.
     pub(crate) fn ends_sync_after(&self, position: u64) -> bool {
         self.sync_end.load(Ordering::Acquire) > position
     }
 
-    /// Records that the acknowledged full syncs which end up to `position` are on the node's disk, if it has a log.
+    /// Records that the acknowledged catch-ups which end up to `position` are on the node's disk, if it has a log.
     pub(crate) fn note_stored(&self, position: u64) {
         self.stored.store(position, Ordering::Release);
     }
 
-    /// Whether the full sync that ends at `position` is on the node's disk. Only meaningful once that position has been
+    /// Whether the catch-up that ends at `position` is on the node's disk. Only meaningful once that position has been
     /// acknowledged.
     pub(super) fn has_stored(&self, position: u64) -> bool {
         self.stored.load(Ordering::Acquire) >= position || self.acked() == u64::MAX

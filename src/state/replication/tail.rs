@@ -1,7 +1,7 @@
 //! The latest entries of a partition, kept while other servers follow the cluster (`state/export.rs`).
 //!
 //! Every copy keeps entries until the followers' feeds have pulled them, so after a failover the new primary can supply
-//! those that the old one did not. A node that gives up its copy also keeps them, because a copy made by a full sync
+//! those that the old one did not. A node that gives up its copy also keeps them, because a copy made by a catch-up
 //! lacks the entries from before that sync.
 
 use super::effect::staged;
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(since(&tail, id(1, 6)), None);
         tail.trim(id(1, 5));
         assert_eq!((since(&tail, id(1, 4)), since(&tail, id(1, 5))), (None, Some(b"bc".to_vec())));
-        // A full sync has replaced the copy.
+        // A catch-up has replaced the copy.
         tail.push((id(2, 9), id(2, 10)), b"d", std::iter::empty());
         assert_eq!((since(&tail, id(2, 6)), since(&tail, id(2, 9))), (None, Some(b"d".to_vec())));
     }

@@ -59,7 +59,7 @@ tests:
         eval_time: 41m
         exp_alerts:
           - exp_labels: { severity: critical, job: shoal }
-            exp_annotations: { summary: "Partitions have begun again, empty, as all their copies were lost." }
+            exp_annotations: { summary: "Partitions have begun again, empty or from older copies, as all copies in sync were lost." }
   - name: copies are not rebuilt
     interval: 1m
     input_series:

@@ -26,7 +26,7 @@ fn copies_are_rebuilt_after_the_delay_and_their_node_still_gets_them_back() {
 
 #[test]
 fn a_copy_that_is_behind_stands_in_for_a_node_that_is_forgotten() {
-    lose_the_copies_in_sync(|site, id| site.order(&format!("CLUSTER FORGET {id} FORCE")));
+    lose_the_copies_in_sync(Away::Paused, |site, id| site.order(&format!("CLUSTER FORGET {id} FORCE")));
 }
 
 /// Checks that nothing has been done about the copies of node 2.
@@ -37,10 +37,15 @@ fn assert_no_rebuild(site: &Site) {
 }
 
 /// Node 2 misses writes, and node 1 dies before its return. `give_up` gets the dead node's id, and ends the wait for its data.
-fn lose_the_copies_in_sync(give_up: fn(&mut Site, &str)) {
+/// The nodes have logs, unless node 2 is only paused.
+fn lose_the_copies_in_sync(how: Away, give_up: fn(&mut Site, &str)) {
     const COUNT: usize = 300;
     let cache = ["--cache", "pages db=1 maxmemory=10mb policy=allkeys-lru"];
-    let Some(mut site) = Site::start(2, 0, &cache) else { return };
+    let Some(mut site) =
+        Site::start(2, 0, &[&cache[..], if how == Away::Paused { &[] } else { LOGGED }].concat())
+    else {
+        return;
+    };
     let in_both = |site: &Site, line: &str| {
         ["SELECT 0", "SELECT 1"].map(|select| {
             site.run([select.to_string()].into_iter().chain(numbered(COUNT, line))).split_off(1)
@@ -49,7 +54,7 @@ fn lose_the_copies_in_sync(give_up: fn(&mut Site, &str)) {
     let id = site.id(1);
     in_both(&site, "SET item# old");
     site.check();
-    site.fail_over(2, Away::Paused);
+    site.fail_over(2, how);
     in_both(&site, "SET item# new");
     site.take_away(1, Away::Killed);
     site.bring_back(2);
@@ -66,7 +71,8 @@ fn lose_the_copies_in_sync(give_up: fn(&mut Site, &str)) {
         let expected = if has_survived { [r#""new""#; 2] } else { [r#""old""#, "nil"] };
         assert_eq!([plain[n].as_str(), evicting[n].as_str()], expected, "{key}{}", site.report());
     }
-    assert!(site.hosts[2].log().contains("goes on from one that fell behind"), "{}", site.report());
+    assert_eq!(site.figure(2, "shoal_partitions_begun_empty"), 256 - site.homes[0].len());
+    assert!(site.hosts[2].log().contains("goes on from one that"), "{}", site.report());
 }
 
 mod long {
@@ -74,7 +80,15 @@ mod long {
 
     #[test]
     fn a_copy_that_is_behind_stands_in_for_a_node_that_returns_empty() {
-        lose_the_copies_in_sync(|site, _| site.bring_back(1));
+        lose_the_copies_in_sync(Away::Paused, |site, _| site.bring_back(1));
+    }
+
+    #[test]
+    fn a_log_that_is_behind_stands_in_for_a_node_that_returns_without_its_disk() {
+        lose_the_copies_in_sync(Away::Stopped, |site, _| {
+            site.hosts[1].wipe();
+            site.bring_back(1);
+        });
     }
 
     #[test]

@@ -229,7 +229,7 @@ mod tests {
         assert!(!cluster.relies_on_keepers());
     }
 
-    /// Hint holders get no parts of a full sync, so what they keep would not fit the copy that the replica had before.
+    /// Hint holders get no parts of a catch-up, so what they keep would not fit the copy that the replica had before.
     #[test]
     fn nothing_rests_on_hint_holders_while_an_in_sync_replica_is_filled() {
         let stream = ReplicationStream::new(2, 7);

@@ -15,7 +15,7 @@ const MAX_DIRTY: usize = 4096;
 /// The capacity to which the table of dirty keys shrinks at each renewal.
 const USUAL_DIRTY: usize = 28;
 
-/// A replica's right to answer reads of its copy. It ends with the epoch, and with a full sync.
+/// A replica's right to answer reads of its copy. It ends with the epoch, and with a catch-up.
 #[derive(Default)]
 pub(crate) struct ReadLease {
     /// When the lease ends, by this node's clock.

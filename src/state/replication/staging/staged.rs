@@ -121,7 +121,7 @@ impl Staged {
     /// string, the range is invalid, or there is no memory.
     pub(crate) fn write_text(&mut self, number: u64, len: usize, offset: usize, bytes: &[u8]) -> Option<()> {
         if offset > 0 && !self.values.contains_key(&number) {
-            // A full sync has dropped the earlier parts, so no entry will refer to this string.
+            // A catch-up has dropped the earlier parts, so no entry will refer to this string.
             return Some(());
         }
         let Value::Text(text) = self.values.entry(number).or_insert_with(|| Value::Text(Arc::default()))

@@ -1,6 +1,6 @@
-//! Parts of a filter: those that a full sync sends, and those that a transaction saves.
+//! Parts of a filter: those that a catch-up sends, and those that a transaction saves.
 //!
-//! For a full sync (`store/journal.rs`), a filter is a table whose members are runs of bytes. A name lists numbers of 32 bits: a
+//! For a catch-up (`store/journal.rs`), a filter is a table whose members are runs of bytes. A name lists numbers of 32 bits: a
 //! link, the index of its last byte, the length of the runs, and where each begins. So it stands for a chunk, or for the
 //! bytes of one item.
 
@@ -112,7 +112,7 @@ impl Bloom {
         let last = checkpoint.link_count - 1;
         if self.links.len() > checkpoint.link_count {
             self.links.truncate(checkpoint.link_count);
-            // No name says that a link has gone, so a full sync begins anew.
+            // No name says that a link has gone, so a catch-up begins anew.
             self.journal = Journal::default();
         }
         self.links[last].shape.items = checkpoint.items;
