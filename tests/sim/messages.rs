@@ -133,7 +133,7 @@ pub fn check(w: &mut World) {
     }
 }
 
-/// A node that was cut off gave up a write, and discarded the message that followed it. But it replied that this had been delivered.
+/// After a long pause, a node gave up a write, and discarded the message that followed it. But it replied that this had been delivered.
 #[test]
 fn a_message_that_is_discarded_is_not_acknowledged() {
     use crate::world::{MS, Setting};
@@ -143,21 +143,21 @@ fn a_message_that_is_discarded_is_not_acknowledged() {
     w.run_ms(1000);
     sessions::go_on(&mut w, PAUSE_MS, |w, session| {
         let at = session.node();
-        crate::faults::isolate(w, at, 20_000 * MS);
+
         let nth = w
             .clients
             .keys
             .iter()
             .position(|key| !crate::checks::serves(w, at, key.partition))
             .expect("another node's key");
-        // Until the lease has ended, the write would be sent, and its outcome be unknown.
-        w.after(1000 * MS, move |w| {
-            let lines = vec![format!("INCR {}", name(w, "topic", nth)), "PUBLISH news 1".into()];
-            sessions::send(w, session, lines, |w, (_, replies)| {
-                assert!(!matches!(replies.all[1], Said::Reply(_)), "{:?}", replies.all[1]);
-                w.clients.is_over = true;
-            });
+        let [key, other] = [nth, nth + 1].map(|nth| name(w, "topic", nth));
+        // The write waits for the transaction, during which the pause begins.
+        let lines = format!("MULTI;INCR {key};INCR {other};EXEC;INCR {key};PUBLISH news 1");
+        sessions::send(w, session, lines.split(';').map(String::from).collect(), |w, (_, replies)| {
+            assert!(!matches!(replies.all[5], Said::Reply(_)), "{}", w.trace.borrow().tail());
+            w.clients.is_over = true;
         });
+        w.after(MS / 100, move |w| crate::faults::pause(w, at, 6000 * MS));
     });
     w.run_while(|w| (!w.clients.is_over).then(|| "the pipeline still waits".into()));
 }
