@@ -51,5 +51,6 @@ pub(crate) fn holds_events(context: &RequestContext, parts: &[Part]) -> bool {
 
 /// Whether the messages of a script or transaction that is about to be forwarded are to be held.
 pub(super) fn holds_published(context: &RequestContext) -> bool {
-    context.client.has_unheard() && context.state.has_subscribers()
+    // A node that has just started keeps messages for subscribers that it does not know yet.
+    context.client.has_unheard() && (context.state.has_subscribers() || context.client.has_steps())
 }
