@@ -189,7 +189,9 @@ impl Replayer {
                 Effect::Put(put) => {
                     let entry = entry_of(state, &put, clock.unix_ms)?;
                     state.versions.observe(held[0].0, entry.cas());
-                    self.put(state, &mut held[0].1, put.db, entry, clock.unix_ms);
+                    let partition = &mut *held[0].1;
+                    partition.before_replacing(put.db, put.key);
+                    self.put(state, partition, put.db, entry, clock.unix_ms);
                 }
                 Effect::Attach(effect) => {
                     state.versions.observe(held[0].0, effect.cas);
@@ -347,7 +349,6 @@ impl Replayer {
 
     /// Gives the key of `entry` that value.
     fn put(&self, state: &State, partition: &mut Partition, db: usize, entry: Entry, now_ms: i64) {
-        partition.before_replacing(db, entry.key());
         // A transaction has to save what there was, under the key.
         if partition.uncommitted.is_some() || self.records {
             partition.save_copy_of_remains(db, hash(entry.key()), entry.key());

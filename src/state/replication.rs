@@ -113,8 +113,7 @@ pub struct Replication {
     /// The epoch in which the last entry was written. Two primaries may have written different entries with the same
     /// number.
     pub made_in: u64,
-    /// The latest changes, for copies that have missed them.
-    pub(crate) history: History,
+
     /// At a replica: the latest catch-up in this epoch.
     pub(crate) incoming: Option<catch_up::Incoming>,
     /// Whether the last copy here was dropped for its memory while it was behind.
@@ -137,6 +136,8 @@ pub struct Replication {
     pub(crate) staged: Staged,
     /// The answers to requests from other nodes, kept so that a retry does not run twice.
     pub completions: Completions,
+    /// The latest changes, for copies that have missed them. It comes last, as only its beginning is prefetched.
+    pub(crate) history: History,
 }
 
 impl Replication {
@@ -193,11 +194,15 @@ impl Replication {
         (self.effects, sorted_unique(self.touched.unwrap_or_default()))
     }
 
-    /// Prefetches the fields that a request needs: all of them if it `changes` the partition, otherwise those for a
+    /// Prefetches the fields that a request needs: nearly all if it `changes` the partition, otherwise those for a
     /// read.
     #[inline]
     pub(crate) fn prefetch(&self, changes: bool) {
-        let bytes = if changes { size_of::<Replication>() } else { offset_of!(Replication, epoch) };
+        let bytes = if changes {
+            offset_of!(Replication, history) + History::HOT_BYTES
+        } else {
+            offset_of!(Replication, epoch)
+        };
         prefetch_lines(std::ptr::from_ref(self).cast(), bytes.div_ceil(64));
     }
 

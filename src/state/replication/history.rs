@@ -31,16 +31,17 @@ pub struct Span {
 
 /// What a copy remembers of its changes.
 #[derive(Default)]
+#[repr(C)]
 pub(crate) struct History {
+    current: Span,
+    /// The most bytes that the names may take.
+    limit: usize,
     /// The names are kept in two generations, so that dropping the older one moves nothing.
     newer: Names,
     older: Names,
-    /// The most bytes that both may take.
-    limit: usize,
     /// Whether a copy is behind. It is then worth the time to remove repeated names before any are dropped.
     is_needed: bool,
     since: u64,
-    current: Span,
     earlier: Vec<Span>,
 }
 
@@ -74,6 +75,9 @@ impl Names {
 }
 
 impl History {
+    /// The size of the fields that every change needs.
+    pub(super) const HOT_BYTES: usize = std::mem::offset_of!(History, older);
+
     pub(super) fn with_limit(limit: usize) -> History {
         History { limit, ..History::default() }
     }
