@@ -7,6 +7,7 @@
 use super::key::Key;
 use super::metadata::{Change, Metadata, NodeId};
 use super::{absence, disks};
+use crate::ordered::VecSet;
 
 /// The homes of all partitions, each with the oldest first. So the nodes that stand in for others come last.
 #[derive(Default, PartialEq, Eq)]
@@ -14,6 +15,17 @@ pub(crate) struct Homes(Vec<Vec<NodeId>>);
 
 /// The nodes, and the homes as indexes into them.
 type Stored = (Vec<NodeId>, Vec<Vec<usize>>);
+
+/// Whether the plan waits for a member that has been away for `away_ns`. `delay_ns` is `cluster-rebuild-delay`.
+pub(crate) fn is_awaited(
+    map: &Metadata,
+    node: NodeId,
+    away_ns: u64,
+    delay_ns: u64,
+    is_loading: bool,
+) -> bool {
+    away_ns < delay_ns && !absence::is_drained(map, node) || delay_ns > 0 && is_loading
+}
 
 impl Homes {
     pub(crate) fn of(map: &Metadata) -> Homes {
@@ -28,6 +40,25 @@ impl Homes {
 
     pub(crate) fn get(&self, partition: u8) -> &[NodeId] {
         self.0.get(usize::from(partition)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether `partition` lacks copies at the `writers`, but only those of homes that are `awaited`.
+    pub(crate) fn waits(
+        &self,
+        map: &Metadata,
+        partition: u8,
+        writers: &[NodeId],
+        awaited: &VecSet<NodeId>,
+    ) -> bool {
+        let assignment = &map.partitions[usize::from(partition)];
+        // A drained node may give up its copy only once the others have all.
+        if assignment.in_sync.iter().any(|node| map.is_draining(*node) && !awaited.contains(node)) {
+            return false;
+        }
+        let present = writers.iter().filter(|node| assignment.involves(**node)).count();
+        let expected = self.get(partition).iter().filter(|node| awaited.contains(node)).count();
+        // A node that stops must not take the last copy with it.
+        (1..map.copies).contains(&present) && present + expected >= map.copies
     }
 
     /// The change that brings the record up to date with a step of the plan from `map` to `planned`; `None` if it is so already.

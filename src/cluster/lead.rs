@@ -11,6 +11,7 @@
 
 use super::absence;
 use super::hint_holders;
+use super::homes;
 use super::lease::{LEASE_MS, Leases};
 use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::next_step;
@@ -288,8 +289,13 @@ impl Leader {
         let away = absence::holders(map).into_iter().filter(|node| !map.takes_partitions(*node));
         self.away = away.map(|node| (node, self.away.get(&node).copied().unwrap_or(now_ns))).collect();
         let is_awaited = |(node, since_ns): &(&NodeId, &u64)| {
-            let has_time = now_ns - **since_ns < self.rebuild_delay_ns && !absence::is_drained(map, **node);
-            has_time || self.rebuild_delay_ns > 0 && self.loading.contains(node)
+            homes::is_awaited(
+                map,
+                **node,
+                now_ns - **since_ns,
+                self.rebuild_delay_ns,
+                self.loading.contains(node),
+            )
         };
         self.away.iter().filter(is_awaited).map(|(node, _)| *node).collect()
     }

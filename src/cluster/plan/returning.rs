@@ -13,17 +13,8 @@ impl Planner<'_> {
             .count()
     }
 
-    /// Whether `partition` lacks copies, but only those of nodes that are still waited for.
     pub(super) fn waits(&self, partition: u8) -> bool {
-        let awaited = self.homes.get(partition).iter().filter(|node| self.awaited.contains(node)).count();
-        let present = self.present_copies(partition);
-        // A drained node may give up its copy only once the others have all.
-        let is_drained = |node: &NodeId| self.next.is_draining(*node) && !self.awaited.contains(node);
-        if self.next.partitions[usize::from(partition)].in_sync.iter().any(is_drained) {
-            return false;
-        }
-        // A node that stops must not take the last copy with it.
-        (1..self.next.copies).contains(&present) && present + awaited >= self.next.copies
+        self.homes.waits(&self.next, partition, &self.writers, self.awaited)
     }
 
     /// Whether `node` got its copy of `partition` in place of a home that is in sync again.

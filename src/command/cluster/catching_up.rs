@@ -3,14 +3,16 @@
 //! Each primary reports on its own replicas, so the figures are sums over the latest reports. A node that has sent none is left out.
 
 use super::health::Health;
-use crate::cluster::homes::Homes;
-use crate::cluster::metadata::{Assignment, NodeId};
+use crate::cluster::homes::{self, Homes};
+use crate::cluster::metadata::NodeId;
 use crate::cluster::{absence, disks};
 use crate::config::id;
 use crate::state::State;
 use crate::state::cluster::syncs::Progress;
 use crate::state::replication::catch_up::Cause;
 use serde::Serialize;
+
+const SECOND_NS: u64 = 1_000_000_000;
 
 /// The cluster's wait for a missing member.
 #[derive(Serialize)]
@@ -27,22 +29,26 @@ impl Wait {
     /// The wait for `node`, if there is one. This is an estimate, as the leader counts from when it saw the node go.
     pub(crate) fn of(state: &State, health: &Health, node: NodeId) -> Option<Wait> {
         let map = &*health.map;
-        let delay_s = state.config.int(id::CLUSTER_REBUILD_DELAY) as u64;
-        if delay_s == 0 || health.is_stalled || map.takes_partitions(node) {
+        let delay_ns = state.config.int(id::CLUSTER_REBUILD_DELAY) as u64 * SECOND_NS;
+        let now_ns = state.cluster.now_ns();
+        let away_ns = |node| state.cluster.syncs.lock().away_ns(node, now_ns);
+        let loading = state.cluster.borrowed.borrowers(now_ns);
+        let is_awaited = |node: &NodeId| {
+            !map.takes_partitions(*node)
+                && homes::is_awaited(map, *node, away_ns(*node), delay_ns, loading.contains(node))
+        };
+        if health.is_stalled || !is_awaited(&node) {
             return None;
         }
-        let now_ns = state.cluster.now_ns();
-        let away_s = state.cluster.syncs.lock().away_ns(node, now_ns) / 1_000_000_000;
-        let left_s = if absence::is_drained(map, node) { 0 } else { delay_s.saturating_sub(away_s) };
-        let is_loading = state.cluster.borrowed.borrowers(now_ns).contains(&node);
+        let awaited = absence::holders(map).into_iter().filter(is_awaited).collect();
         let homes = Homes::of(map);
         let writers = Vec::from_iter(disks::writers(map));
-        let lacks_copy = |(number, assignment): &(u8, &Assignment)| {
-            let present = writers.iter().filter(|writer| assignment.involves(**writer)).count();
-            homes.get(*number).contains(&node) && (1..map.copies).contains(&present)
-        };
-        let copies = map.numbered().filter(lacks_copy).count();
-        (copies > 0 && (left_s > 0 || is_loading)).then_some(Wait { copies, left_s, is_loading })
+        let waits =
+            |number: &u8| homes.get(*number).contains(&node) && homes.waits(map, *number, &writers, &awaited);
+        let copies = map.numbered().map(|(number, _)| number).filter(waits).count();
+        let left_ns = if absence::is_drained(map, node) { 0 } else { delay_ns.saturating_sub(away_ns(node)) };
+        let left_s = left_ns.div_ceil(SECOND_NS);
+        (copies > 0).then_some(Wait { copies, left_s, is_loading: loading.contains(&node) })
     }
 }
 

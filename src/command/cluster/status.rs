@@ -4,6 +4,7 @@
 //! outdated; the reply then says so first and adds what the node has observed since. It waits for no
 //! partition, so it also comes while a script runs.
 
+use super::catching_up::Wait;
 use super::health::Health;
 use super::view::slots_text;
 use crate::cluster::forgetting;
@@ -75,7 +76,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         super::files::describe(cx.state, map, &mut text);
         placed(map, &mut text);
         drained(&health, &mut text);
-        gone(&health, cx.state.config.int(id::CLUSTER_FORGET_TIMEOUT), &mut text);
+        gone(cx.state, &health, &mut text);
         text += &super::import::status(cx.state);
         super::load::describe(cx.state, &health, &mut text);
         super::disks::describe(cx.state, &health, now_s, &mut text);
@@ -312,10 +313,14 @@ fn placed(map: &Metadata, text: &mut String) {
 
 /// Lists nodes that are down and hold no data any more, because other nodes have taken over. They may return
 /// but are not needed.
-fn gone(health: &Health, forget_s: i64, text: &mut String) {
+fn gone(state: &State, health: &Health, text: &mut String) {
+    let forget_s = state.config.int(id::CLUSTER_FORGET_TIMEOUT);
     let map = &*health.map;
-    let is_gone =
-        |member: &&Member| member.standing == Standing::Down && count(map, |a| a.involves(member.id)) == 0;
+    let is_gone = |member: &&Member| {
+        member.standing == Standing::Down
+            && count(map, |a| a.involves(member.id)) == 0
+            && Wait::of(state, health, member.id).is_none()
+    };
     for member in map.members.values().filter(is_gone) {
         let again = |other: &&Member| {
             other.id != member.id && (&other.host, other.port) == (&member.host, member.port)
