@@ -51,6 +51,7 @@ pub(crate) fn holds_events(context: &RequestContext, parts: &[Part]) -> bool {
 
 /// Whether the messages of a script or transaction that is about to be forwarded are to be held.
 pub(super) fn holds_published(context: &RequestContext) -> bool {
-    // A node that has just started keeps messages for subscribers that it does not know yet.
-    context.client.has_unheard() && (context.state.has_subscribers() || context.client.has_steps())
+    let RequestContext { state, client, .. } = context;
+    // A node that has just started may not know all subscribers yet.
+    client.has_unheard() && (state.has_subscribers() || client.has_steps() || !state.is_in_touch())
 }
