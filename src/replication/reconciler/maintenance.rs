@@ -290,6 +290,10 @@ impl Reconciler {
                 partition.replication.as_mut().filter(|replication| replication.epoch == assignment.epoch)?;
             let is_ready = replication.role == Role::Primary
                 && replication.replica(to).is_some_and(|replica| replica.in_sync);
+            // The target may have changed during a promotion, which can send no entry.
+            if is_ready && replication.moving.is_some_and(|moving| moving.to != to) {
+                replication.cancel_move(number);
+            }
             if !is_ready || !partition.has_keys_to_move() {
                 return Some(());
             }
@@ -313,7 +317,9 @@ impl Reconciler {
             return None;
         }
         let mut partition = state.keyspace.enter_unless_scripted(number)?;
-        let is_in_use = partition.ledger().is_some_and(|ledger| ledger.is_in_use(now_ns));
+        // The partition was unlocked since the move, and may just have got its first key without replicas.
+        let is_in_use =
+            partition.has_keys_to_move() || partition.ledger().is_some_and(|ledger| ledger.is_in_use(now_ns));
         let replication =
             partition.replication.as_mut().filter(|replication| replication.epoch == assignment.epoch)?;
         if replication.role == Role::Primary

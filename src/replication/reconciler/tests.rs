@@ -447,6 +447,40 @@ fn a_partition_is_handed_over_between_transactions() {
 /// Two successive primaries had each written an entry with the same number, and each died when only one
 /// replica had its entry. The next primary compared numbers only, took the replicas for equal, and they
 /// stayed different for good.
+/// The keys were sent once, and a node that caught up afterwards took over without them.
+#[test]
+fn keys_without_replicas_are_sent_again_if_another_node_is_to_take_over() {
+    let mut node = Fixture::new();
+    metadata::tests::admit(&mut node.map, member(3));
+    let cache = metadata::Setting::Directive("cache".into());
+    node.apply(Change::Set(vec![(cache, Some(b"pages db=0 replicated=no".to_vec()))]));
+    let epoch = node.copy_first(3);
+    node.state.keyspace.enter(3).dbs[0]
+        .insert(Entry::new(b"only here", Payload::Int(1), Extras::default()), 0);
+    node.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
+    // An open transaction keeps the partition served.
+    node.state.keyspace.enter(3).ledger_mut().lock(
+        TransactionId { node: 2, number: 7 },
+        1,
+        KeyLocks::WHOLE,
+        0,
+    );
+    node.look();
+    assert!(!node.state.keyspace.enter(3).has_keys_to_move());
+
+    node.apply(Change::AddCopy { partition: 3, epoch, node: 3 });
+    let stream = node.look().0.remove(0);
+    stream.ack(stream.end());
+    let in_sync = node.look().1.remove(0);
+    node.apply(in_sync.clone());
+    node.reconciler.proposed(Reason::Care, &in_sync, Some(Outcome::Changed));
+    node.apply(Change::HandOver { partition: 3, epoch, to: Some(3) });
+    node.look();
+    assert!(
+        stream.unacked(3).iter().any(|(_, entry)| entry.effects.windows(9).any(|key| key == b"only here"))
+    );
+}
+
 #[test]
 fn entries_of_one_number_may_differ() {
     let mut fixture = Fixture::new();

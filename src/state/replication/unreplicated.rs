@@ -21,6 +21,8 @@ use crate::state::log::item::Item;
 /// The progress of a move, at the primary. A replica only needs to know that there is one.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Move {
+    /// The node that is to take over. A replica that has caught up since the move began lacks its keys.
+    pub(crate) to: NodeId,
     /// The databases that are yet to be sent, one bit each.
     unsent_databases: u64,
     /// The scan cursor in the first unsent database.
@@ -117,7 +119,8 @@ impl Partition {
         let replication = self.replication.as_mut()?;
         if replication.moving.is_none() {
             // Set before the first entry is sent, because it keeps the partition in its present lane.
-            replication.moving = Some(Move { unsent_databases: replication.unreplicated, cursor: 0 });
+            replication.moving =
+                Some(Move { to: node, unsent_databases: replication.unreplicated, cursor: 0 });
             replication.announce_move(number, true);
         }
         let moving = replication.moving.as_mut()?;
