@@ -217,7 +217,10 @@ impl Replayer {
                 }
                 Effect::DropRemains { db, key } => held[0].1.drop_remains(db, key),
                 Effect::Remains(put) => {
-                    let remains = entry_of(state, &put, clock.unix_ms)?;
+                    let mut remains = entry_of(state, &put, clock.unix_ms)?;
+                    if let Some(attachment) = effects.next_if_tags_of(&put) {
+                        remains.set_attachment(attachment);
+                    }
                     held[0].1.save_copy_of_remains(put.db, hash(put.key), put.key);
                     held[0].1.save_remains(put.db, put.key, None);
                     held[0].1.put_remains(put.db, remains, clock.unix_ms);

@@ -37,6 +37,7 @@ struct Task {
     /// The partition's rank by urgency.
     rank: usize,
     number: u8,
+    needs_comparison: bool,
 }
 
 impl Reconciler {
@@ -108,7 +109,14 @@ impl Reconciler {
                 };
                 catch_up.bound_memory(dbs);
                 let awaits_turn = !catch_up.is_comparing() && !catch_up.has_begun();
-                let task = Task { is_full: catch_up.cause().is_some(), awaits_turn, is_served, rank, number };
+                let task = Task {
+                    is_full: catch_up.cause().is_some(),
+                    awaits_turn,
+                    is_served,
+                    rank,
+                    number,
+                    needs_comparison: catch_up.needs_comparison(),
+                };
                 all.entry(replica.stream.node).or_default().push(task);
             }
         }
@@ -124,7 +132,8 @@ impl Reconciler {
                     break;
                 }
             }
-            left.extend(self.ask(state, node, &tasks).map(|of_node| (node, of_node)));
+            self.ask(state, node, &tasks);
+            left.extend(left_to_do(state, node, &tasks).map(|of_node| (node, of_node)));
         }
         self.is_catching_up = !left.is_empty();
         state.cluster.syncs.lock().left = left;
@@ -153,29 +162,19 @@ impl Reconciler {
         false
     }
 
-    /// Sends `node` the queries of its `tasks`, unless it has yet to answer earlier ones. Returns what is left to do, if anything.
-    fn ask(&mut self, state: &State, node: NodeId, tasks: &[Task]) -> Option<Left> {
-        let mut queries = Vec::new();
-        let mut left: Option<Left> = None;
-        for Task { number, .. } in tasks {
-            let Some(partition) = state.keyspace.enter_unless_scripted(*number) else { continue };
-            let Some(catch_up) = partition.catch_up(node) else { continue };
-            let left = left.get_or_insert_default();
-            left.keys += catch_up.keys_left(&partition.dbs);
-            match catch_up.cause() {
-                Some(cause) => left.full[cause as usize] += 1,
-                None if catch_up.is_ready() => left.catching_up += 1,
-                None => left.comparing += 1,
-            }
-            if !self.queries.in_flight.contains(&node) {
-                queries.extend(partition.replication.as_ref().and_then(|own| own.query(*number, node)));
-            }
+    /// Sends `node` the queries of its `tasks`, unless it has yet to answer earlier ones.
+    fn ask(&mut self, state: &State, node: NodeId, tasks: &[Task]) {
+        if self.queries.in_flight.contains(&node) {
+            return;
         }
+        let query = |task: &Task| {
+            state.keyspace.enter_unless_scripted(task.number)?.replication.as_ref()?.query(task.number, node)
+        };
+        let queries: Vec<Query> = tasks.iter().filter_map(query).collect();
         if !queries.is_empty() {
             self.queries.in_flight.insert(node);
             self.actions.push(Action::Query { node, queries });
         }
-        left
     }
 
     /// Takes the `answers` of `node` to an [`Action::Query`]; `None` if it has not answered.
@@ -214,6 +213,22 @@ impl Reconciler {
     }
 }
 
+/// What is left of these `tasks` for `node`; `None` if all are done.
+fn left_to_do(state: &State, node: NodeId, tasks: &[Task]) -> Option<Left> {
+    let mut left: Option<Left> = None;
+    for partition in tasks.iter().filter_map(|task| state.keyspace.enter_unless_scripted(task.number)) {
+        let Some(catch_up) = partition.catch_up(node) else { continue };
+        let left = left.get_or_insert_default();
+        left.keys += catch_up.keys_left(&partition.dbs);
+        match catch_up.cause() {
+            Some(cause) => left.full[cause as usize] += 1,
+            None if catch_up.is_ready() => left.catching_up += 1,
+            None => left.comparing += 1,
+        }
+    }
+    left
+}
+
 /// Computes checksums for the first of the `tasks` that need a comparison with `node`.
 fn compare(state: &State, node: NodeId, tasks: &[Task]) {
     let enter = |task: &Task| {
@@ -221,8 +236,7 @@ fn compare(state: &State, node: NodeId, tasks: &[Task]) {
         partition.catch_up(node).is_some_and(CatchUp::needs_comparison).then_some(partition)
     };
     let mut slices = 0;
-    for task in tasks.iter().filter(|task| !task.is_full && enter(task).is_some()).take(COMPARISONS_PER_NODE)
-    {
+    for task in tasks.iter().filter(|task| task.needs_comparison).take(COMPARISONS_PER_NODE) {
         while slices < SLICES_PER_LOOK
             && let Some(mut partition) = enter(task)
             && partition.ask_for_rest(state.cluster.now_ns())

@@ -83,6 +83,23 @@ mod long {
     }
 
     #[test]
+    fn a_stale_value_keeps_its_tags_in_a_catch_up_and_a_new_region() {
+        let Some(mut site) = Site::start(3, 0, &["--cache", "pages db=0 stale=1h"]) else { return };
+        let stale =
+            |site: &Site| site.run(["GET page:1", "GET page:2", "GET page:1", "GET page:2"]).split_off(2);
+        site.absence(2, Away::Paused, |site| {
+            site.run(["SET page:1 a PX 1 TAGS 1 first", "SET page:2 b PX 1 TAGS 1 second"]);
+            site.await_that("both have expired", || site.run(["DBSIZE"]) == [":0"]);
+        });
+        site.serve_all_at(2);
+        site.order("CLUSTER REGION ADD 0 page:");
+        site.serve_all_at(1);
+        assert_eq!(stale(&site), [r#""a""#, r#""b""#]);
+        site.run(["TAG.DEL ANY first"]);
+        assert_eq!(stale(&site), ["nil", r#""b""#]);
+    }
+
+    #[test]
     fn a_node_misses_a_swap_a_new_region_and_a_flush() {
         let Some(mut site) = Site::start(3, 2000, &[]) else { return };
         let sizes = |site: &Site| site.run(["DBSIZE", "SELECT 1", "DBSIZE", "SELECT 2", "DBSIZE"]).join(" ");

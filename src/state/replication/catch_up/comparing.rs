@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, VecDeque};
 /// The most ranges of either kind in one query.
 const RANGES_PER_QUERY: usize = 512;
 /// An answer ends with the key that brings its names to this many bytes.
-const NAME_BYTES: usize = 32 << 10;
+const ANSWER_BYTES: usize = 32 << 10;
 /// About how many bytes it takes to split one range.
 const SPLIT_BYTES: usize = 11;
 /// A comparison may always take this many bytes, and one part in this many of a full sync.
@@ -187,7 +187,7 @@ pub(super) fn describe(
         let key = (!is_known).then(|| survey.key(dbs, item).unwrap_or_default());
         bytes += key.as_ref().map_or(0, |(_, key)| key.len());
         keys.push(key);
-        if bytes >= NAME_BYTES {
+        if bytes >= ANSWER_BYTES {
             break;
         }
     }

@@ -3,10 +3,8 @@
 //! They are [staged](crate::state::replication::staging) at the replica. Each round makes one pass over every value (`transfer.rs`),
 //! and the last one sets their keys.
 
-use super::sending::write_key;
 use super::transfer::Transfer;
 use crate::state::keyspace::partition::{DbKey, Dbs};
-
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
 use std::collections::BTreeMap;
@@ -73,14 +71,16 @@ impl LargeValues {
         }
     }
 
-    /// Sets the keys, after a round in which nothing has changed. Values of which nothing is staged are sent whole.
-    pub(super) fn finish(&mut self, dbs: &mut Dbs, out: &mut Vec<u8>) {
+    /// Sets the keys, after a round in which nothing has changed. Returns those of which nothing is staged.
+    pub(super) fn finish(&mut self, dbs: &mut Dbs, out: &mut Vec<u8>) -> Vec<DbKey> {
+        let mut unstaged = Vec::new();
         for ((db, key), transfer) in std::mem::take(&mut self.keys) {
             match (dbs[db].find_mut(hash(&key), &key), transfer) {
                 (Some(entry), Some(transfer)) => transfer.finish(db, entry, out),
-                _ => write_key(out, db, &dbs[db], &key, true),
+                _ => unstaged.push((db, key)),
             }
         }
+        unstaged
     }
 }
 

@@ -17,6 +17,7 @@ use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
+use crate::upgrade;
 use std::collections::BTreeSet;
 
 /// The usual size of a part, in bytes.
@@ -48,16 +49,20 @@ struct Scan {
 impl Sending {
     /// Sends these `keys` to a replica whose copy ends with the entry `base`.
     pub(super) fn keys(base: EntryId, keys: BTreeSet<DbKey>) -> Sending {
-        Sending { base: Ok(base), scan: None, queue: keys, ..Sending::everything(Cause::NoCopy) }
+        Sending::new(Ok(base), None, keys)
     }
 
     /// Sends all keys to a replica that begins empty.
     pub(super) fn everything(cause: Cause) -> Sending {
+        Sending::new(Err(cause), Some(Scan::default()), BTreeSet::new())
+    }
+
+    fn new(base: Result<EntryId, Cause>, scan: Option<Scan>, queue: BTreeSet<DbKey>) -> Sending {
         Sending {
-            base: Err(cause),
+            base,
             has_begun: false,
-            scan: Some(Scan::default()),
-            queue: BTreeSet::new(),
+            scan,
+            queue,
             changed: BTreeSet::new(),
             large: LargeValues::default(),
             rounds: 0,
@@ -103,7 +108,9 @@ impl Sending {
                 return false;
             }
             if is_round_in_part {
-                self.large.finish(dbs, part);
+                for (db, key) in self.large.finish(dbs, part) {
+                    self.write_key(part, db, &dbs[db], &key);
+                }
                 return true;
             }
             self.queue = std::mem::take(&mut self.changed);
@@ -125,7 +132,7 @@ impl Sending {
             Some(keys) if keys.find(hash(&key), &key).is_some_and(|entry| is_large(entry, size)) => {
                 self.large.insert(db, &key)
             }
-            Some(keys) => write_key(part, db, keys, &key, self.rounds > 0),
+            Some(keys) => self.write_key(part, db, keys, &key),
             None => {}
         }
         true
@@ -137,7 +144,7 @@ impl Sending {
         let cursor = table.map_or(0, |table| {
             table.scan_until(scan.cursor, |entry| {
                 if scan.is_at_remains {
-                    write_remains(part, scan.db, entry);
+                    self.write_remains(part, scan.db, entry);
                 } else if is_large(entry, size) {
                     self.large.insert(scan.db, entry.key());
                 } else {
@@ -152,28 +159,28 @@ impl Sending {
             _ => Scan { cursor, ..scan },
         }
     }
-}
 
-/// Writes the state of `key` in database `db`, which has these `keys`. A replica drops the key's remains by itself only when it
-/// first hears of it, and not if it `may_be_repeated`.
-pub(super) fn write_key(out: &mut Vec<u8>, db: usize, keys: &Db, key: &[u8], may_be_repeated: bool) {
-    let h = hash(key);
-    let entry = keys.find(h, key);
-    match entry {
-        Some(entry) => effect::write_put(out, db, entry),
-        None => effect::write_remove(out, db, key),
+    /// Writes the state of `key` in database `db`, which has these `keys`.
+    fn write_key(&self, out: &mut Vec<u8>, db: usize, keys: &Db, key: &[u8]) {
+        let h = hash(key);
+        let entry = keys.find(h, key);
+        match entry {
+            Some(entry) => effect::write_put(out, db, entry),
+            None => effect::write_remove(out, db, key),
+        }
+        // A replica drops a key's remains by itself only when it first hears of the key.
+        if self.rounds > 0 && entry.is_none_or(Entry::is_no_key) {
+            effect::write_drop_remains(out, db, key);
+        }
+        if let Some(remains) = keys.remains().and_then(|remains| remains.find(h, key)) {
+            self.write_remains(out, db, remains);
+        }
     }
-    if may_be_repeated && entry.is_none_or(Entry::is_no_key) {
-        effect::write_drop_remains(out, db, key);
-    }
-    if let Some(remains) = keys.remains().and_then(|remains| remains.find(h, key)) {
-        write_remains(out, db, remains);
-    }
-}
 
-/// Stale values are left out if they have tags, or are large enough to delay other records.
-fn write_remains(out: &mut Vec<u8>, db: usize, remains: &Entry) {
-    if !is_worth_staging(remains.weight()) && !remains.is_attached() {
-        effect::write_remains(out, db, remains);
+    /// Stale values are left out if they are large enough to delay other records.
+    fn write_remains(&self, out: &mut Vec<u8>, db: usize, remains: &Entry) {
+        if !is_worth_staging(remains.weight()) && !upgrade::would_misread(self.base.err(), remains) {
+            effect::write_remains(out, db, remains);
+        }
     }
 }

@@ -122,6 +122,16 @@ impl<'a> Effects<'a> {
         self.attach().map(Some).ok_or(Malformed)
     }
 
+    /// Takes the next effect if it has the tags of these `remains`. One with a lock is meant for the key's placeholder instead.
+    pub(crate) fn next_if_tags_of(&mut self, remains: &Put<'_>) -> Option<Attachment<'a>> {
+        let mut after = Effects { reader: Reader(self.reader.0), spans: SmallVec::new(), ..*self };
+        let Attach { db, key, attachment, .. } = after.next_if_attach().ok()??;
+        ((db, key) == (remains.db, remains.key) && attachment.lock.is_none()).then(|| {
+            self.reader = after.reader;
+            attachment
+        })
+    }
+
     /// The next effect if it is a [`StagedEffect::Adopt`], which may complete a [`Put`].
     pub(crate) fn next_if_adopt(&mut self) -> Result<Option<Adopt<'a>>, Malformed> {
         if !self.skip(staged::ADOPT) {
