@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use crate::value::{Value, decode};
+use crate::value::{Scanner, Value, decode};
 
 /// Maximum time that [`Client::recv`] waits.
 pub const PATIENCE: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ impl Client {
             Some(value) => Ok(value),
             None => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                format!("no reply; so far: {}", self.pending.escape_ascii()),
+                format!("no reply; so far: {}", self.pending[..self.pending.len().min(4096)].escape_ascii()),
             )),
         }
     }
@@ -82,8 +82,11 @@ impl Client {
     /// Reads the next reply or push, if one arrives within `timeout`.
     pub fn recv_within(&mut self, timeout: Duration) -> io::Result<Option<Value>> {
         let deadline = Instant::now() + timeout;
+        let mut scanner = Scanner::default();
         loop {
-            if let Some((value, used)) = decode(&self.pending).map_err(io::Error::other)? {
+            if scanner.is_complete(&self.pending).map_err(io::Error::other)?
+                && let Some((value, used)) = decode(&self.pending).map_err(io::Error::other)?
+            {
                 self.pending.drain(..used);
                 return Ok(Some(value));
             }

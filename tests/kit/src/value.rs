@@ -99,6 +99,33 @@ pub fn decode(input: &[u8]) -> Result<Option<(Value, usize)>, Malformed> {
     Ok(value.map(|v| (v, at)))
 }
 
+/// Finds the end of a reply that arrives in pieces. Decoding all of it after each piece would take quadratic time.
+#[derive(Default)]
+pub(crate) struct Scanner {
+    at: usize,
+    /// How many values have been passed, and how many elements these have announced.
+    passed: usize,
+    announced: usize,
+}
+
+impl Scanner {
+    /// Whether the reply at the start of `input` is complete. Between calls, `input` may only grow.
+    pub(crate) fn is_complete(&mut self, input: &[u8]) -> Result<bool, Malformed> {
+        while self.passed <= self.announced && self.at <= input.len() {
+            match line(input, &mut self.at)? {
+                None => return Ok(false),
+                Some(b"$-1" | b"*-1") => {}
+                Some([b'$' | b'!' | b'=', len @ ..]) => self.at += length(len)? + 2,
+                Some([b'*' | b'~' | b'>', len @ ..]) => self.announced += length(len)?,
+                Some([b'%', len @ ..]) => self.announced += 2 * length(len)?,
+                Some(_) => {}
+            }
+            self.passed += 1;
+        }
+        Ok(self.at <= input.len())
+    }
+}
+
 fn bad<T>(what: &str, line: &[u8]) -> Result<T, Malformed> {
     Err(Malformed(format!("{what}: {}", String::from_utf8_lossy(&line[..line.len().min(80)]))))
 }
@@ -207,9 +234,12 @@ mod tests {
     #[test]
     fn every_prefix_asks_for_more() {
         let wire = b"*3\r\n%1\r\n+k\r\n~2\r\n:-1\r\n#t\r\n$-1\r\n=5\r\ntxt:a\r\n";
+        let mut scanner = Scanner::default();
         for cut in 0..wire.len() {
+            assert!(!scanner.is_complete(&wire[..cut]).unwrap(), "{cut}");
             assert!(decode(&wire[..cut]).expect("a prefix is not malformed").is_none(), "{cut}");
         }
+        assert!(scanner.is_complete(wire).unwrap());
         let (value, used) = decode(wire).expect("well formed").expect("complete");
         assert_eq!(used, wire.len());
         assert_eq!(value.items().len(), 3);
