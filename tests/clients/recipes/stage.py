@@ -34,7 +34,7 @@ PATIENCE_S = 60
 LEASE_MS = os.environ.get("LEASE_MS", "1000")
 CLIENT_PORTS = [6379, 6380, 11212]
 # What web servers log of requests that went well.
-ROUTINE = re.compile(r" 200 |(Accepted|Closing|started)$")
+ROUTINE = re.compile(r" 200 |(Accepted|Closing|started)$|^\S+ \([\d.]+\) lib/")
 
 
 @dataclass(frozen=True)
