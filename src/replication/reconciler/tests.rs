@@ -444,9 +444,6 @@ fn a_partition_is_handed_over_between_transactions() {
     assert_eq!((fixture.role(3), is_closing(&fixture)), (Some(Role::Primary), false));
 }
 
-/// Two successive primaries had each written an entry with the same number, and each died when only one
-/// replica had its entry. The next primary compared numbers only, took the replicas for equal, and they
-/// stayed different for good.
 /// The keys were sent once, and a node that caught up afterwards took over without them.
 #[test]
 fn keys_without_replicas_are_sent_again_if_another_node_is_to_take_over() {
@@ -481,6 +478,9 @@ fn keys_without_replicas_are_sent_again_if_another_node_is_to_take_over() {
     );
 }
 
+/// Two successive primaries had each written an entry with the same number, and each died when only one
+/// replica had its entry. The next primary compared numbers only, took the replicas for equal, and they
+/// stayed different for good.
 #[test]
 fn entries_of_one_number_may_differ() {
     let mut fixture = Fixture::new();
