@@ -17,12 +17,12 @@
 //!
 //! 0.3.0 cannot catch up, and gets full syncs ([`answers_for`]). In those that it sends, the votes and records come with the first
 //! record instead of the last part, and entries come between the parts. A replica applies both like parts.
+//! It is sent no stale values with tags (`state/replication/catch_up/sending.rs`).
 
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::catch_up::{self, Cause, Query};
 use crate::state::replication::completions::{Attempt, Began, Completions, Found};
 use crate::state::transaction::{Answer, TransactionId};
-use crate::store::entry::Entry;
 
 /// The answer to a step of a two-phase commit. The coordinator undoes its attempt, and chooses the protocol anew after 50 ms.
 ///
@@ -75,11 +75,6 @@ pub(crate) fn answers_for(queries: &[Query], error: &str) -> Option<Vec<catch_up
     error
         .contains("unknown kind of request")
         .then(|| vec![catch_up::Answer::Full(Cause::OldRelease); queries.len()])
-}
-
-/// Whether a replica that gets a full sync for this `cause` would give the tags of these `remains` to the key itself.
-pub(crate) fn would_misread(cause: Option<Cause>, remains: &Entry) -> bool {
-    cause == Some(Cause::OldRelease) && remains.is_attached()
 }
 
 /// Whether 0.3.0 has answered a forwarded WATCH of so many `keys`, with so many `states`. Each key must then be sent by itself.

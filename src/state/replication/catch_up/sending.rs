@@ -17,7 +17,6 @@ use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
-use crate::upgrade;
 use std::collections::BTreeSet;
 
 /// The usual size of a part, in bytes.
@@ -179,7 +178,9 @@ impl Sending {
 
     /// Stale values are left out if they are large enough to delay other records.
     fn write_remains(&self, out: &mut Vec<u8>, db: usize, remains: &Entry) {
-        if !is_worth_staging(remains.weight()) && !upgrade::would_misread(self.base.err(), remains) {
+        // The previous release would give their tags to the key itself.
+        let is_misread = self.base.err() == Some(Cause::OldRelease) && remains.is_attached();
+        if !is_worth_staging(remains.weight()) && !is_misread {
             effect::write_remains(out, db, remains);
         }
     }
