@@ -15,7 +15,6 @@ pub mod disk;
 pub mod machine;
 pub mod network;
 pub mod slow_way;
-pub mod stutter;
 
 /// The path of the binary.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_shoal");

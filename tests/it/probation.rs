@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use shoal_testkit::server::Place;
+use shoal_testkit::throttle::Throttle;
 use shoal_testkit::{Server, TempDir};
 
 use crate::harness::cluster::{Cluster, SETTLES, Writer, assert_nothing_lost, signal, slots};
 use crate::harness::slow_way::{self, Speed};
-use crate::harness::stutter::Stutter;
 use crate::harness::{self, text};
 
 fn ask(node: &Server, request: &str) -> String {
@@ -85,11 +85,11 @@ mod long {
         let (sick, healthy) = (&cluster.nodes[0], &cluster.nodes[1]);
         let id = ask(sick, "CLUSTER MYID");
         let writer = Writer::start("key".into(), healthy.resp_addr(), 100);
-        let stutter = Stutter::start([sick], 400, 100);
+        let throttle = Throttle::with_period(vec![sick.pid()], 0.2, 500);
         cluster.await_that("it is relieved", || {
             is_named(healthy, sick, "it is far slower") && !serves_any(healthy, &id)
         });
-        drop(stutter);
+        drop(throttle);
         let written = writer.stop();
         assert!(written.errors.is_empty(), "{:?}", written.errors);
         cluster.settle(3);
@@ -111,9 +111,9 @@ mod long {
         speeds[0].set(Duration::from_millis(100), Duration::ZERO);
         watch(6);
         speeds[0].set(Duration::ZERO, Duration::ZERO);
-        let stutter = Stutter::start(&cluster.nodes, 400, 100);
+        let throttle = Throttle::with_period(cluster.nodes.iter().map(|node| node.pid()).collect(), 0.2, 500);
         watch(8);
-        drop(stutter);
+        drop(throttle);
         // The nodes forget their stalls at slightly different times.
         watch(18);
         assert!(cluster.is_spread(3));

@@ -6,12 +6,12 @@ use std::io::{ErrorKind, Write};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
+use shoal_testkit::throttle::Throttle;
 use shoal_testkit::{Server, TempDir};
 
 use super::{Http, cluster, node, run};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::eventually;
-use crate::harness::stutter::Stutter;
 use crate::tls::Authority;
 
 pub(super) fn path(file: &str) -> String {
@@ -172,7 +172,7 @@ mod long {
         let of = |name: &str, at: usize| {
             http.metric(&format!("{name}{{member=\"{}\"}}", cluster.nodes[at].resp_addr()))
         };
-        let _stutter = Stutter::start([&cluster.nodes[2]], 400, 100);
+        let _throttle = Throttle::with_period(vec![cluster.nodes[2].pid()], 0.2, 500);
         cluster.await_that("it is slow", || of("shoal_member_slow", 2) == Some(1.0));
         assert_eq!([1, 2].map(|at| of("shoal_member_on_probation", at)), [Some(0.0), Some(1.0)]);
     }

@@ -1,6 +1,6 @@
 //! Functions shared by the tests and benchmarks: start servers, communicate with them, format replies.
 //!
-//! Everything here is blocking and uses only `std`. No code is shared with the server under test, so a bug in
+//! Everything here is blocking and uses only `std` and `libc`. No code is shared with the server under test, so a bug in
 //! Shoal's codec cannot be hidden by the same bug in the parser that checks it.
 
 pub mod memcache;
@@ -15,6 +15,8 @@ pub mod shared;
 pub mod slow_way;
 pub mod stalls;
 mod temp_dir;
+#[cfg(unix)]
+pub mod throttle;
 pub mod transcript;
 pub mod value;
 

@@ -4,39 +4,38 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use shoal_testkit::Server;
-
 /// Pauses and continues processes in turns, until it is dropped. They run then. Drop it before the nodes.
-pub struct Stutter {
+pub struct Throttle {
     running: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
-impl Stutter {
-    /// Pauses all `nodes` together for `paused_ms`, lets them run for `running_ms`, and so on.
-    pub fn start<'a>(
-        nodes: impl IntoIterator<Item = &'a Server>,
-        paused_ms: u64,
-        running_ms: u64,
-    ) -> Stutter {
-        let pids: Vec<u32> = nodes.into_iter().map(Server::pid).collect();
+impl Throttle {
+    /// Lets the processes run for a `share` of every 100 ms, as a container's CPU limit does.
+    pub fn start(pids: Vec<u32>, share: f64) -> Throttle {
+        Throttle::with_period(pids, share, 100)
+    }
+
+    /// Pauses the processes together, and lets them run for the last `share` of each period.
+    pub fn with_period(pids: Vec<u32>, share: f64, period_ms: u64) -> Throttle {
+        let period = Duration::from_millis(period_ms);
+        let running = period.mul_f64(share);
         let (end, ended) = mpsc::channel();
         let thread = thread::spawn(move || {
-            let goes_on_after =
-                |ms| ended.recv_timeout(Duration::from_millis(ms)) == Err(RecvTimeoutError::Timeout);
+            let goes_on_after = |time| ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
             loop {
                 send(&pids, libc::SIGSTOP);
-                let goes_on = goes_on_after(paused_ms);
+                let goes_on = goes_on_after(period - running);
                 send(&pids, libc::SIGCONT);
-                if !goes_on || !goes_on_after(running_ms) {
+                if !goes_on || !goes_on_after(running) {
                     return;
                 }
             }
         });
-        Stutter { running: Some((end, thread)) }
+        Throttle { running: Some((end, thread)) }
     }
 }
 
-impl Drop for Stutter {
+impl Drop for Throttle {
     fn drop(&mut self) {
         if let Some((end, thread)) = self.running.take() {
             drop(end);
