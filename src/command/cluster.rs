@@ -107,7 +107,7 @@ pub const COMMANDS: &[Command] = &[
                 "Empties a node, so that it can be stopped, and gives it nothing more.",
             ),
             sub("cluster|each", -3, each::each)
-                .inspect(&Inspect { is_secret: each::is_secret, ..Inspect::NONE })
+                .inspect(&Inspect::wrapping(2))
                 .flags(flags([STALE, flag::LOADING, flag::NOSCRIPT, flag::NO_MULTI, flag::ALLOW_BUSY]))
                 .tips(NONDETERMINISTIC)
                 .complexity("O(N) where N is the number of nodes")
@@ -160,7 +160,7 @@ pub const COMMANDS: &[Command] = &[
                 .tips(NONDETERMINISTIC)
                 .complexity("O(N)")
                 .doc("7.0.0", "", "Returns a list of all TCP links to and from peer nodes."),
-            sub("cluster|meet", -4, meet::meet).flags(PLACING).doc(
+            sub("cluster|meet", -4, meet::meet).inspect(&Inspect::NAMING_HOST).flags(PLACING).doc(
                 "3.0.0",
                 "ip port [cluster-bus-port]",
                 "Brings this node and another into one cluster, if either is empty and alone.",

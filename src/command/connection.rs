@@ -64,7 +64,7 @@ pub const COMMANDS: &[Command] = &[
         .doc("1.0.0", "[username] password", "Authenticates the connection."),
     command("hello", -1, Group::Connection, hello)
         .fact(Fact::NamesClient)
-        .inspect(&Inspect { is_secret: |args, at| parse::follows(args, at, "auth", 2), ..Inspect::NONE })
+        .inspect(&Inspect { is_secret: is_secret_of_hello, ..Inspect::NONE })
         .fact(Fact::OfSentinel)
         .flags(ALWAYS)
         .history(&[
@@ -174,6 +174,15 @@ fn auth(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     authenticate(cx.state, cx.client, &args[0], user, password)?;
     cx.out.ok();
     Ok(())
+}
+
+/// A word that is no option counts too, as it may be a password without AUTH before it.
+fn is_secret_of_hello(args: Args, at: usize) -> bool {
+    let is_known = at == 0
+        || (at == 1 && args[at].len() == 1)
+        || ["auth", "setname"].iter().any(|option| parse::is(&args[at], option))
+        || parse::follows(args, at, "setname", 1);
+    !is_known || parse::follows(args, at, "auth", 2)
 }
 
 /// HELLO [protover [AUTH username password] [SETNAME clientname]]

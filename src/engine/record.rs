@@ -152,7 +152,7 @@ pub fn passed_on(context: &RequestContext, row: &Row, args: Args) {
 /// Shows the monitors a command that a script of this node's client ran on another node, if its arguments are known.
 pub(super) fn show_scripted(state: &State, db: usize, command: &Command, args: Args) {
     if state.monitors.any() && !args.is_empty() && !command.flags.any(HIDDEN_FROM_MONITOR) {
-        tell(state, db, "lua", args, &|index| (command.inspect.is_secret)(args, index));
+        tell(state, db, "lua", args, &|index| command.inspect.hides(args, index));
     }
 }
 
@@ -322,7 +322,7 @@ fn note_command(state: &State, shared: &ClientShared, command: &Command, args: A
         cause: if command.flags.has(flag::FAST) { "fast-command" } else { "command" },
         // The dashboard polls every second, so its commands would push those of clients out of the logs.
         is_logged: !command.flags.has(flag::SKIP_SLOWLOG) && !shared.has_flag(client_flag::ADMIN_PORT),
-        hidden: &|index| (command.inspect.is_secret)(args, index),
+        hidden: &|index| command.inspect.hides(args, index),
     };
     note(state, shared, &noted, cost);
 }
@@ -361,7 +361,7 @@ fn note(state: &State, shared: &ClientShared, noted: &Noted, cost: Cost) {
 /// Shows a request to the monitors: `+<time> [<db> <addr>] "<arg>" ...`.
 #[cold]
 pub fn monitor(state: &State, client: &Client, command: &Command, args: Args) {
-    show(state, client, args, &|index| (command.inspect.is_secret)(args, index));
+    show(state, client, args, &|index| command.inspect.hides(args, index));
 }
 
 fn show(state: &State, client: &Client, args: Args, hidden: &dyn Fn(usize) -> bool) {
@@ -414,12 +414,14 @@ mod tests {
             let args: OwnedArgs = line.split(' ').collect();
             let args = args.as_args();
             let row = table::find(args).expect("a command");
-            (0..args.len()).filter(|&at| (row.command.inspect.is_secret)(args, at)).collect()
+            (0..args.len()).filter(|&at| row.command.inspect.hides(args, at)).collect()
         };
         assert_eq!(hidden("auth a b"), [1, 2]);
         assert_eq!(hidden("hello 3 AUTH user pass SETNAME x"), [3, 4]);
         assert_eq!(hidden("config set maxmemory 1 requirepass x"), [5]);
         assert_eq!(hidden("cluster each config set masterauth x"), [5]);
+        assert_eq!(hidden("acl dryrun shop auth a b"), [4, 5]);
+        assert!(hidden("acl dryrun shop set auth x").is_empty());
         assert!(hidden("set auth x").is_empty());
     }
 

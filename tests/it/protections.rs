@@ -263,3 +263,46 @@ fn writes_beyond_the_buffer_of_a_full_sync_wait_at_the_source() {
     eventually_within(patience, "it has all", || ask_node(&node, "DBSIZE") == ":200008");
     assert!(ask_node(&node, "INFO replication").contains("shoal_import_full_syncs:1"));
 }
+
+/// The slow log showed the password in `ACL DRYRUN user AUTH password`.
+#[test]
+fn no_log_or_monitor_shows_a_password_in_a_nested_or_mistyped_request() {
+    let node = harness::node(&["--slowlog-log-slower-than", "0", "--loglevel", "debug"]);
+    let mut client = node.connect();
+    let mut monitor = node.connect();
+    monitor.line("MONITOR").unwrap();
+    for outer in [
+        "",
+        "ACL DRYRUN default",
+        "COMMAND GETKEYS",
+        "COMMAND GETKEYSANDFLAGS",
+        "CLUSTER EACH ACL DRYRUN default",
+    ] {
+        for inner in [
+            "AUTH hush",
+            "AUHT hush",
+            "'AUTH hush'",
+            "HELLO 2 AUTH shop hush",
+            "HELLO 2 shop hush",
+            "ACL SETUSER shop >hush",
+            "CONFIG SET masterauth hush",
+            "CONFIG SET masterauth hush hush hush",
+            "CONFIG SET maxmemory masterauth hush",
+            "CONFIG SET 'masterauth hush' ''",
+            "MIGRATE 127.0.0.1 1 missing 0 1 AUTH shop hush",
+            "REPLICAOF redis://:hush@127.0.0.1 none",
+            "SENTINEL SET mymaster auth-pass hush",
+            "SENTINEL CONFIG SET sentinel-pass hush",
+            "MODULE LOADEX ldap.so CONFIG password hush",
+        ] {
+            client.line(format!("{outer} {inner}").trim()).unwrap();
+        }
+    }
+    let mut shown = ask_node(&node, "SLOWLOG GET -1");
+    client.line("ECHO finished").unwrap();
+    while !shown.contains("finished") {
+        shown += &monitor.recv().unwrap().to_string();
+    }
+    shown += &fs::read_to_string(node.dir().join("log")).unwrap();
+    assert!(shown.contains("DRYRUN") && !shown.contains("hush"), "{shown}");
+}

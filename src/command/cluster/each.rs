@@ -37,14 +37,6 @@ fn check(row: &Row, args: Args) -> Result<(), CmdError> {
     Err(CmdError::with(format!("ERR CLUSTER EACH does not run {}, only {}", spell(row), allowed.join(", "))))
 }
 
-/// Whether an argument of CLUSTER EACH is a secret of the request in it, or may be.
-pub(super) fn is_secret(args: Args, at: usize) -> bool {
-    // Requests of this kind could be nested to any depth.
-    let own = table::find(args).ok().map(|row| row.id);
-    let inner = table::find(args.from(2)).ok().filter(|row| Some(row.id) != own);
-    at > 2 && inner.is_none_or(|row| (row.command.inspect.is_secret)(args.from(2), at - 2))
-}
-
 /// Makes the client wait while all nodes are asked.
 pub(crate) fn survey(cx: &mut Cx, args: Args, survey: Survey) -> Result<(), CmdError> {
     let cluster = &cx.state.cluster;

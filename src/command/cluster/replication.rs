@@ -14,6 +14,7 @@ use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
+use crate::engine::table::inspect::Inspect;
 use crate::ordered::ColdSort;
 use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::export::{Feed, Phase};
@@ -34,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
             "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
             "Refuses: there are no replicas to hand over to.",
         ),
-    command("replicaof", 3, Group::Server, replicaof).flags(REPLICAOF).doc(
+    command("replicaof", 3, Group::Server, replicaof).inspect(&Inspect::NAMING_HOST).flags(REPLICAOF).doc(
         "5.0.0",
         "<host port | NO ONE>",
         "Follows a Redis, a Valkey or another Shoal, whose data replaces all keys, or cuts over.",
@@ -45,11 +46,15 @@ pub const COMMANDS: &[Command] = &[
         .flags(flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::WHOLE]))
         .categories(category::ADMIN.or(category::DANGEROUS))
         .doc("2.8.12", "", "Returns the replication role."),
-    command("slaveof", 3, Group::Server, replicaof).flags(REPLICAOF).deprecated("5.0.0", "`REPLICAOF`").doc(
-        "1.0.0",
-        "<host port | NO ONE>",
-        "Follows a Redis, a Valkey or another Shoal, whose data replaces all keys, or cuts over.",
-    ),
+    command("slaveof", 3, Group::Server, replicaof)
+        .inspect(&Inspect::NAMING_HOST)
+        .flags(REPLICAOF)
+        .deprecated("5.0.0", "`REPLICAOF`")
+        .doc(
+            "1.0.0",
+            "<host port | NO ONE>",
+            "Follows a Redis, a Valkey or another Shoal, whose data replaces all keys, or cuts over.",
+        ),
     command("wait", 3, Group::Generic, wait)
         .in_proxy(InProxy::Refused("connections to the servers are shared"))
         .flags(flag::BLOCKING)

@@ -18,6 +18,7 @@ use crate::engine::error::CmdError;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::state::State;
 use crate::state::cluster::announced;
 use crate::state::cluster::sentinel::{Masters, Origin};
@@ -48,7 +49,7 @@ pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, cont
             "master-name",
             "Checks for a Redis Sentinel quorum.",
         ),
-        admin("sentinel|config", -3, monitoring::config).doc(
+        admin("sentinel|config", -3, monitoring::config).inspect(&Inspect::FOREIGN_OPTIONS).doc(
             "6.2.0",
             "GET pattern [pattern ...]",
             "Returns the options of a Sentinel.",
@@ -115,7 +116,7 @@ pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, cont
             "master-name",
             "Returns a list of Sentinel instances.",
         ),
-        admin("sentinel|set", -5, monitoring::unsupported_for_name).doc(
+        admin("sentinel|set", -5, monitoring::unsupported_for_name).inspect(&Inspect::FOREIGN_OPTIONS).doc(
             "2.8.4",
             "master-name option value [option value ...]",
             REFUSES,

@@ -1,6 +1,7 @@
 //! DUMP, RESTORE and MIGRATE: serialised values for transfer to another key or server.
 
 use crate::config::notify;
+use crate::config::upstream::has_password;
 use crate::engine::client::Waiting;
 use crate::engine::client::job::{self, BackgroundJob};
 use crate::engine::encoding;
@@ -39,7 +40,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(category::KEYSPACE)
         .tips(&["nondeterministic_output"])
         .doc("2.6.0", "key", "Returns a serialized representation of the value stored at a key."),
-    command("migrate", -6, Group::Generic, migrate).inspect(&Inspect { is_secret: |args, at| parse::follows(args, at, "auth", 1) || parse::follows(args, at, "auth2", 2), ..Inspect::NONE }).in_proxy(InProxy::Refused("send it to the server")).fact(Fact::Transfers)
+    command("migrate", -6, Group::Generic, migrate).inspect(&Inspect { is_secret: is_secret_of_migrate, ..Inspect::NONE }).in_proxy(InProxy::Refused("send it to the server")).fact(Fact::Transfers)
         .flags(flag::WRITE)
         .keys(spec::MIGRATE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -137,6 +138,14 @@ impl job::Migration {
         migration.keys = keys.iter().map(<[u8]>::to_vec).collect();
         Ok(migration)
     }
+}
+
+fn is_secret_of_migrate(args: Args, at: usize) -> bool {
+    let is_option = ["copy", "replace", "keys"].iter().any(|option| parse::is(&args[at], option));
+    // AUTH may have been given a user too, like the command of that name.
+    parse::follows(args, at, "auth", if is_option { 1 } else { 2 })
+        || parse::follows(args, at, "auth2", 2)
+        || (at == 1 && has_password(&args[at]))
 }
 
 /// MIGRATE host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username

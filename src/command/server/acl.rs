@@ -55,7 +55,7 @@ pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
             .inspect(&NAMES_USER)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("6.0.0", "username [username ...]", "Deletes ACL users, and terminates their connections."),
-        sub("acl|dryrun", -4, ADMIN, dryrun).doc(
+        sub("acl|dryrun", -4, ADMIN, dryrun).inspect(&Inspect::wrapping(3)).doc(
             "7.0.0",
             "username command [arg [arg ...]]",
             "Simulates the execution of a command by a user, without executing the command.",

@@ -295,9 +295,17 @@ fn given_value(args: Args<'_>, directive: Id) -> Option<&[u8]> {
 fn is_secret(args: Args, at: usize) -> bool {
     let has_unknown_setting =
         || args[at].split(|byte| *byte == b' ').any(|word| word.contains(&b'=') && !is_setting(word));
+    let is_directive = |at: usize| str::from_utf8(&args[at]).ok().and_then(Id::find).is_some();
+    // Missing or surplus quotes shift the pairs, so a later word that follows no directive may be part of a password.
+    let is_stray_secret = || {
+        if is_directive(at - 1) {
+            Config::is_sensitive(&args[at - 1])
+        } else {
+            at > 3 || Config::is_sensitive(&args[2])
+        }
+    };
     at > 2 && at % 2 == 1 && Config::is_sensitive(&args[at - 1])
-        // A password after a user, without the quotes around both.
-        || at > 3 && at + 1 == args.len() && at.is_multiple_of(2) && Config::is_sensitive(&args[at - 2])
+        || at > 1 && !is_directive(at) && is_stray_secret()
         || has_password(&args[at])
         || parse::follows(args, at, "cache", 1) && has_unknown_setting()
 }

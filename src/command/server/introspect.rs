@@ -6,6 +6,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec::{self, Begin, Find, KeySpec, Usage};
 use crate::engine::table::{self, Row};
 use crate::text::glob::Glob;
@@ -28,16 +29,19 @@ pub const COMMANDS: &[Command] = &[command("command", -1, Group::Server, command
             "[command-name [command-name ...]]",
             "Returns documentary information about one, multiple or all commands.",
         ),
-        sub("command|getkeys", -3, getkeys).complexity("O(N)").doc(
+        sub("command|getkeys", -3, getkeys).inspect(&Inspect::wrapping(2)).complexity("O(N)").doc(
             "2.8.13",
             "command [arg [arg ...]]",
             "Extracts the key names from an arbitrary command.",
         ),
-        sub("command|getkeysandflags", -3, getkeysandflags).complexity("O(N)").doc(
-            "7.0.0",
-            "command [arg [arg ...]]",
-            "Extracts the key names and access flags for an arbitrary command.",
-        ),
+        sub("command|getkeysandflags", -3, getkeysandflags)
+            .inspect(&Inspect::wrapping(2))
+            .complexity("O(N)")
+            .doc(
+                "7.0.0",
+                "command [arg [arg ...]]",
+                "Extracts the key names and access flags for an arbitrary command.",
+            ),
         sub("command|help", 2, help).doc(
             "5.0.0",
             "",

@@ -4,6 +4,7 @@ use super::info::line;
 use super::{ADMIN, container};
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags, reply_help};
+use crate::engine::table::inspect::Inspect;
 use shoal_protocol::resp::{Args, Output};
 
 /// The version of Redis whose modules these stand for, 8.8.0.
@@ -14,32 +15,32 @@ const MODULES: [(Group, &str, &str); 3] =
 const REFUSES: &str = "Refuses: the modules are built in.";
 
 /// The commands of this family.
-pub(crate) const COMMANDS: &[Command] =
-    &[command("module", -2, Group::Server, container)
-        .doc("4.0.0", "", "A container for module commands.")
-        .subcommands(&[
-            command("module|help", 2, Group::Server, module_help)
-                .flags(flags([flag::LOADING, flag::STALE]))
-                .doc("5.0.0", "", "Returns helpful text about the different subcommands."),
-            command("module|list", 2, Group::Server, module_list)
-                .flags(ADMIN)
-                .tips(&["nondeterministic_output_order"])
-                .complexity("O(N)")
-                .doc("4.0.0", "", "Returns all loaded modules."),
-            command("module|load", -3, Group::Server, module_load)
-                .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
-                .doc("4.0.0", "path [arg [arg ...]]", REFUSES),
-            command("module|loadex", -3, Group::Server, module_load)
-                .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
-                .doc(
-                    "7.0.0",
-                    "path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]]",
-                    REFUSES,
-                ),
-            command("module|unload", 3, Group::Server, module_load)
-                .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
-                .doc("4.0.0", "name", REFUSES),
-        ])];
+pub(crate) const COMMANDS: &[Command] = &[command("module", -2, Group::Server, container)
+    .doc("4.0.0", "", "A container for module commands.")
+    .subcommands(&[
+        command("module|help", 2, Group::Server, module_help).flags(flags([flag::LOADING, flag::STALE])).doc(
+            "5.0.0",
+            "",
+            "Returns helpful text about the different subcommands.",
+        ),
+        command("module|list", 2, Group::Server, module_list)
+            .flags(ADMIN)
+            .tips(&["nondeterministic_output_order"])
+            .complexity("O(N)")
+            .doc("4.0.0", "", "Returns all loaded modules."),
+        command("module|load", -3, Group::Server, module_load)
+            .inspect(&Inspect::FOREIGN_OPTIONS)
+            .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
+            .doc("4.0.0", "path [arg [arg ...]]", REFUSES),
+        command("module|loadex", -3, Group::Server, module_load)
+            .inspect(&Inspect::FOREIGN_OPTIONS)
+            .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
+            .doc("7.0.0", "path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]]", REFUSES),
+        command("module|unload", 3, Group::Server, module_load)
+            .inspect(&Inspect::FOREIGN_OPTIONS)
+            .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
+            .doc("4.0.0", "name", REFUSES),
+    ])];
 
 /// Those whose commands a connection can use. A proxy passes on only commands with keys, and only to a Redis.
 fn offered(cx: &Cx) -> Vec<(&'static str, &'static str, &'static str)> {

@@ -2,6 +2,7 @@
 //! commands concerned name functions in their rows.
 
 use super::spec::Usage;
+use crate::config::upstream::has_password;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::place::rounds;
@@ -50,8 +51,10 @@ pub(crate) struct Inspect {
     pub(crate) replaces: fn(Args) -> bool,
     /// Whether a request may set tags.
     pub(crate) has_tags: fn(Args) -> bool,
-    /// Whether the argument at a position is a password or reveals access rights.
+    /// Whether the argument at a position is a password or reveals access rights. Logs ask [`Inspect::hides`].
     pub(crate) is_secret: fn(Args, usize) -> bool,
+    /// The position at which another request begins among the arguments.
+    pub(crate) inner_request: Option<usize>,
     /// The pattern of the keys that a request on the whole keyspace lists.
     pub(crate) key_pattern: fn(Args<'_>) -> Option<&[u8]>,
     /// For a command that may block: its timeout; `None` if the request does not block.
@@ -100,6 +103,19 @@ impl Inspect {
         Some(limit.filter(|limit| !limit.is_zero()).unwrap_or(Duration::MAX))
     }
 
+    /// Whether logs and monitors must not show the argument `at`, as it is a secret of the request or of one within it.
+    pub(crate) fn hides(&self, args: Args, at: usize) -> bool {
+        let Some(start) = self.inner_request.filter(|start| at >= *start) else {
+            return (self.is_secret)(args, at);
+        };
+        let inner = args.from(start);
+        match super::find(inner).map(|row| row.command.inspect) {
+            Ok(inspect) if inspect.inner_request.is_none() => (inspect.is_secret)(inner, at - start),
+            // It may be a mistyped or renamed AUTH, be quoted as one word, or be nested to any depth.
+            _ => at > start || args[at].contains(&b' '),
+        }
+    }
+
     /// The answers for a command that knows no better.
     pub(crate) const NONE: Inspect = Inspect {
         has_news: |_, _, _| true,
@@ -115,6 +131,7 @@ impl Inspect {
         replaces: |_| false,
         has_tags: |_| false,
         is_secret: |_, _| false,
+        inner_request: None,
         key_pattern: |_| None,
         timeout: |args| Some((args.get(args.len() - 1)?, 1.0)),
         refusal_on_each: |_| None,
@@ -125,6 +142,18 @@ impl Inspect {
 
     /// The answers for a command that writes only what is missing.
     pub(crate) const CONDITIONAL: Inspect = Inspect { is_conditional: |_| true, ..Inspect::NONE };
+
+    /// The answers for a command that takes a host, in whose place a URL with a password may be given by mistake.
+    pub(crate) const NAMING_HOST: Inspect =
+        Inspect { is_secret: |args, at| has_password(&args[at]), ..Inspect::NONE };
+
+    /// The answers for a subcommand that takes options which Shoal does not know. Any of them may be a password.
+    pub(crate) const FOREIGN_OPTIONS: Inspect = Inspect { is_secret: |_, at| at > 2, ..Inspect::NONE };
+
+    /// The answers for a command whose arguments from `start` on are another request.
+    pub(crate) const fn wrapping(start: usize) -> Inspect {
+        Inspect { inner_request: Some(start), ..Inspect::NONE }
+    }
 
     /// The answers for a command that adds to a counter.
     pub(crate) const COUNTING: Inspect = Inspect { counts: |_| true, ..Inspect::NONE };
