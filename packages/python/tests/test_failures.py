@@ -130,3 +130,14 @@ def test_a_removal_by_tag_may_outlast_the_timeout(shoal_server):
     with redis.from_url(shoal_server.url) as raw:
         raw.client_pause(3000, all=False)
     assert cache.delete_tagged("t") == 1
+
+
+def test_a_node_that_cannot_save_is_still_read(tmp_path):
+    with start(1, dir=str(tmp_path), save="3600 1") as server, redis.from_url(server.url) as raw:
+        raw.set("c:k", 1)
+        (tmp_path / "dump.rdb").mkdir()
+        raw.bgsave()
+        eventually(lambda: raw.info()["rdb_last_bgsave_status"] == "err")
+        with shoal_cache.connect(server.url) as client:
+            assert client.cache("c").get("k") == 1
+        (tmp_path / "dump.rdb").rmdir()

@@ -198,6 +198,27 @@ class Faults(unittest.TestCase):
         self.addCleanup(ip, "link set port2 master switch")
         self.check_that_all_go_on("silent machine")
 
+    def test_full_disks(self):
+        nodes = [self.enterContext(redis.Redis(f"10.0.0.{number}")) for number in NODES]
+        nodes[0].set("kept", "value")
+        reader = self.enterContext(socket.create_connection((BALANCER, 6379), stage.PATIENCE_S))
+        for number, node in zip(NODES, nodes):
+            # No snapshot can replace a directory.
+            snapshot = Path(f"cache{number}/dump.rdb")
+            snapshot.mkdir()
+            self.addCleanup(snapshot.rmdir)
+            node.config_set("save", "3600 1")
+            self.addCleanup(node.config_set, "save", "")
+        nodes[0].bgsave()
+
+        def refusals(node):
+            return node.info("commandstats")["cmdstat_ping"]["rejected_calls"]
+
+        before = {node: refusals(node) for node in nodes}
+        stage.eventually(lambda: all(refusals(node) > before[node] + 3 for node in nodes), "all have refused PING")
+        reader.sendall(b"GET kept\r\n")
+        self.assertEqual(reader.recv(100), b"$5\r\nvalue\r\n")
+
 
 if __name__ == "__main__":
     with stage.own_network() as work:

@@ -173,7 +173,8 @@ internal sealed class Dialer(ShoalCacheOptions options, ITracker? tracker, ILogg
             required.Add(["SELECT", database]);
         if (tracker is not null)
             required.Add(["CLIENT", "TRACKING", "ON"]);
-        foreach (var reply in connection.Ask([.. required]))
+        // One that cannot save refuses it too, but still serves reads.
+        foreach (var reply in connection.Ask([.. required]).Where(reply => reply.ErrorCode != "MISCONF"))
             reply.ThrowIfError();
 
         // Without a library name, asking for the slots could make other clients of this host count as cluster-aware.

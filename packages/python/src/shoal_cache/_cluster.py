@@ -72,7 +72,7 @@ class Cluster:
             connection = self._take(address)
             try:
                 if not connection.is_open():
-                    connection.request(["PING"])
+                    connection.ping()
                 self.discover(connection)
                 was_sent = True
                 connection.send(commands)
@@ -180,7 +180,7 @@ class Cluster:
     def _answers(self, address: Address) -> bool:
         try:
             with closing(self.connection(address)) as connection:
-                connection.request(["PING"])
+                connection.ping()
         except Error as error:
             return is_refusal(error)
         return True

@@ -78,6 +78,15 @@ class Connection:
         self.send(commands)
         return self.receive(len(commands))
 
+    def ping(self) -> None:
+        """Raises unless the node serves reads."""
+        try:
+            self.request(["PING"])
+        except Error as error:
+            # A node that cannot save refuses PING along with the writes.
+            if not str(error.__cause__).startswith("MISCONF"):
+                raise
+
     def send(self, commands: Sequence[Command]) -> None:
         with self._translating():
             pieces = [

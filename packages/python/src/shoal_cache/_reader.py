@@ -107,12 +107,15 @@ class Reader:
     def _request(self, connection: Connection, commands: Sequence[Command]) -> list[Any]:
         sent = time.monotonic()
         replies = connection.request(*commands)
+        self._renew_trust(connection, sent)
+        return replies
+
+    def _renew_trust(self, connection: Connection, sent: float) -> None:
         self._cluster.discover(connection)
         # Invalidations that are already in the parser's buffer would not wake the listener.
         connection.receive_invalidations()
         self.near.trusted_until = sent + _TRUST_S
         self._next_heartbeat = sent + _HEARTBEAT_S
-        return replies
 
     def _listen(self, connection: Connection, selector: selectors.BaseSelector) -> None:
         with selector:
@@ -131,8 +134,9 @@ class Reader:
         """Applies invalidations, and sends a heartbeat if one is due. False if the connection has failed."""
         try:
             connection.receive_invalidations()
-            if time.monotonic() >= self._next_heartbeat:
-                self._request(connection, [["PING"]])
+            if (now := time.monotonic()) >= self._next_heartbeat:
+                connection.ping()
+                self._renew_trust(connection, now)
         except Error as error:
             log.info("emptying the near cache: %s", error)
             self._cluster.demote(connection.address)
