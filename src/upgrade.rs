@@ -15,14 +15,18 @@
 //! 0.3.0 forwards a WATCH only if it has one key ([`has_watched_only_the_first`]). For several, it sends `Ask::Look`, which this
 //! release only answers.
 //!
+//! 0.3.0 names no database in its invalidations ([`encode_items`]). A client in broadcast mode whose user may not read the key in
+//! all databases is then told to drop all keys.
+//!
 //! 0.3.0 cannot catch up, and gets full syncs ([`answers_for`]). In those that it sends, the votes and records come with the first
 //! record instead of the last part, and entries come between the parts. A replica applies both like parts.
 //! It is sent no stale values with tags (`state/replication/catch_up/sending.rs`).
 
 use crate::state::keyspace::partition::Partition;
+use crate::state::pubsub::notice::Item;
 use crate::state::replication::catch_up::{self, Cause, Query};
 use crate::state::replication::completions::{Attempt, Began, Completions, Found};
-use crate::state::transaction::{Answer, TransactionId};
+use crate::state::transaction::{Answer, TransactionId, encode};
 
 /// The answer to a step of a two-phase commit. The coordinator undoes its attempt, and chooses the protocol anew after 50 ms.
 ///
@@ -65,6 +69,31 @@ fn recorded(
     }
 }
 
+/// Encodes numbered `items`. The databases of their changes follow the last one, where 0.3.0 stops reading.
+pub(crate) fn encode_items(items: &[(u64, &Item)]) -> Vec<u8> {
+    let changes = items.iter().flat_map(|(_, item)| match item {
+        Item::Changed(change) => std::slice::from_ref(change),
+        Item::Broadcast(changes) => changes,
+        _ => &[],
+    });
+    encode(&(items, Vec::from_iter(changes.map(|change| change.db))))
+}
+
+/// Decodes what [`encode_items`] or 0.3.0 has written.
+pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Vec<(u64, Item)>> {
+    let (mut items, rest) = postcard::take_from_bytes::<Vec<(u64, Item)>>(bytes)?;
+    let dbs: Vec<Option<usize>> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
+    let changes = items.iter_mut().flat_map(|(_, item)| match item {
+        Item::Changed(change) => std::slice::from_mut(change),
+        Item::Broadcast(changes) => changes,
+        _ => &mut [],
+    });
+    for (change, db) in changes.zip(dbs) {
+        change.db = db;
+    }
+    Ok(items)
+}
+
 /// Whether `error` is the reply to `ITEM.LOCK ... TAGS` of a node that has just started.
 pub(crate) fn refuses_lock_tags(error: &str) -> bool {
     error.contains("a lock takes TAGS only when")
@@ -85,7 +114,8 @@ pub(crate) fn has_watched_only_the_first(keys: usize, states: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::transaction::{Ask, encode};
+    use crate::state::pubsub::notice::Change;
+    use crate::state::transaction::Ask;
 
     const ID: TransactionId = TransactionId { node: 1, number: 4 };
     const SECOND: u64 = 1_000_000_000;
@@ -111,6 +141,18 @@ mod tests {
             assert_eq!(postcard::from_bytes::<Ask>(&bytes), Ok(ask));
         }
         assert_eq!(encode(&RETRY_LATER), [27]);
+    }
+
+    #[test]
+    fn the_database_of_a_change_follows_what_the_old_release_reads() {
+        let old = [1, 7, 9, 1, b'k', 5];
+        let new = encode_items(&[(7, &Item::Changed(Change { key: b"k".into(), by: 5, db: Some(2) }))]);
+        assert!(new.starts_with(&old));
+        for (bytes, db) in [(&old[..], None), (&new, Some(2))] {
+            assert!(
+                matches!(&decode_items(bytes).unwrap()[..], [(7, Item::Changed(change))] if change.db == db)
+            );
+        }
     }
 
     #[test]

@@ -9,11 +9,10 @@ use crate::ordered::VecMap;
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::pubsub::neighbour::{Neighbour, Opener};
-use crate::state::pubsub::notice::Item;
 use crate::state::pubsub::outbox::Outbox;
 use crate::state::pubsub::upkeep::Upkeep;
-use crate::state::transaction::encode;
 use crate::transport::data::{NOT_UNDERSTOOD, connect, kind};
+use crate::upgrade;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::collections::VecDeque;
@@ -137,7 +136,7 @@ async fn send_on(outbox: &Outbox, sender: &Sender) -> Result<Infallible, CallErr
             }
             let batch = ready!(outbox.poll_batch(task));
             let items = Vec::from_iter(batch.items.iter().map(|(number, parcel)| (*number, &parcel.item)));
-            let payload = crate::memory::aside(|| encode(&items));
+            let payload = crate::memory::aside(|| upgrade::encode_items(&items));
             let bytes = payload.len();
             sent.push_back((sender.force_request(kind::NOTICES, payload.into(), false)?, batch.last, bytes));
             sent_bytes += bytes;
@@ -154,7 +153,7 @@ pub(crate) fn take(state: &State, sender: &Sender, frame: &Frame, opener: Opener
     else {
         return sender.close();
     };
-    match postcard::from_bytes::<Vec<(u64, Item)>>(&frame.payload) {
+    match upgrade::decode_items(&frame.payload) {
         Ok(items) => {
             node.receive(state, peer.incarnation, items);
             sender.reply(frame.id, &[]);

@@ -317,6 +317,9 @@ impl Client {
     /// Logs the connection in as `user`.
     pub fn log_in(&mut self, user: Arc<User>) {
         self.shared.labels.lock().user = user.name.to_vec();
+        if let Some(tracked) = &self.tracking {
+            tracked.tracker.note_login(&user);
+        }
         self.user = user;
         self.authenticated = true;
     }

@@ -321,7 +321,7 @@ impl State {
         // The node that published a change reports it to caching clients, and a recorded change is reported
         // once it is applied.
         if self.tracking.is_active() && !keyspace::events::is_silent() && !keyspace::events::is_recording() {
-            self.tracking.changed(partition, key, by);
+            self.tracking.changed(partition, db, key, by);
         }
     }
 

@@ -129,7 +129,8 @@ fn start(
     prefixes.extend(old.iter().cloned());
     prefixes.cold_sort();
     prefixes.dedup();
-    let tracker = Tracker::new(Arc::clone(&cx.client.shared), redirect, mode, no_loop, prefixes);
+    let user = Arc::clone(&cx.client.user);
+    let tracker = Tracker::new(Arc::clone(&cx.client.shared), user, redirect, mode, no_loop, prefixes);
     begin(cx.state, cx.client, Arc::clone(&tracker));
     Ok(tracker)
 }

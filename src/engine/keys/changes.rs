@@ -110,6 +110,10 @@ impl Keys<'_> {
 
     /// Records that `reader` has read `key`.
     pub fn remember(&mut self, key: &[u8], reader: Reader) {
+        let reader = match reader {
+            Reader::Node(node, _) => Reader::Node(node, Some(self.db as u32)),
+            client => client,
+        };
         let state = self.state;
         let (partition, _) = self.enter(key);
         state.tracking.remember(partition, key, reader);

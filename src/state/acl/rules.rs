@@ -184,6 +184,11 @@ impl Rules {
         self.selectors.iter().any(allows)
     }
 
+    /// Whether the user has this `access` to `key` in the database `db`, or in all if that is `None`.
+    pub(crate) fn may_use_key(&self, db: Option<usize>, key: &[u8], access: Access) -> bool {
+        self.selectors.iter().any(|selector| selector.may_use_key(db, key, access))
+    }
+
     /// Whether the user may subscribe to a channel, or to a pattern of channels.
     pub fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.may_use_channel(channel, is_pattern))

@@ -343,6 +343,12 @@ impl Selector {
         self.keys.iter().any(allows)
     }
 
+    /// Whether it allows this `access` to `key` in the database `db`, or in all if that is `None`.
+    pub(super) fn may_use_key(&self, db: Option<usize>, key: &[u8], access: Access) -> bool {
+        (self.all_databases || db.is_some_and(|db| self.databases.contains(&db)))
+            && (self.all_keys || self.may_touch(key, access))
+    }
+
     /// Whether the selector allows a channel. A pattern of channels must be literally one of the selector's
     /// own patterns.
     pub fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {

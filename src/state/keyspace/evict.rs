@@ -411,7 +411,7 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
             return 0;
         };
         if is_stale(&gone) && state.tracking.is_active() {
-            state.tracking.changed(&mut partition, gone.key(), NOBODY);
+            state.tracking.changed(&mut partition, best.db, gone.key(), NOBODY);
         }
         partition.drop_remains(best.db, gone.key());
         partition.tell_copies(best.partition);

@@ -173,7 +173,7 @@ impl<'a> Expiry<'a> {
             return self.state.notify(Some(partition), class, event, db, key);
         }
         if self.state.tracking.is_active() {
-            self.state.tracking.changed(partition, key, NOBODY);
+            self.state.tracking.changed(partition, db, key, NOBODY);
         }
         super::events::unrecorded(|| self.state.notify(Some(partition), class, event, db, key));
     }
@@ -206,7 +206,7 @@ impl<'a> Expiry<'a> {
         let more = partition.dbs[db].expire_remains(self.now_ms, looks, |gone| all.push(gone));
         if self.state.tracking.is_active() && partition.is_led() {
             let values = all.iter().filter(|gone| is_stale(gone));
-            values.for_each(|gone| self.state.tracking.changed(partition, gone.key(), NOBODY));
+            values.for_each(|gone| self.state.tracking.changed(partition, db, gone.key(), NOBODY));
         }
         more
     }

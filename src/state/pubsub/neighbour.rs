@@ -226,12 +226,10 @@ impl Neighbour {
             Item::Repeat => state.repeat_to(self),
             Item::Notice(notice) => state.deliver_notice(&notice),
             Item::Release(client, steps) => state.deliver_steps(Publisher { node, client }, &steps),
-            Item::Changed(key, by) => {
-                state.tracking.changed_there(&mut state.keyspace.enter(partition_of(&key)), &key, by)
+            Item::Changed(change) => {
+                state.tracking.changed_there(&mut state.keyspace.enter(partition_of(&change.key)), &change)
             }
-            Item::Broadcast(keys) => {
-                state.tracking.changed_elsewhere(keys.iter().map(|(key, by)| (&**key, *by)))
-            }
+            Item::Broadcast(changes) => state.tracking.changed_elsewhere(&changes),
             Item::Replaced => state.invalidate_keys_of(node),
             Item::Redirects(id) => {
                 if inbox.redirected.len() > 2 * state.clients.len() {

@@ -93,6 +93,18 @@ pub(crate) struct Step {
     pub messages: Vec<Message>,
 }
 
+/// A change of a key, for caching clients.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Change {
+    #[serde(with = "serde_bytes")]
+    pub key: Vec<u8>,
+    /// The connection of the receiver that has made it, or 0.
+    pub by: u64,
+    /// `None` if it may concern any database. This travels behind the items (`upgrade.rs`).
+    #[serde(skip)]
+    pub db: Option<usize>,
+}
+
 /// What one node tells another, in order.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Item {
@@ -115,10 +127,10 @@ pub(crate) enum Item {
     Notice(Notice),
     /// A connection of the sender has got the replies to these requests. Their notices have arrived, and are due in this order.
     Release(u64, Vec<Step>),
-    /// A key has changed that was read for the receiver's clients, by this connection there or by none of them (0).
-    Changed(ByteBuf, u64),
-    /// One command has changed keys with the receiver's prefixes. The connections are as for [`Item::Changed`].
-    Broadcast(Vec<(Vec<u8>, u64)>),
+    /// A key has changed that was read for the receiver's clients.
+    Changed(Change),
+    /// One command has changed keys with the receiver's prefixes.
+    Broadcast(Vec<Change>),
     /// A database was flushed or swapped: any key that was read for the receiver's clients may have changed.
     Replaced,
     /// A client of the sender redirects its invalidations to this connection of the receiver.
@@ -162,8 +174,8 @@ impl Item {
             }
             Item::Notice(notice) => size_of_val(&*notice.keys) + bytes_of(&notice.messages),
             Item::Release(_, steps) => steps.iter().map(of_step).sum(),
-            Item::Changed(key, _) => key.len(),
-            Item::Broadcast(keys) => keys.iter().map(|(key, _)| of_name(key)).sum(),
+            Item::Changed(change) => change.key.len(),
+            Item::Broadcast(changes) => changes.iter().map(|change| of_name(&change.key)).sum(),
             _ => 0,
         };
         size_of::<Parcel>() + OVERHEAD_BYTES + content

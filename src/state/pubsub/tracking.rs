@@ -13,17 +13,23 @@
 //! other node then records the reader's node as the reader, with a tracker of its own ([`Tracker::of_node`]),
 //! and the reader's node records the reader. A change is passed on from one to the other; a partition that
 //! moves is forgotten by both. The reply to the change waits until the reader's node has heard of it.
+//!
+//! As in Redis, keys are tracked by name in all databases. But a connection hears nothing of a key that its user has no right to.
 
-use super::notice::Item;
+use super::notice::{Change, Item};
 use super::outbox::{Arrivals, Outbox};
 use crate::cluster::metadata::NodeId;
 use crate::memory::Grant;
+use crate::state::acl::User;
+use crate::state::acl::rules::Rules;
+use crate::state::acl::selector::Access;
 use crate::state::clients::{ClientShared, Mail};
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use parking_lot::{Mutex, RwLock};
 use shoal_protocol::resp::{Output, Proto};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -61,13 +67,20 @@ pub const NOBODY: Author = Author { node: 0, client: 0 };
 pub enum Reader {
     /// A connection, by its id.
     Client(u64),
-    /// Another node.
-    Node(NodeId),
+    /// Another node, and the database in which it has read, if that is known.
+    Node(NodeId, Option<u32>),
+}
+
+/// What a connection may hear of.
+struct Rights {
+    user: Arc<User>,
+    /// The rules under which it has filled its cache; `None` if it has done so as several users.
+    cached_under: Option<Arc<Rules>>,
 }
 
 /// The owner of a tracker.
 enum Owner {
-    Client(Arc<ClientShared>),
+    Client(Arc<ClientShared>, Mutex<Rights>),
     /// The clients of another node.
     Node(Arc<Outbox>),
     /// A near cache of the program that embeds this node, which reads through many connections. It has a client's id.
@@ -106,21 +119,22 @@ pub struct Tracker {
     pub prefixes: Vec<Box<[u8]>>,
     /// Whether the connection that invalidations are redirected to is gone.
     pub broken: AtomicBool,
-    /// Changed keys that a broadcast tracker has yet to report, and the clients that changed them.
-    pending: Mutex<Vec<(Box<[u8]>, u64)>>,
+    /// The changes that a broadcast tracker has yet to report.
+    pending: Mutex<Vec<Change>>,
 }
 
 impl Tracker {
     /// Creates the tracker of a connection.
     pub(crate) fn new(
         owner: Arc<ClientShared>,
+        user: Arc<User>,
         redirect: Option<Redirect>,
         mode: Mode,
         no_loop: bool,
         prefixes: Vec<Box<[u8]>>,
     ) -> Arc<Tracker> {
         Arc::new(Tracker {
-            owner: Owner::Client(owner),
+            owner: Owner::Client(owner, Mutex::new(Rights { cached_under: Some(user.rules()), user })),
             redirect,
             mode,
             no_loop,
@@ -155,7 +169,7 @@ impl Tracker {
     /// The connection that owns the tracker; `None` if another node or a near cache does.
     pub fn client(&self) -> Option<&Arc<ClientShared>> {
         match &self.owner {
-            Owner::Client(client) => Some(client),
+            Owner::Client(client, _) => Some(client),
             Owner::Node(_) | Owner::Program(..) => None,
         }
     }
@@ -163,10 +177,40 @@ impl Tracker {
     /// The reader whose keys this tracker reports.
     pub fn reader(&self) -> Reader {
         match &self.owner {
-            Owner::Client(client) => Reader::Client(client.id),
-            Owner::Node(outbox) => Reader::Node(outbox.node),
+            Owner::Client(client, _) => Reader::Client(client.id),
+            Owner::Node(outbox) => Reader::Node(outbox.node, None),
             Owner::Program(id, _) => Reader::Client(*id),
         }
+    }
+
+    /// Notes that its connection has logged in as `user`.
+    pub(crate) fn note_login(&self, user: &Arc<User>) {
+        let Owner::Client(_, rights) = &self.owner else { return };
+        let mut rights = rights.lock();
+        if !Arc::ptr_eq(&rights.user, user) {
+            *rights = Rights { user: Arc::clone(user), cached_under: None };
+        }
+    }
+
+    /// Whether a change of `key` in `db` is kept from its owner. One that may have cached the key all the same is told to drop all keys.
+    fn withholds(&self, db: Option<usize>, key: &[u8]) -> bool {
+        let Owner::Client(_, rights) = &self.owner else { return false };
+        let mut rights = rights.lock();
+        if rights.user.is_free() {
+            return false;
+        }
+        let rules = rights.user.rules();
+        // EXISTS and STRLEN are tracked too, and need no right to read.
+        let access = if self.mode == Mode::Broadcast { Access::READ } else { Access::default() };
+        if rules.may_use_key(db, key, access) {
+            return false;
+        }
+        let had_same_rules = rights.cached_under.as_ref().is_some_and(|before| Arc::ptr_eq(before, &rules));
+        if !had_same_rules || db.is_none() {
+            rights.cached_under = Some(rules);
+            self.tell(None);
+        }
+        true
     }
 
     /// Whether changes by `by` are not reported.
@@ -229,13 +273,13 @@ impl Tracker {
     }
 
     /// Reports that the tracked key `key` has changed.
-    fn tell_changed(&self, key: &[u8], by: Author) {
+    fn tell_changed(&self, db: Option<usize>, key: &[u8], by: Author) {
         match &self.owner {
-            Owner::Client(_) if self.ignores(by) => {}
-            Owner::Client(_) => self.tell(Some(&[key])),
+            Owner::Client(..) if self.ignores(by) => {}
+            Owner::Client(..) => self.tell(Some(&[key])),
             Owner::Program(_, invalidate) => invalidate(Some(key)),
             Owner::Node(outbox) => {
-                outbox.tell(Item::Changed(key.to_vec().into(), self.author_there(by)));
+                outbox.tell(Item::Changed(Change { key: key.into(), by: self.author_there(by), db }));
             }
         }
     }
@@ -249,16 +293,17 @@ impl Tracker {
             return;
         }
         // Each key is sent once, in the order that Redis uses.
-        keys.sort_by(|(one, _), (other, _)| one.cmp(other));
-        keys.dedup_by(|(later, _), (first, _)| later == first);
+        keys.sort_by(|one, other| one.key.cmp(&other.key));
         if let Owner::Node(outbox) = &self.owner {
-            outbox.tell(Item::Broadcast(keys.into_iter().map(|(key, by)| (key.into(), by)).collect()));
+            keys.dedup_by(|later, first| later.key == first.key && later.db == first.db);
+            outbox.tell(Item::Broadcast(keys));
             return;
         }
+        keys.dedup_by(|later, first| later.key == first.key);
         // There is one message for each prefix, since prefixes never overlap.
         for prefix in &self.prefixes {
-            let first = keys.partition_point(|(key, _)| key < prefix);
-            let concerned = keys[first..].iter().map(|(key, _)| &**key);
+            let first = keys.partition_point(|change| *change.key < **prefix);
+            let concerned = keys[first..].iter().map(|change| &*change.key);
             let concerned: Vec<&[u8]> = concerned.take_while(|key| key.starts_with(prefix)).collect();
             if !concerned.is_empty() {
                 self.tell(Some(&concerned));
@@ -408,35 +453,61 @@ impl Tracking {
         }
     }
 
-    /// Notifies the clients that cache `key` that `by` changed it.
-    pub fn changed(&self, partition: &mut Partition, key: &[u8], by: Author) {
-        self.forget(partition, key, by);
+    /// Notifies the clients that cache `key` that `by` changed it in `db`.
+    pub fn changed(&self, partition: &mut Partition, db: usize, key: &[u8], by: Author) {
+        self.tell_readers(partition, Some(db), key, by);
         if self.broadcasting.load(Ordering::Relaxed) > 0 {
-            self.note_broadcast(key, by, Some(partition));
+            self.note_broadcast(Some(db), key, by, Some(partition));
         }
     }
 
-    /// Notifies the readers of `key` that `by` changed it, and forgets them.
+    /// Notifies all readers of `key`, and forgets them.
     pub fn forget(&self, partition: &mut Partition, key: &[u8], by: Author) {
-        if let Some(readers) = partition.untrack(key) {
-            self.keys.fetch_sub(1, Ordering::Relaxed);
-            let all = self.all.read();
-            for tracker in readers.into_iter().filter_map(|reader| all.get(&(reader, false))) {
-                tracker.tell_changed(key, by);
-                await_told(partition, tracker);
+        self.tell_readers(partition, None, key, by);
+    }
+
+    /// Notifies the readers of `key` that `by` changed it in `db`. It forgets them, except those that may not be told.
+    fn tell_readers(&self, partition: &mut Partition, db: Option<usize>, key: &[u8], by: Author) {
+        let Some(readers) = partition.untrack(key) else { return };
+        self.keys.fetch_sub(1, Ordering::Relaxed);
+        let all = self.all.read();
+        let mut told_nodes = SmallVec::<[NodeId; 4]>::new();
+        for &reader in &readers {
+            let owner = if let Reader::Node(node, _) = reader { Reader::Node(node, None) } else { reader };
+            let Some(tracker) = all.get(&(owner, false)) else { continue };
+            let stays = match reader {
+                Reader::Client(_) if db.is_some() && tracker.withholds(db, key) => true,
+                Reader::Client(_) => {
+                    tracker.tell_changed(db, key, by);
+                    false
+                }
+                // Only that node knows the rights of its clients. It may keep those that have read in another database, so it
+                // must hear of the next change too. If the database of a read is unknown, it has to tell them all.
+                Reader::Node(node, read_in) => {
+                    let db = if readers.contains(&owner) { None } else { db };
+                    if !told_nodes.contains(&node) {
+                        told_nodes.push(node);
+                        tracker.tell_changed(db, key, by);
+                    }
+                    db.is_some_and(|db| read_in != Some(db as u32))
+                }
+            };
+            await_told(partition, tracker);
+            if stays && partition.track(key, reader) {
+                self.keys.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
 
-    /// Notifies the readers of `key`, a key of another node, that the connection `client` of this node, or
-    /// nobody (0), changed it there, and forgets them. A client that ignores its own changes remains a reader,
+    /// Notifies the readers of another node's key of its `change`. A client that ignores its own changes remains a reader,
     /// as it may have read the key again since.
-    pub fn changed_there(&self, partition: &mut Partition, key: &[u8], client: u64) {
+    pub(crate) fn changed_there(&self, partition: &mut Partition, change: &Change) {
+        let Change { ref key, by: client, db } = *change;
         let by = Author { node: 0, client };
         let ignores = |tracker: Arc<Tracker>| tracker.ignores(by);
         let stays =
             partition.is_tracked_by(key, Reader::Client(client)) && self.of(client).is_some_and(ignores);
-        self.forget(partition, key, by);
+        self.tell_readers(partition, db, key, by);
         if stays {
             self.remember(partition, key, Reader::Client(client));
         }
@@ -456,9 +527,9 @@ impl Tracking {
     }
 
     /// Notifies this node's broadcast trackers of keys that changed on another node.
-    pub fn changed_elsewhere<'k>(&self, keys: impl Iterator<Item = (&'k [u8], u64)>) {
-        for (key, client) in keys {
-            self.note_broadcast(key, Author { node: 0, client }, None);
+    pub(crate) fn changed_elsewhere(&self, changes: &[Change]) {
+        for Change { key, by, db } in changes {
+            self.note_broadcast(*db, key, Author { node: 0, client: *by }, None);
         }
         self.settle();
     }
@@ -477,12 +548,23 @@ impl Tracking {
     }
 
     /// Notes a change of `key` in this `partition`, or at another node, which tells all others itself.
-    fn note_broadcast(&self, key: &[u8], by: Author, mut partition: Option<&mut Partition>) {
+    fn note_broadcast(
+        &self,
+        db: Option<usize>,
+        key: &[u8],
+        by: Author,
+        mut partition: Option<&mut Partition>,
+    ) {
         for tracker in self.all.read().values() {
             let listens = tracker.prefixes.iter().any(|prefix| key.starts_with(prefix));
             let is_concerned = partition.is_some() || tracker.client().is_some();
-            if tracker.mode == Mode::Broadcast && listens && !tracker.ignores(by) && is_concerned {
-                tracker.pending.lock().push((key.into(), tracker.author_there(by)));
+            if tracker.mode == Mode::Broadcast
+                && listens
+                && !tracker.ignores(by)
+                && is_concerned
+                && !tracker.withholds(db, key)
+            {
+                tracker.pending.lock().push(Change { key: key.into(), by: tracker.author_there(by), db });
                 self.has_pending.store(true, Ordering::Relaxed);
                 if let Some(partition) = &mut partition {
                     await_told(partition, tracker);
@@ -520,7 +602,7 @@ impl Tracking {
     pub(crate) fn replaced(&self) {
         for tracker in self.all.read().values().filter(|tracker| tracker.mode != Mode::Broadcast) {
             match &tracker.owner {
-                Owner::Client(_) => {}
+                Owner::Client(..) => {}
                 Owner::Node(outbox) => _ = outbox.tell(Item::Replaced),
                 Owner::Program(_, invalidate) => invalidate(None),
             }

@@ -6,8 +6,9 @@ use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::shapes::Shape;
-use super::{Site, after, on_redis_and_three_nodes, send};
+use super::{CALM, Site, after, on_redis_and_three_nodes, send};
 use crate::asking::ask;
+use crate::harness::cluster::Cluster;
 use crate::harness::text;
 
 /// The invalidation came later, from the key's node. Meanwhile the client read the old value from its cache.
@@ -21,6 +22,35 @@ fn a_caching_client_reads_its_own_writes() {
             a_key_that_is_read_again_stays_tracked,
         ],
     );
+}
+
+/// BCAST showed a user who was confined to one cache the key names of the others.
+#[test]
+fn a_user_hears_only_of_its_own_keys() {
+    let cluster = Cluster::start_with(3, &CALM);
+    let site = Site::of(&cluster);
+    let mut writer = after(site.nodes[0], &["ACL SETUSER shop on nopass ~key* db=1 +@all"]);
+    let mut write = |db: usize, key: &str| {
+        ask(&mut writer, &format!("SELECT {db}"));
+        ask(&mut writer, &format!("INCR {key}"));
+    };
+    let heard = |client: &mut Client| invalidated_by(client, &["PING".into()]);
+    for mode in ["BCAST", ""] {
+        let tracking = format!("CLIENT TRACKING ON {mode}");
+        for key in &site.keys {
+            let read = format!("GET {key}");
+            let mut confined = after(site.nodes[0], &["HELLO 3 AUTH shop any", "SELECT 1", &tracking, &read]);
+            let mut free = after(site.nodes[0], &["HELLO 3", "SELECT 1", &tracking, &read]);
+            let mut demoted = after(site.nodes[0], &["HELLO 3", &tracking, &read, "AUTH shop any"]);
+            write(0, key);
+            write(1, &format!("{{{key}}}foreign"));
+            assert_eq!(keys_in(&free.recv().expect("an invalidation")), [key.as_str()], "{mode}");
+            assert_eq!(demoted.recv().expect("an invalidation of all keys").items()[1], Value::Null);
+            assert_eq!(heard(&mut confined), [""; 0], "{mode}");
+            write(1, key);
+            assert_eq!(keys_in(&confined.recv().expect("an invalidation")), [key.as_str()], "{mode}");
+        }
+    }
 }
 
 /// The keys of an invalidation, in either protocol.

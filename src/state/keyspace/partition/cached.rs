@@ -83,7 +83,7 @@ impl Partition {
         self.drop_remains(db, key);
         self.uncommitted = foreign.or(self.uncommitted.take());
         if state.tracking.is_active() {
-            state.tracking.changed(self, key, NOBODY);
+            state.tracking.changed(self, db, key, NOBODY);
         }
     }
 

@@ -175,7 +175,7 @@ impl Partition {
         for db in dbs_to_clear {
             let table = self.clear(db);
             if state.tracking.is_active() {
-                table.iter().for_each(|entry| state.tracking.changed(self, entry.key(), NOBODY));
+                table.iter().for_each(|entry| state.tracking.changed(self, db, entry.key(), NOBODY));
             }
             state.lazyfree.add(Garbage::Tables(vec![table]));
             self.tell_copies(number);
