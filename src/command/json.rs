@@ -90,12 +90,13 @@ fn utf8(arg: &[u8]) -> Result<&str, CmdError> {
 
 /// Checks that there is the memory to parse all `texts`.
 fn check_parsing(keys: &Keys, texts: Args) -> Result<(), CmdError> {
+    if keys.is_replaying() || has_room_to_parse(texts) { Ok(()) } else { Err(TAKES_TOO_MUCH) }
+}
+
+fn has_room_to_parse(texts: Args) -> bool {
     const SURELY_PARSED_BYTES: usize = 256 << 10;
     let is_small = texts.iter().map(|text| 8 + text.len()).sum::<usize>() <= SURELY_PARSED_BYTES;
-    let fits = is_small
-        || keys.is_replaying()
-        || crate::memory::has_room(texts.iter().map(Json::parsing_bytes).sum());
-    if fits { Ok(()) } else { Err(TAKES_TOO_MUCH) }
+    is_small || crate::memory::has_room(texts.iter().map(Json::parsing_bytes).sum())
 }
 
 /// Parses a value that is to be stored.

@@ -110,7 +110,11 @@ fn call_by_own_name(
         run::exec::call(context, row, args)
     } else if flags.has(flag::SCRIPT) {
         run::scripted::call(context, row, args, prefetched.key)
-    } else if row.command.is(Fact::Dumps) || row.command.is(Fact::Moves) || row.command.is(Fact::Restores) {
+    } else if row.command.is(Fact::Dumps)
+        || row.command.is(Fact::Moves)
+        || row.command.is(Fact::Restores)
+        || run::ahead::evaluating::applies(row.command, args)
+    {
         run::ahead::call(context, row, args, prefetched.key)
     } else if Longs::are_copied_ahead(context.state, row.command, args) {
         run::with_long_strings(context, row, args, prefetched.key)

@@ -3,6 +3,7 @@
 use crate::asking::ask;
 use crate::harness;
 use crate::harness::cluster::{Cluster, key_at};
+use crate::messages::shapes::pipeline;
 use shoal_testkit::resp::Client;
 
 /// Sends requests, and checks how their replies begin. Single quotes in a reply stand for the double ones of JSON.
@@ -159,6 +160,36 @@ fn work_in_proportion_to_the_documents_is_not_refused() {
             ("JSON.GET large $[?(@[0]<$[:500][0])]", "-ERR the path visits"),
         ],
     );
+}
+
+/// JSON.MGET with a costly path held its worker for seconds.
+#[test]
+fn others_are_served_while_many_paths_are_evaluated() {
+    let node = harness::node(&["--workers", "1"]);
+    let mut slow = node.connect();
+    let mut other = node.connect();
+    let document = format!("[{}1]", "0,".repeat(20_000));
+    let path = |nth: usize| format!("$[?({}@==1)]", format!("@=={}||", 10 + nth).repeat(20));
+    let each = |words: &dyn Fn(usize) -> String| Vec::from_iter((0..10).map(words)).join(" ");
+    for (request, reply, afterwards) in [
+        (format!("JSON.MGET {} {}", each(&|nth| format!("k{nth}")), path(0)), "[1]", "[5,1]"),
+        (format!("JSON.GET k0 {}", each(&path)), "[1]", "[5,1]"),
+        // Its result is outdated by then, and must not undo the other write.
+        (format!("JSON.MSET {}", each(&|nth| format!("k{nth} {} 2", path(0)))), "+OK", "[5,2]"),
+    ] {
+        harness::eventually("another client writes amid the request", || {
+            ask(&mut other, &format!("JSON.MSET {}", each(&|nth| format!("k{nth} $ {document}"))));
+            ask(&mut other, "SET steps 0");
+            slow.send_raw(&pipeline(&["INCR steps", &request, "INCR steps"])).expect("sent");
+            harness::eventually("it has begun", || ask(&mut other, "INCRBY steps 0").int() != Some(0));
+            ask(&mut other, "JSON.SET k0 $[0] 5");
+            let was_amid = ask(&mut other, "INCRBY steps 0").int() == Some(1);
+            let replies = [(); 3].map(|()| slow.recv().expect("a reply").to_string());
+            assert!(replies[1].contains(reply), "{replies:?}");
+            assert_eq!(harness::text(&ask(&mut other, "JSON.GET k0 $[0,-1]")), afterwards);
+            was_amid
+        });
+    }
 }
 
 /// A search cannot be interrupted, and may take seconds for a megabyte.

@@ -60,11 +60,6 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// For a write that has succeeded before, and must do so again although free memory or the limits differ.
-    pub fn any() -> Room {
-        Room { has_any_memory: true, budget: Budget::unlimited() }
-    }
-
     /// For a write that has not run anywhere yet.
     pub fn of_client() -> Room {
         Room { has_any_memory: false, budget: Budget::of_write() }

@@ -2,12 +2,14 @@
 
 use super::matches::{Rank, Room, Target, Targets, repeats};
 use super::{
-    NO_KEY, WRITES, check_parsing, current, exists, growing, is_root, path_at, reply, update, value, writing,
+    NO_KEY, WRITES, WRONG_TYPE, check_parsing, current, exists, growing, has_room_to_parse, is_root, path_at,
+    reply, update, value, writing,
 };
 use crate::config::{id, notify};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{has_option, is};
+use crate::engine::run::ahead::evaluating::{self, Input, Lookup, Outcome, Paths};
 use crate::engine::table::command::{Command, Cx, Spread};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
@@ -24,8 +26,15 @@ const NOT_AT_ROOT: CmdError = CmdError::new("ERR new objects must be created at 
 const PRECISIONS: [(&str, Precision); 4] =
     [("bf16", Precision::Bf16), ("fp16", Precision::F16), ("fp32", Precision::F32), ("fp64", Precision::F64)];
 
-const SETS_SEVERAL: Inspect =
-    Inspect { part_used: Inspect::ASKING.part_used, select: paths_changing, ..WRITES };
+const SETS_SEVERAL: Inspect = Inspect {
+    part_used: Inspect::ASKING.part_used,
+    select: paths_changing,
+    paths: Some(Paths {
+        may_search: |args| args.len() % 3 == 1 && args.iter().skip(2).step_by(3).any(Path::may_search),
+        evaluate: try_ahead,
+    }),
+    ..WRITES
+};
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -184,61 +193,107 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::wrong_arity(cx.command.name));
     }
     let keys = &mut *cx.keys;
-    let triples = || (1..args.len()).step_by(3).map(|at| (&args[at], &args[at + 1], &args[at + 2]));
-    // A trial finds all errors. Its results are not kept: a version of the document for each path could take much memory.
-    let (mut trial, mut values, mut copied) = (HashMap::new(), Vec::new(), 0);
-    let (room, mut forecast) = (&mut Room::of(keys), Forecast::default());
-    check_parsing(keys, args)?;
-    let tried = tried_elsewhere(keys, args)?;
-    for (nth, ((key, path, text), left)) in
-        triples().zip(repeats(args.len() / 3, |nth| &args[1 + 3 * nth])).enumerate()
-    {
-        forecast.check(&room.budget, left)?;
-        let stored = current(keys, key)?;
-        let within = if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, room.parse(path)?)) };
-        let value = value(text, None)?;
-        room.budget.add_value(&value);
-        let new = match within {
-            Some(_) if tried.contains_key(&nth) => None,
-            Some((stored, path)) => {
-                let old: &Json = trial.entry(key).or_insert_with(|| {
-                    room.budget.add(&stored);
-                    stored
-                });
-                let new = put(room, old.clone(), path, &value, Mode::Set)?;
-                copied +=
-                    new.as_ref().map_or(0, |new| new.text_len().saturating_sub(old.text_len() + text.len()));
-                room.check(copied)?;
-                new
-            }
-            None => Some(value.clone()),
-        };
-        trial.extend(new.map(|new| (key, new)));
-        values.push(value);
+    for (key, ..) in triples(args) {
+        // This removes the key if it has expired.
+        keys.exists(key);
     }
-    drop(trial);
-    for (nth, ((key, path, text), value)) in triples().zip(values).enumerate() {
-        if is_root(path) {
-            replace(keys, key, value, cx.command.name);
-        } else if let Some(&changes) = tried.get(&nth) {
-            if !changes {
-                continue;
-            }
-            keys.modified(notify::MODULE, cx.command.name, key);
-        } else {
-            let document = current(keys, key)?.ok_or(NOT_AT_ROOT)?;
-            let room = &mut Room::any();
-            let parsed = room.parse(path)?;
-            let Some(new) = put(room, document, parsed, &value, Mode::Set)? else {
-                continue;
-            };
-            update(keys, key, new, cx.command.name)?;
+    let Trial { effects, documents } = match evaluating::take(cx.client)? {
+        Some(trial) => trial,
+        None => {
+            check_parsing(keys, args)?;
+            let tried = tried_elsewhere(keys, args)?;
+            Trial::run(args, &|key| keys.peek_as(key), &tried, &mut Room::of(keys))?
+        }
+    };
+    for ((key, path, text), effect) in triples(args).zip(effects) {
+        match effect {
+            Effect::Nothing => continue,
+            Effect::Replaces(value) => replace(keys, key, value, cx.command.name),
+            Effect::Changes => update(keys, key, documents[key].clone(), cx.command.name)?,
+            Effect::ChangesElsewhere => keys.modified(notify::MODULE, cx.command.name, key),
         }
         // The keys may lie in several partitions, whose replicas would otherwise be sent whole documents.
         keys.replay_as([b"JSON.SET", key, path, text].into_iter(), key);
     }
     cx.out.ok();
     Ok(())
+}
+
+/// The keys, paths and values of JSON.MSET.
+fn triples(args: Args<'_>) -> impl Iterator<Item = (&[u8], &[u8], &[u8])> {
+    let mut words = args.from(1).iter();
+    std::iter::from_fn(move || Some((words.next()?, words.next()?, words.next()?)))
+}
+
+/// What JSON.MSET is going to do. Working that out first finds all errors.
+struct Trial {
+    effects: Vec<Effect>,
+    /// The last version of each document. A version for each path could take much memory, and nobody sees the others.
+    documents: HashMap<Vec<u8>, Json>,
+}
+
+/// What one path of JSON.MSET does to its document.
+enum Effect {
+    Nothing,
+    Replaces(Json),
+    Changes,
+    ChangesElsewhere,
+}
+
+impl Trial {
+    /// `tried` is the result of [`tried_elsewhere`].
+    fn run(
+        args: Args,
+        stored: Lookup,
+        tried: &HashMap<usize, bool>,
+        room: &mut Room,
+    ) -> Result<Trial, CmdError> {
+        let mut trial = Trial { effects: Vec::new(), documents: HashMap::new() };
+        let mut forecast = Forecast::default();
+        let mut copied = 0;
+        let repeats = repeats(args.len() / 3, |nth| &args[1 + 3 * nth]);
+        for (nth, ((key, path, text), left)) in triples(args).zip(repeats).enumerate() {
+            forecast.check(&room.budget, left)?;
+            let stored = stored(key).map_err(|_| WRONG_TYPE)?;
+            let within =
+                if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, room.parse(path)?)) };
+            let value = value(text, None)?;
+            room.budget.add_value(&value);
+            trial.effects.push(match (within, tried.get(&nth)) {
+                (None, _) => {
+                    trial.documents.insert(key.into(), value.clone());
+                    Effect::Replaces(value)
+                }
+                (_, Some(true)) => Effect::ChangesElsewhere,
+                (_, Some(false)) => Effect::Nothing,
+                (Some((stored, path)), None) => {
+                    let document = trial.documents.entry(key.into()).or_insert_with(|| {
+                        room.budget.add(stored);
+                        stored.clone()
+                    });
+                    if let Some(new) = put(room, document.clone(), path, &value, Mode::Set)? {
+                        copied += new.text_len().saturating_sub(document.text_len() + text.len());
+                        room.check(copied)?;
+                        *document = new;
+                        Effect::Changes
+                    } else {
+                        Effect::Nothing
+                    }
+                }
+            });
+        }
+        Ok(trial)
+    }
+}
+
+/// The [`Trial`] of a JSON.MSET whose documents are all on this node.
+fn try_ahead(input: &Input) -> Outcome {
+    if !has_room_to_parse(input.args) {
+        return Err(error::TAKES_TOO_MUCH);
+    }
+    let mut room = Room::of_client();
+    room.budget = room.budget.up_to(input.max_visits);
+    Ok(Box::new(Trial::run(input.args, input.documents, &HashMap::new(), &mut room)?))
 }
 
 /// Has the paths of JSON.MSET into large documents of other nodes tried there. Returns for each of them, by its position, whether it

@@ -1,9 +1,10 @@
-//! Does the long part of RENAME, MOVE, COPY, DUMP and RESTORE before their commands run, while the worker serves others.
+//! Does the long part of RENAME, MOVE, COPY, DUMP, RESTORE and JSON paths before their commands run, while the worker serves others.
 //!
 //! The request is called again until that is done. Its command then runs at one instant, like any other, and takes the
 //! results. If there are none, as memory is short or the value has changed, it does the work itself.
 
 pub(crate) mod dumping;
+pub(crate) mod evaluating;
 pub(crate) mod moving;
 pub(crate) mod restoring;
 
@@ -19,6 +20,7 @@ use crate::memory::Grant;
 use crate::state::State;
 use crate::state::snapshots::DumpNotice;
 use crate::store::db::Dumping;
+use evaluating::Evaluating;
 use moving::{Move, Moving};
 use parking_lot::Mutex;
 use restoring::Restoring;
@@ -31,6 +33,7 @@ const SLICE_BYTES: usize = 128 << 10;
 /// The work that a request has begun.
 pub(super) enum Ahead {
     Dumping { dumping: Arc<Mutex<Dumping>>, _notice: DumpNotice },
+    Evaluating(Evaluating),
     Moving(Box<Moving>),
     Restoring(Box<Restoring>),
 }
@@ -58,6 +61,7 @@ pub(in crate::engine) fn call(
     first: Option<Located>,
 ) -> Flow {
     let pause = match context.client.request.progress.as_mut().and_then(|progress| progress.ahead.as_mut()) {
+        Some(Ahead::Evaluating(evaluating)) => evaluating.step(),
         Some(Ahead::Moving(moving)) => moving.step(context.state),
         Some(Ahead::Restoring(restoring)) => restoring.step(context.state, args),
         // Its slices need the lock.
@@ -74,6 +78,10 @@ pub(in crate::engine) fn call(
     let flow = under_locks(context, row, args, &Single(first), |context, keys| {
         if row.is(Fact::Dumps) {
             if !dumping::slice(context, keys, &args[1]) {
+                return Flow::Contended;
+            }
+        } else if let Some(paths) = row.command.inspect.paths {
+            if !evaluating::prepare(context, keys, row.command, paths, args) {
                 return Flow::Contended;
             }
         } else if !has_begun(context.client)

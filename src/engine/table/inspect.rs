@@ -6,6 +6,7 @@ use crate::config::upstream::has_password;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::place::rounds;
+use crate::engine::run::ahead::evaluating::Paths;
 use crate::engine::run::walk;
 use crate::state::State;
 use crate::store::entry::Entry;
@@ -62,6 +63,8 @@ pub(crate) struct Inspect {
     /// Why CLUSTER EACH does not run a request, if there is more to say than that it runs only others.
     pub(crate) refusal_on_each: fn(Args) -> Option<&'static str>,
     pub(crate) redefinition: Option<Redefinition>,
+    /// For a command whose JSON paths another thread can evaluate.
+    pub(crate) paths: Option<Paths>,
     /// For a command that runs in slices: what each node does.
     pub(crate) walk: Option<walk::Begin>,
     /// For a command on all partitions: what the client's node does once all nodes have answered.
@@ -136,6 +139,7 @@ impl Inspect {
         timeout: |args| Some((args.get(args.len() - 1)?, 1.0)),
         refusal_on_each: |_| None,
         redefinition: None,
+        paths: None,
         walk: None,
         conclude: None,
     };

@@ -73,6 +73,15 @@ impl Json {
         self.root().text_len()
     }
 
+    /// Whether it is an unchanged clone of `other`. Unlike a comparison, this is quick for large documents.
+    pub(crate) fn is_clone_of(&self, other: &Json) -> bool {
+        match (&self.0, &other.0) {
+            (Form::Packed(own), Form::Packed(other)) => own == other,
+            (Form::Tree(own), Form::Tree(other)) => Arc::ptr_eq(own, other),
+            _ => false,
+        }
+    }
+
     /// The allocated bytes, including those shared with clones.
     pub(crate) fn weight(&self) -> usize {
         self.root().weight()

@@ -142,6 +142,11 @@ impl Path {
         !matches!(text, b"$" | [b'$', b'.' | b'[', ..])
     }
 
+    /// False if the path with this `text` is surely [static](Path::is_static), or invalid.
+    pub fn may_search(text: &[u8]) -> bool {
+        text.iter().any(|byte| b"*?,:".contains(byte)) || text.windows(2).any(|pair| pair == b"..")
+    }
+
     /// Whether the path has the older syntax, without `$`. Commands then reply with a single result.
     pub fn is_legacy(&self) -> bool {
         self.is_legacy

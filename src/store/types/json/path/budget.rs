@@ -48,6 +48,8 @@ pub(crate) struct Budget {
     spare_matches: usize,
     /// The memory of the paths that were parsed, apart from short and simple ones.
     parsed_bytes: usize,
+    /// A bound of `allowed`, however large the documents are.
+    max_visits: usize,
     is_limited: bool,
 }
 
@@ -65,6 +67,7 @@ impl Budget {
             matches: spare_matches,
             spare_matches,
             parsed_bytes: 0,
+            max_visits: usize::MAX,
             is_limited: true,
         }
     }
@@ -81,6 +84,11 @@ impl Budget {
     /// For a write or a definition that has succeeded before, perhaps under other limits.
     pub fn unlimited() -> Budget {
         Budget { is_limited: false, ..Budget::new(usize::MAX / 2) }
+    }
+
+    /// The same budget, which ends after `max_visits` at the latest.
+    pub fn up_to(self, max_visits: usize) -> Budget {
+        Budget { max_visits, allowed: self.allowed.min(max_visits), ..self }
     }
 
     /// For a read of one `document`.
@@ -125,7 +133,7 @@ impl Budget {
     pub(super) fn risk(&mut self, visits: usize) -> Result<(), PathError> {
         self.nominal = self.nominal.saturating_sub(visits);
         self.allowed = self.allowed.min(self.nominal);
-        self.require(visits <= BASE_VISITS && self.spent <= self.allowed)
+        self.require(visits <= BASE_VISITS.min(self.max_visits) && self.spent <= self.allowed)
     }
 
     /// Notes that an operand which is the same for all items has taken so many `visits`. By the document's size alone, long
@@ -162,7 +170,7 @@ impl Budget {
         // It cannot use what other documents have left over.
         self.nominal =
             self.spent.saturating_add(BASE_VISITS + FURTHER_VISITS + VISITS_PER_BYTE * document.text_len());
-        self.allowed = self.nominal.min(self.base + further);
+        self.allowed = self.nominal.min(self.base + further).min(self.max_visits);
         self.matches = self.spare_matches + document.text_len() / 2;
         (self.long_lists, self.long_list_visits) = (0, 0);
     }
