@@ -33,7 +33,7 @@ pub struct Incident {
     pub fault: Fault,
     pub node: usize,
     pub began_us: u64,
-    /// When the process had got its signal.
+    /// When the process had got its signal, or the network was cut.
     pub struck_us: u64,
     /// When the node ran again; `u64::MAX` until then.
     pub ended_us: u64,
@@ -156,9 +156,11 @@ impl Timeline {
             return false;
         }
         self.incidents.lock().last().is_some_and(|last| {
-            let is_own = nodes.contains(&last.node) && !matches!(last.fault, Fault::Move | Fault::Drain);
+            let is_own = nodes.contains(&last.node)
+                && !matches!(last.fault, Fault::Move | Fault::Drain | Fault::Throttle);
             // Nobody can tell what a silent node has yet to send, so the others may close their listeners.
-            let is_affected = is_own || *is_listener && matches!(last.fault, Fault::Pause | Fault::Hang);
+            let is_affected =
+                is_own || *is_listener && (last.fault.is_absence() || last.fault == Fault::Hang);
             is_affected && cause.may_follow_a_fault(last.fault.ends_process())
         })
     }
@@ -294,6 +296,9 @@ fn only_a_fault_of_its_own_node_explains_a_break() {
         (Fault::Pause, 0, false, &loading, false),
         (Fault::Pause, 0, false, &unknown, true),
         (Fault::Drain, 0, false, &closed, false),
+        (Fault::Throttle, 0, true, &closed, false),
+        (Fault::Reject, 0, false, &unknown, true),
+        (Fault::Reject, 1, false, &unknown, false),
         (Fault::Stop, 1, true, &closed, false),
         (Fault::Kill, 1, true, &closed, false),
         (Fault::Pause, 1, true, &closed, true),

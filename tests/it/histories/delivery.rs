@@ -14,7 +14,7 @@ use shoal_testkit::Server;
 
 use super::campaign::{self, Faults};
 use super::driver::{self, Role, Workload};
-use super::nodes::{Fault, Links, Setup};
+use super::nodes::{Fault, Links, Setup, bridge};
 use crate::harness::cluster::Cluster;
 use crate::messages::shapes::load_function;
 use checker::{History, Kind, Outcome};
@@ -92,8 +92,8 @@ fn wait_until(holds: impl Fn() -> bool) {
 fn run(due: &[Fault], seconds: u64, links: Links) {
     let directives = &[EVENTS, ["--region-auto", "no"]].concat();
     let variant = matches!(links, Links::Distant).into();
-    let faults = Faults::Drawn { due, more: &[Fault::COMMON, &[Fault::Hang]].concat(), seconds };
-    campaign::run(Deliveries, Setup { links, directives, variant, ..Setup::LONG_LEASE }, faults);
+    let faults = Faults::Drawn { due, more: &[Fault::COMMON, due].concat(), seconds };
+    campaign::run(Deliveries, Setup { links, directives, variant }, faults);
 }
 
 #[test]
@@ -119,6 +119,12 @@ mod long {
     #[test]
     fn all_is_delivered_under_faults() {
         run(DUE, campaign::seconds(), Links::Direct);
+    }
+
+    #[test]
+    fn all_is_delivered_under_cuts_and_throttling() {
+        let Some(network) = bridge() else { return };
+        run(Fault::OF_SURROUNDINGS, campaign::seconds(), Links::Bridged(&network));
     }
 
     #[test]

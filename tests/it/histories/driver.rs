@@ -20,6 +20,9 @@ use super::nodes::{NODES, PATIENCE};
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
 
+/// A kind of anomaly that a stalled machine can cause too.
+pub const NEEDLESS_FAILOVER: &str = "needless failover";
+
 /// What clients do, and what must hold for their replies.
 pub trait Workload: Sized + Send + Sync + 'static {
     /// What the clients record.
@@ -191,7 +194,7 @@ impl<W: Workload> Run<W> {
         let work = Vec::from_iter(W::progress(&self.stage.history()).into_iter().map(|(_, count)| count));
         let title = format!("seed {}, {timeline}, work done: {work:?}", seed());
         println!("{title}");
-        let mut is_only_disturbed = anomalies.lock().is_empty();
+        let mut is_only_disturbed = anomalies.lock().keys().all(|kind| kind.contains(NEEDLESS_FAILOVER));
         for broken in timeline.unexplained_breaks() {
             is_only_disturbed &= broken.cause.may_follow_a_stall();
             self.stage.report("broken connection", format!("{:?}, {}", broken.cause, broken.details));

@@ -8,9 +8,11 @@ use fastrand::Rng;
 use shoal_testkit::network::Network;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::Place;
+use shoal_testkit::throttle::Throttle;
 use shoal_testkit::{Server, TempDir};
 
-use super::driver::{Run, Workload, setting};
+use super::connection::Timeline;
+use super::driver::{NEEDLESS_FAILOVER, Run, Workload, setting};
 use crate::harness::cluster::{Cluster, SETTLES, inherit_log, signal};
 use crate::harness::slow_way::{SlowWay, Speed};
 use crate::harness::{campaign_binary, network, text};
@@ -49,12 +51,24 @@ pub enum Fault {
     Isolate,
     /// Its packets do not reach the next node.
     CutOneWay,
+    /// A firewall resets and refuses all connections between it and the other nodes. Clients still reach it.
+    Reject,
+    /// It and all others run for only a fifth of the time, as under a CPU limit. That is no reason for a failover.
+    Throttle,
 }
 
 impl Fault {
     /// The usual choice for random faults.
     pub const COMMON: &[Fault] =
         &[Fault::Kill, Fault::Kill, Fault::Wipe, Fault::Pause, Fault::Stop, Fault::Move, Fault::Drain];
+
+    /// The faults of the network and the machines, for [`Links::Bridged`].
+    pub const OF_SURROUNDINGS: &[Fault] = &[Fault::Isolate, Fault::Reject, Fault::Throttle];
+
+    /// Whether the others lose touch with a process that later goes on.
+    pub fn is_absence(self) -> bool {
+        matches!(self, Fault::Pause | Fault::Isolate | Fault::Reject)
+    }
 
     pub fn ends_process(self) -> bool {
         matches!(self, Fault::Kill | Fault::Wipe | Fault::Replace | Fault::Lose | Fault::Stop | Fault::Hang)
@@ -73,7 +87,6 @@ pub enum Links<'a> {
 
 #[derive(Clone, Copy)]
 pub struct Setup<'a> {
-    pub lease_ms: u64,
     pub links: Links<'a>,
     pub directives: &'a [&'a str],
     /// Tests that differ in this draw different faults from one seed.
@@ -82,14 +95,7 @@ pub struct Setup<'a> {
 
 impl Setup<'_> {
     /// What users get.
-    pub const DEFAULT: Self = Setup {
-        lease_ms: shoal::cluster::lease::LEASE_MS,
-        links: Links::Direct,
-        directives: &[],
-        variant: 0,
-    };
-    /// For heavy workloads. A lease that lapses on a busy machine would be a second fault at the same time.
-    pub const LONG_LEASE: Self = Setup { lease_ms: 1500, ..Setup::DEFAULT };
+    pub const DEFAULT: Self = Setup { links: Links::Direct, directives: &[], variant: 0 };
 }
 
 pub struct Nodes<'a> {
@@ -102,8 +108,7 @@ pub struct Nodes<'a> {
 
 impl<'a> Nodes<'a> {
     /// Starts a cluster, and waits until it has all its copies.
-    pub fn start(mut setup: Setup<'a>) -> Nodes<'a> {
-        setup.lease_ms = setting("SHOAL_HISTORY_LEASE_MS", setup.lease_ms);
+    pub fn start(setup: Setup<'a>) -> Nodes<'a> {
         let base = TempDir::new().expect("a directory");
         let mut nodes = Nodes { cluster: Cluster { nodes: Vec::new() }, places: Vec::new(), setup, base };
         for node in 0..NODES {
@@ -129,7 +134,7 @@ impl<'a> Nodes<'a> {
 
     fn cause<W: Workload>(&mut self, fault: Fault, victim: usize, run: &Run<W>, rng: &mut Rng) {
         let other = (victim + rng.usize(1..NODES)) % NODES;
-        let lease_ms = self.setup.lease_ms;
+        let lease_ms = lease_ms();
         let node = &self.cluster.nodes[victim];
         let id = || text(&node.connect().line("CLUSTER MYID").expect("it runs"));
         let strike = |name| {
@@ -187,21 +192,52 @@ impl<'a> Nodes<'a> {
                 order(&format!("CLUSTER DRAIN {} CANCEL", id()));
                 order("CLUSTER REBALANCE");
             }
-            Fault::Isolate => {
-                let others = (0..NODES).filter(|other| *other != victim);
-                self.cut(&Vec::from_iter(others.flat_map(|other| [(victim, other), (other, victim)])));
-            }
-            Fault::CutOneWay => self.cut(&[(victim, (victim + 1) % NODES)]),
+            Fault::Isolate | Fault::CutOneWay | Fault::Reject => self.cut(fault, victim, &run.stage.timeline),
+            Fault::Throttle => self.throttle(run),
         }
     }
 
-    /// Blocks the packets from the first to the second node of each pair, for much longer than a lease.
-    fn cut(&self, pairs: &[(usize, usize)]) {
+    /// Cuts the network at the `victim`, for much longer than a lease.
+    fn cut(&self, fault: Fault, victim: usize, timeline: &Timeline) {
         let Links::Bridged(network) = self.setup.links else { panic!("these links cannot be cut") };
-        pairs.iter().for_each(|(from, to)| network.cut(*from, *to));
-        sleep_ms(self.setup.lease_ms + 2500);
-        pairs.iter().for_each(|(from, to)| network.heal(*from, *to));
+        let last = || {
+            timeline.strike();
+            sleep_ms(lease_ms() + 2500);
+        };
+        if fault == Fault::Reject {
+            network.reject(victim);
+            last();
+            network.accept_all();
+        } else {
+            let [next, third] = [1, 2].map(|step| (victim + step) % NODES);
+            let all = [(victim, next), (next, victim), (victim, third), (third, victim)];
+            let pairs = if fault == Fault::CutOneWay { &all[..1] } else { &all };
+            pairs.iter().for_each(|(from, to)| network.cut(*from, *to));
+            last();
+            pairs.iter().for_each(|(from, to)| network.heal(*from, *to));
+        }
         self.cluster.settle(NODES);
+    }
+
+    /// Throttles all nodes for several leases. Their clients must go on, and no node may lose its lease or its copies.
+    fn throttle<W: Workload>(&self, run: &Run<W>) {
+        let losses = || {
+            let logs = self.cluster.nodes.iter().map(|node| std::fs::read_to_string(node.dir().join("log")));
+            let logs = String::from_iter(logs.map(|log| log.expect("a log")));
+            ["is marked down", "no longer count as in sync"].map(|sign| logs.matches(sign).count())
+        };
+        let before = losses();
+        let throttle = Throttle::start(self.cluster.nodes.iter().map(Server::pid).collect(), 0.2);
+        sleep_ms(lease_ms() + 2500);
+        run.await_progress(&self.cluster);
+        drop(throttle);
+        let after = losses();
+        if after != before {
+            run.stage.report(
+                NEEDLESS_FAILOVER,
+                format!("nodes down and cut-offs rose from {before:?} to {after:?}"),
+            );
+        }
     }
 
     /// Waits for the end of a `node`, and starts it again.
@@ -236,7 +272,7 @@ impl<'a> Nodes<'a> {
                 Links::Bridged(bridge) => network::command(bridge, node, campaign_binary()),
                 Links::Direct | Links::Distant => Command::new(campaign_binary()),
             };
-            command.args(["--workers", "2", "--cluster-lease-time", &self.setup.lease_ms.to_string()]);
+            command.args(["--workers", "2", "--cluster-lease-time", &lease_ms().to_string()]);
             // Some faults end before the rebuild begins, some during it, and some after it.
             command.args(["--cluster-rebuild-delay", "1", "--enable-debug-command", "yes"]);
             place.tell(command.args(self.setup.directives));
@@ -275,6 +311,23 @@ impl<'a> Nodes<'a> {
             all.all(|status| status.contains(&whole) && status.contains(" 0 that nobody serves"))
         });
     }
+}
+
+/// A network for [`Links::Bridged`]; `None` if the test has to be skipped.
+pub fn bridge() -> Option<Network> {
+    if Command::new("nft").arg("--version").output().is_err() {
+        shoal_testkit::missing("nft");
+        return None;
+    }
+    let network = Network::new();
+    if network.is_none() {
+        shoal_testkit::skip("this user may not make network namespaces");
+    }
+    network
+}
+
+fn lease_ms() -> u64 {
+    setting("SHOAL_HISTORY_LEASE_MS", shoal::cluster::lease::LEASE_MS)
 }
 
 fn sleep_ms(ms: u64) {

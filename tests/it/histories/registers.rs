@@ -6,11 +6,10 @@
 use std::collections::BTreeMap;
 
 use shoal_testkit::Value;
-use shoal_testkit::network::Network;
 
 use super::campaign::{self, Faults};
 use super::driver::{Role, Run, Stage, Workload, count};
-use super::nodes::{Fault, Links, NODES, Setup};
+use super::nodes::{Fault, Links, NODES, Setup, bridge};
 use crate::harness::cluster::Cluster;
 
 /// Keys of each writer.
@@ -100,12 +99,11 @@ mod long {
 
     #[test]
     fn a_cut_network_loses_nothing_and_shows_nothing_stale() {
-        let Some(network) = Network::new() else {
-            return shoal_testkit::skip("this user may not make network namespaces");
-        };
+        let Some(network) = bridge() else { return };
         // Each node has its turn, so the leader is among them.
-        let faults =
-            Vec::from_iter((0..NODES).flat_map(|node| [(Fault::Isolate, node), (Fault::CutOneWay, node)]));
+        let cuts = [Fault::Isolate, Fault::CutOneWay, Fault::Reject];
+        let mut faults = Vec::from_iter((0..NODES).flat_map(|node| cuts.map(|cut| (cut, node))));
+        faults.push((Fault::Throttle, 0));
         campaign::run(
             Registers,
             Setup { links: Links::Bridged(&network), ..Setup::DEFAULT },

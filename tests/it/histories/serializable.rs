@@ -14,7 +14,7 @@ use super::campaign::{self, Faults};
 use super::checker::{self, Element, End, Key, Operation, Outcome, Step};
 use super::connection::{Cause, Connection};
 use super::driver::{Role, Run, Stage, Workload, rest};
-use super::nodes::{Fault, Links, NODES, Setup};
+use super::nodes::{Fault, Links, NODES, Setup, bridge};
 use crate::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
@@ -87,9 +87,12 @@ fn run(placement: Placement, mix: Mix, links: Links) {
     let seconds = campaign::seconds();
     let faults = match mix {
         Mix::Stale => Faults::Drawn { due: &[], more: &[], seconds },
+        _ if matches!(links, Links::Bridged(_)) => {
+            Faults::Drawn { due: Fault::OF_SURROUNDINGS, more: Fault::OF_SURROUNDINGS, seconds }
+        }
         _ => Faults::Drawn { due: &[Fault::Kill, Fault::Stop, Fault::Pause], more: Fault::COMMON, seconds },
     };
-    let setup = Setup { links, directives: &directives, variant: placement as u64, ..Setup::LONG_LEASE };
+    let setup = Setup { links, directives: &directives, variant: placement as u64 };
     campaign::run(Lists { placement, mix }, setup, faults);
 }
 
@@ -493,6 +496,12 @@ mod long {
     #[test]
     fn sharded_lists_are_strictly_serializable_under_faults() {
         run(Placement::Sharded, Mix::Even, Links::Direct);
+    }
+
+    #[test]
+    fn lists_are_strictly_serializable_under_cuts_and_throttling() {
+        let Some(network) = bridge() else { return };
+        run(Placement::Sharded, Mix::Even, Links::Bridged(&network));
     }
 
     #[test]

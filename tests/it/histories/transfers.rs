@@ -138,6 +138,6 @@ mod long {
     fn transfers_between_undeclared_keys_keep_their_sum_while_nodes_are_paused_and_killed() {
         let ways = &[Way::Undeclared(DROPS_REPLIES), Way::Undeclared(READS_FIRST), Way::Undeclared(FAILS)];
         let faults = [(Fault::Hiccup, 1), (Fault::Freeze, 0), (Fault::Replace, 2)];
-        campaign::run(Transfers(ways), Setup::LONG_LEASE, Faults::Listed(&faults));
+        campaign::run(Transfers(ways), Setup::DEFAULT, Faults::Listed(&faults));
     }
 }

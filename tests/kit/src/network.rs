@@ -84,6 +84,32 @@ impl Network {
         self.block("del", from, to);
     }
 
+    /// Has a firewall at `node` answer the packets of all other nodes with resets, as if no process listened there. Its own
+    /// packets to them get the same answer. This needs `nft`.
+    pub fn reject(&self, node: usize) {
+        for own in 0..self.size {
+            let others = (0..self.size).filter(|other| (own == node) != (*other == node));
+            let sources = Vec::from_iter(others.map(|other| self.node(other).to_string())).join(", ");
+            // The resets of the other side have to pass.
+            let rule = format!("ip saddr {{ {sources} }} tcp flags & rst == 0 reject with tcp reset");
+            self.nft(
+                own,
+                &format!("table ip cut {{ chain cut {{ type filter hook input priority 0; {rule}; }}; }}"),
+            );
+        }
+    }
+
+    /// Removes that firewall.
+    pub fn accept_all(&self) {
+        for node in 0..self.size {
+            self.nft(node, "delete table ip cut");
+        }
+    }
+
+    fn nft(&self, node: usize, rules: &str) {
+        assert!(ip(&["netns", "exec", &self.space(node), "nft", rules]), "nft {rules}");
+    }
+
     fn block(&self, verb: &str, from: usize, to: usize) {
         const NOBODY: &str = "02:00:00:00:00:01";
         let (space, target) = (self.space(from), self.node(to).to_string());

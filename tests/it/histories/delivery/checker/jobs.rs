@@ -54,7 +54,8 @@ impl BrokenWait {
             return Some(pause.map_or(self.ended_us, |it| it.ended_us.max(self.ended_us)));
         }
         let incident = incident?;
-        let is_abrupt = matches!(incident.fault, Fault::Kill | Fault::Wipe | Fault::Pause | Fault::Hang);
+        let is_abrupt =
+            incident.fault.is_absence() || matches!(incident.fault, Fault::Kill | Fault::Wipe | Fault::Hang);
         let was_hit = incident.node == self.node && self.sent_us <= incident.struck_us;
         (is_abrupt && was_hit).then_some(incident.struck_us)
     }

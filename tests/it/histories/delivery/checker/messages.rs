@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{Anomaly, Fault, History, Kind, Outcome};
+use super::{Anomaly, History, Kind, Outcome};
 use crate::histories::connection::RETURN_US;
 use crate::messages::shapes::Shape;
 
@@ -108,7 +108,7 @@ fn spans_pause(history: &History, message: &Message) -> bool {
     let own = history.messages.values().filter(|other| other.publisher == message.publisher);
     let next_us = own.map(|other| other.sent_us).find(|sent_us| *sent_us > message.sent_us);
     history.incidents.iter().any(|incident| {
-        matches!(incident.fault, Fault::Pause)
+        incident.fault.is_absence()
             && incident.node == message.node
             && message.sent_us < incident.ended_us + RETURN_US
             && next_us.is_none_or(|next_us| next_us > incident.began_us)
