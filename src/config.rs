@@ -107,6 +107,8 @@ pub struct Config {
     ignored: Vec<String>,
     /// What suggests that one of its files is incomplete.
     pub(crate) damage: damage::Damage,
+    /// Whether protected mode refuses TCP connections from this machine too, as the node is meant for one of its users.
+    pub(crate) distrusts_loopback: bool,
     /// Whether `cluster-port` 0 means none.
     pub(crate) stays_alone: bool,
     /// Whether a login with an empty name means the default user. redis-cli sends that for a URL such as `Node::url` gives.
@@ -183,6 +185,7 @@ impl Default for Config {
             named_later: [false; COUNT],
             ignored: Vec::new(),
             damage: Default::default(),
+            distrusts_loopback: false,
             stays_alone: false,
             takes_empty_user: false,
             declared_caches: None,

@@ -4,10 +4,13 @@ use super::Server;
 use super::child::{Access, Child, Role};
 use super::options::Options;
 use super::protocol::{Order, Status};
-use super::shared::{HOLDERS, LockFile, SERVING, STARTING, STATUS, WATCH_INTERVAL, read_status};
+use super::shared::{
+    HOLDERS, LockFile, SERVING, STARTING, STATUS, WATCH_INTERVAL, open_private, read_status,
+};
 use crate::client::Url;
 use crate::error::Error;
 use crate::os;
+use percent_encoding::percent_decode_str;
 use std::fs::{File, TryLockError};
 use std::io::{self, Seek, Write};
 use std::path::Path;
@@ -117,7 +120,7 @@ fn prepare(dir: &Path) -> Result<(), Error> {
     // They could point this program to a server of their own.
     if os::is_writable_by_others(&metadata.map_err(|source| Error::Write { path: dir.into(), source })?) {
         return Err(Error::Conflict(format!(
-            "--shared: other users may write to {dir:?}; name a directory of your own"
+            "--shared: other users may write to {dir:?}; name a directory of your own, with the mode 700"
         )));
     }
     Ok(())
@@ -161,7 +164,7 @@ async fn launch(
     access: Option<Access>,
 ) -> Result<Status, Error> {
     let path = dir.join(LOG);
-    let log = os::private_file().append(true).create(true).open(&path);
+    let log = open_private(&path, os::private_file().append(true).create(true));
     let mut command = Role::Shared(access).command(options)?;
     command.stderr(log.map_err(|source| Error::Write { path, source })?);
     starting.with(|mut file| file.rewind().and_then(|()| file.write_all(fingerprint(options).as_bytes())))?;
@@ -178,6 +181,10 @@ fn fingerprint(options: &Options) -> String {
 }
 
 fn access_of(status: &Status) -> Option<Access> {
+    if let Some(rest) = status.url.strip_prefix("unix://:") {
+        let password = percent_decode_str(rest.split_once('@')?.0).decode_utf8().ok()?;
+        return Some(Access { port: 0, password: password.into() });
+    }
     let url = Url::parse(&status.url).ok()?;
     let password = match url.password {
         Some(password) => String::from_utf8(password).ok()?,

@@ -38,7 +38,7 @@ pub(super) struct Lone {
 
 impl Lone {
     /// Without `access`, it takes a free port and makes up a password.
-    pub(super) async fn start(config: Config, access: Option<Access>) -> Result<Lone, Error> {
+    pub(super) async fn start(mut config: Config, access: Option<Access>) -> Result<Lone, Error> {
         preset(&config);
         if let Some(vain) = config.set_in_vain() {
             tracing::warn!("directives that have no effect here: {vain}");
@@ -49,7 +49,7 @@ impl Lone {
         };
         // A real cluster has its own password, and is no place for DEBUG.
         if !crate::node::is_member(&config) {
-            preset_private(&config, &password);
+            preset_private(&mut config, &password);
         }
         Lone::launch(config, port).await
     }
@@ -71,7 +71,7 @@ impl Lone {
         config.preset(id::CLUSTER_SECRET, &seat.secret);
         // Machines that run tests are often too busy for the usual lease.
         config.preset(id::CLUSTER_LEASE_TIME, "2000");
-        preset_private(&config, &seat.access.password);
+        preset_private(&mut config, &seat.access.password);
         // New nodes that all name each other wait for seconds before one founds the cluster.
         if consensus::file_in(&seat.dir).exists() {
             config.set("join", &seat.members.join(" "))?;
@@ -103,7 +103,10 @@ impl Lone {
 impl Server for Lone {
     fn status(&self) -> Status {
         let socket = self.node.state().config.path(id::UNIXSOCKET).map(|path| path.display().to_string());
-        let url = self.node.url().or_else(|| Some(format!("unix://{}", socket.as_ref()?)));
+        let url = self
+            .node
+            .url()
+            .or_else(|| Some(format!("unix://{}{}", self.node.login_in_url(), socket.as_ref()?)));
         Status::new(vec![NodeStatus { url: url.unwrap_or_default(), pid: Some(std::process::id()) }], socket)
     }
 
@@ -143,19 +146,25 @@ pub(super) fn preset(config: &Config) {
 }
 
 /// The defaults of a server that only its parent is to use.
-fn preset_private(config: &Config, password: &str) {
+fn preset_private(config: &mut Config, password: &str) {
     // `requirepass` has no effect then, and the default user may be open to all.
     if config.defines_default_user() {
         return;
     }
     config.preset(id::ENABLE_DEBUG_COMMAND, if config.is_named(id::BIND) { "local" } else { "yes" });
-    // The permissions of a Unix socket protect it.
-    if main_port(config).is_some() {
+    let has_port = main_port(config).is_some()
+        || client_ports().any(|port| config.int(port) != 0)
+        || config.named_caches().iter().any(|cache| cache.ports().next().is_some());
+    if has_port {
         config.preset(id::REQUIREPASS, password);
+    } else if !config.is_named(id::REQUIREPASS) {
+        // The permissions of a Unix socket protect it, but not a port that is opened later.
+        config.preset(id::UNIXSOCKETPERM, if config.is_named(id::UNIXSOCKETGROUP) { "770" } else { "700" });
+        config.distrusts_loopback = true;
     }
 }
 
-/// The directive of the port in the URL; `None` if there is to be only a Unix socket. Call [`preset`] first.
+/// The directive of the port in the URL; `None` if that is to name a Unix socket. Call [`preset`] first.
 pub(super) fn main_port(config: &Config) -> Option<Id> {
     if config.int(id::PORT) != 0 {
         Some(id::PORT)

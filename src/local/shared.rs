@@ -6,8 +6,8 @@
 use super::protocol::Status;
 use crate::error::Error;
 use crate::os;
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,20 @@ pub(super) const STATUS: &str = "server.json";
 const LINGER: Duration = Duration::from_secs(10);
 pub(super) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Opens a file of the directory, unless another user may have put it there: while the directory was open to others, or by
+/// replacing it in the one above.
+pub(super) fn open_private(path: &Path, options: &OpenOptions) -> io::Result<File> {
+    if path.is_symlink() {
+        return Err(io::Error::other("it is a symbolic link; remove it"));
+    }
+    let file = options.open(path)?;
+    if os::is_writable_by_others(&file.metadata()?) {
+        return Err(io::Error::other("other users may write to it; remove it"));
+    }
+    os::make_private(&file)?;
+    Ok(file)
+}
+
 /// An open file of the directory. Dropping it ends its lock.
 pub(super) struct LockFile {
     file: File,
@@ -33,7 +47,7 @@ pub(super) struct LockFile {
 impl LockFile {
     pub(super) fn open(dir: &Path, name: &str) -> Result<LockFile, Error> {
         let path = dir.join(name);
-        match os::private_file().read(true).write(true).create(true).open(&path) {
+        match open_private(&path, os::private_file().read(true).write(true).create(true)) {
             Ok(file) => Ok(LockFile { file, path }),
             Err(source) => Err(Error::Write { path, source }),
         }
@@ -119,8 +133,9 @@ impl Listing {
 
 /// `None` if the file is missing, empty or half written.
 pub(super) fn read_status(path: &Path) -> Result<Option<Status>, Error> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+    let mut bytes = Vec::new();
+    match open_private(path, File::options().read(true)).and_then(|mut file| file.read_to_end(&mut bytes)) {
+        Ok(_) => Ok(serde_json::from_slice(&bytes).ok()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(Error::Read { path: path.into(), source }),
     }

@@ -50,11 +50,16 @@ impl Node {
             None => ("rediss", *self.tls_addresses().first()?),
         };
         address.set_ip(reachable(address.ip()));
+        Some(format!("{scheme}://{}{address}", self.login_in_url()))
+    }
+
+    /// The part of a URL that has the value of `requirepass`; empty without one.
+    pub(crate) fn login_in_url(&self) -> String {
         let password = self.state.config.text(id::REQUIREPASS);
         if password.is_empty() {
-            return Some(format!("{scheme}://{address}"));
+            return String::new();
         }
-        Some(format!("{scheme}://:{}@{address}", percent_encode(&to_bytes(&password), NON_ALPHANUMERIC)))
+        format!(":{}@", percent_encode(&to_bytes(&password), NON_ALPHANUMERIC))
     }
 
     /// Hands the partitions over to other nodes, if there are any, stops the node, and saves its data if it keeps any. The error says

@@ -271,7 +271,7 @@ async fn agree(
 /// Whether protected mode refuses a connection from `peer`.
 pub(crate) fn is_protected_from(state: &State, peer: SocketAddr) -> bool {
     let guarded = state.config.flag(id::PROTECTED_MODE) && state.acl.default_user().rules().no_password;
-    guarded && !peer.ip().to_canonical().is_loopback()
+    guarded && (state.config.distrusts_loopback || !peer.ip().to_canonical().is_loopback())
 }
 
 fn admit_tcp(

@@ -39,11 +39,11 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Whether everybody may write to a file or directory, or it belongs to neither this user nor root.
+/// Whether its group or everybody may write to a file or directory, or it belongs to neither this user nor root.
 pub fn is_writable_by_others(metadata: &Metadata) -> bool {
     // SAFETY: the call has no arguments and cannot fail.
     let user = unsafe { libc::geteuid() };
-    ![0, user].contains(&metadata.uid()) || metadata.mode() & 0o002 != 0
+    ![0, user].contains(&metadata.uid()) || metadata.mode() & 0o022 != 0
 }
 
 /// The device and the number of a file or directory, which are the same for all its names.

@@ -5,8 +5,12 @@ use crate::harness::eventually;
 use crate::tls::{Authority, tunnel};
 use shoal_testkit::TempDir;
 use shoal_testkit::resp::Client;
+use shoal_testkit::server::free_port;
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 #[test]
@@ -181,4 +185,35 @@ fn its_own_defaults_reach_neither_a_file_nor_a_user_that_is_open_to_all() {
     assert!(local.client(0).line("CONFIG REWRITE").unwrap().is_error());
     assert!(local.close());
     assert_eq!(fs::read_to_string(dir.join("app.conf")).unwrap(), "aclfile users.acl\n");
+}
+
+/// With `--port 0` and a Unix socket, the other ports had no password.
+#[test]
+fn no_port_is_open_beside_a_unix_socket() {
+    fn first_line(mut stream: impl Read + Write, request: &str) -> String {
+        stream.write_all(format!("{request}\r\n").as_bytes()).unwrap();
+        BufReader::new(stream).lines().next().unwrap().unwrap()
+    }
+    let dir = TempDir::new().unwrap();
+    let start =
+        |more: &[&str]| Local::start(&dir, &[&["--port", "0", "--unixsocket", "socket"], more].concat());
+    let by_socket = |request: &str| first_line(UnixStream::connect(dir.join("socket")).unwrap(), request);
+    let port = free_port().unwrap();
+    let by_port = |request| first_line(TcpStream::connect(("127.0.0.1", port)).unwrap(), request);
+    for (directive, value, request, refusal) in [
+        ("--memcached-port", port.to_string(), "get k", "CLIENT_ERROR"),
+        ("--sentinel-port", port.to_string(), "ACL LIST", "NOAUTH"),
+        ("--admin-port", port.to_string(), "GET /api/keys HTTP/1.1\r\nHost: localhost\r\n", "401"),
+        ("--cache", format!("pages db=1 port={port}"), "GET k", "NOAUTH"),
+    ] {
+        let mut local = start(&[directive, &value]);
+        assert!(by_port(request).contains(refusal), "{directive}");
+        let url = local.status["url"].as_str().unwrap();
+        let (password, _) = url.strip_prefix("unix://:").unwrap().split_once('@').unwrap();
+        assert_eq!(by_socket(&format!("AUTH {password}")), "+OK");
+        assert!(local.close());
+    }
+    let _local = start(&[]);
+    assert_eq!(by_socket(&format!("CONFIG SET port {port}")), "+OK");
+    assert!(by_port("GET k").starts_with("-DENIED"));
 }

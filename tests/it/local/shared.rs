@@ -69,3 +69,26 @@ fn a_worker_that_dies_while_it_starts_the_server_fails_no_other() {
         assert!(second.ends() && !first.ends());
     }
 }
+
+/// A member of the directory's group could make `server.json`, and then read the password in it.
+#[test]
+fn no_other_user_can_prepare_the_listing() {
+    let dir = TempDir::new().unwrap();
+    let shared = dir.join("run/cache");
+    let listing = shared.join("server.json");
+    let set_mode = |path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    fs::create_dir_all(&shared).unwrap();
+    set_mode(&shared, 0o775);
+    assert!(refusal(&dir, SHARED).contains("other users"));
+    set_mode(&shared, 0o755);
+    std::os::unix::fs::symlink(dir.join("elsewhere"), &listing).unwrap();
+    assert!(refusal(&dir, SHARED).contains("symbolic link"));
+    fs::remove_file(&listing).unwrap();
+    fs::write(&listing, "").unwrap();
+    set_mode(&listing, 0o664);
+    assert!(refusal(&dir, SHARED).contains("other users"));
+    set_mode(&listing, 0o644);
+    let local = Local::start(&dir, SHARED);
+    assert_eq!(listing.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    signal(&local.status["pid"], "-TERM");
+}
