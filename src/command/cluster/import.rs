@@ -33,7 +33,11 @@ pub(super) fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     } else {
         let port = parse_i64(&args[2]).and_then(|port| u16::try_from(port).ok());
         let port = port.ok_or(CmdError::new("ERR Invalid master port"))?;
-        if !(1..=MAX_HOST_BYTES).contains(&args[1].len()) || !args[1].iter().all(u8::is_ascii_graphic) {
+        // The log and INFO would show the password of a URL.
+        if args[1].contains(&b'@')
+            || !(1..=MAX_HOST_BYTES).contains(&args[1].len())
+            || !args[1].iter().all(u8::is_ascii_graphic)
+        {
             return Err(CmdError::new("ERR Invalid master host"));
         }
         if !may_wait && cx.state.endangered_by_import() != 0 {
