@@ -73,6 +73,11 @@ impl Json {
         self.root().text_len()
     }
 
+    /// The bytes that a clone allocates.
+    pub(crate) fn clone_bytes(&self) -> usize {
+        if let Form::Packed(bytes) = &self.0 { bytes.len() } else { 0 }
+    }
+
     /// Whether it is an unchanged clone of `other`. Unlike a comparison, this is quick for large documents.
     pub(crate) fn is_clone_of(&self, other: &Json) -> bool {
         match (&self.0, &other.0) {

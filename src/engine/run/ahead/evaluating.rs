@@ -10,10 +10,11 @@ use crate::engine::error::{CmdError, PATH_TOO_COSTLY};
 use crate::engine::keys::Keys;
 use crate::engine::table::command::Command;
 use crate::engine::table::spec;
-use crate::memory::{Grant, aside};
+use crate::memory::{Aside, Grant};
 use crate::state::sync::elsewhere::Job;
 use crate::store::types::json::Json;
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 use std::any::Any;
 use std::sync::Arc;
@@ -54,6 +55,8 @@ pub(in crate::engine::run) struct Snapshot {
     documents: HashMap<Vec<u8>, Result<Option<Json>, CmdError>>,
     lease_epoch: u64,
     _memory: Grant,
+    /// No key is to be evicted for the clones.
+    _aside: Mutex<Aside>,
 }
 
 /// The work for one request.
@@ -150,15 +153,18 @@ impl Snapshot {
         // Clones share most of their memory, but only until their keys are written.
         let weight: usize = found.values().flatten().flatten().map(|document| document.weight()).sum();
         let memory = Grant::in_turn(weight + 2 * args.extent())?;
+        let aside = Aside::default();
+        aside.set(found.values().flatten().flatten().map(|document| document.clone_bytes()).sum());
         let clones = found.into_iter().map(|(key, document)| (key.to_vec(), document.map(|it| it.cloned())));
-        Some(aside(|| Snapshot {
+        Some(Snapshot {
             args: args.into(),
             proto: input.proto,
             paths,
             documents: clones.collect(),
             lease_epoch: keys.state().cluster.lease_epoch(),
             _memory: memory,
-        }))
+            _aside: Mutex::new(aside),
+        })
     }
 
     fn evaluate(&self) -> Outcome {
