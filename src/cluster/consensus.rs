@@ -171,14 +171,14 @@ pub fn is_own_kind(kind: u8) -> bool {
     matches!(kind, PRE_VOTE | VOTE | PROOF | APPEND | SNAPSHOT)
 }
 
-/// The member that owns the file in `directory`; `None` if there is no file. The file must not be open.
+/// The member that owns the file in `directory`; `None` if there is no file, or a blank one. The file must not be open.
 pub fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
     disk::owner(directory)
 }
 
-/// The members that the file in `directory` knows of, also by changes that may not be committed. The file must not be open.
-pub(crate) fn stored_members(directory: &Path) -> Result<Vec<crate::cluster::metadata::Member>, StoreError> {
-    disk::members(directory)
+/// The metadata in the file in `directory`, with changes that may not be committed. The file must not be open.
+pub(crate) fn stored_metadata(directory: &Path) -> Result<Metadata, StoreError> {
+    disk::metadata(directory)
 }
 
 /// Removes the file in `directory`, if there is one; it must not be open. Its node is gone for good, and its

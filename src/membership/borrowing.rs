@@ -4,7 +4,6 @@
 
 use super::{Failure, Setup, decode, encode};
 use crate::broadcast::map::{Lent, Wanted};
-use crate::cluster::consensus;
 use crate::cluster::lease;
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::{Member, NodeId};
@@ -52,8 +51,7 @@ pub(crate) fn during(state: &Arc<State>, setup: &Setup, load: impl FnOnce()) {
 }
 
 fn run(state: &Arc<State>, setup: &Setup) -> Result<(), Failure> {
-    let mut members = consensus::stored_members(&setup.dir)?;
-    members.retain(|member| member.id != setup.node);
+    let members = Vec::from_iter(setup.members.iter().filter(|member| member.id != setup.node).cloned());
     if members.is_empty() {
         state.cluster.borrowed.note_all_asked();
         return Ok(());

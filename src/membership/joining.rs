@@ -1,6 +1,6 @@
 //! How a node joins a cluster, and how it returns to it in a new process.
 
-use super::{Failure, Membership, decode, encode, kind};
+use super::{Failure, Membership, decode, directory, encode, kind};
 use crate::cluster::consensus::{self, Consensus, FILE_NAME, Owner, ProposeError, StoreError};
 use crate::cluster::joining::{Backup, BootstrapState, Prepared, Waiting, named, told};
 use crate::cluster::link::LinkError;
@@ -66,20 +66,20 @@ impl Membership {
                 "it is to be a witness, but holds data, which would be lost: FLUSHALL it first".into()
             );
         }
+        directory::check_founder(&self.state.config)?;
         let me = self.me.borrow().clone();
         let mut key = [0; 16];
         getrandom::fill(&mut key).map_err(|error| error.to_string())?;
         let owner = Owner { cluster: fastrand::u64(1..), node: me.id, key: u128::from_le_bytes(key) };
         // A snapshot that ended later would be neither the cluster's nor the one that it was founded with.
         let _turn = self.state.snapshots.try_turn().ok_or("it is saving a snapshot")?;
-        origin::note(&self.state, owner.cluster, true)?;
         // The file has no cluster identifier until the cluster exists: a node that is stopped before that
         // starts over.
         let consensus = self.open_store(Owner { cluster: 0, ..owner }).await?;
         if let Err(error) = self.agree_alone(&consensus, owner, &me).await {
             // After a failure, the next attempt starts over, too.
             consensus.shutdown().await;
-            consensus::erase(&self.dir)?;
+            directory::undo_founding(&self.state.config, &self.dir)?;
             return Err(error);
         }
         self.identify((owner.cluster, owner.key));
@@ -95,6 +95,7 @@ impl Membership {
 
     /// Creates a group of this node alone and founds the cluster in it.
     async fn agree_alone(&self, consensus: &Consensus, owner: Owner, me: &Member) -> Result<(), Failure> {
+        origin::note(&self.state, owner.cluster, true)?;
         consensus.initialise(&me.cluster_address()).await?;
         let copies = self.state.config.int(id::COPIES).max(1) as usize;
         let change = Change::Found { cluster: owner.cluster, member: me.clone(), copies };
@@ -354,8 +355,9 @@ impl Membership {
                 tracing::info!(
                     "waiting for cluster {cluster:016x}, of which this node is a member by the file {FILE_NAME} in {}: no \
                      leader lets it in ({why}). If most of its nodes are gone for good, CLUSTER RECOVER FORCE goes on without \
-                     them. If that cluster is gone, remove the file and start again",
-                    self.dir.display()
+                     them. If that cluster is gone, remove the file and {}, and start again",
+                    self.dir.display(),
+                    origin::FILE_NAME
                 );
             }
             sleep(Duration::from_millis(100)).await;

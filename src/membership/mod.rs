@@ -10,6 +10,7 @@
 pub(crate) mod borrowing;
 mod calm;
 mod clocks;
+mod directory;
 mod forgetting;
 pub(crate) mod hash_seed;
 mod joining;

@@ -1,7 +1,8 @@
 //! What a node does before it contacts the cluster: finds out whose its directory is, and opens the cluster port.
 
-use crate::cluster::consensus::{self, Owner, StoreError};
-use crate::cluster::metadata::NodeId;
+use super::directory;
+use crate::cluster::consensus::{self, Owner};
+use crate::cluster::metadata::{Member, NodeId};
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::server::listeners::{self, Unavailable};
@@ -16,6 +17,8 @@ pub(crate) struct Setup {
     pub(super) join: Vec<String>,
     pub(super) dir: PathBuf,
     pub(super) owner: Option<Owner>,
+    /// The members that its stored metadata names.
+    pub(super) members: Vec<Member>,
     pub(super) node: NodeId,
     /// Tells this process from the node's earlier ones.
     pub(super) incarnation: u64,
@@ -38,13 +41,11 @@ fn needed_port(config: &Config, is_member: bool) -> Result<Option<u16>, Error> {
 /// Checks that a member could read and write its file. Returns the node's cluster, and the port that [`set_up`] needs.
 pub(crate) fn probe(config: &Config) -> Result<(Option<u64>, Option<u16>), Error> {
     let path = consensus::file_in(&PathBuf::from(&*config.text(id::DIR)));
-    let has_file = path.exists();
-    if has_file || !config.text(id::JOIN).is_empty() {
+    if path.exists() || !config.text(id::JOIN).is_empty() {
         crate::persistence::file::probe_writing(&path)
             .map_err(|source| Error::Write { path: path.clone(), source })?;
     }
-    let cluster =
-        if has_file { consensus::probe(&path).map_err(|source| Error::Read { path, source })? } else { None };
+    let cluster = directory::probe(config, &path)?;
     Ok((cluster, needed_port(config, cluster.is_some())?))
 }
 
@@ -53,17 +54,8 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     let config = &state.config;
     let dir = PathBuf::from(&*config.text(id::DIR));
     let join: Vec<String> = config.text(id::JOIN).split_whitespace().map(String::from).collect();
-    // The owner of the directory must be known: a member of a cluster must not serve as if it were alone.
-    let unusable = |error| match error {
-        StoreError::File { path, source } => Error::Read { path, source },
-        error => Error::Failed(error.to_string()),
-    };
-    let mut owner = consensus::owner(&dir).map_err(unusable)?;
-    if owner.is_some_and(|owner| owner.cluster == 0) {
-        // The node was stopped while it founded a cluster, which no other node knows yet.
-        consensus::erase(&dir).map_err(unusable)?;
-        owner = None;
-    }
+    let (owner, stored) = directory::open(config, &dir)?.unzip();
+    let stored = stored.unwrap_or_default();
     let is_wanted = needed_port(config, owner.is_some())?.is_some();
     let port = config.cluster_port();
     let listeners = match port.map(|port| listeners::open_all(config, id::CLUSTER_PORT, port, 1, &[])) {
@@ -110,5 +102,6 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
         // This precedes the first client, which must not find a node that serves as if it were alone.
         state.await_cluster(node);
     }
-    Ok(Setup { listeners, port, join, dir, owner, node, incarnation: fastrand::u64(1..) })
+    let members = stored.members.values().cloned().collect();
+    Ok(Setup { listeners, port, join, dir, owner, members, node, incarnation: fastrand::u64(1..) })
 }

@@ -97,6 +97,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
             (id::OOM_SCORE_ADJ, text.to_string())
         })?;
     }
+    if change.touches(id::DIR) {
+        crate::persistence::origin::note_move(state).map_err(|why| (id::DIR, why))?;
+    }
     // Nothing fails from here on. TLS is set up before the ports that need it open.
     if let (Some(tls), Some(source)) = (encrypted, &mut source) {
         tls.install(state, listeners, source);

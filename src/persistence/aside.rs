@@ -87,7 +87,8 @@ fn duplicate(path: &Path, second: &Path, way: Way) -> io::Result<()> {
     }
 }
 
-fn put_in_place(unfinished: &Path, kept: &Path) -> io::Result<()> {
+/// Renames a file or directory to `kept`.
+pub(crate) fn put_in_place(unfinished: &Path, kept: &Path) -> io::Result<()> {
     if kept.try_exists()? {
         let mut number = 1;
         while kept.with_added_extension(number.to_string()).try_exists()? {

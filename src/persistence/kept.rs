@@ -84,7 +84,7 @@ pub(crate) fn scan(state: &State, cluster: u64) -> Result<(), String> {
 }
 
 /// The cluster of this node, if it is a member.
-fn cluster_of(state: &State) -> Option<u64> {
+pub(super) fn cluster_of(state: &State) -> Option<u64> {
     state.cluster.identity().map(|identity| identity.cluster).filter(|cluster| *cluster != 0)
 }
 

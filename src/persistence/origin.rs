@@ -3,22 +3,24 @@
 //! Neither names the cluster. The first is the oldest saved copy of every partition. The second would be restored only in
 //! part, wherever no other member has a file, so it is refused. A node notes which one it had when it became a member.
 //!
+//! The note also shows that the data in `dir` is a member's, if the cluster's metadata is lost (`membership/directory.rs`).
+//!
 //! Of new nodes that start together, the one with the latest data founds the cluster (`cluster/joining.rs`).
 
 use super::log::{known, newest};
 use super::{aside, file, kept, start};
 use crate::cluster::joining::Backup;
-use crate::config::id;
+use crate::config::{Config, id};
 use crate::state::State;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-const FILE_NAME: &str = "shoal-snapshot.origin";
+pub(crate) const FILE_NAME: &str = "shoal-snapshot.origin";
 
-fn note_path(state: &State) -> PathBuf {
-    Path::new(&*state.config.text(id::DIR)).join(FILE_NAME)
+pub(crate) fn note_path(config: &Config) -> PathBuf {
+    Path::new(&*config.text(id::DIR)).join(FILE_NAME)
 }
 
 /// Identifies the file at `path`; 0 if there is none.
@@ -28,7 +30,7 @@ fn fingerprint(path: &Path) -> Result<u64, String> {
 
 /// The fingerprint that is noted for `cluster`, if one is.
 fn noted(state: &State, cluster: u64) -> Result<Option<u64>, String> {
-    let path = note_path(state);
+    let path = note_path(&state.config);
     match fs::read_to_string(&path) {
         Ok(text) => {
             let rest = text.trim_end().strip_prefix(&format!("{cluster:016x} "));
@@ -76,11 +78,34 @@ pub(crate) fn tell_of_dropped(state: &State, founded_with: Option<Backup>) {
 
 /// Notes that this node becomes a member of `cluster`: with its snapshot if it `is_founder`, else with none.
 pub(crate) fn note(state: &State, cluster: u64, is_founder: bool) -> Result<(), String> {
-    let path = note_path(state);
     let origin = if is_founder { fingerprint(&start::path(&state.config))? } else { 0 };
-    file::replace(&path, |file| writeln!(file, "{cluster:016x} {origin:016x}"))
-        .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    write(&state.config, cluster, origin)?;
     kept::scan(state, cluster)
+}
+
+/// Marks the new `dir` of a running member, whose data goes there while its metadata stays behind.
+pub(crate) fn note_move(state: &State) -> Result<(), String> {
+    match kept::cluster_of(state) {
+        Some(cluster) if !note_path(&state.config).exists() => write(&state.config, cluster, 0),
+        _ => Ok(()),
+    }
+}
+
+fn write(config: &Config, cluster: u64, origin: u64) -> Result<(), String> {
+    let path = note_path(config);
+    file::replace(&path, |file| writeln!(file, "{cluster:016x} {origin:016x}"))
+        .map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+/// Removes the note of a node that is no member.
+pub(crate) fn forget(config: &Config) -> Result<(), String> {
+    let path = note_path(config);
+    if !path.exists() {
+        return Ok(());
+    }
+    fs::remove_file(&path)
+        .and_then(|()| file::sync_directory(file::directory_of(&path)))
+        .map_err(|error| format!("cannot remove {}: {error}", path.display()))
 }
 
 /// Whether `cluster` was founded with the file at `path`.

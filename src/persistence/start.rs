@@ -25,6 +25,11 @@ pub(crate) fn path(config: &Config) -> PathBuf {
     config.path(id::DBFILENAME).expect("dbfilename cannot be empty")
 }
 
+/// Whether `dir` has a snapshot or a log.
+pub(crate) fn has_files(config: &Config) -> bool {
+    path(config).exists() || log::size(config) > 0
+}
+
 /// Has clients refused until [`restore`] is done, if that has anything to do. This precedes the first client.
 pub(crate) fn prepare(state: &State) {
     let logged = newest::may_be_log(&state.config).then(|| log::size(&state.config));

@@ -325,7 +325,7 @@ fn a_node_that_joins_a_cluster_keeps_its_earlier_log_aside() {
     eventually("it is a member", || says(&mut client, "EXISTS own") == ":0");
     host.stop();
     fs::rename(host.dir.join("appendonlydir/before-joining"), host.dir.join("kept")).expect("it is there");
-    fs::remove_file(host.dir.join("shoal-cluster.redb")).expect("it is there");
+    host.make_single();
     host.args.splice(ALWAYS.len().., ["--appenddirname".into(), "kept".into()]);
     assert_eq!(says(&mut host.start(), "EXISTS own"), ":1");
 }

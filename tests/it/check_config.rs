@@ -237,6 +237,8 @@ mod long {
         writer.stop();
         drop((node, other));
         assert!(trial.passes(&[]));
+        trial.assert_found("shoal-cluster.redb", Vec::clear);
+        trial.assert_found("shoal-cluster.redb", |bytes| bytes[..4096].fill(0));
         trial.assert_found("shoal-cluster.redb", |bytes| bytes.truncate(5000));
         trial.assert_found("shoal-cluster.redb", |bytes| bytes[4096..].fill(7));
         trial.assert_found("shoal-cluster.redb", |bytes| bytes[0] ^= 1);

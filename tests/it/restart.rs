@@ -1,6 +1,7 @@
 //! A cluster that restarts from its disks.
 
 mod loading;
+mod lost_metadata;
 mod saved;
 mod stopping;
 

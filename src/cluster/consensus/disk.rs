@@ -12,7 +12,7 @@
 
 use super::StoreError;
 use super::wire::{Types, decode, decode_metadata, encode};
-use crate::cluster::metadata::{Member, NodeId, raw};
+use crate::cluster::metadata::{Metadata, NodeId, raw};
 use crate::os;
 use openraft::storage::LogFlushed;
 use openraft::{BasicNode, Entry, EntryPayload, LogId, SnapshotMeta, Vote};
@@ -277,22 +277,20 @@ pub(super) fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
         }
         _ => return Ok(None),
     }
-    match guarded(|| owner_in(&open_file(&path)?)) {
-        Err(error) if error.kind() != io::ErrorKind::ResourceBusy && is_begun(&path) => {
-            std::fs::remove_file(&path).map(|()| None)
-        }
-        read => read,
+    // Opening it would make a new database of it.
+    if is_blank(&path) {
+        return Ok(None);
     }
-    .map_err(|error| StoreError::at(&path, &error))
+    guarded(|| owner_in(&open_file(&path)?)).map_err(|error| StoreError::at(&path, &error))
 }
 
-/// The members that the file in `directory` knows of.
-pub(super) fn members(directory: &Path) -> Result<Vec<Member>, StoreError> {
+/// The metadata after all changes in the file in `directory`.
+pub(super) fn metadata(directory: &Path) -> Result<Metadata, StoreError> {
     let path = file_in(directory);
-    guarded(|| members_in(&open_file(&path)?)).map_err(|error| StoreError::at(&path, &error))
+    guarded(|| metadata_in(&open_file(&path)?)).map_err(|error| StoreError::at(&path, &error))
 }
 
-fn members_in(database: &Database) -> io::Result<Vec<Member>> {
+fn metadata_in(database: &Database) -> io::Result<Metadata> {
     let transaction = database.begin_read().map_err(io::Error::other)?;
     let kept = transaction.open_table(KEPT).map_err(io::Error::other)?;
     let contents = read(&kept, &transaction.open_table(LOG).map_err(io::Error::other)?)?;
@@ -304,7 +302,7 @@ fn members_in(database: &Database) -> io::Result<Vec<Member>> {
             metadata.apply(proposal.change);
         }
     }
-    Ok(metadata.members.values().cloned().collect())
+    Ok(metadata)
 }
 
 fn owner_in(database: &Database) -> io::Result<Option<Owner>> {
@@ -316,10 +314,10 @@ fn owner_in(database: &Database) -> io::Result<Option<Owner>> {
     }
 }
 
-/// Reads the file at `path` as a start would, and returns its owner's cluster. This works on a copy in memory: opening a
+/// Reads the file at `path` as a start would, and returns its owner. This works on a copy in memory: opening a
 /// database writes to it, and a running node has locked it.
-pub(crate) fn probe(path: &Path) -> io::Result<Option<u64>> {
-    if is_begun(path) {
+pub(crate) fn probe(path: &Path) -> io::Result<Option<Owner>> {
+    if is_blank(path) {
         return Ok(None);
     }
     let (bytes, copy) = (read_between_writes(path)?, InMemoryBackend::new());
@@ -327,9 +325,9 @@ pub(crate) fn probe(path: &Path) -> io::Result<Option<u64>> {
     copy.write(0, &bytes)?;
     guarded(|| {
         let database = builder().create_with_backend(copy).map_err(io::Error::other)?;
-        let Some(owner) = owner_in(&database)?.filter(|owner| owner.cluster != 0) else { return Ok(None) };
-        members_in(&database)?;
-        start(Box::new(|| Ok(database)), owner).map(|_| Some(owner.cluster))
+        let Some(owner) = owner_in(&database)? else { return Ok(None) };
+        metadata_in(&database)?;
+        start(Box::new(|| Ok(database)), owner).map(|_| Some(owner))
     })
 }
 
@@ -346,12 +344,12 @@ fn read_between_writes(path: &Path) -> io::Result<Vec<u8>> {
     Err(io::Error::other("it keeps changing: try again"))
 }
 
-/// Whether a file is still empty because its node was killed while creating it: the database writes the first
-/// bytes last.
-fn is_begun(path: &Path) -> bool {
-    let mut first = [1; 8];
-    let read = File::open(path).and_then(|mut file| file.read_exact(&mut first));
-    read.is_ok() && first == [0; 8]
+/// Whether a file is empty or begins with zeros. It is damaged, or its node was killed while creating it: the database writes the
+/// first bytes last.
+fn is_blank(path: &Path) -> bool {
+    let mut first = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(8).read_to_end(&mut first));
+    read.is_ok() && first.iter().all(|byte| *byte == 0)
 }
 
 /// Opens or creates the file; if it is already open, the error names the process.

@@ -190,7 +190,7 @@ fn a_node_joins_only_with_a_whole_copy_of_its_present_files() {
     assert_eq!(fs::read(of_snapshot.with_added_extension("1")).expect("kept"), b"older");
     fs::rename(of_log, seed.dir.join("kept")).expect("it is there");
     seed.kill();
-    fs::remove_file(seed.dir.join("shoal-cluster.redb")).expect("it is there");
+    seed.make_single();
     assert_eq!(run(&mut seed, &[LOGS, &["--appenddirname", "kept"]].concat(), &["EXISTS own"]), [":1"]);
 }
 

@@ -173,6 +173,13 @@ impl Host {
         self.server.as_mut()?.wait(Duration::ZERO).ok()
     }
 
+    /// Removes the files that make it a member.
+    pub fn make_single(&self) {
+        for name in ["shoal-cluster.redb", "shoal-snapshot.origin"] {
+            fs::remove_file(self.dir.join(name)).expect("it has been a member");
+        }
+    }
+
     /// Removes all files but the one that [`Host::log`] reads.
     pub fn wipe(&self) {
         let log = self.log();
