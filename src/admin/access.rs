@@ -9,6 +9,7 @@ use super::session::{Failure, Session};
 use crate::cache::host::Host;
 use crate::config::id;
 use crate::server::listen::is_protected_from;
+use crate::state::cluster::users::PATIENCE;
 use crate::state::{State, acl};
 use crate::text::glob::glob_match;
 use axum::Extension;
@@ -34,6 +35,8 @@ pub(super) async fn admit(
     mut request: Request,
     next: Next,
 ) -> Result<Response, Failure> {
+    // The wait is timed by a worker, and this port must answer even if those hang.
+    let _ = tokio::time::timeout(PATIENCE, host.state.await_users()).await;
     check_connection(&host.state, &peer)?;
     check_host(&host.state, request.headers())?;
     check_origin(&host.state, &request)?;

@@ -8,12 +8,14 @@ use crate::cache::connection::Connection;
 use crate::cache::host::Host;
 use crate::cache::request::Request;
 use crate::engine::admit::permission::{self, KeyFilter};
-use crate::engine::client::Client;
+use crate::engine::client::{Client, Login};
 use crate::engine::error::CmdError;
 use crate::engine::table::{self, Row, rename};
 use crate::state::acl::User;
+use crate::state::acl::rules::Rules;
 use crate::state::acl::selector::Access;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::state::cluster::users::Users;
 use crate::state::{State, unix_ms};
 use crate::text::error_code::ErrorCode;
 use axum::Json;
@@ -31,7 +33,11 @@ pub(super) const CLIENT_NAME: &str = "admin-port";
 pub(super) struct Session {
     host: Arc<Host>,
     user: Arc<User>,
+    /// The user's rules at the login.
+    rules: Arc<Rules>,
     pub has_logged_in: bool,
+    /// How well the node knew the users before the login.
+    users: Users,
     address: SocketAddr,
     local: SocketAddr,
 }
@@ -40,7 +46,15 @@ impl Session {
     /// The session of a request without credentials.
     pub(super) fn anonymous(host: Arc<Host>, peer: &Peer) -> Session {
         let user = Arc::clone(host.state.acl.default_user());
-        Session { host, user, has_logged_in: false, address: peer.address, local: peer.local }
+        Session {
+            users: host.state.users(),
+            host,
+            rules: user.rules(),
+            user,
+            has_logged_in: false,
+            address: peer.address,
+            local: peer.local,
+        }
     }
 
     /// Logs in as AUTH does, and records a failure in ACL LOG.
@@ -54,16 +68,16 @@ impl Session {
                 Failure::new(StatusCode::UNAUTHORIZED, "wrong user or password, or the user is disabled")
             });
         };
-        Ok(Session { user, has_logged_in: true, ..self })
+        Ok(Session { rules: user.rules(), user, has_logged_in: true, ..self })
     }
 
     /// Logs in as the user that the certificate `names`, or stays the default user if that needs no password.
     pub(super) fn without_password(self, names: &[String]) -> Result<Session, Failure> {
         if !names.is_empty() {
             if let Some(user) = permission::certified_user(self.state(), &self.detached(), names) {
-                return Ok(Session { user, has_logged_in: true, ..self });
+                return Ok(Session { rules: user.rules(), user, has_logged_in: true, ..self });
             }
-            if self.state().may_lack_users() {
+            if self.state().may_lack_users() || self.users != Users::Current {
                 return Err(Failure::unavailable("this node does not know its cluster's users yet"));
             }
         }
@@ -132,6 +146,9 @@ impl Session {
         if self.state().cluster.is_learning() {
             return Err(Failure::unavailable("this node has not joined its cluster yet"));
         }
+        if self.users != Users::Current {
+            return Err(Failure::unavailable("this node has no lease, and may not know the current users"));
+        }
         Ok(())
     }
 
@@ -152,7 +169,16 @@ impl Session {
     /// Opens a connection to the database `db`.
     pub(super) fn connect(&self, db: usize) -> Result<Commands<'_>, Failure> {
         self.require_database(db)?;
-        Ok(self.open(db, self.client(self.register())))
+        let mut client = self.client(self.register());
+        if self.users != Users::Current {
+            client.login = Login::Provisional;
+            self.state().assume(&client.shared, &self.user);
+            if !self.user.rules().includes(&self.rules) {
+                self.state().clients.remove(client.shared.id);
+                return Err(Failure::needs_login());
+            }
+        }
+        Ok(self.open(db, client))
     }
 
     /// The reply to ITEM.PEEK for each of `keys`, which may be an error. This alone runs with the node's own rights, so the

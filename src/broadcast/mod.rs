@@ -17,6 +17,7 @@ pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod subscriptions;
 pub(crate) mod survey;
+pub(crate) mod users;
 
 use crate::cluster::metadata::NodeId;
 use crate::ordered::VecMap;

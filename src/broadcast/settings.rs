@@ -4,13 +4,13 @@
 //! clients, as loading a library may take a while. A client that changes a setting gets its reply once every
 //! serving node has applied it; an unreachable node applies it before it serves again.
 
+use super::users;
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::{Outcome, Setting};
 use crate::command::server::shared_settings;
 use crate::config::id;
-use crate::engine::client::Client;
+use crate::engine::client::{Client, Login};
 use crate::state::State;
-use crate::state::clients::client_flag;
 use crate::state::cluster::SettingsProposal;
 use crate::transport::data::{NOT_UNDERSTOOD, kind, link, serves_no_more};
 use crate::worker::Worker;
@@ -32,6 +32,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let state = &*worker.state;
     let (mut held, mut reversions) = (None, VecDeque::<Box<dyn FnOnce() + Send>>::new());
     let mut was_alone = None;
+    let mut is_unfinished = false;
     loop {
         let map = state.cluster.map();
         // A founder may have died before it has shared its settings. It would then give up its libraries, and no other node
@@ -50,21 +51,23 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             share(state).await;
             continue;
         }
-        let may_differ = state.cluster.open.close(&map, state.cluster.me()) || !reversions.is_empty();
+        let may_differ =
+            state.cluster.open.close(&map, state.cluster.me()) || !reversions.is_empty() || is_unfinished;
         if map.is_founded() && (may_differ || Some(&map.settings) != held.as_ref()) {
-            let was_open = state.acl.default_user().is_open();
             // The regions come last. A database that has become unsharded must be known as such before the region that has
             // gathered its keys is gone, or they would be spread again.
-            while !shared_settings::adopt(state, held.as_ref(), &map.settings) || !state.adopt_regions(&map) {
-                sleep(RETRY_DELAY).await;
+            is_unfinished =
+                !shared_settings::adopt(state, held.as_ref(), &map.settings) || !state.adopt_regions(&map);
+            state.check_sessions();
+            if !is_unfinished {
+                held = Some(map.settings.clone());
             }
-            // Clients that connected before this node knew of a password must connect again.
-            if held.is_none() && was_open && !state.acl.default_user().is_open() {
-                let strangers =
-                    state.clients.all().into_iter().filter(|c| !c.has_flag(client_flag::EMBEDDED));
-                strangers.for_each(|client| state.clients.kill(&client));
-            }
-            held = Some(map.settings.clone());
+        }
+        state.cluster.users.note_applied(map.version);
+        if is_unfinished {
+            // The next attempt takes the latest map, whose users must not wait for a script.
+            sleep(RETRY_DELAY).await;
+            continue;
         }
         if state.cluster.is_borrowed(&map) {
             state.cluster.note_borrowed_settings(map.version);
@@ -109,27 +112,33 @@ async fn share(state: &State) {
     }
 }
 
-/// Waits until this node knows its cluster's settings. Returns false for a client that connected before that
-/// and would have to log in now.
-pub(crate) async fn known(worker: &Worker, client: &Client, until: Instant) -> bool {
+/// Waits until this node knows its cluster's settings, and may send the requests of `client`. Returns false if that has been closed.
+pub(crate) async fn known(worker: &Worker, client: &mut Client, until: Instant) -> bool {
     let cluster = &worker.state.cluster;
-    if cluster.is_settled() {
-        return true;
+    if !cluster.is_settled() {
+        // If the node is still looking for its cluster, it cannot know the settings either.
+        let _ = timeout_at(until.into(), cluster.settled(1)).await;
     }
-    // If the node is still looking for its cluster, it cannot know the settings either.
-    let _ = timeout_at(until.into(), cluster.settled(1)).await;
-    client.user.is_open() || client.shared.has_flag(client_flag::EMBEDDED)
+    client.login != Login::Provisional || Box::pin(users::confirm(&worker.state, client, until)).await
 }
 
 /// Waits until the requested changes are agreed on and applied by every node; false if that may never happen.
 pub(crate) async fn agreed(worker: &Rc<Worker>, asked: Vec<Arc<SettingsProposal>>) -> bool {
     let mut version = 0;
+    // An empty proposal stands for the changes before it.
+    let has_users = asked.iter().any(|asked| {
+        asked.settings.is_empty()
+            || asked.settings.iter().any(|(setting, _)| matches!(setting, Setting::User(_)))
+    });
     for asked in asked {
         match poll_fn(|task| asked.poll(task)).await {
             Some(Outcome::Set(set)) => version = version.max(set),
             Some(_) => {}
             None => return false,
         }
+    }
+    if has_users && !Box::pin(users::applied(worker, version)).await {
+        return false;
     }
     applied(worker, version).await;
     true
@@ -164,9 +173,14 @@ pub(crate) fn tell_settled(worker: &Rc<Worker>, sender: &Sender, frame: &Frame) 
     let Some(version) = frame.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) else {
         return sender.refuse(frame.id, NOT_UNDERSTOOD);
     };
+    let is_for_users = frame.payload.get(size_of::<u64>()) == Some(&users::ONLY_USERS);
     let (worker, sender, id) = (Rc::clone(worker), sender.clone(), frame.id);
     spawn_local(async move {
-        worker.state.cluster.settled(version).await;
+        if is_for_users {
+            worker.state.cluster.users.applied(version).await;
+        } else {
+            worker.state.cluster.settled(version).await;
+        }
         sender.reply(id, &[]);
     });
 }

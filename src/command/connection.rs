@@ -4,7 +4,7 @@ pub mod client;
 pub mod tracking;
 
 use crate::config::id;
-use crate::engine::admit::permission;
+use crate::engine::admit::{permission, users};
 use crate::engine::client::{Client, ReplyMode};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
@@ -140,6 +140,7 @@ fn reset(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     cx.keys.db = cx.client.shared.first_db();
     set_proto(cx, Proto::Resp2);
     let client = &mut *cx.client;
+    users::assume(cx.state, client, cx.state.acl.default_user());
     client.log_out(cx.state.acl.default_user());
     if client.replies != ReplyMode::Skip {
         client.replies = ReplyMode::On;
@@ -268,16 +269,12 @@ pub(super) fn authenticate(
     password: &[u8],
 ) -> Result<(), CmdError> {
     let user = if user.is_empty() && state.config.takes_empty_user { acl::DEFAULT } else { user };
-    match state.acl.authenticate(user, password) {
-        Some(user) => {
-            client.log_in(user);
-            Ok(())
-        }
-        None => {
-            permission::note_wrong_password(state, client, verb, user);
-            Err(if state.may_lack_users() { error::LEARNING } else { WRONG_PASS })
-        }
+    let is_admitted = |user: &acl::User| user.rules().admits(password);
+    if state.acl.user(user).is_some_and(|user| users::log_in(state, client, user, is_admitted)) {
+        return Ok(());
     }
+    permission::note_wrong_password(state, client, verb, user);
+    Err(if state.may_lack_users() { error::LEARNING } else { WRONG_PASS })
 }
 
 /// Checks that `label` can be printed by CLIENT LIST without ambiguity.

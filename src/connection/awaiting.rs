@@ -52,7 +52,8 @@ impl Connection {
         if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
         }
-        let mut until = Instant::now() + REQUEST_TIMEOUT;
+        let held = Duration::from_millis(std::mem::take(&mut self.held_ms).into());
+        let mut until = Instant::now() + (REQUEST_TIMEOUT - held);
         let was_resp3 = self.client.shared.resp3.load(Ordering::Relaxed);
         // Reads that this node cannot confirm are forwarded in a further round.
         loop {

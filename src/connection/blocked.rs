@@ -4,11 +4,12 @@ use super::awaiting::until_closed;
 use super::socket::Stream;
 use super::{Connection, note_too_much};
 use crate::config::id;
-use crate::engine::client::{Client, Ending};
+use crate::engine::client::{Client, Ending, Login};
 use crate::engine::run::blocking;
 use crate::engine::settle::unconfirmed::Answered;
 use crate::routing;
 use crate::state::clients::{ClientShared, client_flag, limits};
+use crate::state::cluster::users::Users;
 use crate::state::unix_ms;
 use crate::transaction::Task;
 use crate::worker::codec::Turn;
@@ -49,10 +50,12 @@ impl Connection {
             }
         };
         let (mut ending, _waits) = (client.ending, WaitElsewhere::begin(&shared));
+        let mut gate = (client.login != Login::Exempt).then_some(AttemptGate { wait: None });
         {
             let mut answer = pin!(routing::answer(worker, client, flight.take(), answered, until, None));
             let is_answered = poll_fn(|task| {
-                if answer.as_mut().poll(task).is_ready() {
+                let may_attempt = gate.as_mut().is_none_or(|gate| gate.is_open(worker, &shared, task));
+                if may_attempt && answer.as_mut().poll(task).is_ready() {
                     return Poll::Ready(true);
                 }
                 if is_alone {
@@ -96,6 +99,30 @@ impl Connection {
         if self.client.ending != Ending::Now && self.flush() == Turn::AwaitNodes {
             self.await_nodes().await;
         }
+    }
+}
+
+/// Keeps a blocked client from making attempts while the users are awaited: it may have lost its rights while the node was paused.
+struct AttemptGate<'a> {
+    wait: Option<Task<'a, ()>>,
+}
+
+impl<'a> AttemptGate<'a> {
+    /// If this returns false, the `task` is woken once it has changed.
+    fn is_open(&mut self, worker: &'a Worker, client: &ClientShared, task: &mut Context<'_>) -> bool {
+        // An attempt that has begun may hold locks, or have taken a job.
+        let is_open = client.has_flag(client_flag::ATTEMPTS)
+            || worker.state.users() != Users::Awaited
+            || self
+                .wait
+                .get_or_insert_with(|| Box::pin(worker.state.await_users()))
+                .as_mut()
+                .poll(task)
+                .is_ready();
+        if is_open {
+            self.wait = None;
+        }
+        is_open
     }
 }
 

@@ -14,6 +14,7 @@ mod early;
 mod ending;
 mod export;
 mod follower;
+mod login;
 mod lookup;
 mod messages;
 mod migrate;
@@ -26,7 +27,7 @@ mod turn;
 pub use batch::Batches;
 
 use crate::engine::client::job::BackgroundJob;
-use crate::engine::client::{Blocked, Caller, Client, Ending};
+use crate::engine::client::{Blocked, Caller, Client, Ending, Login};
 use crate::engine::run::blocking;
 use crate::memory;
 use crate::os;
@@ -54,12 +55,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::time::{Sleep, timeout};
+use tokio::time::Sleep;
 
 /// Bytes read from a paused client before further input is left in the kernel.
 const MAX_PAUSED_INPUT_BYTES: usize = 1 << 20;
-/// How long after the start clients wait for the cluster's shared settings.
-const SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection's own buffers above this size are freed once they are empty.
 const MAX_IDLE_BUFFER_BYTES: usize = 256;
 /// The least room for a read into a connection's own input, in bytes.
@@ -89,6 +88,8 @@ pub struct Connection {
     /// Whether the next request was held by a pause and is about to run.
     released: bool,
     behind: Behind,
+    /// How long its input has waited for the cluster's users. That counts towards the deadline of its requests.
+    held_ms: u16,
     /// Whether the client has closed its sending direction, but may still read.
     has_ended: bool,
     /// Whether it waits for a batch, is part of one, or is parked.
@@ -159,6 +160,7 @@ impl Connection {
             is_paused: false,
             released: false,
             behind: Behind::Nothing,
+            held_ms: 0,
             has_ended: false,
             is_joined: false,
             waker: Waker::noop().clone(),
@@ -213,17 +215,8 @@ impl Connection {
         if state.snapshots.is_loading() {
             Box::pin(persistence::start::await_little(state)).await;
         }
-        if state.cluster.is_learning() {
-            // This usually takes milliseconds. Until then no password can be checked.
-            let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
-            let _ = Box::pin(timeout(left, state.cluster.settled(1))).await;
-        }
-        // The files may have a new password, too. An embedded client needs none, and one of them applies the files.
-        if state.declared.is_applying()
-            && !self.client.shared.has_flag(crate::state::clients::client_flag::EMBEDDED)
-        {
-            let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
-            let _ = Box::pin(timeout(left, state.declared.applied())).await;
+        if state.may_lack_users() || self.client.login == Login::Provisional {
+            Box::pin(self.await_settings()).await;
         }
     }
 
@@ -291,6 +284,7 @@ impl Connection {
                 // It lines up below. Tasks that give way would come back in another order.
                 Turn::Again if self.must_line_up() => {}
                 Turn::Again => self.worker.give_way().await,
+                Turn::Reserved if self.awaits_users() => Box::pin(self.await_users()).await,
                 Turn::Reserved if self.client.request.fetches.are_awaited() => {
                     Box::pin(self.await_fetches()).await
                 }

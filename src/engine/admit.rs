@@ -15,6 +15,7 @@ pub mod permission;
 pub(crate) mod process;
 pub(super) mod script;
 pub(crate) mod stale;
+pub(crate) mod users;
 
 use super::client::{Client, Ending};
 use super::context::{Flow, RequestContext};

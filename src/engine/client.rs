@@ -103,6 +103,15 @@ pub enum Ending {
     Now,
 }
 
+/// Whether the cluster's current users have admitted a connection's latest requests (`state/cluster/users.rs`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Login {
+    /// It acts for this node, its program or another node, and needs no user.
+    Exempt,
+    Confirmed,
+    Provisional,
+}
+
 /// One connection.
 pub struct Client {
     /// What other threads see of it.
@@ -119,6 +128,7 @@ pub struct Client {
     pub user: Arc<User>,
     /// Whether it has logged in, or connected while the default user had no password.
     pub authenticated: bool,
+    pub(crate) login: Login,
     /// The transaction being queued, if any.
     pub multi: Option<Multi>,
     /// The keys watched.
@@ -209,6 +219,7 @@ impl Client {
             author: Author { node: 0, client: shared.id },
             db: 0,
             authenticated: user.is_open(),
+            login: Login::Exempt,
             user,
             multi: None,
             watching: Watching::default(),

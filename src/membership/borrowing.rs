@@ -141,6 +141,7 @@ async fn keep_asking(state: &State, sender: &Sender) -> Result<(), Failure> {
         }
         let lease_ns = cluster.lease_time().as_nanos() as u64;
         cluster.borrowed.note_told(served.map(|(_, served)| served), lease_ns, cluster.now_ns());
+        cluster.users.wake();
         sleep(INTERVAL).await;
     }
 }

@@ -3,6 +3,7 @@
 use super::directory;
 use crate::cluster::consensus::{self, Owner};
 use crate::cluster::metadata::{Member, NodeId};
+use crate::command::server::shared_settings;
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::server::listeners::{self, Unavailable};
@@ -103,5 +104,8 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
         state.await_cluster(node);
     }
     let members = stored.members.values().cloned().collect();
+    if stored.is_founded() {
+        shared_settings::adopt_stored_users(state, stored.settings);
+    }
     Ok(Setup { listeners, port, join, dir, owner, members, node, incarnation: fastrand::u64(1..) })
 }

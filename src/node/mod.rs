@@ -544,6 +544,7 @@ fn run_worker(
         spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));
         if index == 0 {
             spawn_local(settings::run(worker.clone()));
+            spawn_local(crate::broadcast::users::run(Arc::clone(&state)));
             spawn_local(edits::run(worker.clone(), host));
             spawn_local(crate::regions::keep(network::of(&worker)));
             spawn_local(crate::routing::distribute::redefine::finish_abandoned(worker.clone()));

@@ -12,10 +12,12 @@ use crate::connection::pipe::Pipe;
 use crate::connection::socket::{Encrypted, Stream};
 use crate::connection::{Batches, Connection, cut_off};
 use crate::engine::admit::permission::certified_user;
-use crate::engine::client::Client;
+use crate::engine::admit::users;
+use crate::engine::client::{Client, Login};
 use crate::os::{self, AsyncLocalListener, AsyncLocalStream, LocalStream};
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::state::cluster::users::Users;
 use crate::tls::TlsAcceptor;
 use crate::worker::Worker;
 use crate::worker::codec::Protocol;
@@ -261,6 +263,10 @@ async fn agree(
         Ok(names) => names,
         Err(error) => return tracing::info!("no TLS with {peer}: {error}"),
     };
+    // The certificate is a login. A connection from a freeze is judged at once, as the wait would hide that its requests are late.
+    if !names.is_empty() && !cut_off::is_backlog_late(&worker.state) {
+        worker.state.await_users().await;
+    }
     drop(arriving);
     let stream = Stream::Tls(Box::new(Encrypted::new(stream)));
     if let Some(client) = admit_tcp(&batches, service, seat, stream, peer, local, &names) {
@@ -338,25 +344,35 @@ fn new_client(
     shared: &Arc<ClientShared>,
     names: &[String],
 ) -> Client {
-    let client_of = |user| Client::new(Arc::clone(shared), Arc::clone(user));
+    let client_of = |user| {
+        let mut client = Client::new(Arc::clone(shared), Arc::clone(user));
+        users::begin(state, &mut client);
+        // Otherwise its connection first waits for the users.
+        client.authenticated = client.login == Login::Confirmed && client.user.is_open();
+        client
+    };
     if matches!(protocol, Protocol::Memcache) && state.memcache.logins.are_wanted() {
         return client_of(state.acl.unauthenticated());
     }
-    if !names.is_empty() && state.may_lack_users() && state.acl.first_enabled(names).is_none() {
+    if !names.is_empty() && may_lack_users(state) && state.acl.first_enabled(names).is_none() {
         // Its user may have fewer rights than the default one. An operator can still get in by AUTH.
         spawn_local(close_once_users_are_known(Arc::clone(state), Arc::downgrade(shared)));
         return client_of(state.acl.unauthenticated());
     }
     let mut client = client_of(state.acl.default_user());
     if let Some(user) = certified_user(state, &client, names) {
-        client.log_in(user);
+        users::log_in(state, &mut client, user, |user| user.rules().enabled);
     }
     client
 }
 
+fn may_lack_users(state: &State) -> bool {
+    state.may_lack_users() || state.users() != Users::Current
+}
+
 /// Has a client connect again, so that its certificate logs it in.
 async fn close_once_users_are_known(state: Arc<State>, client: Weak<ClientShared>) {
-    while state.may_lack_users() && client.strong_count() > 0 {
+    while may_lack_users(&state) && client.strong_count() > 0 {
         tokio::time::sleep(USERS_INTERVAL).await;
     }
     if let Some(client) = client.upgrade() {

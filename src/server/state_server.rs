@@ -15,6 +15,7 @@ use crate::connection::pipe::{self, Pipe, ProgramEnd};
 use crate::engine::client::Client;
 use crate::memory::aside;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::state::cluster::users::Users;
 use crate::state::stats::requests::Service;
 use crate::state::{State, unix_ms};
 use crate::text::error_code::ErrorCode;
@@ -94,12 +95,13 @@ fn refusal(state: &State, peer: SocketAddr) -> Option<&'static str> {
         return (!networks::contains(&allowed, address))
             .then_some("its address is not in state-server-allow");
     }
-    // A password protects nothing here, but tells that the node is not meant for everybody. A joining node may yet get one.
+    // A password protects nothing here, but tells that the node is not meant for everybody. A node that is out of touch may yet get one.
     let is_open = !config.flag(id::PROTECTED_MODE)
         && state.acl.default_user().is_open()
-        && state.cluster.knows_settings();
-    (!is_open && !address.is_loopback())
-        .then_some("with protected mode or a password, state-server-allow must name other machines")
+        && state.users() != Users::Stale;
+    (!is_open && !address.is_loopback()).then_some(
+        "without a lease, or with protected mode or a password, state-server-allow must name other machines",
+    )
 }
 
 /// The protocol cannot carry the reason, so the log has it: one line a second at most, as every page fails in an outage.
@@ -135,6 +137,11 @@ impl Gateway {
                 Ok(head) => head,
                 Err(why) => return self.turn_away(why).await,
             };
+            let depends_on_users = !self.peer.ip().to_canonical().is_loopback()
+                && self.state.config.text(id::STATE_SERVER_ALLOW).is_empty();
+            if depends_on_users {
+                self.state.await_users().await;
+            }
             // A busy site keeps its connections for ever, whatever has been configured since.
             if let Some(why) = self.port_change().or_else(|| refusal(&self.state, self.peer)) {
                 return self.turn_away(why).await;

@@ -135,6 +135,7 @@ pub mod client_flag {
     /// Its client subscribes to key events at every primary, so it hears only those of this node's keys.
     pub(crate) const HEARS_SHARE: u32 = 1 << 15;
     /// Has gone while this node had no lease. Its requests are not retried, as they could undo its newer writes at another node.
+    /// Also set for a provisional session that is not confirmed.
     pub(crate) const GAVE_UP: u32 = 1 << 23;
     /// Has sent PSYNC.
     pub(crate) const FOLLOWER: u32 = 1 << 25;
@@ -188,6 +189,8 @@ pub struct ClientShared {
     pub active_ms: AtomicI64,
     /// Its names.
     pub labels: Mutex<Labels>,
+    /// What must still hold when this node knows its cluster's users again.
+    pub(super) assumptions: super::cluster::users::Assumptions,
     /// The selected database.
     pub db: AtomicUsize,
     /// See [`ClientShared::first_db`].
@@ -461,6 +464,7 @@ impl Clients {
             created_ms: now_ms,
             active_ms: AtomicI64::new(now_ms),
             labels: Mutex::default(),
+            assumptions: Mutex::default(),
             db: AtomicUsize::new(0),
             first_db: AtomicUsize::new(0),
             sampled: AtomicU32::new(0),

@@ -25,6 +25,7 @@ pub(crate) mod sentinel;
 pub mod syncs;
 mod traffic;
 pub(crate) mod unknown;
+pub(crate) mod users;
 
 pub use lease::LeaseCheck;
 pub(crate) use map::LocalMap;
@@ -98,6 +99,8 @@ pub struct Cluster {
     /// Whether this node belongs to a cluster, or will join one, but has not received the cluster's settings
     /// yet.
     learning: AtomicBool,
+    /// How well this node knows the cluster's users.
+    pub(crate) users: users::Knowledge,
     /// What other members have told this one while it loads its files.
     pub(crate) borrowed: borrowed::Borrowed,
     /// Whether this node founded the cluster and has yet to publish its own settings.

@@ -244,6 +244,7 @@ impl State {
     pub(crate) fn await_cluster(&self, me: crate::cluster::metadata::NodeId) {
         self.cluster.turn_on(me);
         self.cluster.learn_settings();
+        self.doubt_sessions();
     }
 
     /// Whether changes may have to be written as effects: for replicas, the log or followers.

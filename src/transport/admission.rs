@@ -7,13 +7,14 @@ use super::attempts::variants;
 use crate::cluster::link::{Admission, Identity};
 use crate::config::{Config, id};
 use crate::state::State;
+use crate::state::cluster::users::Users;
 use crate::transport;
 
 /// What this node requires of members, and of a node that has yet to join.
 pub(super) fn of(state: &State) -> Option<Admission> {
     let identity = transport::identity(state)?;
-    // A member may not know the users of its cluster yet.
-    let knows_users = identity.cluster == 0 || !state.cluster.is_learning();
+    // A node that joins gets the cluster's key, which no later check could take back.
+    let knows_users = identity.cluster == 0 || state.users() == Users::Current;
     let rules = state.acl.default_user().rules();
     let identities = if knows_users && rules.enabled && rules.is_free() && is_password_enough(&state.config) {
         variants(state, &Identity { is_open: rules.no_password, ..identity }, &transport::passwords(state))

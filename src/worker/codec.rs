@@ -6,6 +6,8 @@
 use super::prefetch::Ahead;
 use super::run_memcache::Reader;
 use super::{run_memcache, run_resp};
+use crate::engine::admit::users;
+use crate::engine::client::Login;
 use crate::engine::context::{Flow, RequestContext};
 use shoal_protocol::resp::RequestParser;
 
@@ -31,7 +33,7 @@ pub(crate) enum Turn {
     Done,
     /// There is more to run, after others had their turn.
     Again,
-    /// There is more to run, once a distributed transaction releases locks, or fetches have ended.
+    /// There is more to run, once a distributed transaction releases locks, fetches have ended, or the users are known.
     Reserved,
     /// There is more to run, after the output has been sent.
     Full,
@@ -122,10 +124,19 @@ impl Codec {
     /// Runs every complete request in the present input of `ahead`; returns how many bytes were consumed.
     #[inline]
     pub fn run(&mut self, context: &mut RequestContext, ahead: &mut Ahead) -> (usize, Turn) {
-        match self {
+        if !users::admit(context) {
+            return (0, Turn::Reserved);
+        }
+        let (consumed, turn) = match self {
             Codec::Resp(parser) => run_resp::run(context, parser, ahead),
             Codec::Memcache(reader) => run_memcache::run(context, reader, ahead),
+        };
+        // A connection that is done may be parked, which would send these requests before its session is confirmed.
+        let client = &*context.client;
+        if client.login == Login::Provisional && turn == Turn::Done && !client.pipeline.forwarded.is_empty() {
+            return (consumed, Turn::Again);
         }
+        (consumed, turn)
     }
 }
 

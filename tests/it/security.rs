@@ -1,6 +1,7 @@
 //! Follows the rotations of `docs/security.md` with the blocks of that page, while clients count.
 
 mod certificates;
+mod old_logins;
 mod passwords;
 
 use std::fs;

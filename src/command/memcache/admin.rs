@@ -5,7 +5,7 @@ use super::{MEMCACHED_VERSION, say};
 use crate::command::connection;
 use crate::command::server::debug;
 use crate::config::{Caller, id};
-use crate::engine::admit::permission;
+use crate::engine::admit::{permission, users};
 use crate::engine::context::RequestContext;
 use crate::engine::keys::{Keys, Routed};
 use crate::engine::place::is_misrouted;
@@ -57,10 +57,12 @@ pub(super) fn log_in(context: &mut RequestContext, user: &[u8], password: &[u8])
     let counts = &context.stats.memcache;
     counts.add(Count::AuthCmds);
     let logins = &context.state.memcache.logins;
+    let default = Arc::clone(context.state.acl.default_user());
     let known = if !logins.are_wanted() {
         connection::authenticate(context.state, context.client, b"set", user, password).is_ok()
-    } else if logins.know(user, password) && context.state.acl.default_user().rules().enabled {
-        context.client.log_in(Arc::clone(context.state.acl.default_user()));
+    } else if logins.know(user, password)
+        && users::log_in(context.state, context.client, default, |user| user.rules().enabled)
+    {
         true
     } else {
         permission::note_wrong_password(context.state, context.client, b"set", user);

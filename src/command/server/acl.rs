@@ -9,7 +9,7 @@ use super::introspect::CATEGORY_NAMES;
 use super::shared_settings;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::config::{Caller, UserLine, acl_file, id};
-use crate::engine::admit::permission;
+use crate::engine::admit::{permission, users};
 use crate::engine::error::{self, CmdError, bad_subcommand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
@@ -259,15 +259,22 @@ fn forget_void_password(state: &State, user: &Arc<User>) {
         && !password.is_empty()
         && (user.rules().no_password || !user.rules().admits(&crate::config::to_bytes(&password)))
     {
-        if !super::declared::is_edited(state, id::REQUIREPASS) {
-            tracing::warn!(
-                "requirepass of this node no longer applies: its cluster has another password, or none"
-            );
+        // Only a map tells whether the password is an edit that is about to apply.
+        if state.cluster.map().is_founded() {
+            warn_of_void_password(state);
         }
         let caller = Caller { local: true, loading: false };
         if let Err(error) = state.config.change(&[(b"requirepass", b"")], caller) {
             tracing::warn!("cannot forget a password that holds no more: {error}");
         }
+    }
+}
+
+pub(super) fn warn_of_void_password(state: &State) {
+    if !super::declared::is_edited(state, id::REQUIREPASS) {
+        tracing::warn!(
+            "requirepass of this node no longer applies: its cluster has another password, or none"
+        );
     }
 }
 
@@ -289,6 +296,7 @@ pub(super) fn require_password(cx: &mut Cx, password: &str) {
 /// ACL SETUSER username [rule [rule ...]]
 fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     shared_settings::must_be_known(cx.state)?;
+    users::may_change(cx.client)?;
     if has_blanks(&args[2]) {
         return Err(CmdError::new("ERR Usernames can't contain spaces or null characters"));
     }
@@ -315,6 +323,7 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// ACL DELUSER username [username ...]
 fn deluser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     shared_settings::must_be_known(cx.state)?;
+    users::may_change(cx.client)?;
     if args.from(2).iter().any(|name| name == crate::state::acl::DEFAULT) {
         return Err(CmdError::new("ERR The 'default' user cannot be removed"));
     }
@@ -575,6 +584,7 @@ const EMPTY_FILE: CmdError = CmdError::new(
 /// ACL LOAD
 fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     shared_settings::must_be_known(cx.state)?;
+    users::may_change(cx.client)?;
     let path = acl_file::path(&cx.state.config).ok_or(NO_FILE)?;
     let text = acl_file::read(&path).map_err(|error| {
         CmdError::with(format!("ERR Error loading ACLs, opening file '{}': {error}", path.display()))

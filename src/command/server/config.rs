@@ -6,8 +6,9 @@ use crate::command::cache::concerned;
 use crate::config::Config;
 use crate::config::cache::{Caches, is_setting};
 use crate::config::table::Id;
-use crate::config::upstream::has_password;
+use crate::config::upstream::{has_password, without_secrets};
 use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
+use crate::engine::admit::users;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
@@ -67,6 +68,11 @@ pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::c
 fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let patterns: Vec<&[u8]> = args.from(2).iter().collect();
     let mut found = cx.state.config.get(&patterns);
+    if !users::may_read_secrets(cx.state, cx.client) {
+        found.retain(|(name, value)| {
+            value.is_empty() || Id::find(name).is_none_or(|id| without_secrets(id, value) == *value)
+        });
+    }
     found.cold_sort();
     cx.out.map(found.len());
     for (name, mut value) in found {
@@ -89,6 +95,9 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         (2..args.len()).step_by(2).map(|at| (&args[at], &args[at + 1])).collect();
     if shared_settings::are_shared(&pairs) {
         shared_settings::must_be_known(cx.state)?;
+    }
+    if given_value(args, id::REQUIREPASS).is_some() {
+        users::may_change(cx.client)?;
     }
     let moves_keys = |directive: &Id| {
         [id::SHARDED, id::CACHE].contains(directive)

@@ -7,6 +7,7 @@
 //! applies to everything the map does not mention, and `node/edits.rs` shares what has changed in it.
 
 use super::acl;
+use crate::cluster::declared::Item;
 use crate::cluster::key::Key;
 use crate::cluster::metadata::{Agreed, Setting, Settings};
 use crate::command::script::function;
@@ -183,20 +184,52 @@ fn adopt_databases(state: &State, value: &[u8]) {
     beyond.for_each(|client| state.clients.kill(&client));
 }
 
+/// The names and rules of the users among `settings`. A deleted one has no rules.
+fn users_in(settings: &Agreed) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    settings.besides_search().filter_map(|(setting, rules)| match setting {
+        Setting::User(name) => Some((&name[..], rules.as_deref())),
+        _ => None,
+    })
+}
+
+/// Applies the users that a starting member has `stored`. Its files may have passwords that commands have replaced long ago.
+pub(crate) fn adopt_stored_users(state: &State, stored: Agreed) {
+    users_in(&stored).for_each(|(name, rules)| acl::adopt(state, name, rules));
+    *state.cluster.users.stored.lock() = Some(stored);
+}
+
+/// Applies the users among the cluster's `settings`, which replace those `before`. No script delays this.
+fn adopt_users(state: &State, before: Option<&Agreed>, settings: &Agreed) {
+    let is_dropped = |(name, _): &(&[u8], _)| !settings.contains_key(&Setting::User(name.to_vec()));
+    let had_password = !state.config.text(config::id::REQUIREPASS).is_empty();
+    before
+        .into_iter()
+        .flat_map(users_in)
+        .filter(is_dropped)
+        .for_each(|(name, _)| acl::adopt(state, name, None));
+    users_in(settings).for_each(|(name, rules)| acl::adopt(state, name, rules));
+    let Some(stored) = state.cluster.users.stored.lock().take() else { return };
+    let files = state.declared.get();
+    // The disk may have had a change on which the cluster never agreed.
+    for (name, _) in users_in(&stored).filter(is_dropped) {
+        acl::adopt(state, name, files.values.get(&Item::User(name.to_vec())).map(Vec::as_slice));
+    }
+    // The stored users may have cleared `requirepass`, before the node could tell whether that is worth a warning.
+    let default = state.acl.default_user().rules();
+    let is_void = default.no_password || !default.admits(&config::to_bytes(&files.password));
+    if !had_password && !files.password.is_empty() && is_void {
+        acl::warn_of_void_password(state);
+    }
+}
+
 /// Applies the cluster's `settings`, which replace those `before`, keeping later changes made here; false if a script or another change
-/// is running, so that this must be tried again.
+/// is running, so that this must be tried again. The users are applied even then.
 pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool {
+    adopt_users(state, before, settings);
     state.adopt_flushes(before, settings);
     state.search.adopt(settings);
     let settings = &*sealed::open(state, settings);
     state.adopt_import(settings);
-    for (setting, _) in before.into_iter().flat_map(Agreed::besides_search) {
-        if let Setting::User(name) = setting
-            && !settings.contains_key(setting)
-        {
-            acl::adopt(state, name, None);
-        }
-    }
     // A cluster that was founded before these directives existed has their defaults, whatever this node's file says.
     let is_shared = |id: Id| settings.contains_key(&Setting::Directive(id.name().into()));
     for id in [config::id::SHARDED, config::id::CACHE] {
@@ -216,7 +249,6 @@ pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool 
     }
     for (setting, value) in settings.besides_search() {
         match (setting, value) {
-            (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),
             (Setting::Directive(name), Some(value)) if name == config::id::DATABASES.name() => {
                 adopt_databases(state, value)
             }
@@ -225,7 +257,7 @@ pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool 
                     return false;
                 }
             }
-            (Setting::Directive(_) | Setting::Library(_), _) => {}
+            (Setting::User(_) | Setting::Directive(_) | Setting::Library(_), _) => {}
         }
     }
     let libraries = settings.besides_search().filter_map(|(setting, code)| match setting {

@@ -164,6 +164,14 @@ impl Rules {
         self.selectors.iter().any(Selector::is_free)
     }
 
+    /// Whether these rules surely allow every login and request that the `earlier` ones did.
+    pub(crate) fn includes(&self, earlier: &Rules) -> bool {
+        let has_passwords = self.no_password
+            || !earlier.no_password && self.known_passwords.is_superset(&earlier.known_passwords);
+        let has_rights = self.is_free() || self.selectors.starts_with(&earlier.selectors);
+        (self.enabled || !earlier.enabled) && has_passwords && has_rights
+    }
+
     /// Whether a request is allowed; if not, the error says what is missing.
     pub fn check(&self, terms: Terms, request: &Request) -> Result<(), Denied> {
         let mut lacks = Denied::Database(0);

@@ -86,6 +86,11 @@ impl Borrowed {
         }
     }
 
+    /// Whether a member with a lease has lately confirmed the map.
+    pub(super) fn is_valid(&self, now_ns: u64) -> bool {
+        now_ns < self.service.read().valid_until_ns
+    }
+
     /// Decides on a request that needs these partitions.
     pub(crate) fn verdict(&self, needed: &PartitionSet, now_ns: u64) -> Verdict {
         let service = self.service.read();

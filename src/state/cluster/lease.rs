@@ -83,8 +83,12 @@ impl Cluster {
         let had_none = !self.has_lease();
         if had_none {
             self.lease.epoch.fetch_add(1, Ordering::AcqRel);
+            self.users.begin_lease(self.version());
         }
         self.lease.until_ns.fetch_max(until_ns, Ordering::AcqRel);
+        if had_none {
+            self.users.wake();
+        }
         had_none
     }
 

@@ -1,0 +1,72 @@
+//! The waits that keep an old password from opening anything (`state/cluster/users.rs`).
+
+use crate::cluster::metadata::NodeId;
+use crate::engine::client::Client;
+use crate::process::until_due;
+use crate::state::State;
+use crate::state::clients::client_flag;
+use crate::state::cluster::users::{PATIENCE, TICK, Users};
+use crate::transport::data::{is_down, kind, link};
+use crate::worker::{REQUEST_TIMEOUT, Worker};
+use futures_util::future::join_all;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout, timeout_at};
+
+/// Follows the version in [`kind::SETTLED`] if the answer need not wait for other settings than users.
+pub(super) const ONLY_USERS: u8 = 1;
+/// Delay before a member whose link has failed is asked again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Watches whether this node knows the current users, for ever.
+pub(crate) async fn run(state: Arc<State>) {
+    loop {
+        sleep(until_due(TICK)).await;
+        state.watch_users();
+    }
+}
+
+/// Waits until no member with a lease lacks the users of the map's `version`; false if that takes too long.
+pub(super) async fn applied(worker: &Rc<Worker>, version: u64) -> bool {
+    let cluster = &worker.state.cluster;
+    let all = async {
+        // An earlier map may call a member down that has since got a lease.
+        cluster.users.applied(version).await;
+        let map = cluster.map();
+        let others = map.members.keys().filter(|node| **node != cluster.me());
+        join_all(others.map(|node| applied_at(worker, *node, version))).await;
+    };
+    timeout(REQUEST_TIMEOUT + 2 * cluster.lease_time(), all).await.is_ok()
+}
+
+async fn applied_at(worker: &Rc<Worker>, node: NodeId, version: u64) {
+    let question = [&version.to_le_bytes()[..], &[ONLY_USERS]].concat();
+    let ask = async || link(worker, node).await?.try_request(kind::SETTLED, &question).ok()?.await.ok();
+    // A member that this node cannot reach may still have its lease and its clients.
+    let answered = async {
+        while ask().await.is_none() {
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = is_down(worker, node) => {}
+        () = answered => {}
+    }
+}
+
+/// Waits until the requests of a provisional `client` may be sent, or have to fail. Returns false if it has been closed.
+pub(super) async fn confirm(state: &State, client: &mut Client, mut until: Instant) -> bool {
+    let known = || state.users_are(|users| matches!(users, Users::Current | Users::Recent));
+    while timeout_at(until.into(), known()).await.is_err() {
+        if !state.cluster.has_stood_still_within(PATIENCE) {
+            // Routing sends nothing for such a client, and answers CLUSTERDOWN.
+            client.shared.set_flag(client_flag::GAVE_UP, true);
+            client.close();
+            break;
+        }
+        until = Instant::now() + REQUEST_TIMEOUT;
+    }
+    state.check_session(&client.shared)
+}

@@ -1,0 +1,83 @@
+//! What it means for a connection that its node may lack a change of the cluster's users (`state/cluster/users.rs`).
+//!
+//! This is decided for all its input at once, before any is parsed. So it covers every protocol, and every kind of login.
+
+use crate::engine::client::{Client, Ending, Login};
+use crate::engine::context::RequestContext;
+use crate::engine::error::CmdError;
+use crate::state::State;
+use crate::state::acl::User;
+use crate::state::cluster::users::Users;
+use std::sync::Arc;
+
+const UNKNOWN_USERS: CmdError = CmdError::new(
+    "CLUSTERDOWN this node has no lease, and may not know the current users; see CLUSTER STATUS",
+);
+
+/// Whether the connection's input may run now. If not, it has to wait for the users, or has been closed.
+#[inline]
+pub(crate) fn admit(context: &mut RequestContext) -> bool {
+    match context.client.login {
+        Login::Confirmed if context.state.has_current_users_at(context.clock.now_ns()) => true,
+        Login::Exempt => true,
+        _ => decide(context.state, context.client),
+    }
+}
+
+#[cold]
+fn decide(state: &State, client: &mut Client) -> bool {
+    let users = state.users();
+    if !state.check_session(&client.shared) {
+        client.ending = Ending::Now;
+        return false;
+    }
+    if users == Users::Awaited {
+        return false;
+    }
+    client.login = if users == Users::Current { Login::Confirmed } else { Login::Provisional };
+    if !client.needs_login() {
+        assume(state, client, &client.user);
+    }
+    true
+}
+
+/// Notes that `client` is about to act as `user`, if it is provisional.
+pub(crate) fn assume(state: &State, client: &Client, user: &Arc<User>) {
+    if client.login == Login::Provisional {
+        state.assume(&client.shared, user);
+    }
+}
+
+/// Logs `client` in as `user` if `is_admitted` says so, and returns that.
+pub(crate) fn log_in(
+    state: &State,
+    client: &mut Client,
+    user: Arc<User>,
+    is_admitted: impl Fn(&User) -> bool,
+) -> bool {
+    if !is_admitted(&user) {
+        return false;
+    }
+    assume(state, client, &user);
+    // The current rules may have arrived just now, and would then have been noted in place of those that admitted it.
+    if client.login == Login::Provisional && !is_admitted(&user) {
+        return false;
+    }
+    client.log_in(user);
+    true
+}
+
+/// Sets the standing of a new connection from outside.
+pub(crate) fn begin(state: &State, client: &mut Client) {
+    client.login = if state.users() == Users::Current { Login::Confirmed } else { Login::Provisional };
+}
+
+/// Must be called before `client` changes a user. The change would outlast a session that turns out to have an old password.
+pub(crate) fn may_change(client: &Client) -> Result<(), CmdError> {
+    if client.login == Login::Provisional { Err(UNKNOWN_USERS) } else { Ok(()) }
+}
+
+/// Whether `client` may read secrets. A provisional session must have given a password that was once the cluster's.
+pub(crate) fn may_read_secrets(state: &State, client: &Client) -> bool {
+    client.login != Login::Provisional || !(client.user.is_open() || state.has_only_own_users())
+}
