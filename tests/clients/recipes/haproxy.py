@@ -215,7 +215,9 @@ class Faults(unittest.TestCase):
             return node.info("commandstats")["cmdstat_ping"]["rejected_calls"]
 
         before = {node: refusals(node) for node in nodes}
-        stage.eventually(lambda: all(refusals(node) > before[node] + 3 for node in nodes), "all have refused PING")
+        stage.eventually(
+            lambda: all(refusals(node) > before[node] + 3 for node in nodes), "all have refused PING"
+        )
         reader.sendall(b"GET kept\r\n")
         self.assertEqual(reader.recv(100), b"$5\r\nvalue\r\n")
 
