@@ -90,7 +90,8 @@ fn a_leader_can_leave() {
         nodes[0].set_voters(VecSet::from([2, 3])).await.unwrap();
         cluster.kill(1).await;
         let next = cluster.leader().await;
-        next.remove(1).await.unwrap();
+        // A new leader refuses this until it knows that the last change is committed.
+        made(|| next.remove(1)).await;
         assert_eq!(next.propose(Change::Copies(3)).await, Ok(Outcome::Changed));
     });
 }
