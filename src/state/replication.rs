@@ -453,6 +453,7 @@ impl Replication {
     pub fn attach(&mut self, stream: Arc<ReplicationStream>, begun: u64) {
         self.detach(stream.node);
         self.replicas.push_mut(ReplicaLink::new(stream, begun)).in_sync = true;
+        self.restart_move();
     }
 
     /// Attaches a replica like [`Replication::attach`], whose copy ends at `last`, and sends it the missing

@@ -147,7 +147,10 @@ impl Reconciler {
             else {
                 break;
             };
-            if !catch_up.is_ready()
+            // A hand-over is reported once no record is on its way, and that must stay so.
+            let is_demoting = partition.replication.as_ref().is_some_and(|own| own.role == Role::Demoting);
+            if is_demoting
+                || !catch_up.is_ready()
                 || !pace.has_room(now_ns)
                 || partition.lacks_room(node, is_last).is_some()
                 || !partition.ask_for_rest(state.cluster.now_ns())

@@ -290,10 +290,6 @@ impl Reconciler {
                 partition.replication.as_mut().filter(|replication| replication.epoch == assignment.epoch)?;
             let is_ready = replication.role == Role::Primary
                 && replication.replica(to).is_some_and(|replica| replica.in_sync);
-            // The target may have changed during a promotion, which can send no entry.
-            if is_ready && replication.moving.is_some_and(|moving| moving.to != to) {
-                replication.cancel_move(number);
-            }
             if !is_ready || !partition.has_keys_to_move() {
                 return Some(());
             }

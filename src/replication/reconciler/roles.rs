@@ -246,8 +246,7 @@ impl Reconciler {
             let hint_holders = if has_all { VecSet::new() } else { map.keepers.keys().copied().collect() };
             self.begin_promotion(replication, number, assignment, hint_holders, now_ns);
         }
-        let has_other_heir = replication.moving.is_some_and(|moving| Some(moving.to) != assignment.hand_over);
-        if assignment.hand_over.is_none() || has_other_heir {
+        if assignment.hand_over.is_none() {
             replication.is_closing = false;
             if replication.role == Role::Demoting {
                 replication.role = Role::Primary;

@@ -636,3 +636,33 @@ fn what_a_replica_lacks_is_kept_when_another_partition_is_lost() {
     let kept = fixture.state.hints.recall(3, written.epoch + 1, before);
     assert_eq!(kept.iter().map(|entry| entry.id).collect::<Vec<_>>(), [written]);
 }
+
+/// A partition with only a tombstone was handed over without it, so that a late write could bring its key back.
+#[test]
+fn a_move_includes_tombstones() {
+    let mut node = Fixture::new();
+    let cache = metadata::Setting::Directive("cache".into());
+    node.apply(Change::Set(vec![(cache, Some(b"pages db=0 replicated=no".to_vec()))]));
+    let epoch = node.copy_first(3);
+    let tombstone = crate::store::db::remains::Tombstone { until_ms: 1 << 50, run: 0 };
+    node.state.keyspace.enter(3).dbs[0].put_remains(tombstone.entry(b"deleted"), 0);
+    node.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
+    node.look();
+    let sent = node.reconciler.stream(&node.state, 2, node.now_ns).unacked(3);
+    assert!(sent.iter().any(|(_, entry)| entry.effects.windows(7).any(|key| key == b"deleted")));
+}
+
+/// A catch-up ended after the hand-over had been reported. Its last part was still on its way under the next map, so the node
+/// counted as deposed, and lost all its streams.
+#[test]
+fn no_catch_up_goes_on_during_a_hand_over() {
+    let mut node = Fixture::new();
+    metadata::tests::admit(&mut node.map, member(3));
+    let epoch = node.copy_first(3);
+    node.apply(Change::AddCopy { partition: 3, epoch, node: 3 });
+    node.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
+    let handed_over = node.look().1.remove(0);
+    let stream = node.reconciler.stream(&node.state, 3, node.now_ns);
+    node.apply(handed_over);
+    assert_eq!((node.role(3), stream.end(), stream.is_lost()), (Some(Role::Replica), 0, false));
+}

@@ -264,6 +264,7 @@ impl Partition {
         let is_last = sending.next_part(&mut self.dbs, unreplicated, size, &mut part);
         if is_last {
             self.write_all_but_keys(&mut part);
+            self.replication.as_mut()?.restart_move();
         }
         let replica = self.replication.as_mut()?.replica(node)?;
         replica.append(&Record::Part(head), &part);

@@ -8,8 +8,7 @@
 //! Invariant: a replica has keys of such a cache only during a move. Each key that it has then equals the primary's, so
 //! a move may be cut short at any time.
 
-use super::Replication;
-use super::effect;
+use super::{Replication, Role, effect};
 use crate::cluster::metadata::{Metadata, NodeId, Setting};
 use crate::config::cache::Caches;
 use crate::config::id;
@@ -17,14 +16,17 @@ use crate::state::caches::{bit, members};
 use crate::state::keyspace::lazyfree::{Garbage, Lazyfree};
 use crate::state::keyspace::partition::Partition;
 use crate::state::log::item::Item;
+use crate::store::db::Db;
 
 /// The progress of a move, at the primary. A replica only needs to know that there is one.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Move {
-    /// The node that is to take over. A replica that has caught up since the move began lacks its keys.
-    pub(crate) to: NodeId,
+    /// Whether the move must start over, as a replica may lack what was sent so far.
+    is_outdated: bool,
     /// The databases that are yet to be sent, one bit each.
     unsent_databases: u64,
+    /// Whether the keys of the first unsent database have been sent. Its tombstones and stale values follow them.
+    is_at_remains: bool,
     /// The scan cursor in the first unsent database.
     cursor: u64,
 }
@@ -78,6 +80,14 @@ impl Replication {
         }
     }
 
+    /// Makes a move start over. Call this when a replica begins to get entries, as no catch-up brings it the moved keys.
+    pub(super) fn restart_move(&mut self) {
+        if let Some(moving) = &mut self.moving {
+            debug_assert!(self.role != Role::Demoting, "the hand-over may have been reported");
+            moving.is_outdated = true;
+        }
+    }
+
     /// Sends the replicas an entry which says that a move `begins` or ends.
     fn announce_move(&mut self, partition: u8, begins: bool) {
         effect::write_move(&mut self.effects, begins);
@@ -106,9 +116,10 @@ impl Partition {
     /// Whether the partition has unreplicated keys that must still be sent before a hand-over.
     pub(crate) fn has_keys_to_move(&self) -> bool {
         let Some(replication) = self.replication.as_ref() else { return false };
-        let has_keys = |db| self.dbs.get(db).is_some_and(|keys| !keys.is_empty());
+        let has_keys =
+            |db| self.dbs.get(db).is_some_and(|keys| !keys.holds_nothing()) || self.may_get_back(db);
         match replication.moving {
-            Some(moving) => moving.unsent_databases != 0,
+            Some(moving) => moving.is_outdated || moving.unsent_databases != 0,
             None => members(replication.unreplicated).any(has_keys),
         }
     }
@@ -117,22 +128,28 @@ impl Partition {
     /// length. `number` is the number of this partition, which must have no uncommitted changes.
     pub(crate) fn continue_move(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
         let replication = self.replication.as_mut()?;
-        if replication.moving.is_none() {
+        if replication.moving.is_none_or(|moving| moving.is_outdated) {
             // Set before the first entry is sent, because it keeps the partition in its present lane.
-            replication.moving =
-                Some(Move { to: node, unsent_databases: replication.unreplicated, cursor: 0 });
+            replication.moving = Some(Move { unsent_databases: replication.unreplicated, ..Move::default() });
             replication.announce_move(number, true);
         }
         let moving = replication.moving.as_mut()?;
         let db = members(moving.unsent_databases).next()?;
-        moving.cursor = self.dbs.get(db).map_or(0, |keys| {
-            keys.scan_until(moving.cursor, |entry| {
-                effect::write_put(&mut replication.effects, db, entry);
+        let keys = self.dbs.get(db);
+        let remains = keys.and_then(Db::remains);
+        let table = if moving.is_at_remains { remains } else { keys };
+        let write = if moving.is_at_remains { effect::write_remains } else { effect::write_put };
+        moving.cursor = table.map_or(0, |table| {
+            table.scan_until(moving.cursor, |entry| {
+                write(&mut replication.effects, db, entry);
                 replication.effects.len() >= size
             })
         });
         if moving.cursor == 0 {
-            moving.unsent_databases &= !bit(db);
+            moving.is_at_remains = !moving.is_at_remains && remains.is_some();
+            if !moving.is_at_remains {
+                moving.unsent_databases &= !bit(db);
+            }
         }
         let bytes = replication.effects.len();
         replication.commit(number);

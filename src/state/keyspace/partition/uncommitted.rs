@@ -335,7 +335,7 @@ impl Partition {
     }
 
     /// Whether a rollback may give keys back to database `db`.
-    pub(super) fn may_get_back(&self, db: usize) -> bool {
+    pub(crate) fn may_get_back(&self, db: usize) -> bool {
         let suspended = self.claims().iter().filter_map(|claim| claim.uncommitted.as_ref());
         self.uncommitted.iter().chain(suspended).any(|uncommitted| uncommitted.has_taken_from(db))
     }
