@@ -38,7 +38,7 @@ const RECENT_NS: u64 = 200_000_000;
 /// A leader without proof of its leadership for this long was paused or isolated, and has not heard from its
 /// members, in ns.
 const AWAY_TIMEOUT_NS: u64 = 300_000_000;
-/// How long a member whose process has ended is silent before data held only by it is given up, in ns.
+/// How long a member whose address another one has taken is silent before data held only by it is given up, in ns.
 pub const LOST_TIMEOUT_NS: u64 = 30_000_000_000;
 /// The same for a member whose process may run, in ns: if only its network is cut, its data is still there.
 pub const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
@@ -51,11 +51,6 @@ const STRANGER_TIMEOUT_NS: u64 = 60_000_000_000;
 const HINT_HOLDERS_TIMEOUT_NS: u64 = 1_000_000_000;
 /// A leader that has not answered so many requests in a row in time is too far away. The member has no lease by then.
 const TOO_FAR: u32 = 3;
-
-/// How long a member is silent before what only it has is given up, in ns.
-pub fn patience_ns(has_ended: bool) -> u64 {
-    if has_ended { LOST_TIMEOUT_NS } else { CUT_OFF_TIMEOUT_NS }
-}
 
 /// The leader's state, on any member that may lead.
 #[derive(Default)]
@@ -90,7 +85,7 @@ pub struct Leader {
     away: VecMap<NodeId, u64>,
     /// See [`Leader::note_processes`].
     running: VecSet<NodeId>,
-    ended: VecSet<NodeId>,
+    refusing: VecSet<NodeId>,
     /// Nodes in the Raft group that are no members, and when this leader first saw them.
     strangers: VecMap<NodeId, u64>,
     judge: Judge,
@@ -272,10 +267,10 @@ impl Leader {
             .is_some_and(|leases| leases.heard_within(node, leases.stretched(RECENT_NS), now_ns))
     }
 
-    /// Sets which members' processes are known to run, whether they request leases or not, and which are known
-    /// to have ended: a member that does not reach this leader still has its data.
-    pub fn note_processes(&mut self, running: VecSet<NodeId>, ended: VecSet<NodeId>) {
-        (self.running, self.ended) = (running, ended);
+    /// Sets which members' processes are known to run, whether they request leases or not, and which
+    /// refuse connections: a member that does not reach this leader still has its data.
+    pub fn note_processes(&mut self, running: VecSet<NodeId>, refusing: VecSet<NodeId>) {
+        (self.running, self.refusing) = (running, refusing);
     }
 
     /// Sets for how long a missing member's copies are not made elsewhere. Unless that is 0, the wait lasts while it is `loading` its files.
@@ -340,7 +335,7 @@ impl Leader {
                         changes.push(Change::Up { node: *node, incarnation: member.incarnation });
                     }
                     Standing::Down if !self.running.contains(node) => {
-                        if silent_ns > returning::patience_for_ns(map, *node, self.ended.contains(node)) {
+                        if silent_ns > returning::patience_for_ns(map, *node, self.refusing.contains(node)) {
                             lost.insert(*node);
                         }
                     }

@@ -9,7 +9,7 @@
 //! How long a member with a disk is waited for is stored under `Key::Disk`.
 
 use super::key::{Entry, Key};
-use super::lead::patience_ns;
+use super::lead::{CUT_OFF_TIMEOUT_NS, LOST_TIMEOUT_NS};
 use super::metadata::{Assignment, Change, Member, Metadata, NodeId, Outcome};
 use super::saved::Saved;
 use crate::ordered::VecMap;
@@ -127,11 +127,14 @@ pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> Entry {
 }
 
 /// How long `node` is silent before what only it has is given up, in ns. The end of its process ends no data on disk.
-pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, has_ended: bool) -> u64 {
+///
+/// A node that `refuses` connections may run behind a firewall. So it is given up early only if it has asked for a short wait itself.
+pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, refuses: bool) -> u64 {
     match disk_timeout_s(map, node).map(|timeout_s| timeout_s.saturating_mul(1_000_000_000)) {
         None if is_wiped(map, node) => 0,
-        Some(timeout_ns) if has_ended => timeout_ns,
-        timeout_ns => patience_ns(has_ended).max(timeout_ns.unwrap_or(0)),
+        timeout_ns if has_successor(map, node) => timeout_ns.unwrap_or(LOST_TIMEOUT_NS),
+        Some(timeout_ns) if refuses => timeout_ns,
+        timeout_ns => CUT_OFF_TIMEOUT_NS.max(timeout_ns.unwrap_or(0)),
     }
 }
 

@@ -277,8 +277,8 @@ impl Membership {
         };
         let running = peers.filter(is_known).map(|peer| peer.node).collect();
         let down = map.members.iter().filter(|(_, member)| member.standing == Standing::Down);
-        let ended = down.filter(|(_, member)| self.links.has_ended(member));
-        self.leader.borrow_mut().note_processes(running, ended.map(|(node, _)| *node).collect());
+        let refusing = down.filter(|(_, member)| self.links.refuses(member));
+        self.leader.borrow_mut().note_processes(running, refusing.map(|(node, _)| *node).collect());
         let delay_ns = self.state.config.int(id::CLUSTER_REBUILD_DELAY) as u64 * 1_000_000_000;
         self.leader
             .borrow_mut()

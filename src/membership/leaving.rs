@@ -166,7 +166,7 @@ impl Membership {
 
     async fn last_copies(&self) -> LastCopies {
         let map = self.state.cluster.map();
-        let is_gone = |member: &&Member| !map.is_up(member.id) || self.links.has_ended(member);
+        let is_gone = |member: &&Member| !map.is_up(member.id) || self.links.refuses(member);
         let gone: Vec<NodeId> = map.members.values().filter(is_gone).map(|member| member.id).collect();
         self.with_reconciler(move |reconciler, state| reconciler.last_copies(state, &map, &gone)).await
     }

@@ -205,11 +205,11 @@ impl Membership {
             tracing::debug!("node {} does not say what it has: {error}", self.map().name(node));
         }
         let told = told.ok();
-        let has_ended = told.is_none()
-            && self.map().members.get(&node).is_some_and(|member| self.links.has_ended(member));
+        let refuses =
+            told.is_none() && self.map().members.get(&node).is_some_and(|member| self.links.refuses(member));
         let take_over = self.with_reconciler(move |reconciler, state| {
-            if has_ended {
-                reconciler.note_ended(node);
+            if refuses {
+                reconciler.note_refusal(node);
             }
             if let Some(told) = &told {
                 follower::take_over(state, node, &questions, told);

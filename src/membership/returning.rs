@@ -76,12 +76,12 @@ impl Membership {
             self.load_spares(wanted);
         }
         let map = self.map();
-        let (told, has_ended) = match map.members.get(&node) {
-            Some(member) => (self.inventory_wanting(member, wanted).await.ok(), self.links.has_ended(member)),
+        let (told, refuses) = match map.members.get(&node) {
+            Some(member) => (self.inventory_wanting(member, wanted).await.ok(), self.links.refuses(member)),
             None => (None, true),
         };
         self.with_reconciler(move |reconciler, state| {
-            reconciler.told_inventory(node, told, has_ended, state.cluster.now_ns());
+            reconciler.told_inventory(node, told, refuses, state.cluster.now_ns());
         })
         .await;
     }

@@ -64,9 +64,9 @@ impl ControlLinks {
         self.open.lock().values().flatten().map(|link| *link.peer()).collect()
     }
 
-    /// Whether the process of `member` has ended, as the last attempt to reach it tells: nothing listens at its
-    /// address, or another node does. If the machine does not answer, the process may run.
-    pub(crate) fn has_ended(&self, member: &Member) -> bool {
+    /// Whether the last connection to `member` was refused, or another node has taken it. Mostly its process has ended, but a
+    /// firewall may refuse too. So no data may be given up for this.
+    pub(crate) fn refuses(&self, member: &Member) -> bool {
         match self.last_error(member).as_deref() {
             Some(LinkError::Io(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
             Some(LinkError::OtherNode { .. }) => true,

@@ -155,11 +155,11 @@ fn the_last_copy_is_not_given_up_while_its_node_runs() {
     map.apply(Change::Down(1));
     leader.lead(1);
     let lost_ms = LOST_TIMEOUT_NS / MS;
-    let mut begins_anew = |running: &[NodeId], ended: &[NodeId], from_ms: u64, to_ms: u64| {
+    let mut begins_anew = |running: &[NodeId], refusing: &[NodeId], from_ms: u64, to_ms: u64| {
         (from_ms..to_ms).step_by(50).any(|ms| {
             leader.proved(1, ms * MS, &map, ms * MS);
             assert!(leader.grant(&map, asker(&map, 2), ms * MS).is_ok());
-            leader.note_processes(running.iter().copied().collect(), ended.iter().copied().collect());
+            leader.note_processes(running.iter().copied().collect(), refusing.iter().copied().collect());
             let changes = leader.wants(&map, ms * MS);
             changes.iter().any(|change| matches!(change, Change::Restart { .. }))
         })
@@ -167,8 +167,9 @@ fn the_last_copy_is_not_given_up_while_its_node_runs() {
     assert!(!begins_anew(&[1, 2], &[], 1000, 2000 + lost_ms));
     // A network that was cut for a minute cost the data of which all copies were on the smaller side.
     let cut_off_ms = CUT_OFF_TIMEOUT_NS / MS;
-    assert!(!begins_anew(&[2], &[], 2000 + lost_ms, cut_off_ms));
-    assert!(begins_anew(&[2], &[1], cut_off_ms, 100 + cut_off_ms));
+    assert!(!begins_anew(&[2], &[], 2000 + lost_ms, cut_off_ms / 2));
+    // So did a firewall that rejected connections for 30 s.
+    assert!(!begins_anew(&[2], &[1], cut_off_ms / 2, 100 + cut_off_ms));
     assert!(begins_anew(&[2], &[], 100 + cut_off_ms, 2100 + cut_off_ms));
 }
 

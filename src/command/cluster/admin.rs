@@ -336,7 +336,7 @@ fn refusal(why: Refusal) -> CmdError {
         Refusal::WrongRole => "ERR that node only votes and holds no data",
         Refusal::Up => IS_UP,
         Refusal::LastCopy => {
-            "ERR that node has the only copy of some partitions: wait until it is back, or for 30 seconds (ten minutes if its machine does not answer, its cluster-disk-timeout if it has a disk), after which they begin anew; \
+            "ERR that node has the only copy of some partitions: wait until it is back, or for ten minutes (its cluster-disk-timeout if it has a disk), after which they begin anew; \
              CLUSTER FORGET node FORCE has them begin anew, empty or from older copies, at once"
         }
         Refusal::Founded | Refusal::OldIncarnation | Refusal::OldEpoch => {

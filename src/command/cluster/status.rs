@@ -272,8 +272,8 @@ fn partitions(health: &Health, text: &mut String) {
         list(&what, &|number, a| map.is_unserved(number) && a.in_sync == *holders);
     }
     if silent().next().is_some() {
-        *text += "they are served again once such a node is back, and begin anew, empty or from older copies, once all are silent for 30 seconds, \
-                  or for ten minutes if their machines do not answer, unless they have disks; CLUSTER FORGET node FORCE has them begin anew at once\n";
+        *text += "they are served again once such a node is back, and begin anew, empty or from older copies, once all are silent for ten minutes, \
+                  or for their cluster-disk-timeout if they have disks; CLUSTER FORGET node FORCE has them begin anew at once\n";
     }
 }
 

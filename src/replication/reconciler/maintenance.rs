@@ -44,7 +44,12 @@ impl Reconciler {
     /// changed, and periodically.
     pub fn look(&mut self, state: &State, now_ns: u64) -> Vec<Action> {
         let map = state.cluster.map();
-        state.hints.expire(now_ns);
+        // Through a split, a successor may need hints for minutes without being able to ask.
+        if state.cluster.has_lease() && state.cluster.local_map().is_all_served() {
+            state.hints.expire(now_ns);
+        } else {
+            state.hints.prolong(now_ns);
+        }
         if map.is_founded() {
             self.apply_after_leases(state, &map, now_ns);
             self.assign_deferred(state, &map, now_ns);

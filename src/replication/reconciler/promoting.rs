@@ -4,7 +4,7 @@
 use super::catching_up::send_part;
 use super::{ACK_TIMEOUT_NS, Action, Position, Question, Reason, Recall, Reconciler};
 use crate::cluster::hint_holders;
-use crate::cluster::lead::patience_ns;
+use crate::cluster::lead::CUT_OFF_TIMEOUT_NS;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
@@ -30,8 +30,8 @@ pub(super) struct Promotion {
     hint_holders: VecSet<NodeId>,
     /// The nodes asked so far, and their answers; `None` while an answer is outstanding.
     answers: VecMap<NodeId, Option<Answer>>,
-    /// Hint holders whose processes seem to have ended, as their ports refuse connections. A firewall may do that too.
-    pub(super) ended: VecSet<NodeId>,
+    /// Hint holders that refuse connections: their processes have ended, or a firewall is in between.
+    pub(super) refusing: VecSet<NodeId>,
     /// Hint holders that [are gone](hint_holders::is_gone).
     pub(super) gone: VecSet<NodeId>,
     /// The token of `Cluster::rely_on_keepers`, held so that the hint holders are not replaced during the promotion.
@@ -54,7 +54,7 @@ impl Promotion {
             since_ns,
             hint_holders,
             answers: VecMap::new(),
-            ended: VecSet::new(),
+            refusing: VecSet::new(),
             gone: VecSet::new(),
             relying: None,
         }
@@ -69,16 +69,14 @@ impl Promotion {
         let unheard: VecSet<NodeId> = unheard.collect();
         let can_answer = |node: &NodeId| recall(node) != Some(Recall::Lost) && !self.gone.contains(node);
         let may_answer: VecSet<NodeId> = unheard.iter().copied().filter(can_answer).collect();
-        // A hint holder that seems to have ended may only be behind a network split. It is waited for if a split alone
+        // A hint holder that refuses connections may only be behind a network split. It is waited for if a split alone
         // could hide entries, but not if that would also take the loss of other hint holders.
         let may_be_split = hint_holders::may_lack(&self.hint_holders, &may_answer);
+        let is_awaited = |node: &NodeId| may_be_split || !self.refusing.contains(node);
         // A hint holder is waited for as long as the leader would wait for a node's copies.
-        let is_awaited = |node: &NodeId| {
-            let has_ended = self.ended.contains(node);
-            let may_be_running = may_be_split || !has_ended;
-            may_be_running && now_ns - self.since_ns < patience_ns(has_ended)
-        };
-        may_answer.iter().any(is_awaited) && hint_holders::may_lack(&self.hint_holders, &unheard)
+        now_ns - self.since_ns < CUT_OFF_TIMEOUT_NS
+            && may_answer.iter().any(is_awaited)
+            && hint_holders::may_lack(&self.hint_holders, &unheard)
     }
 
     /// Makes the next [`Reconciler::promote`] ask `node` again, unless it has answered.
@@ -123,10 +121,10 @@ impl Reconciler {
             .filter(move |node| self.reported.contains(&(number, assignment.period(), *node)))
     }
 
-    /// Records that the process of `node`, which did not answer, has ended.
-    pub fn note_ended(&mut self, node: NodeId) {
+    /// Records that `node`, which did not answer, refuses connections.
+    pub fn note_refusal(&mut self, node: NodeId) {
         for promotion in self.promoting.values_mut() {
-            promotion.ended.insert(node);
+            promotion.refusing.insert(node);
         }
     }
 

@@ -50,8 +50,8 @@ pub(super) struct Restoring {
     home_patience_ns: u64,
     /// The partitions whose copies here have been out of sync since they were loaded.
     pub(super) out_of_sync: PartitionSet,
-    /// Nodes whose processes are known to have ended.
-    ended: VecSet<NodeId>,
+    /// Nodes that refuse connections.
+    refusing: VecSet<NodeId>,
     logged_ns: Option<u64>,
 }
 
@@ -83,7 +83,7 @@ impl Restoring {
 
     /// How much longer `node` is waited for by a partition that began to wait at `since_ns`.
     fn left_ns(&self, map: &Metadata, node: NodeId, since_ns: u64, now_ns: u64) -> u64 {
-        returning::patience_for_ns(map, node, self.ended.contains(&node)).saturating_sub(now_ns - since_ns)
+        returning::patience_for_ns(map, node, self.refusing.contains(&node)).saturating_sub(now_ns - since_ns)
     }
 
     /// Decides what to do next about partition `number`, from the inventories so far and the members' `files`.
@@ -141,7 +141,6 @@ impl Restoring {
             found.is_none()
                 && epoch != assignment.empty_since
                 && self.homes.get(number).contains(node)
-                && !self.ended.contains(node)
                 && now_ns - since_ns < self.home_patience_ns
         };
         let is_awaited = |node: &&NodeId| {
@@ -232,23 +231,17 @@ impl Reconciler {
         self.keeping.kept.extend(numbers.iter().filter(is_spare));
     }
 
-    /// Records the `inventory` of `node`, which is `None` if it did not answer, and whether its process `has_ended`.
-    pub fn told_inventory(
-        &mut self,
-        node: NodeId,
-        inventory: Option<Inventory>,
-        has_ended: bool,
-        now_ns: u64,
-    ) {
+    /// Records the `inventory` of `node`, which is `None` if it did not answer, and whether it `refuses` connections.
+    pub fn told_inventory(&mut self, node: NodeId, inventory: Option<Inventory>, refuses: bool, now_ns: u64) {
         let restoring = &mut self.restoring;
         restoring.asked.insert(node, Some(now_ns));
         if let Some(inventory) = inventory {
             restoring.inventories.insert(node, inventory);
         }
-        if has_ended {
-            restoring.ended.insert(node);
+        if refuses {
+            restoring.refusing.insert(node);
         } else {
-            restoring.ended.remove(&node);
+            restoring.refusing.remove(&node);
         }
     }
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::lead::{CUT_OFF_TIMEOUT_NS, LOST_TIMEOUT_NS};
+use crate::cluster::lead::CUT_OFF_TIMEOUT_NS;
 use crate::cluster::metadata::{self, Member};
 use crate::config::Config;
 use crate::ordered::VecSet;
@@ -348,13 +348,8 @@ fn hint_holders_that_may_run_are_waited_for() {
         promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS - 1)
             && !promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS)
     );
-    promotion.ended.insert(1);
-    assert!(promotion.awaits_hint_holders(2, LOST_TIMEOUT_NS));
-    promotion.ended.insert(3);
-    assert!(
-        promotion.awaits_hint_holders(2, LOST_TIMEOUT_NS - 1)
-            && !promotion.awaits_hint_holders(2, LOST_TIMEOUT_NS)
-    );
+    promotion.refusing.extend([1, 3]);
+    assert!(promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS - 1), "a firewall may reject both");
 }
 
 /// After one hint holder had been replaced, the death of another stopped its partitions for 30 s.
@@ -363,7 +358,7 @@ fn hint_holders_that_can_never_answer_are_not_waited_for() {
     let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, VecSet::from([1, 2, 3]));
     promotion.gone.insert(3);
     assert!(promotion.awaits_hint_holders(2, 0), "the first may only be cut off");
-    promotion.ended.insert(1);
+    promotion.refusing.insert(1);
     assert!(!promotion.awaits_hint_holders(2, 0));
 }
 
