@@ -426,6 +426,7 @@ impl Membership {
         }
         if member.id != self.id() {
             let address = member.cluster_address();
+            self.state.cluster.dialing.note_alive(member.id);
             self.links
                 .link(&address, Some(member.id))
                 .await

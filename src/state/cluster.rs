@@ -12,6 +12,7 @@ pub(crate) mod borrowed;
 pub(crate) mod clocks;
 pub mod contact;
 pub(crate) mod cut_off;
+pub(crate) mod dialing;
 pub(crate) mod disk;
 pub(crate) mod key_counts;
 mod lease;
@@ -144,6 +145,8 @@ pub struct Cluster {
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
     pub contact: Contact,
+    /// How its attempts to connect to them have gone.
+    pub(crate) dialing: dialing::Dialing,
     /// The clients that have asked any node for the slots.
     pub(crate) aware_clients: Mutex<aware::AwareClients>,
     /// The clients that use this node as a sentinel.
@@ -276,6 +279,11 @@ impl Cluster {
             old.primary().is_some() && old.primary() != new.primary() && !new.was_handed_over
         });
         self.failovers.fetch_add(has_failed_over.into(), Ordering::Relaxed);
+        for member in map.members.values() {
+            if map.is_up(member.id) && !before.runs(member.id, member.incarnation) {
+                self.dialing.note_alive(member.id);
+            }
+        }
         self.map.replace(map);
         self.version.set(version);
     }

@@ -264,7 +264,7 @@ pub(crate) async fn nodes(
     password: &str,
     tls: Option<&Tls>,
 ) -> io::Result<String> {
-    let mut stream = Wire::connect(super::dial(state, seed).await?, tls).await?;
+    let mut stream = Wire::connect(super::dial(state, seed, None).await?, tls).await?;
     if !password.is_empty() {
         let password = crate::config::to_bytes(password);
         let head = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n", password.len());

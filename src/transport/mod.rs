@@ -4,6 +4,7 @@ mod admission;
 mod attempts;
 pub(crate) mod control;
 pub(crate) mod data;
+mod dialing;
 pub(crate) mod outgoing;
 pub(crate) mod relay;
 pub(crate) mod renewal;
@@ -13,15 +14,17 @@ use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::config::optional::LINK_QUEUE_BYTES;
 use crate::state::State;
+use crate::state::cluster::dialing::Route;
 use crate::state::cluster::protection::OpenLink;
 use attempts::{Attempts, time_for_attempts};
+use dialing::dial;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 /// How long the handshake with a peer may take. This and the next timeout grow with the length of leases.
@@ -35,8 +38,8 @@ pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// after the first of these times, or its process has not completed the handshake after both.
 const ACCEPT_DELAY: Duration = Duration::from_millis(30);
 const HANDSHAKE_DELAY: Duration = Duration::from_millis(220);
-/// How often a machine that does not answer is tried again.
-const DIAL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long other members get to reach a node to which no direct connection can be made. It grows with the length of leases.
+const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What a link is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,9 +111,14 @@ pub(crate) async fn connect(
     me: &Identity,
 ) -> Result<Link, LinkError> {
     let Some(node) = meant else {
-        let connection =
-            open(state, dial(state, address).await, None, Begin::Link { purpose, is_relayed: false }, me)
-                .await?;
+        let connection = open(
+            state,
+            dial(state, address, None).await,
+            None,
+            Begin::Link { purpose, is_relayed: false },
+            me,
+        )
+        .await?;
         return Ok(accept(state, connection, purpose));
     };
     Ok(lead(state, reach(state, address, node, purpose, me).await?, purpose))
@@ -127,7 +135,7 @@ async fn reach(
     let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let is_accepted = AtomicBool::new(false);
     let direct = async {
-        let stream = dial(state, address).await;
+        let stream = dial(state, address, Some(node)).await;
         is_accepted.store(true, Ordering::Relaxed);
         open(state, stream, Some(node), begin(false), me).await
     };
@@ -141,9 +149,11 @@ async fn reach(
     };
     let connection = tokio::select! {
         opened = direct => match opened {
-            // Only a machine that can be reached refuses connections.
-            Err(LinkError::Io(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
-                relayed().await.ok_or(LinkError::Io(error))?
+            // A firewall may reject this node alone. But mostly the process has ended, and the relays must not be flooded.
+            Err(LinkError::Io(error)) => {
+                let attempt = async { timeout(state.cluster.stretched(RELAY_TIMEOUT), relayed()).await?.ok_or(error.kind().into()) };
+                let outcome = dialing::paced(state, &Route::Relayed(node), attempt).await;
+                outcome.map_err(|_| LinkError::Io(error))?
             }
             opened => opened?,
         },
@@ -157,25 +167,6 @@ fn lead(state: &Arc<State>, connection: Connection, purpose: Purpose) -> Link {
     let link = accept(state, connection, purpose);
     tokio::spawn(relay::steer(Arc::clone(state), link.peer().node, link.steering()));
     link
-}
-
-/// Connects to another node's machine. The kernel repeats a lost attempt only after a second, although the network may
-/// be back long before; so further attempts are made beside the first.
-pub(crate) async fn dial(state: &State, address: &str) -> io::Result<TcpStream> {
-    let source = state.config.text(id::BIND_SOURCE_ADDR);
-    let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
-    let again = async {
-        sleep(DIAL_INTERVAL).await;
-        loop {
-            if let Ok(done) = timeout(DIAL_INTERVAL, outgoing::connect(&source, &addresses[..])).await {
-                return done;
-            }
-        }
-    };
-    tokio::select! {
-        done = outgoing::connect(&source, &addresses[..]) => done,
-        done = again => done,
-    }
 }
 
 /// Performs the handshake on a connection that this node has tried to open to `node`, and on further ones to the same
@@ -195,7 +186,7 @@ async fn open(
             Ok(connection) => return Ok(connection),
             Err(error) => attempts.advance(error)?,
         }
-        stream = dial(state, &address.to_string()).await;
+        stream = dial(state, &address.to_string(), node).await;
     }
 }
 
@@ -227,6 +218,7 @@ pub(crate) async fn admit(
     let limit = state.cluster.stretched(HANDSHAKE_TIMEOUT);
     let mut connection = Connection::admit(stream, admission, limit).await?;
     connection.is_relayed = is_relayed;
+    state.cluster.dialing.note_alive(connection.peer.node);
     Ok(connection)
 }
 

@@ -116,7 +116,7 @@ pub(super) async fn connect_anew(
 
 /// Opens a direct connection for a link to go on over.
 pub(super) async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
-    let stream = transport::dial(state, &address_of(&state.cluster.map(), node)?).await;
+    let stream = transport::dial(state, &address_of(&state.cluster.map(), node)?, Some(node)).await;
     transport::expect(
         transport::open(state, stream, Some(node), Begin::Resume { is_relayed: false }, me).await.ok()?,
         node,
@@ -159,9 +159,14 @@ async fn connect_through(
     request[1..].copy_from_slice(&node.to_le_bytes());
     let mut attempts = Attempts::new(state, me, Some(node));
     loop {
-        let first =
-            transport::open(state, transport::dial(state, &address).await, Some(relay), Begin::Relay, me)
-                .await?;
+        let first = transport::open(
+            state,
+            transport::dial(state, &address, Some(relay)).await,
+            Some(relay),
+            Begin::Relay,
+            me,
+        )
+        .await?;
         match first.extend(&request, &attempts.identity, state.cluster.stretched(HANDSHAKE_TIMEOUT)).await {
             Err(error @ (LinkError::WrongSecret | LinkError::NoSecret { .. })) => attempts.advance(error)?,
             extended => return transport::expect(extended?, node),
@@ -198,7 +203,7 @@ async fn reach(state: &State, asking: &mut Wire, me: &Identity) -> io::Result<Wi
     let begin = asking.read_u8().await?;
     let node = asking.read_u64_le().await?;
     let address = address_of(&state.cluster.map(), node).ok_or(io::ErrorKind::NotFound)?;
-    let mut stream = transport::dial(state, &address).await?;
+    let mut stream = transport::dial(state, &address, Some(node)).await?;
     stream.set_nodelay(true)?;
     end_if_silent(&stream);
     stream.write_all(&[begin]).await?;
