@@ -404,7 +404,11 @@ impl Membership {
     /// `meant` is given, any other node is refused.
     async fn ask_to_join(&self, address: &str, meant: Option<NodeId>) -> Result<(), Failure> {
         let me = self.as_reached_by(address)?;
-        self.links.ask(address, meant, kind::JOIN, &encode(&(&me, self.known_process()))?).await?;
+        let known = self.known_process();
+        if known != me.incarnation {
+            self.state.audience.own.note_restart(known);
+        }
+        self.links.ask(address, meant, kind::JOIN, &encode(&(&me, known))?).await?;
         self.me.borrow_mut().host = me.host;
         Ok(())
     }

@@ -174,7 +174,7 @@ impl Announcing {
             replication.draft(state).targets.add(&outbox);
         }
         if let Some(notice) = replication.notice() {
-            notice.publisher = Some(Publisher { node: id.node, client });
+            notice.publisher = Some(Publisher { node: id.node, client, generation: 0 });
             notice.hold = is_held.then_some(id.number);
             notice.keys.extend(self.keys);
             notice.messages.extend(messages);

@@ -206,8 +206,8 @@ pub(super) fn end(context: &mut RequestContext, keys: &mut Keys) {
     let hold = match client.peer() {
         // If its answer is lost, the record of the request is all that is left.
         Some(peer) if peer.holds && peer.attempt.request != 0 => Some(peer.attempt.request),
-        Some(peer) => peer.holds.then(|| fastrand::u64(..)),
-        None => client.has_unreleased().then(|| fastrand::u64(..)),
+        Some(peer) => peer.holds.then(|| state.new_hold(client.author)),
+        None => client.has_unreleased().then(|| state.new_hold(client.author)),
     };
     if keys.sign_notices(hold)
         && let Some(hold) = hold

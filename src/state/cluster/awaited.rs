@@ -102,6 +102,16 @@ fn start_of(incarnation: u64) -> u64 {
     (incarnation & !1).max(2)
 }
 
+/// A random number that [belongs to](belongs_to) the process with this `incarnation`, and to none of its requests.
+pub(crate) fn spare_number(incarnation: u64) -> u64 {
+    start_of(incarnation).wrapping_add(fastrand::u64(RANGE..2 * RANGE))
+}
+
+/// Whether `number` is one of the process with this `incarnation`.
+pub(crate) fn belongs_to(number: u64, incarnation: u64) -> bool {
+    number.wrapping_sub(start_of(incarnation)) < 2 * RANGE
+}
+
 /// The binary logarithm of the length of each of `lanes`.
 fn lane_bits(lanes: usize) -> u32 {
     (RANGE / lanes.next_power_of_two() as u64).ilog2()

@@ -13,6 +13,7 @@ use super::tracking::{Author, Tracker};
 use crate::cluster::metadata::NodeId;
 use crate::config::{id, notify};
 use crate::state::State;
+use crate::state::cluster::awaited;
 use crate::state::replication::Waits;
 use crate::state::sync::event_count::EventCount;
 use parking_lot::{Mutex, RwLock};
@@ -98,7 +99,15 @@ impl State {
         Publisher {
             node: if author.node == 0 { self.cluster.me() } else { author.node },
             client: author.client,
+            generation: 0,
         }
+    }
+
+    /// A hold for a request of `author` that has no number. Like such a number, it tells the author's process.
+    pub(crate) fn new_hold(&self, author: Author) -> u64 {
+        awaited::spare_number(
+            self.outbox_of(self.publisher(author).node).map_or(0, |outbox| outbox.process()),
+        )
     }
 
     /// Whether all members that are up have told their subscriptions in this lease epoch.
@@ -163,7 +172,7 @@ impl State {
 
     /// Has all nodes deliver the `steps` of the connection `client`. Their messages are for the `targets`.
     pub(crate) fn release(&self, client: u64, steps: Vec<Step>, targets: &Targets) -> Arrivals {
-        self.deliver_steps(Publisher { node: self.cluster.me(), client }, &steps);
+        self.deliver_steps(Publisher { node: self.cluster.me(), client, generation: 0 }, &steps);
         let ends_holds = steps.iter().any(|step| !step.holds.is_empty());
         let (parcel, mut arrivals) = (Parcel::new(Item::Release(client, steps)), Arrivals::default());
         for node in self.audience.neighbours.read().iter() {

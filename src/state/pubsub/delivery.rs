@@ -23,14 +23,16 @@ impl State {
     }
 
     pub(super) fn deliver_notice(&self, notice: &Notice) {
+        let outbox = notice.publisher.and_then(|publisher| self.outbox_of(publisher.node));
+        let generation = outbox.as_ref().map_or(0, |outbox| outbox.generation_of(notice.hold));
+        let publisher = notice.publisher.map(|publisher| Publisher { generation, ..publisher });
         let is_gone =
-            |publisher: Publisher| self.outbox_of(publisher.node).is_none_or(|outbox| !outbox.is_open());
-        let holder = notice.publisher.filter(|_| notice.hold.is_some()).map(|it| (it, is_gone(it)));
+            outbox.is_none_or(|outbox| !outbox.is_open() || outbox.is_of_former_process(notice.hold));
         self.with_order(|order, deliver| {
             if order.is_new(notice) && !self.pubsub.is_empty() {
-                order.take(notice, self.cluster.now_ns(), deliver);
+                order.take(notice, publisher, self.cluster.now_ns(), deliver);
             }
-            if let Some((publisher, is_gone)) = holder {
+            if let Some(publisher) = publisher.filter(|_| notice.hold.is_some()) {
                 order.release_if_orphaned(publisher, is_gone, self.cluster.me(), deliver);
             }
         });

@@ -124,9 +124,11 @@ impl Neighbour {
             return;
         }
         let mut inbox = self.inbox.lock();
-        if [0, process].contains(&self.outbox.process.swap(process, Ordering::AcqRel)) {
+        let former = self.outbox.process.swap(process, Ordering::AcqRel);
+        if [0, process].contains(&former) {
             return;
         }
+        self.outbox.note_restart(former);
         self.echoed.store(NEVER, Ordering::Release);
         *self.subscribers.write() = RemoteSubscribers::default();
         let reader = self.reader.write().take();
@@ -225,7 +227,10 @@ impl Neighbour {
             Item::MarkedDown => state.close_subscribers(),
             Item::Repeat => state.repeat_to(self),
             Item::Notice(notice) => state.deliver_notice(&notice),
-            Item::Release(client, steps) => state.deliver_steps(Publisher { node, client }, &steps),
+            Item::Release(client, steps) => state.deliver_steps(
+                Publisher { node, client, generation: self.outbox.generation_of(None) },
+                &steps,
+            ),
             Item::Changed(change) => {
                 state.tracking.changed_there(&mut state.keyspace.enter(partition_of(&change.key)), &change)
             }

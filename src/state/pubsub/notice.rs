@@ -49,6 +49,9 @@ impl Message {
 pub(crate) struct Publisher {
     pub node: NodeId,
     pub client: u64,
+    /// Tells the processes of its node apart, whose clients have the same ids. Each receiver [counts them](super::outbox::Outbox::generation_of).
+    #[serde(skip)]
+    pub generation: u32,
 }
 
 /// The messages that one request has caused in one partition.

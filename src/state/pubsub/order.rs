@@ -83,9 +83,15 @@ impl Order {
         self.last.clear();
     }
 
-    /// Takes a `notice` that arrives at `now_ns`.
-    pub(super) fn take(&mut self, notice: &Notice, now_ns: u64, deliver: Deliver) {
-        let is_behind = notice.publisher.is_some_and(|publisher| self.lines.contains_key(&publisher))
+    /// Takes a `notice` of `publisher` that arrives at `now_ns`.
+    pub(super) fn take(
+        &mut self,
+        notice: &Notice,
+        publisher: Option<Publisher>,
+        now_ns: u64,
+        deliver: Deliver,
+    ) {
+        let is_behind = publisher.is_some_and(|publisher| self.lines.contains_key(&publisher))
             || notice.keys.iter().any(|key| self.by_key.contains_key(key));
         if notice.hold.is_none() && !is_behind {
             return notice.messages.iter().for_each(deliver);
@@ -93,7 +99,7 @@ impl Order {
         self.arrivals += 1;
         self.memory.set(self.bytes() + bytes_of(&notice.messages));
         let arrival = self.arrivals;
-        let publisher = notice.publisher.unwrap_or(Publisher { node: 0, client: arrival });
+        let publisher = publisher.unwrap_or(Publisher { client: arrival, ..Publisher::default() });
         notice.keys.iter().for_each(|key| self.by_key.entry(*key).or_default().push_back(arrival));
         self.notices.insert(arrival, Waiting { notice: notice.clone(), line: publisher, request: None });
         let line = self.lines.entry(publisher).or_default();

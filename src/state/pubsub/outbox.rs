@@ -6,13 +6,14 @@
 use super::notice::{Item, Parcel};
 use crate::cluster::metadata::NodeId;
 use crate::memory;
+use crate::state::cluster::awaited::belongs_to;
 use crate::state::replication::Waits;
 use atomic_waker::AtomicWaker;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 /// A node that is behind by more bytes is given up. Clients wait for their messages, so it takes a silent node to get there.
@@ -31,6 +32,9 @@ pub(crate) struct Outbox {
     pub node: NodeId,
     /// The node's process; 0 if it is unknown.
     pub(super) process: AtomicU64,
+    /// The one before it, or 0, and how often the process has changed.
+    former_process: AtomicU64,
+    generation: AtomicU32,
     queue: Mutex<Queue>,
     /// The number of the last item that has arrived or was dropped.
     done: AtomicU64,
@@ -73,6 +77,26 @@ impl Outbox {
 
     pub(crate) fn process(&self) -> u64 {
         self.process.load(Ordering::Acquire)
+    }
+
+    /// Records that the node's process has replaced this `former` one.
+    pub(crate) fn note_restart(&self, former: u64) {
+        self.former_process.store(former, Ordering::Release);
+        // This node has had no notice before its own restart.
+        if self.node != 0 {
+            self.generation.fetch_add(1, Ordering::AcqRel);
+        }
+    }
+
+    /// Whether `hold` is of a request of the former process, which will release nothing. A new primary sends such notices again.
+    pub(super) fn is_of_former_process(&self, hold: Option<u64>) -> bool {
+        let former = self.former_process.load(Ordering::Acquire);
+        hold.is_some_and(|hold| former != 0 && belongs_to(hold, former) && !belongs_to(hold, self.process()))
+    }
+
+    /// The generation of the process whose request has this `hold`.
+    pub(super) fn generation_of(&self, hold: Option<u64>) -> u32 {
+        self.generation.load(Ordering::Acquire).wrapping_sub(self.is_of_former_process(hold).into())
     }
 
     /// Begins to take items; false if it does already.

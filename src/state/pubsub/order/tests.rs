@@ -10,7 +10,7 @@ struct Node {
 }
 
 fn client(client: u64) -> Publisher {
-    Publisher { node: 1, client }
+    Publisher { node: 1, client, generation: 0 }
 }
 
 fn text_of(message: &Message) -> String {
@@ -33,7 +33,7 @@ impl Node {
             messages: vec![message],
             parts: None,
         };
-        self.order.take(&notice, by, &mut |message| self.heard.push(text_of(message)));
+        self.order.take(&notice, notice.publisher, by, &mut |message| self.heard.push(text_of(message)));
     }
 
     fn release(&mut self, by: u64, steps: &[Step]) {
@@ -84,7 +84,7 @@ fn the_transaction_of_a_dead_node_waits_for_all_its_parts() {
         let mut node = Node::default();
         let arrive = |node: &mut Node, notice, is_gone| {
             let deliver = &mut |message: &Message| node.heard.push(text_of(message));
-            node.order.take(&notice, 0, deliver);
+            node.order.take(&notice, notice.publisher, 0, deliver);
             node.order.release_if_orphaned(client(1), is_gone, me, deliver);
         };
         arrive(&mut node, part(10, None), true);
