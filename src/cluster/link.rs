@@ -44,6 +44,7 @@ mod wire;
 pub use bundle::Bundle;
 pub use connection::Connection;
 pub(crate) use connection::{Admission, Terms};
+pub(crate) use error::CLONED;
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
 pub use handshake::{Identity, Peer, VERSIONS};

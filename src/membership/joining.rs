@@ -408,7 +408,15 @@ impl Membership {
         if known != me.incarnation {
             self.state.audience.own.note_restart(known);
         }
-        self.links.ask(address, meant, kind::JOIN, &encode(&(&me, known))?).await?;
+        let asked = self.links.ask(address, meant, kind::JOIN, &encode(&(&me, known))?).await;
+        // A clone's seed may be its original, with which no link comes about.
+        if let Err(error) = &asked
+            && meant.is_none()
+            && known != me.incarnation
+        {
+            self.links.stop_if_unwanted(error);
+        }
+        asked?;
         self.me.borrow_mut().host = me.host;
         Ok(())
     }

@@ -3,11 +3,11 @@
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus;
 use crate::cluster::joining::address_of;
-use crate::cluster::link::{Frame, LinkError, Peer, Sender};
+use crate::cluster::link::{CLONED, Frame, LinkError, Peer, Sender};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::cluster::recovery::{self, EXPELLED};
 use crate::server::jobs::Job;
-use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
+use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, clones, log_refused_link};
 use crate::worker::tasks::spawn_local;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -44,6 +44,12 @@ impl Membership {
             Some(Begin::Link { purpose: Purpose::Control, is_relayed }) => {
                 let local = stream.local_addr().ok();
                 match transport::admit(&self.state, stream, is_relayed).await {
+                    Ok(connection)
+                        if self.is_clone(connection.peer.node, connection.peer.incarnation).await =>
+                    {
+                        log_refused_link(&self.state, from, &LinkError::Cloned);
+                        clones::refuse(&self.state, connection).await;
+                    }
                     Ok(connection) => {
                         let link = transport::accept(&self.state, connection, Purpose::Control);
                         // The address at which the first peer reached this node is used for all.
@@ -70,29 +76,35 @@ impl Membership {
     }
 
     pub(super) async fn answer(self: Rc<Self>, sender: Sender, frame: Frame) {
-        let (id, payload) = (frame.id, frame.payload);
+        let (id, payload, peer) = (frame.id, frame.payload, sender.peer());
         let answer: Result<Vec<u8>, Failure> = match frame.kind {
-            _ if recovery::is_expelled(&self.map(), sender.peer().node) => Err(EXPELLED.into()),
+            _ if recovery::is_expelled(&self.map(), peer.node) => Err(EXPELLED.into()),
             kind if consensus::is_own_kind(kind) => match self.consensus() {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),
             },
             kind::PREPARE => self.prepare(&payload).await,
             kind::JOIN => match decode::<(Member, u64)>(&payload) {
+                Ok((member, _)) if self.is_clone(member.id, member.incarnation).await => {
+                    // A member that only passes the request on must not take itself for the clone.
+                    Err(if member.id == peer.node { CLONED } else { "its known process still runs" }.into())
+                }
                 Ok((member, replaces)) => self.admit(member, replaces).await,
                 Err(error) => Err(error),
             },
             kind::LEASE => self.grant(&payload),
             kind::CLOCK => self.read_clock(),
             // What an ended process has asked for may arrive late, and would hit its successor.
-            kind::PROPOSE if self.is_replaced(sender.peer()) => Err("another process has its place".into()),
+            kind::PROPOSE if self.is_replaced(peer) => Err("another process has its place".into()),
             kind::PROPOSE => self.answer_proposal(&payload).await,
             kind::INVENTORY => Rc::clone(&self).answer_inventory(&payload).await,
             kind::INTRODUCE => encode(&self.profile().await),
             kind::INVITE => self.invited(&payload).await,
             kind::POSITIONS => self.positions(&payload).await,
             kind::QUERIES => self.answer_queries(&payload).await,
-            kind::FORGOTTEN => self.answer_forgotten(sender.peer().node),
+            // A copy may have taken its place while it was paused.
+            kind::FORGOTTEN if self.is_clone(peer.node, peer.incarnation).await => Err(CLONED.into()),
+            kind::FORGOTTEN => self.answer_forgotten(peer.node),
             kind::RECOVER => self.answer_recovery(&payload).await,
             _ => Err("unknown kind of request".into()),
         };
@@ -100,6 +112,10 @@ impl Membership {
             Ok(bytes) => sender.reply(id, &bytes),
             Err(why) => sender.refuse(id, &why.to_string()),
         }
+    }
+
+    async fn is_clone(&self, node: NodeId, incarnation: u64) -> bool {
+        clones::is_clone(&self.state, &self.map(), node, incarnation).await
     }
 
     fn is_replaced(&self, peer: &Peer) -> bool {

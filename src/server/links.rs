@@ -16,6 +16,7 @@ use crate::state::State;
 use crate::state::pubsub::neighbour::Opener;
 use crate::state::transaction::{Ask, encode};
 use crate::transaction::participant;
+use crate::transport::clones::is_clone;
 use crate::transport::data::{NOT_UNDERSTOOD, kind, read_worker};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
@@ -35,11 +36,16 @@ pub(crate) async fn receive(
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let Ok(from) = stream.peer_addr() else { return };
     let mut connection = match admit(&worker.state, stream, is_relayed).await {
-        // It is told why on its control link.
-        Ok(connection) if recovery::is_expelled(&worker.state.cluster.map(), connection.peer.node) => return,
         Ok(connection) => connection,
         Err(error) => return log_refused_link(&worker.state, from, &error),
     };
+    let (map, peer) = (worker.state.cluster.map(), connection.peer);
+    if recovery::is_expelled(&map, peer.node)
+        || is_clone(&worker.state, &map, peer.node, peer.incarnation).await
+    {
+        // It is told why on its control link.
+        return;
+    }
     match read_worker(&worker.state, &mut connection).await {
         Ok(Some(opener)) => jobs.give(opener, Job::Link { connection, opener }),
         Ok(None) => worker.serve_link(accept(&worker.state, connection, Purpose::Data)),

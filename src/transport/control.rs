@@ -6,7 +6,7 @@ mod paced;
 
 use super::{HANDSHAKE_TIMEOUT, Purpose, connect, time_for_attempts};
 use crate::cluster::consensus;
-use crate::cluster::link::{CallError, Frame, Link, LinkError, Peer, Sender, Tls, Wire};
+use crate::cluster::link::{CLONED, CallError, Frame, Link, LinkError, Peer, Sender, Tls, Wire};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::cluster::recovery::EXPELLED;
 use crate::config::id;
@@ -165,7 +165,7 @@ impl ControlLinks {
         if !paced::is_needed(payload) {
             return request(&sender, kind, payload, limit)
                 .await
-                .inspect_err(|error| self.stop_if_expelled(error));
+                .inspect_err(|error| self.stop_if_unwanted(error));
         }
         let mut parts = Parts::of(kind, payload);
         loop {
@@ -178,13 +178,20 @@ impl ControlLinks {
         }
     }
 
-    /// Stops this node if a member's refusal says that the cluster has expelled it. It might otherwise serve old data, together
-    /// with others that were expelled.
-    fn stop_if_expelled(&self, refusal: &io::Error) {
-        if Expelled::is_cause_of(refusal) && !self.state.is_stopping() {
+    /// Stops this node if a member's refusal says that the cluster has expelled it, or that it is a clone. An expelled node might
+    /// otherwise serve old data, together with others.
+    pub(crate) fn stop_if_unwanted(&self, refusal: &io::Error) {
+        let why = if Expelled::is_cause_of(refusal) {
+            EXPELLED.to_string()
+        } else if refusal.to_string().ends_with(CLONED) && !self.state.cluster.has_lease() {
+            format!("this node is refused: {CLONED}. To move the node here, stop that process first")
+        } else {
+            return;
+        };
+        if !self.state.is_stopping() {
             let file = consensus::file_in(Path::new(&*self.state.config.text(id::DIR)));
             self.state.fail(format!(
-                "{EXPELLED}. To add it as a new node, remove {} and start it with `join`; its old data is set aside then",
+                "{why}. To add it as a new node, remove {} and start it with `join`; its old data is set aside then",
                 file.display()
             ));
         }

@@ -2,6 +2,7 @@
 
 mod admission;
 mod attempts;
+pub(crate) mod clones;
 pub(crate) mod control;
 pub(crate) mod data;
 mod dialing;

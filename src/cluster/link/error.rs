@@ -6,6 +6,10 @@ use std::io;
 const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requirepass are accepted, and none if the \
     default user lacks a right or clients need more than its password";
 
+/// Why a second process of one node is refused.
+pub(crate) const CLONED: &str =
+    "another process already runs as the same node, so its dir is a copy, as on a cloned machine";
+
 /// The remedy for a peer that is too old, and speaks no version after `last`.
 fn upgrade_path(last: u16) -> &'static str {
     match last {
@@ -66,6 +70,8 @@ pub enum LinkError {
     },
     /// The peer has this node's own identifier.
     Itself,
+    /// Two processes run as one node.
+    Cloned,
     /// The peer ended the connection.
     Ended,
     /// The peer ended the connection, or the node that relayed it did.
@@ -125,6 +131,7 @@ impl std::fmt::Display for LinkError {
                 write!(f, "the peer is node {found:016x}, not node {meant:016x}")
             }
             LinkError::Itself => f.write_str("the peer has this node's own name"),
+            LinkError::Cloned => f.write_str(CLONED),
             LinkError::Ended => f.write_str("the peer ended the connection, and its log may say why"),
             LinkError::RelayEnded => f.write_str("the connection through another node has ended"),
             LinkError::NotResumed => f.write_str("too much was lost with the last connection"),

@@ -283,6 +283,7 @@ pub(super) fn read_verdict(verdict: u8, me: &Identity, peer: &Peer) -> Result<()
         v if v == Verdict::OtherCluster as u8 => {
             Err(LinkError::OtherCluster { ours: me.cluster, theirs: peer.cluster })
         }
+        v if v == Verdict::Itself as u8 && peer.incarnation != me.incarnation => Err(LinkError::Cloned),
         v if v == Verdict::Itself as u8 => Err(LinkError::Itself),
         _ => Err(LinkError::NotShoal),
     }
