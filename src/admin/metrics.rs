@@ -37,6 +37,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long a scrape waits for INFO, which a script or a pause may hold up.
@@ -279,6 +280,8 @@ impl Scrape {
         }
         self.add_probations(map);
         self.add_syncs(&cluster.syncs.lock());
+        self.add(names::OVERLOAD_WAITS, &[], cluster.busy.delayed.load(Relaxed) as f64);
+        self.add(names::ABANDONED, &[], cluster.busy.abandoned.load(Relaxed) as f64);
         // A node that has come back without its disk has the address of its former identity.
         let mut lags: BTreeMap<String, u64> = BTreeMap::new();
         for (member, lag) in

@@ -15,7 +15,8 @@
 //! Limits: requests wait when the queue is full ([`Limits`]). While the peer does not read its answers, its
 //! requests are not read either. If both sides waited like that, they would wait for ever. So a link with heavy
 //! traffic [both ways](Link::share) always reads, and puts such requests aside: the peer's limit of requests in flight
-//! bounds them, unless it has given up on them.
+//! bounds them, unless it has given up on them. It also puts aside what exceeds one turn, so that answers and
+//! [urgent](Handler::is_urgent) frames do not wait behind a backlog.
 //!
 //! A link can be given another [`Connection`] ([`Steering`]), which neither its handlers nor its senders notice. So it
 //! can lead through a third node while the network between its own two is cut. If its present connection is closed,
@@ -86,6 +87,10 @@ const RUNS: usize = 32;
 /// The number of read and write rounds before other tasks get a turn.
 const ROUNDS: usize = 16;
 
+/// The bytes of requests that a shared link handles in one turn. No frame, nor one call for a bundle, counts for more than the second
+/// figure, as long values are cheap for their size.
+const TURN_BYTES: usize = 64 << 10;
+const MAX_STEP_BYTES: usize = 4 << 10;
 /// A link ends if the peer's machine confirms nothing for this long. Links last much longer if only its process does not
 /// answer, as it may be busy.
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -106,6 +111,11 @@ pub trait Handler {
 
     /// Whether a frame of this kind has a short answer, and may overtake those that are put aside.
     fn is_urgent(&self, _kind: u8) -> bool {
+        false
+    }
+
+    /// Whether the link goes on although the peer's silence is so much `overdue`.
+    fn excuses(&self, _overdue: Duration) -> bool {
         false
     }
 
@@ -147,8 +157,11 @@ pub struct Link {
     /// Whether requests that have arrived may be unhandled, and the first of them.
     is_left: bool,
     bundle: Option<Bundle>,
-    /// Frames that have arrived while the peer had too many unread answers.
+    /// Frames that have arrived while the peer had too many unread answers or the turn was used up, and their bytes.
     put_aside: VecDeque<Frame>,
+    put_aside_bytes: usize,
+    /// What is left of [`TURN_BYTES`].
+    budget: usize,
     incoming: parts::Incoming,
     /// What the kernel has yet to accept of the data being written.
     output: Pieces,
@@ -182,6 +195,8 @@ impl Link {
             bundle: None,
             incoming: parts::Incoming::default(),
             put_aside: VecDeque::new(),
+            put_aside_bytes: 0,
+            budget: 0,
             output: Pieces::default(),
             fetched: Fetched::default(),
             timer: Box::pin(sleep(limits.ping)),
@@ -241,6 +256,7 @@ impl Link {
     fn turn(&mut self, cx: &mut Context<'_>, handler: &mut impl Handler) -> Poll<LinkError> {
         let (mut moved, writes) = (false, !WorkerTurn::holds(cx));
         let is_due = writes && std::mem::take(&mut self.has_put_off);
+        self.budget = if self.is_shared { TURN_BYTES } else { usize::MAX };
         for _ in 0..ROUNDS {
             let round = self
                 .read(cx, handler)
@@ -255,12 +271,12 @@ impl Link {
         }
         if self.steer(cx) {
             cx.waker().wake_by_ref();
-        } else if moved {
+        } else if moved || self.budget == 0 {
             // Unlike a plain wake-up, this has the runtime look at other sockets first.
             let _ = pin!(tokio::task::yield_now()).poll(cx);
         }
         // Even while data keeps arriving, this side must send its pings.
-        ready!(self.watch(cx));
+        ready!(self.watch(cx, handler));
         Poll::Ready(LinkError::Silent)
     }
 
@@ -380,12 +396,19 @@ impl Link {
         if is_clogged && !self.is_shared {
             return Ok(false);
         }
-        let was_left = self.is_left && !is_clogged;
+        let was_left = self.is_left && !is_clogged && self.budget > 0;
         if was_left {
             self.handle_all(handler)?;
             if !self.is_shared {
                 return Ok(true);
             }
+        }
+        // Beyond this, TCP has the peer wait.
+        if self.budget == 0
+            && (self.put_aside_bytes > self.sender.shared().limits().queue || crate::memory::is_short())
+        {
+            self.note_heard();
+            return Ok(was_left);
         }
         if self.input.capacity() - self.input.len() < LEAST_READ {
             crate::memory::aside(|| self.input.reserve(READ));
@@ -405,27 +428,34 @@ impl Link {
         self.probe.iter_mut().for_each(|probe| probe.heard = true);
     }
 
-    /// Handles the frames that have arrived, until the peer has too many unread answers: a few bytes may ask for
-    /// gigabytes.
+    /// Handles the frames that have arrived, until the turn is used up or the peer has too many unread answers: a few bytes
+    /// may ask for gigabytes.
     fn handle_all(&mut self, handler: &mut impl Handler) -> Result<(), LinkError> {
-        self.is_left = self.clogged();
+        self.is_left = self.budget == 0 || self.clogged();
         while !self.is_left {
             if let Some(bundle) = &mut self.bundle {
+                let before = bundle.bytes().len();
                 handler.handle_bundle(&self.sender, bundle);
+                self.budget = self.budget.saturating_sub(MAX_STEP_BYTES.min(before - bundle.bytes().len()));
                 self.bundle.take_if(|bundle| bundle.is_empty());
             } else {
-                let next = self.put_aside.pop_front().map_or_else(|| self.next_request(), |it| Ok(Some(it)));
+                let first =
+                    self.put_aside.pop_front().inspect(|frame| self.put_aside_bytes -= frame.payload.len());
+                let next = first.map_or_else(|| self.next_request(), |it| Ok(Some(it)));
                 match next.map_err(LinkError::TooLarge)? {
                     Some(frame) if frame.kind == frame::BUNDLE => {
                         let bundle = Bundle::new(frame).map_err(LinkError::TooLarge)?;
                         self.bundle = Some(bundle).filter(|bundle| !bundle.is_empty());
                         continue;
                     }
-                    Some(frame) => handler.handle(&self.sender, frame),
+                    Some(frame) => {
+                        self.budget = self.budget.saturating_sub(MAX_STEP_BYTES.min(frame.payload.len()));
+                        handler.handle(&self.sender, frame);
+                    }
                     None => break,
                 }
             }
-            self.is_left = self.clogged();
+            self.is_left = self.budget == 0 || self.clogged();
         }
         while self.is_left
             && self.is_shared
@@ -434,6 +464,7 @@ impl Link {
             if handler.is_urgent(frame.kind) {
                 handler.handle(&self.sender, frame);
             } else {
+                self.put_aside_bytes += frame.payload.len();
                 self.put_aside.push_back(frame);
             }
         }
@@ -480,14 +511,16 @@ impl Link {
     }
 
     /// Ready when the peer has been silent for too long.
-    fn watch(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn watch(&mut self, cx: &mut Context<'_>, handler: &impl Handler) -> Poll<()> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let limits = *self.sender.shared().limits();
             // A peer whose requests are not being read shows that it is alive by reading answers.
             let lives = self.heard || (self.wrote && self.clogged());
             self.quiet = if lives { Duration::ZERO } else { self.quiet + limits.ping };
             let is_cut = || self.quiet >= CUT_TIMEOUT && self.stream.unconfirmed_for() >= CUT_TIMEOUT;
-            if self.quiet >= limits.silence || is_cut() {
+            if self.quiet.checked_sub(limits.silence).is_some_and(|overdue| !handler.excuses(overdue))
+                || is_cut()
+            {
                 return Poll::Ready(());
             }
             // A peer that is busy sending a long frame hears nothing else from this side in the meantime.

@@ -4,7 +4,7 @@
 
 use super::early::EarlyReplies;
 use super::socket::Stream;
-use super::{Connection, READ_ON_BYTES, note_sent};
+use super::{Connection, READ_ON_BYTES, abandoned, note_sent};
 use crate::broadcast::settings;
 use crate::config::id;
 use crate::engine::admit::cut_off;
@@ -21,8 +21,8 @@ use crate::state::cluster::unknown::Cause;
 use crate::state::unix_ms;
 use crate::upstream;
 use crate::upstream::warm::fetch_ahead;
-use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::codec::{Protocol, Turn};
+use crate::worker::{REQUEST_TIMEOUT, patience};
 use bytes::Bytes;
 use shoal_protocol::resp::{Mark, Proto};
 use std::cell::RefCell;
@@ -32,7 +32,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::{Duration, Instant};
-use tokio::time::timeout_at;
 
 /// The end of the reply to a change that ran just before the log failed.
 const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
@@ -45,11 +44,13 @@ impl Connection {
         self.was_parked = false;
         self.client.stopwatch.has_waited = true;
         let blocks = self.client.pipeline.longest_wait().map(|timeout| (uptime_ns(), timeout));
-        // Other clients must not wait for memory as long as this one waits for a key.
+        // Other clients must not wait for memory or admission as long as this one waits for a key.
         if blocks.is_some() {
             self.client.request.grant = Default::default();
+            self.return_ticket();
         }
         if let Some(proxied) = self.client.pipeline.proxied.take() {
+            self.return_ticket();
             Box::pin(self.await_upstream(&proxied)).await;
         }
         let held = Duration::from_millis(std::mem::take(&mut self.held_ms).into());
@@ -154,8 +155,11 @@ impl Connection {
             poll_fn(|task| waits.poll(task)),
         );
         let is_alone = !self.worker.state.cluster.is_on();
-        let arrived =
-            if is_alone { Some(arriving.await) } else { timeout_at((*until).into(), arriving).await.ok() };
+        let arrived = if is_alone {
+            Some(arriving.await)
+        } else {
+            patience::await_until(&self.worker.state.cluster, *until, arriving).await
+        };
         if arrived == Some(true) && !answered.has_lapsed {
             self.client.unconfirmed.clear();
             return routing::insert(answered, &mut self.client, &mut self.output);
@@ -256,6 +260,7 @@ impl Connection {
             return Box::pin(self.fetch_blocking(answered, until)).await;
         }
         let shared = Arc::clone(&self.client.shared);
+        let may_withdraw = self.may_withdraw();
         let stream = RefCell::new(&mut self.stream);
         let mut early = EarlyReplies::default();
         let mut send_early = |answers: &mut [(Mark, Bytes)]| {
@@ -279,9 +284,15 @@ impl Connection {
             noting_input(|task| stream.borrow().poll_read_ready(task).is_ready(), &mut queued_ns, answering)
                 .await;
         };
+        let withdrawing = async {
+            // A hang-up shows as input, so most waits need no timer.
+            let _ = poll_fn(|task| stream.borrow().poll_read_ready(task)).await;
+            Box::pin(abandoned::withdraw(&self.worker, &shared)).await;
+        };
         tokio::select! {
             biased;
             () = noting => {}
+            () = withdrawing, if may_withdraw => {}
             () = routing::pass_on_hang_up(&self.worker, &shared), if may_search => {}
         }
         if let Some(end) = early.end(&mut self.output, answered) {

@@ -8,8 +8,9 @@
 //! parked (`parking.rs`). Batches that follow each other form a [`WorkerTurn`], so other nodes get one message for all.
 //!
 //! Invariant: connections run in the order in which their input was noticed, unless they have to line up behind slow requests
-//! (`worker/line.rs`), and none waits for input of another.
+//! (`worker/line.rs`) or wait for admission (`admission.rs`), and none waits for input of another.
 
+use super::admission::Admission;
 use super::parking::Parking;
 use super::{Behind, Shared};
 use crate::cluster::link::WorkerTurn;
@@ -42,6 +43,7 @@ pub struct Batches {
     /// Wakes the task that serves them, if it has nothing to do.
     waker: Cell<Option<Waker>>,
     parking: Parking,
+    pub(super) admission: Rc<Admission>,
     /// When input was first noticed since the last batch.
     noticed_ns: Cell<Option<u64>>,
 }
@@ -66,7 +68,8 @@ impl Batches {
     /// The batches of `worker`, and the task that serves them for ever.
     pub fn new(worker: Rc<Worker>) -> (Rc<Batches>, impl Future<Output = ()>) {
         let (waiting, waker, parking, noticed_ns) = Default::default();
-        let batches = Rc::new(Batches { worker, waiting, waker, parking, noticed_ns });
+        let admission = Admission::new(Rc::clone(&worker));
+        let batches = Rc::new(Batches { worker, waiting, waker, parking, admission, noticed_ns });
         let batch = Batch {
             members: Vec::with_capacity(MAX_MEMBERS),
             bytes: vec![0; 2 * READ_SIZE].into(),
@@ -191,7 +194,8 @@ impl Batch {
         while let Some((connection, read)) = members.next() {
             let start = self.replies.len();
             // A panic in a command ends only the connection that sent it.
-            let run = || connection.borrow_mut().take_in(read, &mut ahead, &mut self.replies);
+            let run =
+                || connection.borrow_mut().take_in(&batches.admission, read, &mut ahead, &mut self.replies);
             let turn = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| connection.borrow_mut().lose());
             ahead.pass_input();
             if self.replies.len() > start {

@@ -4,9 +4,10 @@ use super::Connection;
 use crate::broadcast::subscriptions;
 use crate::engine::settle::messages::Interest;
 use crate::state::pubsub::outbox::Arrivals;
-use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::mail;
+use crate::worker::patience;
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -17,7 +18,8 @@ impl Connection {
     /// Ends a batch whose requests are all answered: has its messages and subscriptions reach the other nodes, and takes in the
     /// invalidations that it has caused. If a node neither answers nor is marked down, the connection is closed.
     pub(super) async fn settle_messages(&mut self) {
-        if timeout(REQUEST_TIMEOUT, self.try_settle_messages()).await != Ok(true) {
+        let worker = Rc::clone(&self.worker);
+        if patience::await_in_time(&worker.state.cluster, self.try_settle_messages()).await != Some(true) {
             self.kill();
         }
     }

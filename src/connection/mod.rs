@@ -6,6 +6,8 @@
 //!
 //! Invariant: a connection with unsent output never waits for input alone.
 
+mod abandoned;
+mod admission;
 mod awaiting;
 mod batch;
 mod blocked;
@@ -45,6 +47,7 @@ use crate::worker::codec::{Codec, Protocol, Turn};
 use crate::worker::mail;
 use crate::worker::on_stack;
 use crate::worker::tasks::{erased, spawn_local};
+use admission::Entry;
 use shoal_protocol::resp::{Mark, Output};
 use socket::Stream;
 use std::cell::RefCell;
@@ -90,6 +93,7 @@ pub struct Connection {
     behind: Behind,
     /// How long its input has waited for the cluster's users. That counts towards the deadline of its requests.
     held_ms: u16,
+    entry: Entry,
     /// Whether the client has closed its sending direction, but may still read.
     has_ended: bool,
     /// Whether it waits for a batch, is part of one, or is parked.
@@ -161,6 +165,7 @@ impl Connection {
             released: false,
             behind: Behind::Nothing,
             held_ms: 0,
+            entry: Entry::None,
             has_ended: false,
             is_joined: false,
             waker: Waker::noop().clone(),
@@ -279,6 +284,9 @@ impl Connection {
         };
         loop {
             match turn {
+                Turn::Again if let Entry::Wanted(weight) = self.entry => {
+                    Box::pin(self.enter(&batches.admission, weight)).await
+                }
                 // The end of the wait resumes the input.
                 Turn::Again if self.client.request.blocked.is_some() => break,
                 // It lines up below. Tasks that give way would come back in another order.
@@ -307,7 +315,7 @@ impl Connection {
                 _ => break,
             }
             if self.must_line_up() {
-                Box::pin(self.worker.wait_in_line()).await;
+                Box::pin(self.line_up()).await;
             }
             turn = self.turn();
             if self.released && !matches!(turn, Turn::Again | Turn::Reserved) {
@@ -380,6 +388,7 @@ impl Connection {
         if let Some(turn) = self.next {
             return Poll::Ready(Event::Ended(turn));
         }
+        self.return_ticket();
         if self.client.shared.has_mail() {
             return Poll::Ready(Event::Mail);
         }

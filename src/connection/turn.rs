@@ -1,5 +1,6 @@
 //! The steps of a connection's turn: read, run, send. None of them waits.
 
+use super::admission::Admission;
 use super::socket::Stream;
 use super::{
     Behind, Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, cut_off, note_no_memory, note_too_much,
@@ -125,7 +126,13 @@ impl Connection {
     /// Counts `read` bytes of new input, and runs all input unless the connection waits. It is the present input of
     /// `ahead`, or else the connection's own. Short replies are not sent but appended to `held`.
     #[inline]
-    pub(super) fn take_in(&mut self, read: usize, ahead: &mut Ahead, held: &mut Vec<u8>) -> Turn {
+    pub(super) fn take_in(
+        &mut self,
+        admission: &Rc<Admission>,
+        read: usize,
+        ahead: &mut Ahead,
+        held: &mut Vec<u8>,
+    ) -> Turn {
         let (stats, figures) = (self.worker.stats(), &self.client.shared.figures);
         stats.input_bytes.add(read as u64);
         stats.reads.add(u64::from(read > 0));
@@ -136,7 +143,8 @@ impl Connection {
             return self.kill();
         }
         let runs = read > 0 && !self.waits();
-        let runs_in_place = runs && !lent.is_empty();
+        let is_admitted = runs && self.try_enter(admission, lent, read);
+        let runs_in_place = is_admitted && !lent.is_empty();
         if !runs_in_place {
             self.input.extend_from_slice(lent);
             // The memory limit is checked before a large request runs.
@@ -156,7 +164,13 @@ impl Connection {
             if self.client.is_closing() && !self.waits() {
                 return Turn::Close;
             }
-            return if runs { self.turn() } else { Turn::Done };
+            return if is_admitted {
+                self.turn()
+            } else if runs {
+                Turn::Again
+            } else {
+                Turn::Done
+            };
         }
         let worker = Rc::clone(&self.worker);
         let buffers = &mut *worker.buffers.borrow_mut();

@@ -8,6 +8,7 @@
 //! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
 
 pub(crate) mod borrowing;
+mod busy;
 mod calm;
 mod clocks;
 mod directory;
@@ -83,6 +84,8 @@ mod kind {
     pub const CLOCK: u8 = 0x2c;
     /// Asks a replica how its copies differ from the sender's.
     pub const QUERIES: u8 = 0x2d;
+    /// Says that a worker of the sender is busy.
+    pub const BUSY: u8 = 0x2e;
 }
 
 /// How often a primary checks its replicas while something is in flight.
@@ -317,6 +320,7 @@ impl Membership {
         self.state.cluster.protection.note_map(&consensus.metadata().borrow(), self.id());
         *self.consensus.borrow_mut() = Some(consensus);
         spawn_local(Rc::clone(self).watch_calm());
+        spawn_local(Rc::clone(self).watch_workers());
         spawn_local(Rc::clone(self).keep_time());
         spawn_local(Rc::clone(self).apply_maps());
         spawn_local(Rc::clone(self).renew_leases());

@@ -93,6 +93,10 @@ impl Membership {
                 Err(error) => Err(error),
             },
             kind::LEASE => self.grant(&payload),
+            kind::BUSY => {
+                self.state.cluster.busy.note(peer.node, self.now_ns());
+                Ok(Vec::new())
+            }
             kind::CLOCK => self.read_clock(),
             // What an ended process has asked for may arrive late, and would hit its successor.
             kind::PROPOSE if self.is_replaced(peer) => Err("another process has its place".into()),

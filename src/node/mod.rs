@@ -565,6 +565,7 @@ fn run_worker(
         spawn_local(async move { freed.lazyfree.take_back().await });
         spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
         start_request_path(&worker, jobs.workers());
+        spawn_local(crate::worker::patience::beat(worker.clone()));
         spawn_local(tick::run(worker.clone(), jobs.workers()));
         spawn_local(crate::worker::indexing::run(worker.clone(), jobs.workers()));
         tokio::select! {

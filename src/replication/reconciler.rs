@@ -192,8 +192,6 @@ struct LaneProgress {
     acked: u64,
     /// When the lane last made progress, or had nothing unacknowledged.
     since_ns: u64,
-    /// The sending task's count of [turns](ReplicationStream::turns) at `since_ns`.
-    turns: u64,
     /// The pace of catch-ups in this lane.
     pace: Pace,
 }
@@ -312,8 +310,7 @@ impl Reconciler {
         let progress = streams.entry(node).or_insert_with(|| {
             let stream = state.cluster.begin_stream(node, now_ns);
             actions.extend(stream.lanes().cloned().map(Action::Send));
-            let new_lane =
-                |_| LaneProgress { end: 0, acked: 0, since_ns: now_ns, turns: 0, pace: pace.clone() };
+            let new_lane = |_| LaneProgress { end: 0, acked: 0, since_ns: now_ns, pace: pace.clone() };
             StreamProgress { lanes: stream.lanes().map(new_lane).collect(), heard_ns: None, stream }
         });
         Arc::clone(&progress.stream)

@@ -226,7 +226,6 @@ impl Sending {
 
     /// Checks whether the node answers, and starts or stops hinting accordingly.
     fn check(&mut self) {
-        self.stream.note_turn();
         for end_of_period in self.hints.tick(&self.worker.state.cluster) {
             drop(self.send_hint(&end_of_period));
         }

@@ -23,7 +23,7 @@ use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
 use crate::state::cluster::unknown::Cause;
 use crate::transaction::coordinator::Outcome;
-use crate::worker::{REQUEST_TIMEOUT, Worker};
+use crate::worker::{Worker, patience};
 use bytes::Bytes;
 use shoal_protocol::resp::{Mark, OwnedArgs};
 use smallvec::SmallVec;
@@ -182,7 +182,7 @@ impl Batch<'_> {
         self.answered.unconfirmed.clear();
         if let Some(messages) = &mut self.client.conditions.messages {
             let mut arrivals = messages.take_first(count).release(state, self.client.shared.id);
-            if tokio::time::timeout(REQUEST_TIMEOUT, poll_fn(|task| arrivals.poll(task))).await.is_err() {
+            if patience::await_in_time(&state.cluster, poll_fn(|task| arrivals.poll(task))).await.is_none() {
                 self.client.ending = Ending::Now;
                 return false;
             }
@@ -195,7 +195,8 @@ impl Batch<'_> {
         if self.worker.state.cluster.read_leases.are_granted() && self.client.conditions.waits.is_pending() {
             let mut waits = self.client.conditions.waits.of_replicas();
             // The result can be ignored: the replies wait for the same replicas, and report a failure.
-            let _ = tokio::time::timeout_at((*self.until).into(), poll_fn(|task| waits.poll(task))).await;
+            patience::await_until(&self.worker.state.cluster, *self.until, poll_fn(|task| waits.poll(task)))
+                .await;
         }
     }
 

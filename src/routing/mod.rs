@@ -46,8 +46,7 @@ use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::cluster::LocalMap;
 use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
-use crate::worker::REQUEST_TIMEOUT;
-use crate::worker::Worker;
+use crate::worker::{REQUEST_TIMEOUT, Worker, patience};
 use bytes::Bytes;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
 use run::{Numbers, Run};
@@ -195,7 +194,10 @@ fn keep_capacity(client: &mut Client, mut answered: Vec<Forwarded>) {
 /// Whether the deadline `until` has passed. It is false shortly after this process was paused, as the pause may have used up
 /// the time.
 pub(crate) fn is_overdue(worker: &Worker, until: Instant) -> bool {
-    Instant::now() > until && !worker.state.cluster.has_stood_still_within(REQUEST_TIMEOUT)
+    let cluster = &worker.state.cluster;
+    Instant::now() > until
+        && !cluster.has_stood_still_within(REQUEST_TIMEOUT)
+        && !patience::is_extended(cluster, until)
 }
 
 /// Whether the client's connection is closed instead of answering UNKNOWN.
@@ -225,9 +227,13 @@ pub(crate) async fn pass_on_hang_up(worker: &Worker, client: &ClientShared) {
     }
 }
 
-/// Tells the other nodes that `client` no longer waits for its searches and attempts.
+/// Tells the other nodes that `client` no longer waits for its searches and attempts, or for anything if it has given up.
 pub(crate) fn abandon(worker: &Worker, client: &ClientShared) {
-    tell_all(worker, kind::CANCEL, [0, client.id].map(u64::to_le_bytes).as_flattened());
+    tell_all(
+        worker,
+        kind::CANCEL,
+        [client.has_given_up().into(), client.id].map(u64::to_le_bytes).as_flattened(),
+    );
 }
 
 /// The protocol version in which a part is requested: RESP2 if the answers are merged, as that has to decode

@@ -7,7 +7,7 @@
 mod backlog;
 pub(crate) mod bundled;
 mod fetching;
-mod held;
+pub(super) mod held;
 pub(crate) mod large;
 
 use super::dedup::{Forgotten, recall};
@@ -503,7 +503,7 @@ fn conclude(
     let (sender, worker) = (sender.clone(), Rc::clone(worker));
     spawn_local(async move {
         let agreed = asked.is_empty() || Box::pin(settings::agreed(&worker, asked)).await;
-        let arrived = agreed && held::are_confirmed(&mut waits).await;
+        let arrived = agreed && held::are_confirmed(&worker, &mut waits).await;
         if arrived { sender.reply_from(id, reply) } else { sender.lose(id) }
     });
     Tried::Done

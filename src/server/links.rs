@@ -13,6 +13,7 @@ use crate::routing::header::RequestHeader;
 use crate::routing::network;
 use crate::routing::peer::{Peer, bundled, host, large};
 use crate::state::State;
+use crate::state::cluster::busy;
 use crate::state::pubsub::neighbour::Opener;
 use crate::state::transaction::{Ask, encode};
 use crate::transaction::participant;
@@ -24,6 +25,7 @@ use crate::worker::tasks::spawn_local;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Admits a data link that a peer has opened, and has the worker that it is meant for serve it.
@@ -115,8 +117,8 @@ impl Handler for Receiver {
                 spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
             }
             kind::FORWARD => Peer::take(&self.peer, sender, frame),
-            kind::CANCEL if let ([_, client], []) = frame.payload.as_chunks() => {
-                self.peer.borrow_mut().abandon(u64::from_le_bytes(*client));
+            kind::CANCEL if let ([flag, client], []) = frame.payload.as_chunks() => {
+                self.peer.borrow_mut().abandon(u64::from_le_bytes(*client), u64::from_le_bytes(*flag) == 1);
             }
             kind::SETTLED => settings::tell_settled(&self.worker, sender, &frame),
             kind::COUNT | kind::SYNC_LOG => {
@@ -131,6 +133,11 @@ impl Handler for Receiver {
 
     fn is_urgent(&self, kind: u8) -> bool {
         matches!(kind, kind::REPLICATION | kind::HINT | kind::AWAITED)
+    }
+
+    fn excuses(&self, overdue: Duration) -> bool {
+        let cluster = &self.worker.state.cluster;
+        overdue < busy::PATIENCE && cluster.is_busy(self.node, cluster.now_ns())
     }
 
     fn end(&mut self, sender: &Sender) {

@@ -134,8 +134,8 @@ pub mod client_flag {
     pub(crate) const GREETS_WITH_PING: u32 = 1 << 17;
     /// Its client subscribes to key events at every primary, so it hears only those of this node's keys.
     pub(crate) const HEARS_SHARE: u32 = 1 << 15;
-    /// Has gone while this node had no lease. Its requests are not retried, as they could undo its newer writes at another node.
-    /// Also set for a provisional session that is not confirmed.
+    /// Has gone while this node had no lease, or after a long wait. Its requests are not retried, as they could undo its newer
+    /// writes at another node. Also set for a provisional session that is not confirmed.
     pub(crate) const GAVE_UP: u32 = 1 << 23;
     /// Has sent PSYNC.
     pub(crate) const FOLLOWER: u32 = 1 << 25;

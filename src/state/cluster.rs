@@ -9,6 +9,7 @@ pub(crate) mod announced;
 pub mod awaited;
 pub(crate) mod aware;
 pub(crate) mod borrowed;
+pub(crate) mod busy;
 pub(crate) mod clocks;
 pub mod contact;
 pub(crate) mod cut_off;
@@ -125,6 +126,8 @@ pub struct Cluster {
     pub(crate) reversions: Mailbox<Box<dyn FnOnce() + Send>>,
     /// How full and how busy the other nodes are.
     pub(crate) loads: load::Loads,
+    /// Whose workers are held up.
+    pub(crate) busy: busy::Busy,
     /// The cluster's time, and the members' clocks.
     pub(crate) clocks: clocks::Clocks,
     /// The forwarded requests that this node and the others still wait for.

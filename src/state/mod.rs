@@ -165,6 +165,7 @@ impl State {
         acl.set_default_password(&config.text(id::REQUIREPASS));
         let mut cluster = cluster::Cluster::default();
         cluster.workers = workers;
+        cluster.busy = cluster::busy::Busy::new(workers);
         cluster.awaited = cluster::awaited::Awaited::new(workers);
         cluster.acknowledge_at_once(config.acknowledged_at_once());
         cluster.read_leases.allow(config.read_locally());

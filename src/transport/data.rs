@@ -36,7 +36,8 @@ pub mod kind {
     /// Entries of a replication stream to another node, which does not answer; answered once they are kept. See
     /// [`Hint`](crate::state::replication::hints::Hint).
     pub const HINT: u8 = 0x83;
-    /// Eight zero bytes, and the id of a client that is gone: its searches and attempts are to end.
+    /// A flag and the id of a client that is gone, in eight bytes each. Its searches and attempts are to end. If the flag is 1, so are
+    /// its other requests that have not begun.
     pub const CANCEL: u8 = 0x43;
     /// How many keys the sender's partitions have.
     pub const KEY_COUNTS: u8 = 0x9a;

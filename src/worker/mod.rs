@@ -7,6 +7,7 @@ pub(crate) mod indexing;
 mod line;
 pub(crate) mod mail;
 pub(crate) mod on_stack;
+pub(crate) mod patience;
 pub(crate) mod prefetch;
 pub(crate) mod run_memcache;
 pub(crate) mod run_resp;

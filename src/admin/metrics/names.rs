@@ -65,6 +65,12 @@ pub(super) const SYNC_BYTES: Metric =
     ("shoal_sync_bytes_total", "Bytes of its catch-ups, comparisons and full syncs.");
 pub(super) const REPLICAS_CUT_OFF: Metric =
     ("shoal_replicas_cut_off_total", "How often it has had a node's copies taken out of sync.");
+pub(super) const OVERLOAD_WAITS: Metric =
+    ("shoal_overload_waits_total", "How often input has waited because too many requests were unanswered.");
+pub(super) const ABANDONED: Metric = (
+    "shoal_abandoned_connections_total",
+    "Clients that hung up after a long wait, and whose requests were dropped.",
+);
 pub(super) const COMPARISONS: Metric =
     ("shoal_comparisons_total", "Comparisons by checksums that it has begun.");
 pub(super) const HISTORY_BYTES: Metric =

@@ -577,6 +577,8 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_keys_served", keys);
     line(text, "shoal_requests_served_for_others", cx.state.stats.sum(|worker| &worker.reported));
     line(text, "shoal_local_reads", cx.state.stats.sum(|worker| &worker.local_reads));
+    line(text, "shoal_overload_waits", cluster.busy.delayed.load(Ordering::Relaxed));
+    line(text, "shoal_abandoned_connections", cluster.busy.abandoned.load(Ordering::Relaxed));
     let syncs = cluster.syncs.lock();
     line(text, "shoal_catch_ups", syncs.catch_ups);
     line(text, "shoal_full_syncs", syncs.full_syncs.iter().sum::<u64>());

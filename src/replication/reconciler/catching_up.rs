@@ -192,8 +192,11 @@ impl Reconciler {
         self.queries.in_flight.remove(&node);
         let Some(answers) = answers else {
             let since_ns = *self.queries.failing_since_ns.entry(node).or_insert(now_ns);
-            if now_ns - since_ns > state.cluster.stretched_ns(ACK_TIMEOUT_NS)
-                && let Some(progress) = self.streams.get(&node)
+            if state.cluster.has_timed_out(
+                node,
+                since_ns + state.cluster.stretched_ns(ACK_TIMEOUT_NS),
+                now_ns,
+            ) && let Some(progress) = self.streams.get(&node)
             {
                 tracing::warn!("node {} does not say what its copies lack", state.cluster.map().name(node));
                 progress.stream.break_off();

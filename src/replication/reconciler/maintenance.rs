@@ -25,11 +25,8 @@ const TIDY_INTERVAL_NS: u64 = 500_000_000;
 /// A node without commands and acknowledgements for this long is idle, in ns.
 const IDLE_AFTER_NS: u64 = 1_000_000_000;
 
-/// If the sending task ran fewer times than this during a timeout, the warning blames this node and not the replica.
-const FEW_TURNS: u64 = 10;
-
-/// A lane's timeout is multiplied by this while the node acknowledges other lanes. The lane's worker at either end may
-/// be running a script, which yields only after five seconds.
+/// A lane's timeout is multiplied by this while the node acknowledges other lanes. The lane may wait for a partition,
+/// or for a worker of a node that does not say when it is busy.
 const LANE_TIMEOUT_FACTOR: u64 = 4;
 
 /// How long the node of `stream` may take to acknowledge anything.
@@ -44,8 +41,9 @@ impl Reconciler {
     /// changed, and periodically.
     pub fn look(&mut self, state: &State, now_ns: u64) -> Vec<Action> {
         let map = state.cluster.map();
-        // Through a split, a successor may need hints for minutes without being able to ask.
-        if state.cluster.has_lease() && state.cluster.local_map().is_all_served() {
+        // A successor that is cut off or busy may ask for hints only after minutes.
+        let cluster = &state.cluster;
+        if cluster.has_lease() && cluster.local_map().is_all_served() && !cluster.is_any_busy(now_ns) {
             state.hints.expire(now_ns);
         } else {
             state.hints.prolong(now_ns);
@@ -201,7 +199,7 @@ impl Reconciler {
 
     /// Marks streams that make no progress as broken; returns the changes that cut off their nodes.
     fn cut_off_stuck(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<Change> {
-        let me = self.me;
+        let (cluster, me) = (&state.cluster, self.me);
         let incarnation = self.incarnation;
         let serves = !self.is_leaving
             && self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
@@ -225,16 +223,17 @@ impl Reconciler {
                 if acked != progress.acked || acked >= lane.end() {
                     progress.acked = acked;
                     progress.since_ns = now_ns;
-                    progress.turns = lane.turns();
-                } else if now_ns - progress.since_ns > timeout_ns && !lane.is_broken() {
-                    let name = map.name(*node);
-                    if lane.turns() - progress.turns < FEW_TURNS {
-                        tracing::warn!(
-                            "a long command or script keeps this node from replicating to node {name}"
-                        );
+                } else if !lane.is_broken()
+                    && cluster.has_timed_out(*node, progress.since_ns + timeout_ns, now_ns)
+                {
+                    let cause = if cluster.is_busy(me, now_ns) {
+                        ": a worker of this node hangs"
+                    } else if cluster.is_busy(*node, now_ns) {
+                        ": one of its workers hangs"
                     } else {
-                        tracing::warn!("node {name} no longer acknowledges replication");
-                    }
+                        ""
+                    };
+                    tracing::warn!("node {} no longer acknowledges replication{cause}", map.name(*node));
                     lane.break_off();
                 }
             }

@@ -139,6 +139,7 @@ impl Reconciler {
         now_ns: u64,
     ) -> Vec<Action> {
         let is_up = state.cluster.map().is_up(node);
+        let timeout_ns = state.cluster.stretched_ns(ACK_TIMEOUT_NS);
         let mut is_silent = false;
         for (at, Question { partition: number, epoch, .. }) in asked.iter().enumerate() {
             let Some(promotion) =
@@ -156,7 +157,7 @@ impl Reconciler {
                     promotion.answers.remove(&node);
                 }
                 self.try_to_serve(state, *number, *epoch, now_ns);
-            } else if is_up && now_ns - promotion.since_ns > state.cluster.stretched_ns(ACK_TIMEOUT_NS) {
+            } else if is_up && state.cluster.has_timed_out(node, promotion.since_ns + timeout_ns, now_ns) {
                 is_silent = true;
             } else {
                 promotion.ask_again(node);

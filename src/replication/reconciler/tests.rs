@@ -245,6 +245,28 @@ fn replica_without_progress_is_cut_off() {
     assert!(streams[0].is_over());
 }
 
+/// A slow command at either end cost the replica its copies.
+#[test]
+fn a_busy_node_is_waited_for_until_it_seems_to_hang() {
+    for is_own in [true, false] {
+        let mut fixture = Fixture::new();
+        fixture.begin_copy(3);
+        let (streams, _) = fixture.look();
+        if is_own {
+            fixture.state.cluster.beat(0, fixture.now_ns);
+        }
+        let broken_after_s = (1..100).find(|_| {
+            fixture.now_ns += 1000 * MS;
+            if !is_own {
+                fixture.state.cluster.busy.note(2, fixture.now_ns);
+            }
+            fixture.look();
+            streams[0].is_broken()
+        });
+        assert_eq!(broken_after_s, Some(62));
+    }
+}
+
 /// If the new map arrived before the answer that a replica was cut off, the replica's next copy was never cut off, nor
 /// replaced, until the map changed again.
 #[test]
@@ -639,7 +661,7 @@ fn a_move_includes_tombstones() {
     let cache = metadata::Setting::Directive("cache".into());
     node.apply(Change::Set(vec![(cache, Some(b"pages db=0 replicated=no".to_vec()))]));
     let epoch = node.copy_first(3);
-    let tombstone = crate::store::db::remains::Tombstone { until_ms: 1 << 50, run: 0 };
+    let tombstone = crate::store::db::Tombstone { until_ms: 1 << 50, run: 0 };
     node.state.keyspace.enter(3).dbs[0].put_remains(tombstone.entry(b"deleted"), 0);
     node.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
     node.look();

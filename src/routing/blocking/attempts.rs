@@ -10,13 +10,13 @@ use crate::engine::run::blocking::{Nothing, Vain};
 use crate::engine::table::command::Group;
 use crate::engine::table::footprint::reach_of;
 use crate::engine::table::{self, Row};
+use crate::routing::peer::held;
 use crate::routing::{PendingRequest, Run, ask_all, network, size};
 use crate::state::clients::{Unblock, client_flag};
 use crate::state::replication::Waits;
 use crate::transaction::Task;
-use crate::worker::REQUEST_TIMEOUT;
+use crate::worker::{REQUEST_TIMEOUT, Worker};
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -115,7 +115,7 @@ impl Attempts<'_, '_> {
                     return answers;
                 }
                 // Confirm the read here. If the connection had to repeat it, it would use `$` again, and miss entries.
-                if are_confirmed(waits).await {
+                if are_confirmed(self.pending.worker, waits).await {
                     return answers;
                 }
                 tokio::time::sleep(crate::routing::RETRY_DELAY).await;
@@ -194,7 +194,6 @@ impl Attempts<'_, '_> {
     }
 }
 
-async fn are_confirmed(mut waits: Waits) -> bool {
-    waits.is_empty()
-        || tokio::time::timeout(REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task))).await == Ok(true)
+async fn are_confirmed(worker: &Worker, mut waits: Waits) -> bool {
+    waits.is_empty() || held::are_confirmed(worker, &mut waits).await
 }

@@ -54,15 +54,20 @@ impl Peer {
         }
     }
 
-    /// Ends the searches of a connection that is gone, and the attempts of its blocking request.
-    pub(crate) fn abandon(&mut self, client: u64) {
+    /// Ends the searches of a connection that is gone, and the attempts of its blocking request. If it `has_given_up`, a lone request that
+    /// has not begun is refused too.
+    pub(crate) fn abandon(&mut self, client: u64, has_given_up: bool) {
+        let Some(&count) = self.backlog.counts.get(&client) else { return };
+        let mut is_needless = has_given_up && count == 1;
         for deferred in self.backlog.queue.iter().filter(|deferred| deferred.client == client) {
             self.progress.entry(deferred.frame.id).and_modify(|progress| progress.is_abandoned = true);
+            is_needless &= !self.progress.contains_key(&deferred.frame.id);
         }
         self.withdraw(|Deferred { client: own, frame, .. }| {
             *own == client
-                && RequestHeader::read(&frame.payload)
-                    .is_some_and(|(header, bytes)| is_attempt(&header, bytes))
+                && (is_needless
+                    || RequestHeader::read(&frame.payload)
+                        .is_some_and(|(header, bytes)| is_attempt(&header, bytes)))
         });
     }
 

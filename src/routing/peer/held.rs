@@ -6,8 +6,9 @@
 use crate::cluster::link::Sender;
 use crate::engine::record::report::Report;
 use crate::state::replication::Waits;
-use crate::worker::{REQUEST_TIMEOUT, Worker};
+use crate::worker::{Worker, patience};
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -56,17 +57,17 @@ impl Held {
     }
 
     /// Has all answers sent once they may leave.
-    pub(super) fn end(&mut self, worker: &Worker, sender: &Sender) {
+    pub(super) fn end(&mut self, worker: &Rc<Worker>, sender: &Sender) {
         for group in self.groups.drain(..) {
             self.bytes.fetch_add(group.bytes.len(), Relaxed);
-            worker.tasks.spawn(group.send(sender.clone(), Arc::clone(&self.bytes)));
+            worker.tasks.spawn(group.send(Rc::clone(worker), sender.clone(), Arc::clone(&self.bytes)));
         }
     }
 }
 
 impl Group {
-    async fn send(mut self, sender: Sender, held_bytes: Arc<AtomicUsize>) {
-        let (is_confirmed, mut start) = (are_confirmed(&mut self.waits).await, 0);
+    async fn send(mut self, worker: Rc<Worker>, sender: Sender, held_bytes: Arc<AtomicUsize>) {
+        let (is_confirmed, mut start) = (are_confirmed(&worker, &mut self.waits).await, 0);
         held_bytes.fetch_sub(self.bytes.len(), Relaxed);
         for (id, end) in self.ends {
             let answer = &self.bytes[std::mem::replace(&mut start, end)..end];
@@ -76,6 +77,6 @@ impl Group {
 }
 
 /// Whether all that an answer `waits` for arrives in time.
-pub(super) async fn are_confirmed(waits: &mut Waits) -> bool {
-    tokio::time::timeout(REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task))).await.unwrap_or(false)
+pub(in crate::routing) async fn are_confirmed(worker: &Worker, waits: &mut Waits) -> bool {
+    patience::await_in_time(&worker.state.cluster, poll_fn(|task| waits.poll(task))).await.unwrap_or(false)
 }

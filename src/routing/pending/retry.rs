@@ -32,6 +32,9 @@ use std::task::{Context, Poll, Waker};
 /// The client's reply to a request that was refused as [`Refusal::NotUnderstood`].
 const UNREADABLE: &[u8] = b"-ERR the node that serves these keys cannot read the request\r\n";
 
+/// The reply to a request whose client has hung up. It must not count as a failure of the cluster.
+const ABANDONED: &[u8] = b"-ERR the request has not run, as its client has hung up\r\n";
+
 /// What to do after a part got no answer.
 pub(super) enum Recovery {
     /// Send it again: it has not run, or changes nothing.
@@ -160,6 +163,9 @@ impl PendingRequest<'_> {
                     return self.unknown(part, Cause::Unserved);
                 }
                 self.note_failure(Failure::Unserved);
+                if self.is_given_up(part) && cluster.has_lease() {
+                    return self.fail(part, ABANDONED);
+                }
                 return self.fail(part, &unserved_error(worker, &part.target.partitions()));
             }
             let newer = cluster.newer(seen);

@@ -61,8 +61,6 @@ pub struct ReplicationStream {
     required: AtomicU64,
     /// Whether a link to the node has been opened.
     is_connected: AtomicBool,
-    /// How often the sending task has run its periodic check: see [`ReplicationStream::note_turn`].
-    turns: AtomicU64,
     lost: AtomicBool,
     /// The tasks that wait for an acknowledgement, each with the position that it needs.
     waiters: Mutex<Vec<(u64, Waker)>>,
@@ -197,7 +195,6 @@ impl ReplicationStream {
             kept: AtomicU64::new(0),
             required: AtomicU64::new(0),
             is_connected: AtomicBool::new(false),
-            turns: AtomicU64::new(0),
             lost: AtomicBool::new(false),
             waiters: Mutex::default(),
             sender: AtomicWaker::new(),
@@ -388,17 +385,6 @@ impl ReplicationStream {
         let end = self.end();
         queue.staging_bytes -= bytes;
         queue.large.push_back((end, bytes));
-    }
-
-    /// Records that the sending task has run. It runs regularly while records are unacknowledged, so a count that
-    /// stands still shows that its worker is blocked, and not the replica.
-    pub(crate) fn note_turn(&self) {
-        self.turns.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// How often [`ReplicationStream::note_turn`] was called.
-    pub(crate) fn turns(&self) -> u64 {
-        self.turns.load(Ordering::Relaxed)
     }
 
     /// The number of unacknowledged records.

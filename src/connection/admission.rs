@@ -1,0 +1,163 @@
+//! Admission control: in a cluster, a pipeline waits while its worker has too much work unanswered (`admission/window.rs`).
+//!
+//! Forwarding a request costs less than running it, so a node could take in far more than the others finish. That backlog would lie in
+//! the links, ahead of replication. Here it lies in the connections, which read no further, so that TCP holds their clients back.
+//!
+//! While clients time out, the newest input goes first (Maurer, "Fail at Scale", 2015). In the order of arrival, each would get its
+//! turn just before its client gives up.
+
+mod window;
+
+use super::{Connection, abandoned};
+use crate::state::clients::ClientShared;
+use crate::worker::Worker;
+use crate::worker::tasks::spawn_local;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use window::{Ticket, Window};
+
+/// The length of the window's periods, in ns. It grows with the length of leases, as round trips do.
+const PERIOD_NS: u64 = 250_000_000;
+/// While the newest go first, one in so many turns is the oldest's, so that a patient client gets one.
+const TURNS_PER_OLDEST: u32 = 16;
+
+/// Where a connection's input stands.
+#[derive(Default)]
+pub(super) enum Entry {
+    #[default]
+    None,
+    /// It has this weight, and has to wait.
+    Wanted(u32),
+    Admitted(Rc<Admission>, Ticket),
+}
+
+/// A worker's window, and the connections that wait for room in it.
+pub(super) struct Admission {
+    worker: Rc<Worker>,
+    window: RefCell<Window>,
+    line: RefCell<VecDeque<Waiter>>,
+    turns: Cell<u32>,
+    /// Whether [`Admission::sweep`] runs.
+    is_swept: Cell<bool>,
+}
+
+struct Waiter {
+    weight: u32,
+    since_ns: u64,
+    /// Its client, if the input may be dropped once that has timed out.
+    client: Option<Arc<ClientShared>>,
+    admitted: oneshot::Sender<Ticket>,
+}
+
+impl Admission {
+    pub(super) fn new(worker: Rc<Worker>) -> Rc<Admission> {
+        let (window, line, turns, is_swept) = Default::default();
+        Rc::new(Admission { worker, window, line, turns, is_swept })
+    }
+
+    fn advance(&self) {
+        let cluster = &self.worker.state.cluster;
+        self.window.borrow_mut().advance(cluster.now_ns(), cluster.stretched_ns(PERIOD_NS));
+    }
+
+    /// Admits those that wait, as far as there is room.
+    fn let_in(&self) {
+        let (window, line) = (&mut *self.window.borrow_mut(), &mut *self.line.borrow_mut());
+        while !line.is_empty() && window.has_room() {
+            self.turns.set((self.turns.get() + 1) % TURNS_PER_OLDEST);
+            let next = if window.is_shedding() && self.turns.get() != 0 {
+                line.pop_back()
+            } else {
+                line.pop_front()
+            };
+            if let Some(waiter) = next.filter(|waiter| !self.has_timed_out(waiter, window))
+                && let Err(ticket) = waiter.admitted.send(window.admit(waiter.weight))
+            {
+                window.finish(ticket);
+            }
+        }
+    }
+
+    fn has_timed_out(&self, waiter: &Waiter, window: &mut Window) -> bool {
+        let waited = Duration::from_nanos(self.worker.state.cluster.now_ns() - waiter.since_ns);
+        let has_timed_out = waited >= abandoned::CHECK_INTERVAL
+            && waiter.client.as_ref().is_some_and(|client| abandoned::check(&self.worker, client));
+        if has_timed_out {
+            window.note_timeout();
+        }
+        has_timed_out
+    }
+
+    /// Keeps the line moving while nothing is finished, and frees the connections of clients that have timed out.
+    async fn sweep(self: Rc<Self>) {
+        while !self.line.borrow().is_empty() {
+            tokio::time::sleep(abandoned::CHECK_INTERVAL).await;
+            self.advance();
+            let is_gone = |waiter: &mut Waiter| self.has_timed_out(waiter, &mut self.window.borrow_mut());
+            while self.line.borrow_mut().pop_front_if(is_gone).is_some() {}
+            self.let_in();
+        }
+        self.is_swept.set(false);
+    }
+}
+
+impl Connection {
+    /// Whether its input may run now, after `read` new bytes. The input is `lent` by its batch, or else its own.
+    #[inline]
+    pub(super) fn try_enter(&mut self, admission: &Rc<Admission>, lent: &[u8], read: usize) -> bool {
+        // Nothing runs before a long request is complete.
+        if !self.worker.state.cluster.is_on() || (lent.is_empty() && self.codec.missing() > read) {
+            return true;
+        }
+        let input = if lent.is_empty() { &self.input } else { lent };
+        let Some(weight) = window::weigh(&input[input.len().saturating_sub(read)..], input.len()) else {
+            return true;
+        };
+        admission.advance();
+        let window = &mut *admission.window.borrow_mut();
+        let has_room = window.has_room() && admission.line.borrow().is_empty();
+        self.entry = if has_room {
+            Entry::Admitted(Rc::clone(admission), window.admit(weight))
+        } else {
+            Entry::Wanted(weight)
+        };
+        has_room
+    }
+
+    /// Waits until input of this `weight` may run, or its client has given up.
+    pub(super) async fn enter(&mut self, admission: &Rc<Admission>, weight: u32) {
+        let cluster = &self.worker.state.cluster;
+        cluster.busy.delayed.fetch_add(1, Ordering::Relaxed);
+        let (admitted, ticket) = oneshot::channel();
+        let client = self.expects_replies().then(|| Arc::clone(&self.client.shared));
+        admission.line.borrow_mut().push_back(Waiter {
+            weight,
+            since_ns: cluster.now_ns(),
+            client,
+            admitted,
+        });
+        admission.let_in();
+        if !admission.is_swept.replace(true) {
+            spawn_local(Rc::clone(admission).sweep());
+        }
+        self.entry = ticket.await.map_or(Entry::None, |ticket| Entry::Admitted(Rc::clone(admission), ticket));
+        if self.client.shared.has_given_up() {
+            self.kill();
+        }
+    }
+
+    /// Makes room for others, as its input is answered or waits for something else than workers.
+    #[inline]
+    pub(super) fn return_ticket(&mut self) {
+        if let Entry::Admitted(admission, ticket) = &self.entry {
+            admission.window.borrow_mut().finish(*ticket);
+            admission.let_in();
+            self.entry = Entry::None;
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! How much work a worker may have unanswered: about as much as it has finished in the last period. Pure.
+//!
+//! By Little's law, requests then take about one period however many clients send them. While they take less, the window grows.
+//! Work counts for two periods at most, so requests that wait for a missing node cannot hold up the others for long.
+
+/// The least size of the window, in the units of [`weigh`]: some 4,000 small writes. While clients time out, it is an eighth of that.
+const MIN_SIZE: u64 = 32 << 10;
+/// Lighter input is never held back. It has a few requests, so the number of connections bounds it.
+const MIN_WEIGHT: usize = 32;
+/// One connection does not fill the window.
+const MAX_WEIGHT: usize = 8 << 10;
+/// Copying so many bytes costs about as much as a line does.
+const BYTES_PER_LINE: usize = 128;
+/// For how many periods the window stays small after a client has timed out.
+const SHEDDING_PERIODS: u32 = 16;
+
+/// Estimates the work in `len` bytes of input by the lines in its `latest` ones. `None` if it is negligible.
+#[inline]
+pub(super) fn weigh(latest: &[u8], len: usize) -> Option<u32> {
+    if len < 2 * BYTES_PER_LINE {
+        return None;
+    }
+    let is_binary = latest.first() == Some(&shoal_protocol::memcache::binary::MAGIC);
+    let lines = if is_binary { latest.len() / 16 } else { memchr::memchr_iter(b'\n', latest).count() };
+    let weight = lines + len / BYTES_PER_LINE;
+    (weight >= MIN_WEIGHT).then_some(weight.min(MAX_WEIGHT) as u32)
+}
+
+/// Work that has been admitted.
+#[derive(Clone, Copy)]
+pub(crate) struct Ticket {
+    weight: u32,
+    period: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Window {
+    /// The number of the present period, and when it began.
+    period: u32,
+    began_ns: u64,
+    /// The unanswered work that was admitted in this period and in the last, and the work that was finished in them.
+    open: [u64; 2],
+    finished: [u64; 2],
+    /// For how many further periods it [sheds](Window::is_shedding).
+    shedding: u32,
+}
+
+impl Window {
+    /// Begins a new period if the present one has lasted `period_ns`.
+    pub(super) fn advance(&mut self, now_ns: u64, period_ns: u64) {
+        if now_ns.saturating_sub(self.began_ns) >= period_ns {
+            self.period = self.period.wrapping_add(1);
+            self.began_ns = now_ns;
+            self.open = [0, self.open[0]];
+            self.finished = [0, self.finished[0]];
+            self.shedding = self.shedding.saturating_sub(1);
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        let finished = self.finished[0].max(self.finished[1]);
+        let size = if self.is_shedding() { (finished / 2).max(MIN_SIZE / 8) } else { finished.max(MIN_SIZE) };
+        self.open[0] + self.open[1] < size
+    }
+
+    pub(super) fn admit(&mut self, weight: u32) -> Ticket {
+        self.open[0] += u64::from(weight);
+        Ticket { weight, period: self.period }
+    }
+
+    pub(super) fn finish(&mut self, ticket: Ticket) {
+        self.finished[0] += u64::from(ticket.weight);
+        if let Some(open) = self.open.get_mut(self.period.wrapping_sub(ticket.period) as usize) {
+            *open -= u64::from(ticket.weight);
+        }
+    }
+
+    /// Records that a client has timed out.
+    pub(super) fn note_timeout(&mut self) {
+        self.shedding = SHEDDING_PERIODS;
+    }
+
+    /// Whether clients have timed out lately.
+    pub(super) fn is_shedding(&self) -> bool {
+        self.shedding > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fill(window: &mut Window) -> Vec<Ticket> {
+        std::iter::from_fn(|| window.has_room().then(|| window.admit(1024))).collect()
+    }
+
+    #[test]
+    fn it_grows_with_what_is_finished_and_forgets_what_is_stuck() {
+        let mut window = Window::default();
+        for size in [32, 32, 64, 128] {
+            let tickets = fill(&mut window);
+            assert_eq!(tickets.len(), size);
+            tickets.into_iter().for_each(|ticket| window.finish(ticket));
+        }
+        window.note_timeout();
+        let stuck = fill(&mut window);
+        assert_eq!(stuck.len(), 128);
+        window.advance(10, 10);
+        assert!(!window.has_room());
+        window.advance(20, 10);
+        assert_eq!(fill(&mut window).len(), 4);
+        window.finish(stuck[0]);
+        assert!(!window.has_room(), "it has stopped counting already");
+    }
+
+    #[test]
+    fn only_pipelines_and_long_values_have_weight() {
+        let set = |len: usize| format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{}\r\n", "x".repeat(len));
+        let weights =
+            [set(2000), set(1).repeat(100), set(10 << 20)].map(|input| weigh(input.as_bytes(), input.len()));
+        assert_eq!(weights, [None, Some(721), Some(8192)]);
+    }
+}
