@@ -8,7 +8,7 @@
 //! Invariant: a parked connection [is joined](super::Connection::is_joined), so its task leaves it alone.
 
 use super::{Connection, MAX_IDLE_BUFFER_BYTES, Shared};
-use crate::engine::client::Ending;
+use crate::engine::client::{Ending, Login};
 use crate::engine::place::forwarded;
 use crate::routing::flight::Flight;
 use crate::state::cluster::Cluster;
@@ -219,6 +219,7 @@ impl Connection {
             && !self.was_parked
             && !self.waits()
             && client.ending != Ending::Now
+            && client.login != Login::Provisional
             && !client.is_closing()
             && client.pipeline.proxied.is_none()
             && client.request.other_clients.is_none()

@@ -7,7 +7,6 @@ use super::prefetch::Ahead;
 use super::run_memcache::Reader;
 use super::{run_memcache, run_resp};
 use crate::engine::admit::users;
-use crate::engine::client::Login;
 use crate::engine::context::{Flow, RequestContext};
 use shoal_protocol::resp::RequestParser;
 
@@ -127,16 +126,10 @@ impl Codec {
         if !users::admit(context) {
             return (0, Turn::Reserved);
         }
-        let (consumed, turn) = match self {
+        match self {
             Codec::Resp(parser) => run_resp::run(context, parser, ahead),
             Codec::Memcache(reader) => run_memcache::run(context, reader, ahead),
-        };
-        // A connection that is done may be parked, which would send these requests before its session is confirmed.
-        let client = &*context.client;
-        if client.login == Login::Provisional && turn == Turn::Done && !client.pipeline.forwarded.is_empty() {
-            return (consumed, Turn::Again);
         }
-        (consumed, turn)
     }
 }
 

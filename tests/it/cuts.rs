@@ -73,6 +73,34 @@ mod long {
         }
     }
 
+    /// How many connections the namespace of `node` has tried to open.
+    fn attempts(node: &shoal_testkit::Server) -> u64 {
+        let counts = std::fs::read_to_string(format!("/proc/{}/net/snmp", node.pid())).expect("it runs");
+        let tcp = Vec::from_iter(counts.lines().filter(|line| line.starts_with("Tcp:")));
+        let mut fields = tcp[0].split(' ').zip(tcp[1].split(' '));
+        fields
+            .find(|(name, _)| *name == "ActiveOpens")
+            .and_then(|(_, count)| count.parse().ok())
+            .expect("a count")
+    }
+
+    /// Each link of a node that was cut off tried to connect every 50 ms, directly and through each relay.
+    #[test]
+    fn a_silent_network_is_not_flooded() {
+        let Some(network) = Network::new() else {
+            return shoal_testkit::skip("this user may not make network namespaces");
+        };
+        let cluster = cluster(&network);
+        let (before, began) = (attempts(&cluster.nodes[0]), std::time::Instant::now());
+        let cuts = [(0, 1), (0, 2), (1, 0), (2, 0)];
+        cuts.iter().for_each(|(from, to)| network.cut(*from, *to));
+        eventually("it notices", || cluster.logs().contains("this node is cut off"));
+        let made = attempts(&cluster.nodes[0]) - before;
+        assert!(made < 80 + 10 * began.elapsed().as_secs(), "{made} attempts in {:?}", began.elapsed());
+        cuts.iter().for_each(|(from, to)| network.heal(*from, *to));
+        cluster.settle(NODES);
+    }
+
     /// Links ended a second after the network between two nodes was cut. Requests that cannot be repeated failed, and copies
     /// were given up and made anew.
     #[test]

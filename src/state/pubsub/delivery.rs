@@ -174,3 +174,35 @@ impl State {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::cluster::awaited::spare_number;
+    use crate::state::pubsub::Kind;
+
+    /// A new primary sent a held notice of a process that had been replaced. It waited for a release, and so did all later ones.
+    #[test]
+    fn only_the_notices_of_a_running_process_are_held() {
+        let (former, present) = (1 << 60, 1 << 61);
+        let state = State::new(Default::default(), 1, Default::default());
+        let subscriber = state.clients.add(String::new(), String::new(), 0);
+        state.pubsub.subscribe(Kind::Channel, b"news", &subscriber);
+        state.audience.own.process.store(present, Ordering::Release);
+        state.audience.own.open();
+        state.audience.own.note_restart(former);
+        let publisher = Publisher { node: state.cluster.me(), client: 7, generation: 0 };
+        for process in [present, former] {
+            let messages = vec![Message::published(Kind::Channel, b"news", b"text")];
+            state.deliver_notice(&Notice {
+                publisher: Some(publisher),
+                hold: Some(spare_number(process)),
+                messages,
+                ..Notice::default()
+            });
+        }
+        assert_eq!(subscriber.pushes_sent(), 1);
+        state.deliver_steps(publisher, &[]);
+        assert_eq!(subscriber.pushes_sent(), 2);
+    }
+}

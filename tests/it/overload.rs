@@ -1,0 +1,134 @@
+//! Too much work, or one slow command, makes clients wait and costs no copies.
+
+use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::{eventually, patiently, raw, text};
+use crate::scripts::pipeline;
+use shoal_testkit::Server;
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
+use shoal_testkit::throttle::Throttle;
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+fn figure(node: &Server, name: &str) -> u64 {
+    let info = text(&patiently(&mut node.connect(), "INFO cluster"));
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("a field")
+}
+
+fn assert_whole(cluster: &Cluster) {
+    let logs = cluster.logs();
+    if logs.contains("marked down")
+        || cluster.nodes.iter().any(|node| figure(node, "shoal_replicas_cut_off") > 0)
+    {
+        disturbed(logs);
+    }
+}
+
+/// Holds up the only worker of a node for so many `seconds`, while clients of all nodes write.
+fn outlast_a_slow_command(seconds: u32) {
+    let cluster = Cluster::start_with(3, &["--workers", "1"]);
+    let keys = Vec::from_iter((0..30).map(|n| format!("INCR k{n}")));
+    let mut clients = Vec::from_iter(cluster.nodes.iter().map(Server::connect));
+    // Its own writes are unacknowledged while it sleeps.
+    let slow = format!("INCR {}\r\nDEBUG SLEEP {seconds}\r\n", key_at(&cluster.nodes[1], "own"));
+    let mut sleeper = cluster.nodes[1].connect();
+    sleeper.send_raw(slow.as_bytes()).expect("sent");
+    clients
+        .iter_mut()
+        .for_each(|client| client.send_raw((keys.join("\r\n") + "\r\n").as_bytes()).expect("sent"));
+    for client in &mut clients {
+        for _ in &keys {
+            let reply = client.recv_within(Duration::from_secs(60)).expect("it stays open").expect("a reply");
+            if reply.is_error() {
+                disturbed(reply);
+            }
+        }
+    }
+    assert_whole(&cluster);
+    assert_eq!(pipeline(&mut clients[1], &keys), [":4"; 30]);
+    assert!(cluster.logs().contains("a worker has been busy"), "{}", cluster.logs());
+}
+
+/// A command of two seconds cost its node's copies, and those of its replicas.
+#[test]
+fn a_slow_command_costs_no_copies() {
+    repeat_if_stalled(|| outlast_a_slow_command(3));
+}
+
+#[test]
+fn waiting_input_is_dropped_only_if_its_client_has_timed_out() {
+    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "10000"]);
+    let (node, stuck) = (&cluster.nodes[0], key_at(&cluster.nodes[2], "stuck"));
+    eventually("leases are long", || figure(node, "shoal_lease_time_ms") == 10_000);
+    let send = |requests: String| {
+        let mut socket = raw(node.resp_addr());
+        socket.write_all(requests.as_bytes()).expect("sent");
+        socket
+    };
+    signal(&cluster.nodes[2], "STOP");
+    let _filling = Vec::from_iter((0..30).map(|_| send(format!("INCR {stuck}\r\n").repeat(1200))));
+    eventually("the window is full", || figure(node, "shoal_overload_waits") > 0);
+    drop(send("SET hasty 1\r\n".repeat(100)));
+    let silent = send(format!("CLIENT REPLY OFF\r\n{}", "INCR silent\r\n".repeat(100)));
+    let mut impatient = node.connect();
+    impatient.send_raw("INCR late\r\n".repeat(100).as_bytes()).expect("sent");
+    assert!(impatient.recv_within(Duration::from_millis(500)).expect("it stays open").is_none());
+    drop((impatient, silent));
+    signal(&cluster.nodes[2], "CONT");
+    let mut client = node.connect();
+    let counts = ["INCRBY hasty 0", "INCRBY silent 0", &format!("INCRBY {stuck} 0"), "EXISTS late"];
+    eventually("the others have run", || pipeline(&mut client, counts) == [":1", ":100", ":36000", ":0"]);
+    eventually("it is counted", || figure(node, "shoal_abandoned_connections") == 1);
+}
+
+mod long {
+    use super::*;
+
+    /// After ten seconds, links ended and writes got UNKNOWN.
+    #[test]
+    fn nor_does_a_command_that_outlasts_the_deadline_of_requests() {
+        repeat_if_stalled(|| outlast_a_slow_command(13));
+    }
+
+    /// Sends pipelines until `end`, and connects anew whenever one is late. Returns how many were answered, or an error reply.
+    fn keep_retrying(node: &Server, end: Instant) -> Result<usize, String> {
+        const DEPTH: usize = 1000;
+        let requests = String::from_iter((0..DEPTH).map(|n| format!("HSET user:{n} seen 1\r\n")));
+        let mut answered = 0;
+        'connecting: while Instant::now() < end {
+            let mut client = node.connect();
+            while Instant::now() < end {
+                client.send_raw(requests.as_bytes()).map_err(|error| error.to_string())?;
+                for _ in 0..DEPTH {
+                    match client.recv_within(Duration::from_secs(1)).map_err(|error| error.to_string())? {
+                        Some(reply) if reply.is_error() => return Err(reply.to_string()),
+                        Some(_) => {}
+                        None => continue 'connecting,
+                    }
+                }
+                answered += 1;
+            }
+        }
+        Ok(answered)
+    }
+
+    /// Replicas were cut off about once a second.
+    #[test]
+    fn throttled_nodes_keep_their_copies_under_clients_that_retry() {
+        let seconds =
+            std::env::var("SHOAL_OVERLOAD_SECONDS").map_or(15, |text| text.parse().expect("a number"));
+        repeat_if_stalled(|| {
+            let cluster = Cluster::start_with(3, &["--workers", "1"]);
+            let throttle = Throttle::start(cluster.nodes.iter().map(Server::pid).collect(), 0.2);
+            let end = Instant::now() + Duration::from_secs(seconds);
+            let answered: Result<usize, String> = std::thread::scope(|scope| {
+                let nodes = cluster.nodes.iter().cycle().take(300);
+                let clients = Vec::from_iter(nodes.map(|node| scope.spawn(move || keep_retrying(node, end))));
+                clients.into_iter().map(|client| client.join().expect("it ends")).sum()
+            });
+            drop(throttle);
+            assert_whole(&cluster);
+            assert!(answered.unwrap_or_else(|error| disturbed(error)) > 0);
+            assert!(figure(&cluster.nodes[0], "shoal_overload_waits") > 0, "it was no overload");
+        });
+    }
+}
