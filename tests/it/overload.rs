@@ -56,9 +56,9 @@ fn a_slow_command_costs_no_copies() {
 
 #[test]
 fn waiting_input_is_dropped_only_if_its_client_has_timed_out() {
-    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "10000"]);
+    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
     let (node, stuck) = (&cluster.nodes[0], key_at(&cluster.nodes[2], "stuck"));
-    eventually("leases are long", || figure(node, "shoal_lease_time_ms") == 10_000);
+    eventually("leases are long", || figure(node, "shoal_lease_time_ms") == 5000);
     let send = |requests: String| {
         let mut socket = raw(node.resp_addr());
         socket.write_all(requests.as_bytes()).expect("sent");
