@@ -80,14 +80,14 @@ pub(crate) const COMMANDS: &[Command] = &[command("cache", -2, Group::Server, co
 
 /// CACHE SET name [setting=value ...]
 fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    shared_settings::must_be_known(cx.state)?;
+    shared_settings::must_be_changeable(cx)?;
     let _changing = cx.state.caches.changing.lock();
     store(cx, &after_set(cx.state, args).map_err(refusal)?)
 }
 
 /// CACHE DROP name
 fn drop_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    shared_settings::must_be_known(cx.state)?;
+    shared_settings::must_be_changeable(cx)?;
     let cache = find(cx.state, &args[2])?;
     // In a cluster, all nodes have removed its keys by now.
     if !cx.state.cluster.is_on() {

@@ -66,6 +66,11 @@ fn begin_anew(config: &Config, path: &Path) -> Result<(), Error> {
         aside::put_in_place(path, &kept).map_err(|source| Error::Write { path: kept, source })?;
     }
     if !start::has_files(config) {
+        if origin::note_path(config).exists() {
+            tracing::warn!(
+                "this node has been a member of a cluster, but has neither metadata nor keys: it starts as a new one"
+            );
+        }
         origin::forget(config).map_err(Error::Conflict)?;
     }
     Ok(())

@@ -47,6 +47,8 @@ pub(super) async fn run(worker: Rc<Worker>, host: Arc<Host>) {
         state.declared.set_applying(false);
     }
     await_present_settings(state).await;
+    // An edit may remove a password, which ends only sessions that are still provisional.
+    state.check_sessions();
     let mut pending = match Record::of(&cluster.map(), cluster.me()) {
         Some(record) => since(state, record),
         None if is_returning => {

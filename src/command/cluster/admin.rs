@@ -279,6 +279,7 @@ fn propose(cx: &mut Cx, args: Args, change: Change) -> Result<(), CmdError> {
 
 /// [`propose`] with a `reply` for the client once the change is applied.
 fn propose_saying(cx: &mut Cx, args: Args, change: Change, reply: String) -> Result<(), CmdError> {
+    crate::engine::admit::users::may_change_cluster(cx.state, cx.client)?;
     let answer = defer(cx, args)?;
     submit(&cx.state.cluster, change, |done| answer(done.map(|()| reply)));
     Ok(())

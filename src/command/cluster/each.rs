@@ -2,11 +2,11 @@
 
 use super::view::View;
 use crate::command::server::persistence;
-use crate::engine::admit::permission;
+use crate::engine::admit::{permission, users};
 use crate::engine::client::job::{BackgroundJob, Survey};
 use crate::engine::error::CmdError;
 use crate::engine::table::Row;
-use crate::engine::table::command::Cx;
+use crate::engine::table::command::{Cx, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, rename};
 use crate::ordered::ColdSort;
@@ -19,6 +19,10 @@ pub(super) fn each(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let row = table::find(request.as_args())?;
     permission::admit_waiting(cx.state, cx.client, row, request.as_args())?;
     check(row, request.as_args())?;
+    // The nodes run it without knowing how the client has logged in, and CONFIG GET has secrets.
+    if row.command.flags.has(flag::ADMIN) {
+        users::may_change(cx.client)?;
+    }
     survey(cx, args, Survey::Command(request))
 }
 

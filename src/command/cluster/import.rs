@@ -47,7 +47,7 @@ pub(super) fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         Some((String::from_utf8_lossy(&args[1]).into_owned(), port))
     };
-    crate::command::server::shared_settings::must_be_known(cx.state)?;
+    crate::command::server::shared_settings::must_be_changeable(cx)?;
     let waiter = if may_wait {
         blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
         cx.client.request.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter))

@@ -40,7 +40,7 @@ pub(super) fn region(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
                 return Err(CmdError::new("ERR a region has a prefix, not a pattern: leave out the *"));
             }
             map(cx)?;
-            crate::command::server::shared_settings::must_be_known(cx.state)?;
+            crate::command::server::shared_settings::must_be_changeable(cx)?;
             let done = done(cx, args, |(), out| out.ok())?;
             if is("add") { Order::Add(db, prefix, done) } else { Order::Remove(db, prefix, done) }
         }

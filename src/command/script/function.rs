@@ -404,7 +404,7 @@ fn confirm(state: &State, libraries: &Option<Libraries>, name: &str, code: Optio
 
 /// FUNCTION LOAD [REPLACE] function-code
 fn function_load(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    shared_settings::must_be_known(cx.state)?;
+    shared_settings::must_be_changeable(cx)?;
     let mut replace = false;
     for option in args.from(2).first(args.len() - 3) {
         if !option.eq_ignore_ascii_case(b"replace") {
@@ -451,7 +451,7 @@ fn fits(cx: &Cx, bytes: usize) -> Result<(), CmdError> {
 
 /// FUNCTION DELETE library-name
 fn function_delete(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    shared_settings::must_be_known(cx.state)?;
+    shared_settings::must_be_changeable(cx)?;
     let state = cx.state;
     let mut libraries = state.scripts.functions();
     let name = std::str::from_utf8(&args[2]).unwrap_or_default();
@@ -472,7 +472,7 @@ fn function_delete(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// FUNCTION FLUSH [ASYNC|SYNC]
 fn function_flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    shared_settings::must_be_known(cx.state)?;
+    shared_settings::must_be_changeable(cx)?;
     let known = |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
     if args.len() > 3 {
         return Err(crate::engine::error::bad_subcommand("FUNCTION", &args[1]));
@@ -550,7 +550,7 @@ fn function_dump(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]
 fn function_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    shared_settings::must_be_known(cx.state)?;
+    shared_settings::must_be_changeable(cx)?;
     if args.len() > 4 {
         return Err(crate::engine::error::bad_subcommand("FUNCTION", &args[1]));
     }

@@ -95,6 +95,10 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         (2..args.len()).step_by(2).map(|at| (&args[at], &args[at + 1])).collect();
     if shared_settings::are_shared(&pairs) {
         shared_settings::must_be_known(cx.state)?;
+        // Longer leases are the remedy for nodes that get none.
+        if pairs.len() > 1 || given_value(args, id::CLUSTER_LEASE_TIME).is_none() {
+            users::may_change_cluster(cx.state, cx.client)?;
+        }
     }
     if given_value(args, id::REQUIREPASS).is_some() {
         users::may_change(cx.client)?;

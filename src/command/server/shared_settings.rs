@@ -64,6 +64,12 @@ pub fn must_be_known(state: &State) -> Result<(), CmdError> {
     if state.cluster.is_learning() { Err(error::LEARNING) } else { Ok(()) }
 }
 
+/// [`must_be_known`] for a client, whose password may be outdated.
+pub(crate) fn must_be_changeable(cx: &Cx) -> Result<(), CmdError> {
+    must_be_known(cx.state)?;
+    crate::engine::admit::users::may_change_cluster(cx.state, cx.client)
+}
+
 /// Must be called before a shared setting is read for a client.
 pub(crate) fn must_be_readable(state: &State) -> Result<(), CmdError> {
     if state.cluster.knows_settings() { Ok(()) } else { Err(error::LEARNING) }

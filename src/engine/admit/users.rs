@@ -31,7 +31,8 @@ fn decide(state: &State, client: &mut Client) -> bool {
         client.ending = Ending::Now;
         return false;
     }
-    if users == Users::Awaited {
+    // Proxy mode needs no lease.
+    if users == Users::Awaited && (client.needs_login() || !state.upstreams.is_proxied(client.db)) {
         return false;
     }
     client.login = if users == Users::Current { Login::Confirmed } else { Login::Provisional };
@@ -75,6 +76,15 @@ pub(crate) fn begin(state: &State, client: &mut Client) {
 /// Must be called before `client` changes a user. The change would outlast a session that turns out to have an old password.
 pub(crate) fn may_change(client: &Client) -> Result<(), CmdError> {
     if client.login == Login::Provisional { Err(UNKNOWN_USERS) } else { Ok(()) }
+}
+
+/// [`may_change`] for anything else that other nodes share or have. A node that loads or stops is well enough informed for that.
+pub(crate) fn may_change_cluster(state: &State, client: &Client) -> Result<(), CmdError> {
+    if client.login == Login::Provisional && state.users() != Users::Recent {
+        Err(UNKNOWN_USERS)
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether `client` may read secrets. A provisional session must have given a password that was once the cluster's.

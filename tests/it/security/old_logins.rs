@@ -121,7 +121,13 @@ mod long {
         let mut stranger = cluster.nodes[2].connect();
         let directives = says(&mut stranger, "CONFIG GET *");
         assert!(directives.contains("maxmemory") && !directives.contains("the-secret"));
-        assert!(says(&mut stranger, "ACL SETUSER back-door on nopass +@all").starts_with('-'));
+        for line in [
+            "ACL SETUSER back-door on nopass +@all",
+            "CLUSTER EACH CONFIG GET cluster-secret",
+            "FUNCTION FLUSH",
+        ] {
+            assert!(says(&mut stranger, line).starts_with('-'), "{line}");
+        }
         send(&mut stranger, "SET forbidden v");
         cluster.nodes[..2].iter().for_each(|node| signal(node, "CONT"));
         assert!(stranger.closes());
