@@ -4,46 +4,73 @@
 //! Only whole requests are dropped, and only with all that follow them.
 
 use super::Connection;
+use super::socket::Stream;
 use crate::engine::client::ReplyMode;
 use crate::engine::place::forwarded::{Form, Part, Target};
+use crate::routing;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::worker::Worker;
-use crate::{os, routing};
+use crate::worker::codec::Codec;
 use memchr::memmem;
+use shoal_protocol::memcache::binary;
+use std::cell::RefCell;
+use std::future::{pending, poll_fn};
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::time::sleep;
 
-/// A client that hangs up sooner after its last request has not waited for the reply.
+/// A client that hangs up sooner has not waited for its reply.
 const MIN_WAIT: Duration = Duration::from_millis(50);
-/// Requests are dropped only after they have waited for this long, and their clients are looked at this often.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_SEARCHED_BYTES: usize = 128 << 10;
 
-/// Whether `client` has timed out. If so, none of its requests begins any more.
-pub(super) fn check(worker: &Worker, client: &ClientShared) -> bool {
-    if !client.has_given_up() && os::has_hung_up_unanswered(client.fd(), MIN_WAIT) {
-        client.set_flag(client_flag::GAVE_UP, true);
-        worker.state.cluster.busy.abandoned.fetch_add(1, Ordering::Relaxed);
+/// Ready if `client` waits in silence and then hangs up. From then on, none of its requests begins. `poll_end` is [`Stream::poll_end`].
+async fn times_out(
+    worker: &Worker,
+    client: &ClientShared,
+    poll_end: impl Fn(&mut Context<'_>) -> Poll<bool>,
+) {
+    sleep(MIN_WAIT).await;
+    let waits = poll_fn(|task| Poll::Ready(poll_end(task).is_pending())).await && !client.has_hung_up();
+    if !(waits && poll_fn(poll_end).await && client.has_hung_up()) {
+        return pending().await;
     }
-    client.has_given_up()
+    client.set_flag(client_flag::GAVE_UP, true);
+    worker.state.cluster.busy.abandoned.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Withdraws the forwarded request of `client` once that has timed out; never returns.
-pub(super) async fn withdraw(worker: &Worker, client: &ClientShared) {
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        if check(worker, client) {
-            routing::abandon(worker, client);
-            return std::future::pending().await;
-        }
-    }
+pub(super) async fn withdraw(worker: &Worker, client: &ClientShared, stream: &RefCell<&mut Stream>) {
+    times_out(worker, client, |task| stream.borrow().poll_end(task)).await;
+    routing::abandon(worker, client);
+    pending().await
 }
 
 impl Connection {
+    /// Awaits the `turn` of its input. Ends the connection instead, and returns `None`, if its client times out.
+    pub(super) async fn unless_abandoned<T>(&mut self, turn: impl Future<Output = T>) -> Option<T> {
+        let may_drop = self.worker.state.cluster.is_on() && self.expects_replies();
+        tokio::select! {
+            biased;
+            done = turn => return Some(done),
+            () = times_out(&self.worker, &self.client.shared, |task| self.stream.poll_end(task)), if may_drop => {}
+        }
+        self.kill();
+        None
+    }
+
     /// Whether its client waits for the replies to its input, as far as that shows without parsing it.
-    pub(super) fn expects_replies(&self) -> bool {
-        // This finds memcached's `noreply` and CLIENT REPLY.
-        let mentions = |word: &str| memmem::find(&self.input, word.as_bytes()).is_some();
-        self.client.replies == ReplyMode::On && !mentions("reply") && !mentions("REPLY")
+    fn expects_replies(&self) -> bool {
+        let silencers: &[&str] = match &self.codec {
+            Codec::Resp(_) => &["REPLY", "reply", "Reply"],
+            Codec::Memcache(_) if self.input.first() == Some(&binary::MAGIC) => return false,
+            Codec::Memcache(_) => &[" noreply", " q ", " q\r", " q\n"],
+        };
+        // This is asked before each slow request of a pipeline, so it must not search much.
+        self.client.replies == ReplyMode::On
+            && self.input.len() <= MAX_SEARCHED_BYTES
+            && silencers.iter().all(|word| memmem::find(&self.input, word.as_bytes()).is_none())
     }
 
     /// Whether all that is unanswered is one forwarded request, which runs whole or not at all.
@@ -60,14 +87,7 @@ impl Connection {
     pub(super) async fn line_up(&mut self) {
         // Quick requests must not wait for these.
         self.return_ticket();
-        let cluster = &self.worker.state.cluster;
-        let began_ns = cluster.now_ns();
-        self.worker.wait_in_line().await;
-        if cluster.is_on()
-            && Duration::from_nanos(cluster.now_ns() - began_ns) >= CHECK_INTERVAL
-            && self.expects_replies()
-        {
-            check(&self.worker, &self.client.shared);
-        }
+        let worker = Rc::clone(&self.worker);
+        self.unless_abandoned(worker.wait_in_line()).await;
     }
 }

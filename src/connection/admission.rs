@@ -8,14 +8,12 @@
 
 mod window;
 
-use super::{Connection, abandoned};
-use crate::state::clients::ClientShared;
+use super::Connection;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -25,6 +23,7 @@ use window::{Ticket, Window};
 const PERIOD_NS: u64 = 250_000_000;
 /// While the newest go first, one in so many turns is the oldest's, so that a patient client gets one.
 const TURNS_PER_OLDEST: u32 = 16;
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where a connection's input stands.
 #[derive(Default)]
@@ -48,9 +47,6 @@ pub(super) struct Admission {
 
 struct Waiter {
     weight: u32,
-    since_ns: u64,
-    /// Its client, if the input may be dropped once that has timed out.
-    client: Option<Arc<ClientShared>>,
     admitted: oneshot::Sender<Ticket>,
 }
 
@@ -75,31 +71,18 @@ impl Admission {
             } else {
                 line.pop_front()
             };
-            if let Some(waiter) = next.filter(|waiter| !self.has_timed_out(waiter, window))
-                && let Err(ticket) = waiter.admitted.send(window.admit(waiter.weight))
-            {
-                window.finish(ticket);
+            if let Some(waiter) = next.filter(|waiter| !waiter.admitted.is_closed()) {
+                let _ = waiter.admitted.send(window.admit(waiter.weight));
             }
         }
     }
 
-    fn has_timed_out(&self, waiter: &Waiter, window: &mut Window) -> bool {
-        let waited = Duration::from_nanos(self.worker.state.cluster.now_ns() - waiter.since_ns);
-        let has_timed_out = waited >= abandoned::CHECK_INTERVAL
-            && waiter.client.as_ref().is_some_and(|client| abandoned::check(&self.worker, client));
-        if has_timed_out {
-            window.note_timeout();
-        }
-        has_timed_out
-    }
-
-    /// Keeps the line moving while nothing is finished, and frees the connections of clients that have timed out.
+    /// Keeps the line moving while nothing is finished.
     async fn sweep(self: Rc<Self>) {
         while !self.line.borrow().is_empty() {
-            tokio::time::sleep(abandoned::CHECK_INTERVAL).await;
+            tokio::time::sleep(SWEEP_INTERVAL).await;
             self.advance();
-            let is_gone = |waiter: &mut Waiter| self.has_timed_out(waiter, &mut self.window.borrow_mut());
-            while self.line.borrow_mut().pop_front_if(is_gone).is_some() {}
+            self.line.borrow_mut().retain(|waiter| !waiter.admitted.is_closed());
             self.let_in();
         }
         self.is_swept.set(false);
@@ -131,23 +114,17 @@ impl Connection {
 
     /// Waits until input of this `weight` may run, or its client has given up.
     pub(super) async fn enter(&mut self, admission: &Rc<Admission>, weight: u32) {
-        let cluster = &self.worker.state.cluster;
-        cluster.busy.delayed.fetch_add(1, Ordering::Relaxed);
+        self.worker.state.cluster.busy.delayed.fetch_add(1, Ordering::Relaxed);
         let (admitted, ticket) = oneshot::channel();
-        let client = self.expects_replies().then(|| Arc::clone(&self.client.shared));
-        admission.line.borrow_mut().push_back(Waiter {
-            weight,
-            since_ns: cluster.now_ns(),
-            client,
-            admitted,
-        });
+        admission.line.borrow_mut().push_back(Waiter { weight, admitted });
         admission.let_in();
         if !admission.is_swept.replace(true) {
             spawn_local(Rc::clone(admission).sweep());
         }
-        self.entry = ticket.await.map_or(Entry::None, |ticket| Entry::Admitted(Rc::clone(admission), ticket));
-        if self.client.shared.has_given_up() {
-            self.kill();
+        self.entry = Entry::None;
+        match self.unless_abandoned(ticket).await {
+            Some(Ok(ticket)) => self.entry = Entry::Admitted(Rc::clone(admission), ticket),
+            _ => admission.window.borrow_mut().note_timeout(),
         }
     }
 

@@ -49,8 +49,11 @@ impl Connection {
             self.client.request.grant = Default::default();
             self.return_ticket();
         }
-        if let Some(proxied) = self.client.pipeline.proxied.take() {
+        // Nor for as long as it waits for an upstream server, or for a node that is down.
+        if self.client.pipeline.proxied.is_some() || !self.worker.state.cluster.local_map().is_all_served() {
             self.return_ticket();
+        }
+        if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
         }
         let held = Duration::from_millis(std::mem::take(&mut self.held_ms).into());
@@ -284,15 +287,10 @@ impl Connection {
             noting_input(|task| stream.borrow().poll_read_ready(task).is_ready(), &mut queued_ns, answering)
                 .await;
         };
-        let withdrawing = async {
-            // A hang-up shows as input, so most waits need no timer.
-            let _ = poll_fn(|task| stream.borrow().poll_read_ready(task)).await;
-            Box::pin(abandoned::withdraw(&self.worker, &shared)).await;
-        };
         tokio::select! {
             biased;
             () = noting => {}
-            () = withdrawing, if may_withdraw => {}
+            () = abandoned::withdraw(&self.worker, &shared, &stream), if may_withdraw => {}
             () = routing::pass_on_hang_up(&self.worker, &shared), if may_search => {}
         }
         if let Some(end) = early.end(&mut self.output, answered) {

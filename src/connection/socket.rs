@@ -61,6 +61,20 @@ impl Stream {
         }
     }
 
+    /// Ready with true if the input of a TCP client seems to have ended, and with false if there is more. This reads nothing.
+    pub(super) fn poll_end(&self, task: &mut Context<'_>) -> Poll<bool> {
+        /// The most that TLS takes to say that it closes.
+        const CLOSE_NOTIFY_BYTES: usize = 31;
+        let (socket, most) = match self {
+            Stream::Tcp(stream) => (stream, 0),
+            Stream::Tls(encrypted) if !encrypted.has_read() => (encrypted.socket(), CLOSE_NOTIFY_BYTES),
+            _ => return Poll::Ready(false),
+        };
+        socket
+            .poll_peek(task, &mut ReadBuf::new(&mut [0; CLOSE_NOTIFY_BYTES + 1]))
+            .map(|peeked| peeked.unwrap_or(0) <= most)
+    }
+
     /// Ready when the socket is writable.
     pub fn poll_write_ready(&self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {

@@ -47,11 +47,6 @@ pub fn set_delivery_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// Unknown, so all requests run.
-pub fn has_hung_up_unanswered(_fd: usize, _least: Duration) -> bool {
-    false
-}
-
 /// Unknown, so only missing heartbeats show that a link is cut.
 pub fn unconfirmed_for(_: &TcpStream) -> Duration {
     Duration::ZERO

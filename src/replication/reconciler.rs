@@ -137,6 +137,8 @@ pub struct Reconciler {
     served_ns: Option<u64>,
     /// When completion records and notices were last tidied.
     tidied_ns: u64,
+    /// When [`Reconciler::look`] last ran.
+    looked_ns: u64,
     streams: VecMap<NodeId, StreamProgress>,
     /// Whether any replica was catching up at the last [`Reconciler::look`].
     is_catching_up: bool,
@@ -233,6 +235,7 @@ impl Reconciler {
             calls: 0,
             served_ns: None,
             tidied_ns: 0,
+            looked_ns: 0,
             streams: VecMap::new(),
             is_catching_up: false,
             queries: catching_up::Queries::default(),

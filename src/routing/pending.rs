@@ -117,6 +117,10 @@ impl PendingRequest<'_> {
                 }
                 None => self.resolve(part, own).await,
             });
+            // The whole part's outcome is unknown now, and each further piece might wait for a silent node.
+            if recalled.is_some() && answers[at] == UNKNOWN {
+                break;
+            }
             if self.lone_answers > before && at + 1 < parts.len() {
                 let previous = Slot { request: self.request, part, later: self.later, recalled };
                 Box::pin(resender.send_parts(

@@ -32,7 +32,7 @@ pub fn set_delivery_timeout(stream: &TcpStream, timeout: Duration) -> io::Result
 
 /// For how long the peer's machine has confirmed nothing, although it was sent something; zero if nothing is unconfirmed.
 pub fn unconfirmed_for(stream: &TcpStream) -> Duration {
-    let info = tcp_info(stream.as_raw_fd());
+    let info = tcp_info(stream);
     // While this machine has no way to the peer, data stay here although the peer has room for them. If it has no
     // room, probes ask whether that is still so.
     let is_held_back = info.tcpi_notsent_bytes > 0 && info.tcpi_snd_wnd >= info.tcpi_snd_mss;
@@ -42,31 +42,23 @@ pub fn unconfirmed_for(stream: &TcpStream) -> Duration {
 
 /// The shortest recent round trip.
 pub fn round_trip(stream: &TcpStream) -> Duration {
-    Duration::from_micros(tcp_info(stream.as_raw_fd()).tcpi_min_rtt.into())
-}
-
-/// Whether the peer of the TCP socket `fd` has got no answer to its last bytes, and has reset the connection, or closed it
-/// after waiting for at least `least`.
-pub fn has_hung_up_unanswered(fd: usize, least: Duration) -> bool {
-    const CLOSED: u8 = 7;
-    const CLOSE_WAIT: u8 = 8;
-    let Ok(fd @ 1..) = i32::try_from(fd) else { return false };
-    let info = tcp_info(fd);
-    // These fields are ages. The last acknowledgement has come with the end of the input.
-    let waited =
-        Duration::from_millis(info.tcpi_last_data_recv.saturating_sub(info.tcpi_last_ack_recv).into());
-    info.tcpi_last_data_sent >= info.tcpi_last_data_recv
-        && (info.tcpi_state == CLOSED || info.tcpi_state == CLOSE_WAIT && waited >= least)
+    Duration::from_micros(tcp_info(stream).tcpi_min_rtt.into())
 }
 
 /// What the kernel knows of the connection; zeros where it does not tell.
-fn tcp_info(fd: i32) -> libc::tcp_info {
+fn tcp_info(stream: &TcpStream) -> libc::tcp_info {
     // SAFETY: zeros are valid for this structure of integers.
     let mut info: libc::tcp_info = unsafe { mem::zeroed() };
     let mut length = mem::size_of_val(&info) as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes to `info`.
     unsafe {
-        libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length)
+        libc::getsockopt(
+            stream.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut length,
+        )
     };
     info
 }

@@ -46,8 +46,9 @@ impl Reconciler {
         if cluster.has_lease() && cluster.local_map().is_all_served() && !cluster.is_any_busy(now_ns) {
             state.hints.expire(now_ns);
         } else {
-            state.hints.prolong(now_ns);
+            state.hints.prolong(now_ns.saturating_sub(self.looked_ns));
         }
+        self.looked_ns = now_ns;
         if map.is_founded() {
             self.apply_after_leases(state, &map, now_ns);
             self.assign_deferred(state, &map, now_ns);

@@ -102,9 +102,9 @@ impl Hints {
         self.0.lock().periods.retain(|_, kept| now_ns.saturating_sub(kept.last_added_ns) < RETENTION_NS);
     }
 
-    /// Keeps all periods as if they had just got an entry.
-    pub(crate) fn prolong(&self, now_ns: u64) {
-        self.0.lock().periods.values_mut().for_each(|kept| kept.last_added_ns = now_ns);
+    /// Keeps all periods for `more_ns` longer.
+    pub(crate) fn prolong(&self, more_ns: u64) {
+        self.0.lock().periods.values_mut().for_each(|kept| kept.last_added_ns += more_ns);
     }
 
     /// The entries of a partition that follow `last` without a gap, for its primary of `epoch`. Only those of the same
