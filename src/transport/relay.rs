@@ -53,13 +53,15 @@ pub(crate) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
             }
             continue;
         }
-        note_relayed(&state, node);
         sleep(DIRECT_INTERVAL).await;
         if let Ok(Some(connection)) =
             timeout(state.cluster.stretched(CONNECT_TIMEOUT), connect_directly(&state, node, &me)).await
             && link.offer(connection).await == Some(Route::Direct)
         {
             note_direct(&state, node);
+        } else if !link.has_ended() {
+            // One stall says nothing about the network: an overloaded machine drops packets too.
+            note_relayed(&state, node);
         }
     }
 }
@@ -69,10 +71,12 @@ pub(super) async fn report_stalls(state: Arc<State>, node: NodeId, name: u64, mu
     while let Some(route) = link.trouble().await {
         let Some(me) = transport::identity(&state) else { return };
         if route == Route::Relayed {
-            note_relayed(&state, node);
-            sleep(DIRECT_INTERVAL).await;
+            // By then, the other side has tried a direct connection.
+            sleep(2 * DIRECT_INTERVAL).await;
             if link.route() == Route::Direct {
                 note_direct(&state, node);
+            } else if !link.has_ended() {
+                note_relayed(&state, node);
             }
             continue;
         }
