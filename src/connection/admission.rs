@@ -21,8 +21,8 @@ use window::{Ticket, Window};
 
 /// The length of the window's periods, in ns. It grows with the length of leases, as round trips do.
 const PERIOD_NS: u64 = 250_000_000;
-/// While the newest go first, one in so many turns is the oldest's, so that a patient client gets one.
-const TURNS_PER_OLDEST: u32 = 16;
+/// While the newest go first, one in so many turns is the oldest's, if it has waited twice as long as the last client that timed out.
+const TURNS_PER_OLDEST: u32 = 4;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where a connection's input stands.
@@ -41,19 +41,22 @@ pub(super) struct Admission {
     window: RefCell<Window>,
     line: RefCell<VecDeque<Waiter>>,
     turns: Cell<u32>,
+    /// How long the last client that timed out had waited.
+    timeout_ns: Cell<u64>,
     /// Whether [`Admission::sweep`] runs.
     is_swept: Cell<bool>,
 }
 
 struct Waiter {
     weight: u32,
+    since_ns: u64,
     admitted: oneshot::Sender<Ticket>,
 }
 
 impl Admission {
     pub(super) fn new(worker: Rc<Worker>) -> Rc<Admission> {
-        let (window, line, turns, is_swept) = Default::default();
-        Rc::new(Admission { worker, window, line, turns, is_swept })
+        let (window, line, turns, timeout_ns, is_swept) = Default::default();
+        Rc::new(Admission { worker, window, line, turns, timeout_ns, is_swept })
     }
 
     fn advance(&self) {
@@ -64,9 +67,12 @@ impl Admission {
     /// Admits those that wait, as far as there is room.
     fn let_in(&self) {
         let (window, line) = (&mut *self.window.borrow_mut(), &mut *self.line.borrow_mut());
-        while !line.is_empty() && window.has_room() {
+        while let Some(oldest) = line.front()
+            && window.has_room()
+        {
+            let is_patient = self.worker.state.cluster.now_ns() - oldest.since_ns > 2 * self.timeout_ns.get();
             self.turns.set((self.turns.get() + 1) % TURNS_PER_OLDEST);
-            let next = if window.is_shedding() && self.turns.get() != 0 {
+            let next = if window.is_shedding() && !(is_patient && self.turns.get() == 0) {
                 line.pop_back()
             } else {
                 line.pop_front()
@@ -115,8 +121,9 @@ impl Connection {
     /// Waits until input of this `weight` may run, or its client has given up.
     pub(super) async fn enter(&mut self, admission: &Rc<Admission>, weight: u32) {
         self.worker.state.cluster.busy.delayed.fetch_add(1, Ordering::Relaxed);
+        let since_ns = self.worker.state.cluster.now_ns();
         let (admitted, ticket) = oneshot::channel();
-        admission.line.borrow_mut().push_back(Waiter { weight, admitted });
+        admission.line.borrow_mut().push_back(Waiter { weight, since_ns, admitted });
         admission.let_in();
         if !admission.is_swept.replace(true) {
             spawn_local(Rc::clone(admission).sweep());
@@ -124,7 +131,10 @@ impl Connection {
         self.entry = Entry::None;
         match self.unless_abandoned(ticket).await {
             Some(Ok(ticket)) => self.entry = Entry::Admitted(Rc::clone(admission), ticket),
-            _ => admission.window.borrow_mut().note_timeout(),
+            _ => {
+                admission.timeout_ns.set(self.worker.state.cluster.now_ns() - since_ns);
+                admission.window.borrow_mut().note_timeout();
+            }
         }
     }
 
