@@ -25,7 +25,7 @@ pub(super) fn tell(old: &Metadata, new: &Metadata) {
             "{now} partitions are served by nobody, as all their copies are at nodes that are down: see CLUSTER STATUS"
         );
     } else if now == 0 && before > 0 {
-        tracing::info!("all partitions are served again");
+        tracing::info!("each partition has a running node again");
     }
     if bound_ms(old) != bound_ms(new) {
         tracing::info!("leases last {} ms", bound_ms(new));

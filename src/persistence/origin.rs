@@ -69,10 +69,10 @@ pub(crate) fn tell_of_dropped(state: &State, founded_with: Option<Backup>) {
             kept.display()
         )
     } else {
-        "They stay in the files of its append-only log: start a node without `join` from these".into()
+        "They stay in the files of its append-only log: start a node without `join` that has these in its `appenddirname`".into()
     };
     tracing::error!(
-        "this node drops its {keys} keys, as it joins a cluster that was founded without them. {advice}"
+        "this node drops its {keys} keys, as it joins a cluster as a new node. That loses nothing if they were copies of the cluster's. {advice}"
     );
 }
 

@@ -184,7 +184,9 @@ impl ControlLinks {
         let why = if Expelled::is_cause_of(refusal) {
             EXPELLED.to_string()
         } else if refusal.to_string().ends_with(CLONED) && !self.state.cluster.has_lease() {
-            format!("this node is refused: {CLONED}. To move the node here, stop that process first")
+            format!(
+                "this node is refused: {CLONED}. To move the node here, stop that process and then copy its dir"
+            )
         } else {
             return;
         };

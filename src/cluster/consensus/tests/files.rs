@@ -243,3 +243,27 @@ fn a_full_disk_stops_the_group_on_that_node_and_says_so() {
         node.shutdown().await;
     });
 }
+
+/// A member started from an earlier copy of its `dir`, and the leader stopped for good.
+#[test]
+fn a_member_whose_file_has_gone_back_catches_up() {
+    run(async {
+        let (cluster, _) = Cluster::of(3).await;
+        let file = file_in(&cluster.directory(3));
+        cluster.kill(3).await;
+        let earlier = std::fs::read(&file).unwrap();
+        for last in [5, 9] {
+            std::fs::write(&file, &earlier).unwrap();
+            let node = cluster.open(3).await.unwrap();
+            for number in last - 2..=last {
+                assert_eq!(
+                    cluster.leader().await.propose(Change::Copies(number)).await,
+                    Ok(Outcome::Changed)
+                );
+            }
+            copies(&node, last).await;
+            drop(node);
+            cluster.kill(3).await;
+        }
+    });
+}
