@@ -87,7 +87,7 @@ pub(crate) fn may_change_cluster(state: &State, client: &Client) -> Result<(), C
     }
 }
 
-/// Whether `client` may read secrets. A provisional session must have given a password that was once the cluster's.
+/// Whether `client` may read secrets. They would outlast a session that turns out to have an old password.
 pub(crate) fn may_read_secrets(state: &State, client: &Client) -> bool {
-    client.login != Login::Provisional || !(client.user.is_open() || state.has_only_own_users())
+    client.login != Login::Provisional || state.users() == Users::Recent && !client.user.is_open()
 }
