@@ -65,8 +65,8 @@ use ways::Way;
 use world::{Setting, Trace, World};
 
 /// Maximum time in ms for a cluster to settle after the last fault. Data that is lost for good is given up
-/// after 30 s.
-const SETTLES_MS: u64 = 120_000;
+/// after ten minutes.
+const SETTLES_MS: u64 = 690_000;
 
 /// The results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

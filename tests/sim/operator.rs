@@ -25,7 +25,7 @@ const PARTITIONS: usize = 12;
 /// The partition of [`Cache::Unsharded`].
 const UNSHARDED_PARTITION: u8 = 9;
 const KEYS_PER_CACHE: usize = 24;
-/// How long anything is waited for, in ms: less than the 30 s after which a cluster gives up on a node.
+/// How long anything is waited for, in ms: less than any time after which a cluster gives up on a node.
 const PATIENCE_MS: u64 = 25_000;
 
 struct Simulated {

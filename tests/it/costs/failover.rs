@@ -27,7 +27,6 @@ fn assert_in_bulk(fault: &str, pipelines: &[Vec<String>]) {
             assert_eq!(replies, pipeline(&mut oracle, lines), "{}", lines[0]);
         }
     });
-    eprintln!("TRAFFIC {fault} {traffic:?}");
     assert!(traffic.round_trips < TURNS as u64 / 2, "{fault}: {traffic:?}");
 }
 
