@@ -184,7 +184,12 @@ fn others_are_served_while_many_paths_are_evaluated() {
             harness::eventually("it has begun", || ask(&mut other, "INCRBY steps 0").int() != Some(0));
             ask(&mut other, "JSON.SET k0 $[0] 5");
             let was_amid = ask(&mut other, "INCRBY steps 0").int() == Some(1);
-            let replies = [(); 3].map(|()| slow.recv().expect("a reply").to_string());
+            let replies = [(); 3].map(|()| {
+                slow.recv_within(std::time::Duration::from_secs(120))
+                    .expect("it stays open")
+                    .expect("a reply")
+                    .to_string()
+            });
             assert!(replies[1].contains(reply), "{replies:?}");
             assert_eq!(harness::text(&ask(&mut other, "JSON.GET k0 $[0,-1]")), afterwards);
             was_amid

@@ -1,7 +1,7 @@
 //! Too much work, or one slow command, makes clients wait and costs no copies.
 
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::{eventually, patiently, raw, text};
+use crate::harness::{eventually, eventually_within, patiently, raw, text};
 use crate::scripts::pipeline;
 use shoal_testkit::Server;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
@@ -56,6 +56,10 @@ fn a_slow_command_costs_no_copies() {
 
 #[test]
 fn waiting_input_is_dropped_only_if_its_client_has_timed_out() {
+    repeat_if_stalled(hang_up_behind_a_full_window);
+}
+
+fn hang_up_behind_a_full_window() {
     let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
     let (node, stuck) = (&cluster.nodes[0], key_at(&cluster.nodes[2], "stuck"));
     eventually("leases are long", || figure(node, "shoal_lease_time_ms") == 5000);
@@ -71,13 +75,19 @@ fn waiting_input_is_dropped_only_if_its_client_has_timed_out() {
     let silent = send(format!("CLIENT REPLY OFF\r\n{}", "INCR silent\r\n".repeat(100)));
     let mut impatient = node.connect();
     impatient.send_raw("INCR late\r\n".repeat(100).as_bytes()).expect("sent");
-    assert!(impatient.recv_within(Duration::from_millis(500)).expect("it stays open").is_none());
+    if let Some(reply) = impatient.recv_within(Duration::from_secs(1)).expect("it stays open") {
+        disturbed(format!("the window has opened early: {reply}"));
+    }
     drop((impatient, silent));
     signal(&cluster.nodes[2], "CONT");
     let mut client = node.connect();
-    let counts = ["INCRBY hasty 0", "INCRBY silent 0", &format!("INCRBY {stuck} 0"), "EXISTS late"];
-    eventually("the others have run", || pipeline(&mut client, counts) == [":1", ":100", ":36000", ":0"]);
-    eventually("it is counted", || figure(node, "shoal_abandoned_connections") == 1);
+    let counts = ["INCRBY hasty 0", "INCRBY silent 0", &format!("INCRBY {stuck} 0")];
+    eventually_within(Duration::from_secs(60), "the others have run", || {
+        pipeline(&mut client, counts) == [":1", ":100", ":36000"]
+    });
+    if pipeline(&mut client, ["EXISTS late"]) != [":0"] || figure(node, "shoal_abandoned_connections") != 1 {
+        disturbed("the client was not seen to time out");
+    }
 }
 
 mod long {

@@ -3,6 +3,7 @@
 use super::{Away, KEYS, Site, numbered};
 use crate::asking::ask_node;
 use crate::harness::disk::LOGGED;
+use crate::harness::text;
 use shoal::state::keyspace::partition::partition_of;
 
 #[test]
@@ -51,10 +52,19 @@ fn lose_the_copies_in_sync(how: Away, give_up: fn(&mut Site, &str)) {
             site.run([select.to_string()].into_iter().chain(numbered(COUNT, line))).split_off(1)
         })
     };
-    let id = site.id(1);
+    let (id, behind) = (site.id(1), format!(" {} ", site.hosts[2].place.addr));
     in_both(&site, "SET item# old");
     site.check();
     site.fail_over(2, how);
+    // Until then, a paused node would find the writes in its sockets.
+    site.await_that("node 1 sends it nothing more", || {
+        let status = text(&site.node(1).connect().line("CLUSTER STATUS").expect("a reply"));
+        let row = status
+            .lines()
+            .find(|line| line.contains(&behind) && line.contains("DOWN"))
+            .expect("it is a member");
+        Vec::from_iter(row.split_whitespace()).windows(3).any(|partitions| partitions == ["0"; 3])
+    });
     in_both(&site, "SET item# new");
     site.take_away(1, Away::Killed);
     site.bring_back(2);

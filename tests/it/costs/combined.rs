@@ -76,6 +76,15 @@ fn a_blocked_reader_gets_an_entry_before_the_pipeline_trims_it() {
 fn a_full_node_refuses_only_the_requests_that_need_its_memory() {
     let cluster = start();
     let (full, mut client) = (key_at(&cluster.nodes[1], "full"), cluster.nodes[0].connect());
+    // The plan takes all other partitions away from a node without memory.
+    let slot = client.call(&["CLUSTER", "KEYSLOT", &full]).expect("a reply").int().expect("a slot");
+    assert_eq!(
+        pipeline(
+            &mut client,
+            [format!("CLUSTER MOVE {}-{} {}", slot & !63, slot | 63, cluster.nodes[1].resp_addr())]
+        ),
+        ["+OK"]
+    );
     pipeline(&mut client, turns("SADD a# x; SADD b# x"));
     assert_eq!(
         pipeline(&mut cluster.nodes[1].connect(), ["CONFIG SET maxmemory-policy noeviction maxmemory 1"]),
