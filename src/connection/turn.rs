@@ -157,7 +157,8 @@ impl Connection {
             if self.behind == Behind::SlowRequests {
                 self.behind = Behind::Nothing;
                 if read > 0 && !self.client.is_closing() {
-                    return if self.must_line_up() { Turn::Again } else { self.turn() };
+                    let waits = self.must_line_up() || !self.try_enter(admission, &[], read);
+                    return if waits { Turn::Again } else { self.turn() };
                 }
             }
             // Its input was refused in the middle of a request, so nothing further can be parsed.

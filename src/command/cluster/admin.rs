@@ -156,6 +156,7 @@ fn about_node(
         }
         Err(unknown) => Address::parse(name).ok_or(unknown)?,
     };
+    crate::engine::admit::users::may_change_cluster(cx.state, cx.client)?;
     let answer = defer_with(cx, args, |forecast: Option<String>, out| match forecast {
         Some(text) => out.verbatim(*b"txt", text.as_bytes()),
         None => out.simple("OK"),
