@@ -104,7 +104,7 @@ alertRules:
   enabled: false
   labels: {}
 
-# A limit on CPU time would pause the node, which the others take for a failure.
+# Under a limit on CPU time, clients wait whenever it is used up.
 resources:
   requests: {cpu: "2", memory: 4Gi}
   limits: {memory: 4Gi}

@@ -201,7 +201,10 @@ fn a_directory_of_another_node_is_said_so() {
     // the start.
     let first = harness::cluster::member_with(None, &["--dir", &path]);
     let _second = harness::cluster::member(Some(&first));
-    eventually(|| dir.join("shoal-cluster.redb").exists());
+    // The file exists a moment before it is locked.
+    eventually(|| {
+        std::fs::read_to_string(first.dir().join("log")).is_ok_and(|log| log.contains("founded cluster"))
+    });
     let mut command = harness::command();
     command.args(["--workers", "1", "--port", &port.to_string(), "--memcached-port", "0", "--dir", &path]);
     let output = command.args(["--join", &format!("127.0.0.1:{join}")]).output().expect("shoal runs");
