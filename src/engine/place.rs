@@ -9,7 +9,7 @@
 //! inserts the reply (`routing/mod.rs`).
 
 pub(crate) mod aware;
-pub(super) mod confined;
+pub(crate) mod confined;
 mod copies;
 pub mod distributed;
 pub mod forwarded;

@@ -119,6 +119,7 @@ impl PendingRequest<'_> {
             shares: Vec::new(),
             given_up: PartitionSet::default(),
             failure: self.failure,
+            lone_answers: 0,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::flight::Flight;
 use super::outcome::Failure;
+use super::pending::resend::Resender;
 use super::run::{self, Numbers};
 use super::{
     Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script,
@@ -268,28 +269,35 @@ impl Batch<'_> {
                 Some(flight) => (flight.asked, flight.numbers),
                 None => ask_all(self.worker, self.client, sent, self.routed_under(sent)),
             };
-            let mut asked = &mut asked[..];
+            let (mut done, mut resender) = (0, Resender::default());
             while let Some(request) = sent.split_off_first_mut() {
-                let parts = asked.split_off_mut(..request.parts.len()).expect("one for each part");
+                let parts = &mut asked[done..][..request.parts.len()];
+                done += parts.len();
                 let place = places.next().expect("one for each request");
-                let answer = match ready_answer(request, parts, &mut self.client.report) {
-                    Some(answer) => answer,
+                let (answer, came_alone) = match ready_answer(request, parts, &mut self.client.report) {
+                    Some(answer) => (answer, false),
                     None => self.await_answer(request, place, parts, sent).await,
                 };
                 numbers.note_answer(&answer);
                 self.note_answer(request, place, answer);
+                if came_alone && !sent.is_empty() {
+                    let began = Instant::now();
+                    Box::pin(resender.send_requests(self.worker, self.client, sent, &mut asked, done)).await;
+                    *self.until += began.elapsed();
+                }
             }
         }
     }
 
-    /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests.
+    /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests. Also returns whether it has
+    /// taken a round trip of its own.
     async fn await_answer(
         &mut self,
         request: &mut Forwarded,
         place: usize,
         asked: &mut [Option<Asked>],
         later: &[Forwarded],
-    ) -> Bytes {
+    ) -> (Bytes, bool) {
         let began = Instant::now();
         let waits = self.client.conditions.waits.additions();
         let distributed = request.distributed.take();
@@ -312,11 +320,13 @@ impl Batch<'_> {
             shares: Vec::new(),
             given_up: Default::default(),
             failure: &mut failure,
+            lone_answers: 0,
         };
         let answer = match distributed {
             Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
+        let came_alone = pending.lone_answers > 0;
         // If this node has run a part, the answer depends on its lease and its replicas.
         let has_lapsed = !self.client.conditions.lease.end(&self.worker.state.cluster);
         if has_lapsed || self.client.conditions.waits.additions() != waits {
@@ -341,7 +351,7 @@ impl Batch<'_> {
             count_error(self.worker, request, &answer);
         }
         // The answer is set aside, as a slow client may keep it in memory for long.
-        crate::memory::set_aside(answer).into()
+        (crate::memory::set_aside(answer).into(), came_alone)
     }
 
     /// Notes what a `distributed` request may change, if an earlier read may have to run again.

@@ -1,11 +1,12 @@
 //! A forwarded request whose answer is awaited: gets the answers to its parts, and makes one reply or error of them.
 
+pub(super) mod resend;
 mod retry;
 mod split;
 
 use super::merge::{is_unserved, merge};
 use super::outcome::Failure;
-use super::run::Numbers;
+use super::run::{Numbers, Run};
 use super::{Asked, UNKNOWN, multiget, own_script};
 use crate::command::script;
 use crate::engine::client::{Client, Ending, Watching};
@@ -24,6 +25,7 @@ use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::OwnedFrame;
+use resend::{Resender, Slot};
 use shoal_protocol::resp::{OwnedArgs, Proto};
 use smallvec::smallvec;
 use std::rc::Rc;
@@ -50,6 +52,8 @@ pub(crate) struct PendingRequest<'a> {
     pub(super) given_up: PartitionSet,
     /// The first failure of any of its parts, whose error becomes the reply.
     pub(super) failure: &'a mut Option<Failure>,
+    /// How many of its parts have taken a round trip of their own. What follows such a part is [sent again](resend) together.
+    pub(super) lone_answers: usize,
 }
 
 impl PendingRequest<'_> {
@@ -59,15 +63,11 @@ impl PendingRequest<'_> {
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
             return Box::pin(self.block(part)).await;
         }
-        let mut answers = Vec::with_capacity(request.parts.len());
-        for (part, asked) in request.parts.iter().zip(asked) {
-            let mut answer = self.resolve(part, asked.take()).await;
-            if request.begins_watch()
-                && upgrade::has_watched_only_the_first(part.places.len(), watch::read_seen(&answer).count())
-            {
-                answer = Box::pin(self.resolve_each(part)).await;
+        let mut answers = self.resolve_all(&request.parts, asked, None).await;
+        for (part, answer) in request.parts.iter().zip(&mut answers).filter(|_| request.begins_watch()) {
+            if upgrade::has_watched_only_the_first(part.places.len(), watch::read_seen(answer).count()) {
+                *answer = Box::pin(self.resolve_each(part)).await;
             }
-            answers.push(answer);
         }
         if let Merge::Scan(_) = request.merge {
             return self.scan_on(answers.pop().unwrap_or_default()).await;
@@ -99,6 +99,41 @@ impl PendingRequest<'_> {
             }
         }
         answer
+    }
+
+    /// Gets the answers to `parts`, some of which have been `asked`. If they are pieces of a part that may have run, `recalled` is its retry state.
+    async fn resolve_all(
+        &mut self,
+        parts: &[Part],
+        asked: &mut [Option<Asked>],
+        recalled: Option<Run>,
+    ) -> Vec<Vec<u8>> {
+        let (mut answers, mut resender) = (Vec::with_capacity(parts.len()), Resender::default());
+        for (at, part) in parts.iter().enumerate() {
+            let (own, before) = (asked[at].take(), self.lone_answers);
+            answers.push(match recalled {
+                Some(run) => {
+                    Box::pin(self.resolve_run(part, own.as_ref().map_or(run, |own| own.run), own)).await
+                }
+                None => self.resolve(part, own).await,
+            });
+            // The whole part's outcome is unknown now, and each further piece might wait for a silent node.
+            if recalled.is_some() && answers[at] == UNKNOWN {
+                break;
+            }
+            if self.lone_answers > before && at + 1 < parts.len() {
+                let previous = Slot { request: self.request, part, later: self.later, recalled };
+                Box::pin(resender.send_parts(
+                    self.worker,
+                    self.client,
+                    previous,
+                    &parts[at + 1..],
+                    &mut asked[at + 1..],
+                ))
+                .await;
+            }
+        }
+        answers
     }
 
     /// Whether invalidations go to the client's own connection.

@@ -1,6 +1,7 @@
 //! A request moves and copies about what it touches, and a pipeline takes a few round trips. These tests count; none measures time.
 
 mod combined;
+mod failover;
 mod indexes;
 mod operands;
 mod pipelines;

@@ -19,6 +19,14 @@ use std::collections::BTreeMap;
 pub struct Tap {
     sent: BTreeMap<u64, Ask>,
     received: BTreeMap<u64, Received>,
+    /// By their client: a retry that is held up, and the requests behind it. Neither a link nor a node lets these overtake it.
+    held: BTreeMap<u64, Vec<Held>>,
+}
+
+struct Held {
+    frame: Frame,
+    /// Its key, and the version of its sender's map.
+    sent: Option<(Vec<u8>, u64)>,
 }
 
 enum Received {
@@ -83,7 +91,8 @@ pub fn arrives(w: &mut World, at: usize, conn: ConnId, frame: Frame) -> Vec<Fram
                 let (own, request) = bundle.bytes()[range].split_first_chunk().expect("a header");
                 singly.extend(request_arrives(w, at, conn, id, shared.with_own(own), request));
             }
-            if w.setting.planted.is_some() { singly } else { vec![frame] }
+            let is_whole = singly.len() == bundle.requests().count();
+            if is_whole && w.setting.planted.is_none() { vec![frame] } else { singly }
         }
         frame::REPLY if let Some(ask) = tap(w, at, conn).sent.remove(&frame.id) => {
             let answer = postcard::from_bytes(&frame.payload).expect("an answer");
@@ -136,37 +145,39 @@ fn request_arrives(
     header.write(&mut payload);
     payload.extend_from_slice(request);
     let frame = Frame { kind: kind::FORWARD, id, payload: payload.into() };
+    if let Some(held) = tap(w, at, conn).held.get_mut(&header.client) {
+        held.push(Held { frame, sent });
+        return None;
+    }
     if is_retry {
         w.ways.insert(Way::Retried);
         if w.trouble && w.chance(25) {
-            hold_retry(w, at, conn, header.again.partition, frame, sent);
+            tap(w, at, conn).held.insert(header.client, vec![Held { frame, sent }]);
+            hold_retry(w, at, conn, header.again.partition, header.client);
             return None;
         }
     }
     Some(frame)
 }
 
-/// Delays a retry while its `partition` goes on. `sent` has its key, and the version of its sender's map.
-fn hold_retry(
-    w: &mut World,
-    at: usize,
-    conn: ConnId,
-    partition: u8,
-    frame: Frame,
-    sent: Option<(Vec<u8>, u64)>,
-) {
+/// Delays the retry of a `client` while its `partition` goes on.
+fn hold_retry(w: &mut World, at: usize, conn: ConnId, partition: u8, client: u64) {
     if w.setting.planted != Some(Fault::TrustsTheClock) {
         faults::crowd_records(w, at, partition);
     }
     let held_ns = w.between_ms(100, 2500);
     w.on_node(at, held_ns, move |w| {
         planted::turn_records_over(w, at, partition, held_ns);
-        let lateness = sent.and_then(|(key, known)| checks::lateness(w, at, &key, known));
-        let received = w.nodes[at].process.links.tap(conn).and_then(|tap| tap.received.get_mut(&frame.id));
-        if let Some(Received::Forwarded { if_run, .. }) = received {
-            *if_run = lateness;
+        let held = w.nodes[at].process.links.tap(conn).and_then(|tap| tap.held.remove(&client));
+        let mut frames = Vec::new();
+        for Held { frame, sent } in held.into_iter().flatten() {
+            let lateness = sent.and_then(|(key, known)| checks::lateness(w, at, &key, known));
+            if let Some(Received::Forwarded { if_run, .. }) = tap(w, at, conn).received.get_mut(&frame.id) {
+                *if_run = lateness;
+            }
+            frames.push(frame);
         }
-        links::write(w, at, conn, &[frame]);
+        links::write(w, at, conn, &frames);
     });
 }
 

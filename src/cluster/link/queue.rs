@@ -668,6 +668,11 @@ impl Reply {
         self
     }
 
+    /// Another reply of the same link, which has failed with `error`.
+    pub(crate) fn failed(&self, error: CallError) -> Reply {
+        Reply { shared: Arc::clone(&self.shared), slot: None, answer: Some(Err(error)) }
+    }
+
     /// Ready with the answer, which stays here.
     #[inline]
     pub(crate) fn poll_ref(&mut self, cx: &mut Context<'_>) -> Poll<&Result<Bytes, CallError>> {

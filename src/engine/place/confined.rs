@@ -19,9 +19,7 @@ use shoal_protocol::resp::{Args, OwnedArgs};
 const MAX_SOURCE_BYTES: usize = 64 << 10;
 
 /// The calls of scripts and functions in a `request`.
-pub(in crate::engine) fn scripts_of(
-    request: &Forwarded,
-) -> impl Iterator<Item = (&'static Command, Args<'_>)> {
+pub(crate) fn scripts_of(request: &Forwarded) -> impl Iterator<Item = (&'static Command, Args<'_>)> {
     let all =
         request.parts.iter().filter(|part| part.form != Form::Memcached).flat_map(|part| &part.requests);
     all.filter_map(|args| Some((table::find(args.as_args()).ok()?.command, args.as_args())))

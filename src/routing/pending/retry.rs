@@ -1,5 +1,6 @@
 //! Sends a part again, under newer maps, until a node that serves its keys has answered. Decides when that is safe.
 
+use super::split::split_by_key;
 use super::{PendingRequest, as_distributed};
 use crate::cluster::link::{CallError, LinkError};
 use crate::cluster::metadata::NodeId;
@@ -23,8 +24,10 @@ use crate::state::cluster::unknown::Cause;
 use crate::transport::data::{Refusal, link_soon};
 use crate::worker::Worker;
 use bytes::Bytes;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
 
 /// The client's reply to a request that was refused as [`Refusal::NotUnderstood`].
 const UNREADABLE: &[u8] = b"-ERR the node that serves these keys cannot read the request\r\n";
@@ -33,7 +36,7 @@ const UNREADABLE: &[u8] = b"-ERR the node that serves these keys cannot read the
 const ABANDONED: &[u8] = b"-ERR the request has not run, as its client has hung up\r\n";
 
 /// What to do after a part got no answer.
-enum Recovery {
+pub(super) enum Recovery {
     /// Send it again: it has not run, or changes nothing.
     Again,
     /// Send it again at once: it was refused only for a request before it, which is answered by now.
@@ -80,17 +83,17 @@ impl PendingRequest<'_> {
                 {
                     return self.distribute_instead(distributed).await;
                 }
-                if part.places.len() > 1 && spans_nodes(worker, &self.split_by_key(part)) {
+                if part.places.len() > 1 && spans_nodes(worker, &split_by_key(self.request, part)) {
                     return Box::pin(self.resolve_each(part)).await;
                 }
             }
-            let seen = cluster.version();
+            // A part that has failed under an older map is retried without a pause.
+            let seen = asked.as_ref().map_or_else(|| cluster.version(), |asked| asked.run.version);
             if asked.is_none() && run.attempt.before == 0 {
                 run.version = seen;
             }
             let answer = match asked.take() {
-                // Its node may have been declared down while the answers to earlier requests were awaited.
-                Some(asked) => await_reply(worker, part, asked, run.version, &mut self.client.report).await,
+                Some(asked) => asked.answer(worker, part, &mut self.client.report).await,
                 None if self.is_given_up(part) => Err(CallError::Full),
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
@@ -107,7 +110,7 @@ impl PendingRequest<'_> {
                             Err(error) => Err(error),
                         }
                     }
-                    Some(node) => self.ask_once(node, part, run, seen).await,
+                    Some(node) => self.ask_once(node, part, run).await,
                     None => Err(CallError::Full),
                 },
             };
@@ -139,7 +142,7 @@ impl PendingRequest<'_> {
                 return self.fail(part, &REPLY_TOO_LARGE.to_reply());
             }
             has_not_run = refusal == Some(Refusal::Misrouted);
-            match self.after(part, run, &error, refusal) {
+            match recovery(&worker.state, self.request, part, self.later, run, &error) {
                 Recovery::Again => {}
                 Recovery::Now => continue,
                 Recovery::Each => return Box::pin(self.resolve_each(part)).await,
@@ -184,46 +187,8 @@ impl PendingRequest<'_> {
         client.has_given_up() && !(client.has_withdrawn() && part_only_reads(part))
     }
 
-    /// Decides what to do after a part got no answer.
-    fn after(&self, part: &Part, run: Run, error: &CallError, refusal: Option<Refusal>) -> Recovery {
-        let may_have_run = run.attempt.before > 0;
-        match error {
-            // A request to all nodes needs no answer from one that no longer serves anything.
-            _ if matches!(part.target, Target::Node(node) if !self.worker.state.cluster.map().serves(node)) => {
-                Recovery::Answer(Vec::new())
-            }
-            CallError::TooLarge(_) => Recovery::Answer(
-                b"-ERR the request is too large to be passed on to another node\r\n".to_vec(),
-            ),
-            _ if refusal == Some(Refusal::NotUnderstood) => Recovery::Fail(UNREADABLE),
-            _ if refusal == Some(Refusal::Forgotten) => Recovery::Unknown(Cause::Forgotten),
-            _ if refusal == Some(Refusal::NotBefore) => Recovery::Now,
-            // Its keys may now be served by several nodes.
-            CallError::Refused(_) if part.places.len() > 1 && !may_have_run => Recovery::Each,
-            error if error.is_harmless() => Recovery::Again,
-            _ if run.attempt.before == u8::MAX => Recovery::Unknown(Cause::Unserved),
-            _ if run.attempt.is_followed => Recovery::Recall,
-            _ if part_only_reads(part)
-                && !is_followed_by_change(&self.worker.state, self.request, part, self.later) =>
-            {
-                Recovery::Again
-            }
-            // A repeated read, or read-only script, would see the client's later changes.
-            _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => {
-                Recovery::Unknown(Cause::Overtaken)
-            }
-            _ if run.attempt.request != 0 => Recovery::Recall,
-            _ if !matches!(part.target, Target::Node(_)) => Recovery::Unknown(Cause::Unrecorded),
-            // A published message. The subscribers there may have got it, so it is not repeated. A count that is too low is
-            // better than an error, after which programs subscribe again and miss messages meanwhile.
-            _ if self.request.merge == Merge::Sum => Recovery::Answer(Vec::new()),
-            // Other requests to all nodes, such as SCRIPT LOAD, can safely run twice.
-            _ => Recovery::Again,
-        }
-    }
-
-    /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
-    async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
+    /// Sends a part to `node` and waits for the answer.
+    async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run) -> Result<Bytes, CallError> {
         let sender = link_soon(self.worker, node).await.ok_or(CallError::Full)?;
         if self.is_given_up(part) {
             return Err(CallError::Full);
@@ -235,7 +200,51 @@ impl PendingRequest<'_> {
         } else {
             send(self.worker, &sender, self.request, part, run, false, size::veto(part))?
         };
-        await_reply(self.worker, part, asked, seen, &mut self.client.report).await
+        let answer = asked.answer(self.worker, part, &mut self.client.report).await;
+        self.lone_answers += usize::from(answer.is_ok());
+        answer
+    }
+}
+
+/// Decides what to do after a part of `request` got no answer. The `later` requests were sent behind it.
+pub(super) fn recovery(
+    state: &State,
+    request: &Forwarded,
+    part: &Part,
+    later: &[Forwarded],
+    run: Run,
+    error: &CallError,
+) -> Recovery {
+    let refusal = Refusal::of(error);
+    let may_have_run = run.attempt.before > 0;
+    match error {
+        // A request to all nodes needs no answer from one that no longer serves anything.
+        _ if matches!(part.target, Target::Node(node) if !state.cluster.map().serves(node)) => {
+            Recovery::Answer(Vec::new())
+        }
+        CallError::TooLarge(_) => {
+            Recovery::Answer(b"-ERR the request is too large to be passed on to another node\r\n".to_vec())
+        }
+        _ if refusal == Some(Refusal::NotUnderstood) => Recovery::Fail(UNREADABLE),
+        _ if refusal == Some(Refusal::Forgotten) => Recovery::Unknown(Cause::Forgotten),
+        _ if refusal == Some(Refusal::NotBefore) => Recovery::Now,
+        // Its keys may now be served by several nodes.
+        CallError::Refused(_) if part.places.len() > 1 && !may_have_run => Recovery::Each,
+        error if error.is_harmless() => Recovery::Again,
+        _ if run.attempt.before == u8::MAX => Recovery::Unknown(Cause::Unserved),
+        _ if run.attempt.is_followed => Recovery::Recall,
+        _ if part_only_reads(part) && !is_followed_by_change(state, request, part, later) => Recovery::Again,
+        // A repeated read, or read-only script, would see the client's later changes.
+        _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => {
+            Recovery::Unknown(Cause::Overtaken)
+        }
+        _ if run.attempt.request != 0 => Recovery::Recall,
+        _ if !matches!(part.target, Target::Node(_)) => Recovery::Unknown(Cause::Unrecorded),
+        // A published message. The subscribers there may have got it, so it is not repeated. A count that is too low is
+        // better than an error, after which programs subscribe again and miss messages meanwhile.
+        _ if request.merge == Merge::Sum => Recovery::Answer(Vec::new()),
+        // Other requests to all nodes, such as SCRIPT LOAD, can safely run twice.
+        _ => Recovery::Again,
     }
 }
 
@@ -269,7 +278,7 @@ fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later:
 }
 
 /// Whether the node that a part is for no longer serves all keys of its `request`, which is in database `db`.
-fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed) -> bool {
+pub(super) fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed) -> bool {
     let keyspace = &worker.state.keyspace;
     let map = worker.state.cluster.local_map();
     let on_keys = request.requests.iter().filter(|(row, _)| !table::is_whole(row.command));
@@ -280,34 +289,50 @@ fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed)
 }
 
 /// Whether these parts are for several nodes.
-fn spans_nodes(worker: &Worker, parts: &[Part]) -> bool {
+pub(super) fn spans_nodes(worker: &Worker, parts: &[Part]) -> bool {
     let map = worker.state.cluster.local_map();
     parts.iter().any(|one| node_of(&map, one) != node_of(&map, &parts[0]))
 }
 
-/// Waits for the answer of the node that was asked, but not if another node replaces it first: then no answer
-/// will come.
-async fn await_reply(
-    worker: &Worker,
-    part: &Part,
-    Asked { node: asked, mut reply, .. }: Asked,
-    mut seen: u64,
-    report: &mut Report,
-) -> Result<Bytes, CallError> {
-    let cluster = &worker.state.cluster;
-    loop {
-        tokio::select! {
-            biased;
-            answer = &mut reply => return answer.map(|answer| without_report(answer, report)),
-            () = cluster.newer(seen) => {}
+impl Asked {
+    /// Waits until `part` is answered or has failed. It fails if another node replaces the one that was asked, as no answer will come.
+    pub(super) async fn settle(&mut self, worker: &Worker, part: &Part) {
+        let cluster = &worker.state.cluster;
+        // Its node may have been declared down while the answers to earlier requests were awaited.
+        let mut seen = self.run.version;
+        loop {
+            tokio::select! {
+                biased;
+                () = poll_fn(|task| self.reply.poll_ref(task).map(|_| ())) => return,
+                () = cluster.newer(seen) => {}
+            }
+            seen = cluster.version();
+            let map = cluster.map();
+            // A planned handover answers everything it was asked; a node that fell silent does not.
+            let still_leads = |partition| map.primary(partition) == Some(self.node);
+            if !map.serves(self.node) && !matches!(part.target, Target::Partition(p) if still_leads(p)) {
+                self.reply = self.reply.failed(CallError::Unknown(Arc::new(LinkError::Silent)));
+            }
         }
-        seen = cluster.version();
-        let map = cluster.map();
-        // A planned handover answers everything it was asked; a node that fell silent does not.
-        let still_leads = |partition| map.primary(partition) == Some(asked);
-        if !map.serves(asked) && !matches!(part.target, Target::Partition(p) if still_leads(p)) {
-            return Err(CallError::Unknown(Arc::new(LinkError::Silent)));
-        }
+    }
+
+    async fn answer(mut self, worker: &Worker, part: &Part, report: &mut Report) -> Result<Bytes, CallError> {
+        self.settle(worker, part).await;
+        self.reply.await.map(|answer| without_report(answer, report))
+    }
+
+    /// Why it has failed, once it has [settled](Asked::settle).
+    pub(super) fn error(&mut self) -> Option<CallError> {
+        let Poll::Ready(answer) = self.reply.poll_ref(&mut Context::from_waker(Waker::noop())) else {
+            unreachable!("it has settled")
+        };
+        answer.as_ref().err().cloned()
+    }
+
+    /// What stands for a piece of a part that has failed.
+    pub(super) fn with_same_error(&mut self) -> Asked {
+        let error = self.error().expect("an answered part is not split");
+        Asked { reply: self.reply.failed(error), ..*self }
     }
 }
 

@@ -1,14 +1,13 @@
 //! Splits a part whose keys no single node serves any more, and merges the answers to the pieces.
 
 use super::PendingRequest;
-use crate::engine::place::forwarded::{Form, Part, Target, by_primary};
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::place::merge::take_error;
 use crate::engine::run::sliced;
 use crate::engine::table::command::Merge;
 use crate::routing::merge::merge;
-use crate::routing::outcome::Failure;
-use crate::routing::{Run, multiget, proto};
-use crate::state::keyspace::partition::{PartitionSet, Sharding};
+use crate::routing::{Asks, Run, UNKNOWN, multiget, proto};
+use crate::state::keyspace::partition::PartitionSet;
 use crate::worker::REQUEST_TIMEOUT;
 use shoal_protocol::resp::OwnedArgs;
 use smallvec::smallvec;
@@ -49,11 +48,8 @@ impl PendingRequest<'_> {
 
     /// Gets the answer to a part of several keys by asking for each key separately.
     pub(in crate::routing) async fn resolve_each(&mut self, part: &Part) -> Vec<u8> {
-        let parts = self.split_by_key(part);
-        let mut answers = Vec::with_capacity(parts.len());
-        for one in &parts {
-            answers.push(self.resolve(one, None).await);
-        }
+        let parts = split_by_key(self.request, part);
+        let mut answers = self.resolve_all(&parts, &mut unsent(&parts), None).await;
         if part.form == Form::Memcached {
             return multiget::merge(&parts, &answers);
         }
@@ -79,31 +75,24 @@ impl PendingRequest<'_> {
         };
         let parts = match part.target {
             Target::Partitions(all) => all.iter().map(alone).collect(),
-            _ => group_by_partition(self.split_by_key(part)),
+            _ => group_by_partition(split_by_key(self.request, part)),
         };
-        let mut answers = Vec::new();
-        for one in &parts {
-            let earlier = self.failure.take();
-            let answer = self.resolve_run(one, run, None).await;
-            let is_unknown = self.failure_since(earlier) == Some(Failure::Unknown);
-            // A single answer is not merged: that would put the values of a read at their indexes in the whole request.
-            if parts.len() == 1 || is_unknown {
-                return answer;
-            }
-            answers.push(answer);
+        let mut answers = self.resolve_all(&parts, &mut unsent(&parts), Some(run)).await;
+        // A single answer is not merged: that would put the values of a read at their indexes in the whole request.
+        if let Some(at) = answers.iter().position(|answer| parts.len() == 1 || answer == UNKNOWN) {
+            return answers.swap_remove(at);
         }
         merge(self.request, proto(self.request), answers)
     }
-
-    /// Splits a part of several keys into one part per key.
-    pub(super) fn split_by_key(&self, part: &Part) -> Vec<Part> {
-        split_by_key(&self.request.sharding, self.request.caller.db, part)
-    }
 }
 
-/// Splits a part of several keys of database `db` into one part per key.
-fn split_by_key(sharding: &Sharding, db: usize, part: &Part) -> Vec<Part> {
-    let partition_of = |key: &[u8]| sharding.partition_of(db, key);
+fn unsent(parts: &[Part]) -> Asks {
+    parts.iter().map(|_| None).collect()
+}
+
+/// Splits a part of several keys of `request` into one part per key.
+pub(super) fn split_by_key(request: &Forwarded, part: &Part) -> Vec<Part> {
+    let partition_of = |key: &[u8]| request.sharding.partition_of(request.caller.db, key);
     if part.form == Form::Memcached {
         return multiget::split_by_key(part, partition_of);
     }
@@ -120,7 +109,7 @@ fn split_by_key(sharding: &Sharding, db: usize, part: &Part) -> Vec<Part> {
 }
 
 /// Joins parts of one key each into one part per partition.
-fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
+pub(super) fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     for one in &by_key {
         let (key_args, _) = one.own_and_common();

@@ -1,0 +1,270 @@
+//! Sends what is left of a pipeline again in one wave, after a failover or a hand-over.
+//!
+//! The first part that has failed is retried alone (`retry.rs`), and so finds out when its keys are served again. The parts behind it then
+//! leave together, as far as sending them again is all that they need. Each still goes through the retry loop, which now finds its answer.
+//!
+//! Invariant: a part is sent only if each earlier one for its node is answered, or leaves before it in the same wave.
+
+use super::as_distributed;
+use super::retry::{Recovery, has_scattered, recovery, spans_nodes};
+use super::split::{group_by_partition, split_by_key};
+use crate::cluster::link::Sender;
+use crate::cluster::metadata::NodeId;
+use crate::engine::client::Client;
+use crate::engine::place::confined::scripts_of;
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Parts, Target};
+use crate::engine::table::command::Merge;
+use crate::ordered::VecMap;
+use crate::routing::run::{self, Numbers, Run};
+use crate::routing::{Asked, Asks, large, node_of, send, size};
+use crate::transport::data::{Refusal, open_link};
+use crate::worker::Worker;
+use std::cell::LazyCell;
+use std::rc::Rc;
+use std::time::Instant;
+
+/// A further wave has at most so many requests, and so many more for each that was answered since the last. If every request made its
+/// node refuse the rest, sending all again would take quadratic time.
+const MIN_SPAN: usize = 32;
+const SPAN_PER_ANSWER: usize = 8;
+
+/// Sends the requests of one wave again, or the parts of one request.
+#[derive(Default)]
+pub(in crate::routing) struct Resender {
+    /// Those of the parts that had not been sent before. Their records are kept until this is dropped.
+    numbers: Vec<Numbers>,
+    /// How many requests or parts were left at the last time.
+    left: Option<usize>,
+}
+
+/// A part with its request.
+#[derive(Clone, Copy)]
+pub(super) struct Slot<'a> {
+    pub(super) request: &'a Forwarded,
+    pub(super) part: &'a Part,
+    /// The requests behind it.
+    pub(super) later: &'a [Forwarded],
+    /// Its retry state, if it is a piece of a part that may have run.
+    pub(super) recalled: Option<Run>,
+}
+
+/// What a part needs next.
+enum Need {
+    Nothing,
+    /// To be sent, with this retry state unless that is the first time.
+    Sending(Option<Run>),
+    /// To be split by partition first.
+    Splitting,
+    /// The retry loop, which later parts must not overtake.
+    RetryLoop,
+}
+
+impl Resender {
+    /// Sends the first of these `requests` again. `asked` has their parts from index `first` on.
+    pub(in crate::routing) async fn send_requests(
+        &mut self,
+        worker: &Rc<Worker>,
+        client: &Client,
+        requests: &mut [Forwarded],
+        asked: &mut Asks,
+        first: usize,
+    ) {
+        let span = self.span(requests.len());
+        let count = requests[..span].iter().take_while(|request| !request.parts.is_empty()).count();
+        for (slot, asked) in slots(requests, count).zip(&mut asked[first..]) {
+            slot.settle(worker, asked).await;
+        }
+        split(worker, requests, count, asked, first);
+        let followed = LazyCell::new(|| run::followed(&worker.state, requests));
+        let is_followed = |nth: usize| followed.binary_search_by(|other| nth.cmp(other)).is_ok();
+        self.send(worker, client, &mut slots(requests, count), &mut asked[first..], &is_followed);
+    }
+
+    /// Sends the first of these `parts` again, which follow the part in `previous` in its request.
+    pub(super) async fn send_parts(
+        &mut self,
+        worker: &Rc<Worker>,
+        client: &Client,
+        previous: Slot<'_>,
+        parts: &[Part],
+        asked: &mut [Option<Asked>],
+    ) {
+        let mut slots = parts[..self.span(parts.len())].iter().map(|part| Slot { part, ..previous });
+        for (slot, asked) in slots.clone().zip(&mut *asked) {
+            slot.settle(worker, asked).await;
+        }
+        self.send(worker, client, &mut slots, asked, &|_| false);
+    }
+
+    /// How many of those that are `left` the next wave may have.
+    fn span(&mut self, left: usize) -> usize {
+        self.left.replace(left).map_or(left, |before| left.min(MIN_SPAN + SPAN_PER_ANSWER * (before - left)))
+    }
+
+    /// Sends the parts in these settled `slots` under one map, and replaces what was `asked`.
+    fn send<'a>(
+        &mut self,
+        worker: &Rc<Worker>,
+        client: &Client,
+        slots: &mut dyn Iterator<Item = Slot<'a>>,
+        asked: &mut [Option<Asked>],
+        is_followed: &dyn Fn(usize) -> bool,
+    ) {
+        let cluster = &worker.state.cluster;
+        let (map, began) = (cluster.local_map(), Instant::now());
+        let numbers = self.numbers.push_mut(Numbers::new(worker, asked.len()));
+        // A link becomes `None` once a part is not sent. This node has none: its own parts run in their turn.
+        let mut links = VecMap::<NodeId, Option<Sender>>::new();
+        let mut scripts = Scripts::default();
+        for (nth, (slot, asked)) in slots.zip(asked).enumerate() {
+            let run = match slot.need(worker, asked) {
+                Need::Nothing => continue,
+                Need::Sending(run) => run,
+                Need::Splitting | Need::RetryLoop => return,
+            };
+            let Some(node) = node_of(&map, slot.part) else { return };
+            if !scripts.let_pass(slot, node)
+                || cluster.local_map().version != map.version
+                || client.shared.has_given_up()
+            {
+                return;
+            }
+            let follows = links.contains_key(&node);
+            let link = links.entry(node).or_insert_with(|| open_link(worker, node));
+            let Some(sender) = link else { continue };
+            let mut run =
+                run.unwrap_or_else(|| numbers.run(nth, slot.part, is_followed(nth), began, map.version));
+            if run.attempt.before == 0 {
+                run.version = map.version;
+            }
+            match send(worker, sender, slot.request, slot.part, run, follows, size::veto_in_batch(slot.part))
+            {
+                Ok(sent) => *asked = Some(sent),
+                Err(_) => *link = None,
+            }
+        }
+    }
+}
+
+/// The parts of the first `count` of these `requests`.
+fn slots(requests: &[Forwarded], count: usize) -> impl Iterator<Item = Slot<'_>> {
+    requests[..count].iter().enumerate().flat_map(move |(at, request)| {
+        request.parts.iter().map(move |part| Slot {
+            request,
+            part,
+            later: &requests[at + 1..],
+            recalled: None,
+        })
+    })
+}
+
+/// Splits the parts of the first `count` requests that need it. The pieces share what has become of their part.
+fn split(worker: &Worker, requests: &mut [Forwarded], count: usize, asked: &mut Asks, first: usize) {
+    let needs = slots(requests, count).zip(&mut asked[first..]).map(|(slot, asked)| {
+        // The other kinds of merging expect one answer.
+        slot.part.places.len() > 1
+            && !matches!(slot.request.merge, Merge::Only | Merge::MoreItems)
+            && matches!(slot.need(worker, asked), Need::Splitting)
+    });
+    let needs = Vec::from_iter(needs);
+    if !needs.contains(&true) {
+        return;
+    }
+    let mut old = Vec::from_iter(asked.drain(first..)).into_iter();
+    let mut needs = needs.into_iter();
+    for request in &mut requests[..count] {
+        let mut parts = Parts::new();
+        for (part, mut own) in std::mem::take(&mut request.parts).into_iter().zip(&mut old) {
+            if needs.next() == Some(true) {
+                let by_key = split_by_key(request, &part);
+                let pieces = if part.form == Form::Memcached { by_key } else { group_by_partition(by_key) };
+                asked.extend(pieces.iter().map(|_| own.as_mut().map(Asked::with_same_error)));
+                parts.extend(pieces);
+            } else {
+                asked.push(own);
+                parts.push(part);
+            }
+        }
+        request.parts = parts;
+    }
+    asked.extend(old);
+}
+
+impl Slot<'_> {
+    async fn settle(self, worker: &Worker, asked: &mut Option<Asked>) {
+        if let Some(asked) = asked {
+            asked.settle(worker, self.part).await;
+        }
+    }
+
+    /// What the part needs, now that what was `asked` has settled.
+    fn need(self, worker: &Worker, asked: &mut Option<Asked>) -> Need {
+        let Slot { request, part, later, recalled: mut run } = self;
+        if let Some(asked) = asked {
+            let Some(error) = asked.error() else { return Need::Nothing };
+            if !matches!(Refusal::of(&error), None | Some(Refusal::NotBefore | Refusal::Other)) {
+                return Need::RetryLoop;
+            }
+            let run = run.insert(asked.run);
+            match recovery(&worker.state, request, part, later, *run, &error) {
+                Recovery::Again | Recovery::Now | Recovery::Each => {}
+                Recovery::Recall => run.attempt.before += 1,
+                Recovery::Answer(_) | Recovery::Fail(_) | Recovery::Unknown(_) => return Need::RetryLoop,
+            }
+        }
+        let is_plain = (matches!(part.target, Target::Partition(_)) || self.recalled.is_some())
+            && !matches!(request.merge, Merge::Scan(_))
+            && !request.begins_watch()
+            && !large::is_large(part)
+            && part.form.token().is_none()
+            && worker.state.keyspace.is_sharded_as(&request.sharding)
+            && !as_distributed(part)
+                .is_some_and(|whole| has_scattered(worker, request.caller.db, part, &whole));
+        if !is_plain {
+            return Need::RetryLoop;
+        }
+        if part.places.len() > 1 {
+            let by_key = split_by_key(request, part);
+            // Each partition has a record of its own.
+            let may_have_run = run.is_some_and(|run| run.attempt.before > 0);
+            if spans_nodes(worker, &by_key)
+                || may_have_run && by_key.iter().any(|one| one.target != part.target)
+            {
+                return Need::Splitting;
+            }
+        }
+        Need::Sending(run)
+    }
+}
+
+/// The unanswered scripts of a wave. A request may have been put into their wave because one node would run them all in order
+/// (`engine/place/waves.rs`). Under a new map, it may pass them at another node only as bulk loading.
+#[derive(Default)]
+struct Scripts {
+    /// The target of the latest.
+    latest: Option<Target>,
+    /// Their node and their source or digest, if they all have the same.
+    node: Option<NodeId>,
+    called: Option<Vec<u8>>,
+}
+
+impl Scripts {
+    /// Whether the part in `slot` may go to `node` before they are answered. If it is a script, it becomes one of them.
+    fn let_pass(&mut self, slot: Slot, node: NodeId) -> bool {
+        // A request of several parts is no script.
+        let script = (slot.request.parts.len() == 1).then(|| scripts_of(slot.request).next()).flatten();
+        let called = script.as_ref().map(|(_, args)| &args[1]);
+        let is_same = called == self.called.as_deref();
+        let is_bulk = self.called.is_some() && (is_same || self.latest == Some(slot.part.target));
+        let may_pass = self.latest.is_none() || self.node == Some(node) || is_bulk;
+        if let Some(called) = called {
+            if self.latest.replace(slot.part.target).is_none() {
+                (self.node, self.called) = (Some(node), Some(called.to_vec()));
+            } else {
+                self.node.take_if(|common| *common != node);
+                self.called.take_if(|_| !is_same);
+            }
+        }
+        may_pass
+    }
+}
