@@ -6,7 +6,8 @@
 
 Fifty connections send in lock step, on the core of the nodes and before them, so every run forms nearly the same
 batches. That needs the right to real-time scheduling. Instructions are callgrind's for the workers of all nodes,
-less what these take in the same time without requests. Messages are the TCP segments with data on the links.
+without their periodic tasks, and less what else they take in the same time without requests.
+Messages are the TCP segments with data on the links.
 """
 
 import argparse
@@ -26,6 +27,13 @@ CONNECTIONS = 50
 VALUE = "x" * 100
 KEYS = [f"key:{number:012}" for number in range(4000)]
 FOUND_BYTES = len(f"${len(VALUE)}\r\n{VALUE}\r\n")
+# A call of a periodic task, with all its instructions. Under callgrind, these tasks take as many as the requests.
+PERIODIC = re.compile(
+    r"^cfn=shoal::(?:(?:worker::tick|worker::defrag|broadcast::\w+|persistence::jobs)::run|\S+::overdue::keep"
+    r"|replication::read_leases::keep::\{\{closure\}\}|server::\w+::take_part)::\{\{closure\}\}(?:'\d+)?"
+    r"\ncalls=.*\n\S+ (\d+)",
+    re.MULTILINE,
+)
 draw = random.Random(1)
 
 
@@ -94,35 +102,38 @@ class Cluster:
     def __init__(self, stack: contextlib.ExitStack, shoal: str, size: int, is_counted: bool) -> None:
         self.link_ports = [free_port() for _ in range(size)]
         self.nodes: list[Node] = []
-        callgrind = [*CALLGRIND_TOOL, "--separate-threads=yes", "--instr-atstart=no"] if is_counted else None
+        self.counted = 0
+        options = ["--separate-threads=yes", "--instr-atstart=no", "--compress-strings=no"]
+        callgrind = CALLGRIND_TOOL + options if is_counted else None
         for port in self.link_ports:
             directives = ["--cluster-port", str(port), "--cluster-lease-time", "5000", "--save", ""]
             directives += ["--join", f"127.0.0.1:{self.nodes[0].port}"] if self.nodes else []
             self.nodes.append(Node(stack, shoal, directives, callgrind))
-        await_result("the cluster does not settle", lambda: all(map(self.is_settled, self.nodes)))
+            # Otherwise chance decides how many pairs of nodes replicate, and so how large their batches are.
+            await_result("the cluster does not settle", lambda: all(map(self.is_settled, self.nodes)))
         self.nodes[0].client.play([(resp("SET", key, VALUE), b"+OK\r\n") for key in KEYS], 100, checks=True)
         if is_counted:
             self.control("--instr=on")
 
     def is_settled(self, asked: Node) -> bool:
         status = asked.client.ask("CLUSTER", "STATUS")
-        return "left to do: nothing" in status and len(re.findall(r" up +[1-9]", status)) == len(self.nodes)
+        serving = len(re.findall(r" up +[1-9]", status))
+        return len(self.nodes) == 1 or ("left to do: nothing" in status and serving == len(self.nodes))
 
     def control(self, order: str) -> None:
-        for node in self.nodes:
-            subprocess.run(
-                ["callgrind_control", order, str(node.process.pid)], check=True, capture_output=True
-            )
+        pids = [str(node.process.pid) for node in self.nodes]
+        subprocess.run(["callgrind_control", order, *pids], check=True, capture_output=True)
 
     def instructions(self) -> int:
         """Those of the workers so far."""
         self.control("--dump")
-        total = 0
-        for file in (file for node in self.nodes for file in node.dir.glob("counts.*-*")):
+        for file in [file for node in self.nodes for file in node.dir.glob("counts.*-*")]:
             text = file.read_text()
+            file.unlink()
             if "shoal::worker::tick::" in text:
-                total += int(re.findall(r"^(?:totals|summary): (\d+)", text, re.MULTILINE)[-1])
-        return total
+                self.counted += int(re.findall(r"^(?:totals|summary): (\d+)", text, re.MULTILINE)[-1])
+                self.counted -= sum(map(int, PERIODIC.findall(text)))
+        return self.counted
 
     def messages(self) -> int:
         ports = " or ".join(f"sport = :{port} or dport = :{port}" for port in self.link_ports)
