@@ -1,8 +1,8 @@
 //! Asks other nodes for their share of CLIENT LIST, KILL and UNBLOCK (`engine/client/other_clients.rs`), and adds the shares up.
 //!
 //! No lease and no majority is needed. A list leaves out the nodes that do not answer: job queues must find the remaining
-//! workers during a failure. KILL and UNBLOCK fail if such a node may have a client that is meant, unless its process is
-//! known to have ended.
+//! workers during a failure. KILL and UNBLOCK fail if such a node may have a client that is meant, unless it is
+//! known to have none.
 
 use super::survey::{self, ANSWER_TIMEOUT, Silence};
 use crate::cluster::metadata::NodeId;
@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) enum Share {
     Lines(Vec<u8>),
     Count(i64),
-    /// Nothing, as its process has ended, and with it all connections.
+    /// Nothing, as it has no connections any more.
     Ended,
     /// The command has failed there.
     Error(String),

@@ -23,17 +23,17 @@ use tokio::time::sleep;
 
 /// A client that hangs up sooner has not waited for its reply.
 const MIN_WAIT: Duration = Duration::from_millis(50);
-const MAX_SEARCHED_BYTES: usize = 128 << 10;
 
 /// Ready if `client` waits in silence and then hangs up. From then on, none of its requests begins. `poll_end` is [`Stream::poll_end`].
 async fn times_out(
     worker: &Worker,
     client: &ClientShared,
     poll_end: impl Fn(&mut Context<'_>) -> Poll<bool>,
+    expects_replies: impl Fn() -> bool,
 ) {
     sleep(MIN_WAIT).await;
     let waits = poll_fn(|task| Poll::Ready(poll_end(task).is_pending())).await && !client.has_hung_up();
-    if !(waits && poll_fn(poll_end).await && client.has_hung_up()) {
+    if !(waits && poll_fn(poll_end).await && client.has_hung_up() && expects_replies()) {
         return pending().await;
     }
     client.set_flag(client_flag::GAVE_UP, true);
@@ -42,7 +42,7 @@ async fn times_out(
 
 /// Withdraws the forwarded request of `client` once that has timed out; never returns.
 pub(super) async fn withdraw(worker: &Worker, client: &ClientShared, stream: &RefCell<&mut Stream>) {
-    times_out(worker, client, |task| stream.borrow().poll_end(task)).await;
+    times_out(worker, client, |task| stream.borrow().poll_end(task), || true).await;
     routing::abandon(worker, client);
     pending().await
 }
@@ -50,11 +50,16 @@ pub(super) async fn withdraw(worker: &Worker, client: &ClientShared, stream: &Re
 impl Connection {
     /// Awaits the `turn` of its input. Ends the connection instead, and returns `None`, if its client times out.
     pub(super) async fn unless_abandoned<T>(&mut self, turn: impl Future<Output = T>) -> Option<T> {
-        let may_drop = self.worker.state.cluster.is_on() && self.expects_replies();
+        let gives_up = times_out(
+            &self.worker,
+            &self.client.shared,
+            |task| self.stream.poll_end(task),
+            || self.expects_replies(),
+        );
         tokio::select! {
             biased;
             done = turn => return Some(done),
-            () = times_out(&self.worker, &self.client.shared, |task| self.stream.poll_end(task)), if may_drop => {}
+            () = gives_up, if self.worker.state.cluster.is_on() => {}
         }
         self.kill();
         None
@@ -67,9 +72,7 @@ impl Connection {
             Codec::Memcache(_) if self.input.first() == Some(&binary::MAGIC) => return false,
             Codec::Memcache(_) => &[" noreply", " q ", " q\r", " q\n"],
         };
-        // This is asked before each slow request of a pipeline, so it must not search much.
         self.client.replies == ReplyMode::On
-            && self.input.len() <= MAX_SEARCHED_BYTES
             && silencers.iter().all(|word| memmem::find(&self.input, word.as_bytes()).is_none())
     }
 

@@ -50,7 +50,8 @@ impl Connection {
             self.return_ticket();
         }
         // Nor for as long as it waits for an upstream server, or for a node that is down.
-        if self.client.pipeline.proxied.is_some() || !self.worker.state.cluster.local_map().is_all_served() {
+        let is_served = |request: &Forwarded| request.is_served(&self.worker.state.cluster.local_map());
+        if self.client.pipeline.proxied.is_some() || !self.client.pipeline.forwarded.iter().all(is_served) {
             self.return_ticket();
         }
         if let Some(proxied) = self.client.pipeline.proxied.take() {
@@ -167,7 +168,7 @@ impl Connection {
             self.client.unconfirmed.clear();
             return routing::insert(answered, &mut self.client, &mut self.output);
         }
-        let may_ask = !routing::is_overdue(&self.worker, *until);
+        let may_ask = !routing::is_overdue(&self.worker, *until, true);
         if may_ask && arrived.is_none() {
             *until = Instant::now() + REQUEST_TIMEOUT;
         }

@@ -52,7 +52,8 @@ impl PendingRequest<'_> {
         let request = self.request;
         let mut coordinator = Coordinator::new(&net, self.client, request.caller.clone());
         // The stages of a batch share one deadline.
-        coordinator.is_overdue = request.wave > 0 && is_overdue(self.worker, self.until);
+        coordinator.is_overdue = request.wave > 0
+            && is_overdue(self.worker, self.until, request.is_served(&self.worker.state.cluster.local_map()));
         match coordinator.run(distributed, distributed.has_waited).await {
             Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
                 self.note_failure(Failure::Unknown);

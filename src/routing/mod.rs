@@ -192,12 +192,12 @@ fn keep_capacity(client: &mut Client, mut answered: Vec<Forwarded>) {
 }
 
 /// Whether the deadline `until` has passed. It is false shortly after this process was paused, as the pause may have used up
-/// the time.
-pub(crate) fn is_overdue(worker: &Worker, until: Instant) -> bool {
+/// the time. A busy node is an excuse only if what the request needs `is_served`.
+pub(crate) fn is_overdue(worker: &Worker, until: Instant, is_served: bool) -> bool {
     let cluster = &worker.state.cluster;
     Instant::now() > until
         && !cluster.has_stood_still_within(REQUEST_TIMEOUT)
-        && !patience::is_extended(cluster, until)
+        && !(is_served && patience::is_extended(cluster, until))
 }
 
 /// Whether the client's connection is closed instead of answering UNKNOWN.

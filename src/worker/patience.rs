@@ -20,10 +20,7 @@ pub(crate) async fn beat(worker: Rc<Worker>) {
 
 /// Whether a request goes on waiting after its deadline `until`, as the cause may be a busy node.
 pub(crate) fn is_extended(cluster: &Cluster, until: Instant) -> bool {
-    cluster.has_lease()
-        && cluster.local_map().is_all_served()
-        && cluster.is_any_busy(cluster.now_ns())
-        && until.elapsed() < PATIENCE
+    cluster.has_lease() && cluster.is_any_busy(cluster.now_ns()) && until.elapsed() < PATIENCE
 }
 
 /// Awaits the `answer` of other nodes; `None` if the deadline `until` passes and [is not extended](is_extended).

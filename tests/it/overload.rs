@@ -35,6 +35,9 @@ fn outlast_a_slow_command(seconds: u32) {
     clients
         .iter_mut()
         .for_each(|client| client.send_raw((keys.join("\r\n") + "\r\n").as_bytes()).expect("sent"));
+    eventually("the others name it", || {
+        text(&patiently(&mut cluster.nodes[0].connect(), "CLUSTER STATUS")).contains("busy: a worker of node")
+    });
     for client in &mut clients {
         for _ in &keys {
             let reply = client.recv_within(Duration::from_secs(60)).expect("it stays open").expect("a reply");

@@ -161,7 +161,9 @@ fn the_last_copy_is_not_given_up_while_its_node_runs() {
             assert!(leader.grant(&map, asker(&map, 2), ms * MS).is_ok());
             leader.note_processes(running.iter().copied().collect(), refusing.iter().copied().collect());
             let changes = leader.wants(&map, ms * MS);
-            changes.iter().any(|change| matches!(change, Change::Restart { .. }))
+            let restarts = changes.iter().any(|change| matches!(change, Change::Restart { .. }));
+            changes.into_iter().for_each(|change| _ = map.apply(change));
+            restarts
         })
     };
     assert!(!begins_anew(&[1, 2], &[], 1000, 2000 + lost_ms));

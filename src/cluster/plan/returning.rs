@@ -26,17 +26,15 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether a home of `partition` is awaited, is being replaced or catches up, or a node that has stood in for it is handing over.
+    /// Whether a home of `partition` is awaited, is being replaced or catches up, or a node that has stood in for it has to wait for a hand-over.
     pub(super) fn is_returning(&self, partition: u8) -> bool {
         let assignment = &self.next.partitions[usize::from(partition)];
         let catches_up = self.homes.get(partition).iter().any(|home| assignment.joining.contains(home));
         let is_rebuilt = self.homes.get(partition).iter().any(|home| !self.writers.contains(home))
             && assignment.in_sync.len() < self.next.copies
             && !assignment.joining.is_empty();
-        let hands_back = assignment
-            .hand_over
-            .and(assignment.primary())
-            .is_some_and(|node| self.has_stood_in(partition, node));
+        let hands_back = assignment.hand_over.is_some()
+            && assignment.in_sync.iter().any(|node| self.has_stood_in(partition, *node));
         self.waits(partition) || self.next.is_served(assignment) && (catches_up || is_rebuilt || hands_back)
     }
 

@@ -492,6 +492,27 @@ fn a_node_that_returns_gets_its_own_partitions_back_however_far_their_rebuild_ha
 }
 
 #[test]
+fn a_return_takes_no_new_copy_in_whatever_order_its_steps_end() {
+    let mut rebuilt = completed(cluster(3, 2));
+    rebuilt.apply(Change::Down(2));
+    lead(&mut rebuilt, &[], 1000);
+    rebuilt.apply(Change::Up { node: 2, incarnation: rebuilt.members[&2].incarnation });
+    rebuilt.apply(Change::Several(next_step(&rebuilt, &VecSet::new(), &VecSet::new())));
+    for seed in 0..40 {
+        let (mut metadata, mut random) = (rebuilt.clone(), fastrand::Rng::with_seed(seed));
+        while metadata.moving() > 0 {
+            let share = random.u8(1..);
+            finish(&mut metadata, |_| random.u8(..) < share);
+            for change in next_step(&metadata, &VecSet::new(), &VecSet::new()) {
+                assert!(!matches!(change, Change::AddCopy { .. }), "seed {seed}: {change:?}");
+                metadata.apply(change);
+            }
+        }
+        assert_even(&metadata, &[1, 2, 3]);
+    }
+}
+
+#[test]
 fn a_last_copy_does_not_wait_for_the_node_that_stops_with_it() {
     let mut metadata = completed(cluster(2, 1));
     metadata.apply(Change::Drain { node: 2, drain: true });

@@ -204,10 +204,13 @@ fn voters(health: &Health, text: &mut String) {
     };
 }
 
-/// Warns of members that are on probation, or whose clocks are wrong.
+/// Warns of members that are on probation or busy, or whose clocks are wrong.
 fn sick_nodes(cluster: &Cluster, map: &Metadata, text: &mut String) {
     for (node, record) in probation::current(map) {
         *text += &format!("WARNING: {}\n", record.warning(&map.name(node)));
+    }
+    for node in map.members.keys().filter(|node| cluster.is_busy(**node, cluster.now_ns())) {
+        *text += &format!("busy: a worker of node {} is held up, or has just been\n", map.name(*node));
     }
     for (node, offset_ms) in cluster.clocks.wrong() {
         *text += &format!("WARNING: {}\n", clocks::warning(&map.name(node), offset_ms));

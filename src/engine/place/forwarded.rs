@@ -8,6 +8,7 @@ pub use crate::engine::client::Requester;
 use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, spec};
+use crate::state::cluster::LocalMap;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::regions::flushes::Flush;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs};
@@ -197,6 +198,12 @@ pub struct Forwarded {
 }
 
 impl Forwarded {
+    /// Whether all that it may need has a node to answer under `map`. A distributed request may need any partition.
+    pub(crate) fn is_served(&self, map: &LocalMap) -> bool {
+        map.is_all_served()
+            || !self.parts.is_empty() && self.parts.iter().all(|part| part.target.is_served(map))
+    }
+
     /// A request of the first wave that is answered and counted.
     #[inline]
     pub(crate) fn new(mark: Mark, parts: Parts, merge: Merge, caller: Requester) -> Forwarded {
@@ -279,6 +286,15 @@ impl Target {
             Target::Partition(partition) => vec![partition],
             Target::Partitions(partitions) => partitions.iter().collect(),
             Target::Node(_) => Vec::new(),
+        }
+    }
+
+    /// Whether it has a node to answer it under `map`.
+    pub(crate) fn is_served(self, map: &LocalMap) -> bool {
+        match self {
+            Target::Partition(partition) => map.has_server(partition),
+            Target::Partitions(partitions) => partitions.iter().all(|partition| map.has_server(partition)),
+            Target::Node(_) => true,
         }
     }
 }

@@ -158,7 +158,9 @@ impl PendingRequest<'_> {
                 Recovery::Fail(error) => return self.fail(part, error),
                 Recovery::Unknown(cause) => return self.unknown(part, cause),
             }
-            if is_overdue(worker, self.until) || self.is_given_up(part) {
+            if is_overdue(worker, self.until, part.target.is_served(&cluster.local_map()))
+                || self.is_given_up(part)
+            {
                 if run.attempt.before > 0 {
                     return self.unknown(part, Cause::Unserved);
                 }

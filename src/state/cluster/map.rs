@@ -113,6 +113,11 @@ impl LocalMap {
         primary.serves && primary.node != Some(me)
     }
 
+    /// Whether `partition` has a primary that serves.
+    pub(crate) fn has_server(&self, partition: u8) -> bool {
+        self.route(partition).serves
+    }
+
     /// Whether every partition has a primary that serves.
     pub(crate) fn is_all_served(&self) -> bool {
         self.0.0.primaries.iter().all(|primary| primary.serves)
