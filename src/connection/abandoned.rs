@@ -11,7 +11,7 @@ use crate::routing;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::worker::Worker;
 use crate::worker::codec::Codec;
-use memchr::memmem;
+use memchr::{memchr2_iter, memmem};
 use shoal_protocol::memcache::binary;
 use std::cell::RefCell;
 use std::future::{pending, poll_fn};
@@ -67,13 +67,19 @@ impl Connection {
 
     /// Whether its client waits for the replies to its input, as far as that shows without parsing it.
     fn expects_replies(&self) -> bool {
-        let silencers: &[&str] = match &self.codec {
-            Codec::Resp(_) => &["REPLY", "reply", "Reply"],
-            Codec::Memcache(_) if self.input.first() == Some(&binary::MAGIC) => return false,
-            Codec::Memcache(_) => &[" noreply", " q ", " q\r", " q\n"],
+        let input = &self.input;
+        let may_be_silent = match &self.codec {
+            Codec::Resp(_) => memchr2_iter(b'p', b'P', input).any(|at| {
+                input
+                    .get(at.saturating_sub(2)..at + 3)
+                    .is_some_and(|word| word.eq_ignore_ascii_case(b"reply"))
+            }),
+            Codec::Memcache(_) if input.first() == Some(&binary::MAGIC) => true,
+            Codec::Memcache(_) => [" noreply", " q ", " q\r", " q\n"]
+                .iter()
+                .any(|word| memmem::find(input, word.as_bytes()).is_some()),
         };
-        self.client.replies == ReplyMode::On
-            && silencers.iter().all(|word| memmem::find(&self.input, word.as_bytes()).is_none())
+        self.client.replies == ReplyMode::On && !may_be_silent
     }
 
     /// Whether all that is unanswered is one forwarded request, which runs whole or not at all.
