@@ -1,8 +1,8 @@
 //! Asks other nodes for their share of CLIENT LIST, KILL and UNBLOCK (`engine/client/other_clients.rs`), and adds the shares up.
 //!
 //! No lease and no majority is needed. A list leaves out the nodes that do not answer: job queues must find the remaining
-//! workers during a failure. KILL and UNBLOCK fail if such a node may have a client that is meant, unless it is
-//! known to have none.
+//! workers during a failure. KILL and UNBLOCK fail if such a node may have a client that is meant, unless it has
+//! been replaced, or is down and refuses connections.
 
 use super::survey::{self, ANSWER_TIMEOUT, Silence};
 use crate::cluster::metadata::NodeId;
@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) enum Share {
     Lines(Vec<u8>),
     Count(i64),
-    /// Nothing, as it has no connections any more.
+    /// Nothing, as its process counts as ended.
     Ended,
     /// The command has failed there.
     Error(String),
@@ -96,7 +96,11 @@ async fn insist(worker: &Rc<Worker>, node: NodeId, payload: &[u8], changes: bool
     loop {
         match data::link_if_running(worker, node).await {
             Err(NoLink::Ended) => return Share::Ended,
-            Err(NoLink::Silent) => {}
+            // If it is down but still runs, it has no lease: its clients reach no keys, and are about to be let go.
+            Err(NoLink::Refused) if !changes || !worker.state.cluster.map().is_up(node) => {
+                return Share::Ended;
+            }
+            Err(NoLink::Silent | NoLink::Refused) => {}
             // A second run would not count the clients of the first, and might end their next requests.
             Ok(_) if may_have_run => {}
             Ok(sender) => match sender.request(kind::SURVEY, payload).await {

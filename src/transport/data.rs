@@ -172,8 +172,10 @@ async fn open(worker: &Rc<Worker>, node: NodeId, asked: Instant) -> Option<Sende
 
 /// Why there is no link to a node.
 pub(crate) enum NoLink {
-    /// It has no clients any more: another node has its address, or it is down and refuses connections.
+    /// Its process has ended, as another node has its address.
     Ended,
+    /// Nobody listens at its address, or a firewall says so.
+    Refused,
     /// It does not answer, and may still run.
     Silent,
 }
@@ -195,12 +197,7 @@ async fn open_if_running(worker: &Rc<Worker>, node: NodeId) -> Result<Sender, No
     }
     match try_connect(worker, node, true).await {
         Ok(link) => Ok(keep(worker, node, link)),
-        // A firewall may refuse for a node that runs. But one that is down has no lease, and lets its clients go.
-        Err(LinkError::Io(error))
-            if error.kind() == ErrorKind::ConnectionRefused && !worker.state.cluster.map().is_up(node) =>
-        {
-            Err(NoLink::Ended)
-        }
+        Err(LinkError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(NoLink::Refused),
         Err(LinkError::OtherNode { .. } | LinkError::OtherCluster { .. }) => Err(NoLink::Ended),
         Err(_) => Err(NoLink::Silent),
     }

@@ -35,9 +35,17 @@ fn outlast_a_slow_command(seconds: u32) {
     clients
         .iter_mut()
         .for_each(|client| client.send_raw((keys.join("\r\n") + "\r\n").as_bytes()).expect("sent"));
-    eventually("the others name it", || {
-        text(&patiently(&mut cluster.nodes[0].connect(), "CLUSTER STATUS")).contains("busy: a worker of node")
-    });
+    let names_it =
+        |line: &str| line.starts_with("busy: ") && line.contains(&cluster.nodes[1].resp_addr().to_string());
+    while !text(&patiently(&mut cluster.nodes[0].connect(), "CLUSTER STATUS")).lines().any(names_it) {
+        if sleeper
+            .recv_within(Duration::from_millis(100))
+            .expect("it stays open")
+            .is_some_and(|reply| reply.int().is_none())
+        {
+            disturbed("the others have not named it as busy");
+        }
+    }
     for client in &mut clients {
         for _ in &keys {
             let reply = client.recv_within(Duration::from_secs(60)).expect("it stays open").expect("a reply");

@@ -64,9 +64,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ways::Way;
 use world::{Setting, Trace, World};
 
-/// Maximum time in ms for a cluster to settle after the last fault. Data that is lost for good is given up
-/// after ten minutes.
-const SETTLES_MS: u64 = 690_000;
+/// Maximum time in ms for a cluster to settle after the last fault.
+const SETTLES_MS: u64 = 120_000;
+/// How much longer it may take while a member is dead, as its copies and hints are given up only after ten minutes.
+const GIVES_UP_MS: u64 = 600_000;
 
 /// The results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -207,13 +208,18 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
 
 /// Advances the time until the cluster has settled; returns how long that took in ms.
 fn settle(w: &mut World, within_ms: u64) -> u64 {
-    let (mut waited, mut calm) = (0, 0);
+    let (mut waited, mut calm, mut excused) = (0, 0, 0);
     loop {
         match checks::is_unsettled(w) {
             None => calm += 1,
             Some(why) => {
                 calm = 0;
-                assert!(waited < within_ms, "it does not settle: {why}");
+                let map = w.group.last();
+                let mut dead = w.nodes.iter().filter(|node| !node.alive);
+                if dead.any(|node| map.members.contains_key(&node.id)) {
+                    excused = GIVES_UP_MS.min(excused + 100);
+                }
+                assert!(waited < within_ms + excused, "it does not settle: {why}");
             }
         }
         if calm == 5 {

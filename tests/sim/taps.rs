@@ -94,6 +94,13 @@ pub fn arrives(w: &mut World, at: usize, conn: ConnId, frame: Frame) -> Vec<Fram
             let is_whole = singly.len() == bundle.requests().count();
             if is_whole && w.setting.planted.is_none() { vec![frame] } else { singly }
         }
+        kind::CANCEL
+            if let Some(client) = frame.payload.last_chunk().copied().map(u64::from_le_bytes)
+                && let Some(held) = tap(w, at, conn).held.get_mut(&client) =>
+        {
+            held.push(Held { frame, sent: None });
+            Vec::new()
+        }
         frame::REPLY if let Some(ask) = tap(w, at, conn).sent.remove(&frame.id) => {
             let answer = postcard::from_bytes(&frame.payload).expect("an answer");
             vec![answer_arrives(w, at, conn, frame.id, &ask, answer)]
