@@ -2,7 +2,7 @@
 //!
 //! The binary installs [`Counting`] around mimalloc, so that `used_memory` and `maxmemory` refer to the
 //! memory really taken, including rounding to size classes. Each thread counts separately and adds to the
-//! common sum in steps, so the count costs no contention and is exact to [`STEP`] bytes per thread.
+//! common sum in steps, so the count costs no contention and is exact to [`STEP`] bytes per thread, plus the [slack](set_slack) of a worker.
 
 mod aside;
 mod doubling;
@@ -28,6 +28,7 @@ pub(crate) use reserve::{
     room_for_work, size_reserve, used_leaving,
 };
 
+use crossbeam::utils::CachePadded;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -45,6 +46,7 @@ const QUIET: u32 = 10;
 static IS_DEDICATED: AtomicBool = AtomicBool::new(false);
 static USED: AtomicI64 = AtomicI64::new(0);
 static ALLOCATED: AtomicU64 = AtomicU64::new(0);
+static SLACK: CachePadded<AtomicU64> = CachePadded::new(AtomicU64::new(0));
 /// Returns the calling thread's free memory to the system.
 static COLLECT: OnceLock<fn()> = OnceLock::new();
 /// How often all threads were asked to do so.
@@ -53,6 +55,8 @@ static PURGES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     static UNREPORTED: Cell<i64> = const { Cell::new(0) };
     static REPORTED: Cell<i64> = const { Cell::new(0) };
+    /// The reported bytes that are not in the common sum yet. `None` in a thread without slack.
+    static HELD: Cell<Option<i64>> = const { Cell::new(None) };
 }
 
 /// The memory of a heap's pages, in bytes.
@@ -99,23 +103,47 @@ pub(crate) fn counted() -> usize {
 #[inline]
 pub fn used_and_unreported() -> usize {
     let unreported = UNREPORTED.try_with(Cell::get).unwrap_or(0);
-    usize::try_from(USED.load(Ordering::Relaxed) + unreported).unwrap_or(0)
+    usize::try_from(USED.load(Ordering::Relaxed) + unreported + HELD.get().unwrap_or(0)).unwrap_or(0)
 }
 
 /// Reports this thread's count, for a caller that needs an exact figure now.
 pub fn report() {
     let unreported = UNREPORTED.try_with(|unreported| unreported.replace(0)).unwrap_or(0);
-    add(unreported);
+    add(unreported, 0);
+}
+
+/// Gives the calling thread [slack](set_slack). It has to [`report`] regularly.
+pub(crate) fn use_slack() {
+    HELD.set(HELD.get().or(Some(0)));
+}
+
+/// Lets each thread that [uses slack](use_slack) keep so many `bytes` out of the common sum. One that frees about as much as it
+/// allocates then hardly ever writes to that sum, which all requests read under `maxmemory`.
+pub(crate) fn set_slack(bytes: usize) {
+    if SLACK.load(Ordering::Relaxed) != bytes as u64 {
+        SLACK.store(bytes as u64, Ordering::Relaxed);
+    }
 }
 
 #[inline(never)]
-fn add(bytes: i64) {
+fn add_step(bytes: i64) {
+    add(bytes, SLACK.load(Ordering::Relaxed));
+}
+
+fn add(mut bytes: i64, slack: u64) {
+    REPORTED.set(REPORTED.get().wrapping_add(bytes));
+    if let Some(held) = HELD.get() {
+        bytes += held;
+        if bytes.unsigned_abs() <= slack {
+            return HELD.set(Some(bytes));
+        }
+        HELD.set(Some(0));
+    }
     let before = USED.fetch_add(bytes, Ordering::Relaxed);
     if bytes > 0 {
         ALLOCATED.fetch_add(bytes as u64, Ordering::Relaxed);
     }
     reserve::note_used(usize::try_from(before + bytes).unwrap_or(0));
-    let _ = REPORTED.try_with(|reported| reported.set(reported.get().wrapping_add(bytes)));
 }
 
 /// Bytes that this thread has allocated, less those it has freed, whichever thread allocated them. The
@@ -194,7 +222,7 @@ fn count(bytes: i64) {
             unreported.set(sum);
         } else {
             unreported.set(0);
-            add(sum);
+            add_step(sum);
         }
     });
 }

@@ -137,6 +137,7 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     cx.out.map(early.len() + figures.len() + 1 + late.len());
     early.iter().for_each(|setting| write(cx.out, setting));
+    state.usage.collect();
     for (name, value) in figures.into_iter().chain([("total-memory", state.usage.of(cache.db) as u64)]) {
         cx.out.bulk(name.as_bytes());
         cx.out.int(value as i64);
@@ -183,6 +184,7 @@ impl Holdings {
 
 /// This node's statistics of the cache with database `db`.
 fn figures(state: &State, db: usize, held: Holdings) -> Vec<(&'static str, u64)> {
+    state.usage.collect();
     let sizes = [("keys", held.keys), ("remains", held.remains), ("memory", state.usage.of(db))];
     let mut counts = CacheStats::default().named().map(|(name, _)| (name, 0));
     for worker in state.stats.workers() {

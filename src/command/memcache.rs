@@ -24,6 +24,7 @@ mod upstream;
 mod warm;
 
 use crate::config::features::Features;
+use crate::engine::admit::memory::holds_item;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
@@ -106,7 +107,11 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     if let Some(flow) = forward::text(context, request, raw, progress) {
         return flow;
     }
-    if context.client.would_overtake(context.state) {
+    if context.client.would_overtake(context.state)
+        || features.any(Features::MEMORY)
+            && matches!(request, Request::Store { .. } | Request::MetaSet { .. })
+            && holds_item(context)
+    {
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {
@@ -152,7 +157,11 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
     if forward::binary(context, frame, raw) {
         return Flow::Next;
     }
-    if context.client.would_overtake(context.state) {
+    if context.client.would_overtake(context.state)
+        || features.any(Features::MEMORY)
+            && matches!(frame.request, BinaryRequest::Store { .. })
+            && holds_item(context)
+    {
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {

@@ -188,9 +188,9 @@ impl State {
             upstreams,
             certificates: Default::default(),
             keyspace,
-            usage: keyspace::usage::Usage::default(),
+            usage: keyspace::usage::Usage::new(workers),
             key_counts: cluster::key_counts::KeyCounts::default(),
-            eviction: keyspace::evict::Eviction::default(),
+            eviction: keyspace::evict::Eviction::new(workers),
             lazyfree: keyspace::lazyfree::Lazyfree::default(),
             defrag: defrag::Defrag::default(),
             active_expire: AtomicBool::new(true),
@@ -429,6 +429,7 @@ impl State {
     /// Current memory usage in bytes; also updates the peak.
     pub fn used_memory(&self) -> usize {
         crate::memory::report();
+        self.usage.collect();
         let used = self.usage.total().unwrap_or_else(crate::memory::used);
         self.peak_memory.fetch_max(used, Ordering::Relaxed);
         used

@@ -7,6 +7,7 @@ use crate::memory::Collector;
 use crate::process::{until_due, uptime_ns};
 use crate::state::State;
 use crate::state::clients::limits;
+use crate::state::keyspace::access::Ageing;
 use crate::state::keyspace::evict::{self, Room, Scope};
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::partition::PARTITIONS;
@@ -34,8 +35,9 @@ const CALM_TICKS: u64 = 3 * TICKS_PER_SECOND;
 /// Runs the housekeeping of `worker`, one of `workers`, for ever.
 pub async fn run(worker: Rc<Worker>, workers: usize) {
     let (mut ticks, mut memory) = (0u64, Collector::default());
-    let mut map_version = 0;
+    let (mut map_version, mut ageing) = (0, Ageing::default());
     let mut is_first = true;
+    crate::memory::use_slack();
     loop {
         if !std::mem::take(&mut is_first) {
             tokio::time::sleep(until_due(Duration::from_millis(1000 / TICKS_PER_SECOND))).await;
@@ -44,9 +46,13 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let resting = state.housekeeping_paused_by.load(Ordering::Relaxed) != 0;
         memcache::flush_due(state, worker.stats());
         memory.look(state.stats.commands_processed());
+        crate::memory::report();
         if worker.index == 0 {
+            state.size_slack();
             crate::memory::size_reserve(state.config.size(id::MAXMEMORY));
             state.keyspace.catch_up();
+            let sweeping = Instant::now();
+            while ageing.step(state, unix_ms()) && sweeping.elapsed() < TURN_TIMEOUT {}
             state.exports.taps.tidy(state);
             take_figures(state);
             ticks += 1;

@@ -20,12 +20,16 @@ pub(super) fn concerns_scripts(command: &Command) -> bool {
 #[cold]
 pub(super) fn evict_before(context: &mut RequestContext, row: Option<&Row>) -> Result<bool, Stop> {
     let grows = |row: &Row| row.command.flags.has(flag::DENYOOM) || concerns_scripts(row.command);
-    let has_room = evict_for(context, row.is_some_and(grows));
+    let grows = row.is_some_and(grows);
+    let room = evict_for(context, grows);
+    if grows && must_wait(context, room) {
+        return Err(Stop::Hold(Flow::Contended));
+    }
     // The invalidations for evicted keys precede the reply. Nobody reads the mail of a client that acts for a peer.
     if context.client.shared.has_mail() && !context.client.is_peer() {
         return Err(Stop::Hold(Flow::Contended));
     }
-    Ok(has_room)
+    Ok(room != Room::None)
 }
 
 /// Refuses a request that needs memory although the node or its cache `is_full`, or that puts a key into another cache that is.
@@ -67,17 +71,32 @@ pub(super) fn is_over(context: &RequestContext) -> bool {
 /// Evicts keys for a write if necessary; false if memory is used up and nothing may be evicted.
 #[inline]
 pub(crate) fn make_room(context: &mut RequestContext) -> bool {
-    let is_within_maxmemory = !is_over(context) || evict_for(context, true);
+    let is_within_maxmemory = !is_over(context) || evict_for(context, true) != Room::None;
     is_within_maxmemory && !crate::memory::is_short()
 }
 
-/// Evicts keys for a request that `grows` or does not; false if there are none to evict.
+/// Evicts keys for a write of an item if necessary, and returns whether it has to wait for more of that.
+#[inline]
+pub(crate) fn holds_item(context: &mut RequestContext) -> bool {
+    is_over(context) && {
+        let room = evict_for(context, true);
+        must_wait(context, room)
+    }
+}
+
+/// Whether a write has to be tried again, after an eviction that has made this `room`.
+fn must_wait(context: &RequestContext, room: Room) -> bool {
+    room == Room::Wanted
+        && evict::is_outrun(context.state, context.clock.unix_ms, context.client.present_db())
+}
+
+/// Evicts keys for a request that `grows` or does not.
 #[cold]
-fn evict_for(context: &mut RequestContext, grows: bool) -> bool {
+fn evict_for(context: &mut RequestContext, grows: bool) -> Room {
     // Nothing is evicted during CLIENT PAUSE.
     if context.state.pause.at(context.clock.unix_ms).is_some() {
-        return true;
+        return Room::Made;
     }
     let db = context.client.present_db();
-    evict::make_room_for(context.state, context.stats, context.clock.unix_ms, db, grows) != Room::None
+    evict::make_room_for(context.state, context.stats, context.clock.unix_ms, db, grows)
 }

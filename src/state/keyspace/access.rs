@@ -4,9 +4,11 @@
 //! or as the adaptive policies need them (`access/adaptive.rs`).
 
 pub(crate) mod adaptive;
+mod ageing;
 mod recorder;
 mod timeline;
 
+pub(crate) use ageing::Ageing;
 pub(crate) use recorder::Recorder;
 
 use crate::config::cache::POLICIES;

@@ -3,8 +3,8 @@
 //! `evict/scope.rs` says which databases have too much, and `evict/sample.rs` finds their least useful entries. For the
 //! adaptive policies, `evict/model.rs` learns which those are.
 //!
-//! No request waits for long: a command that needs memory evicts for at most the time that
-//! `maxmemory-eviction-tenacity` allows, and then others continue.
+//! Whoever writes, evicts: each worker has an [`Evictor`] of its own. One call evicts for at most the time that
+//! `maxmemory-eviction-tenacity` allows. If writes outrun that, they wait (`evict/lag.rs`).
 //!
 //! In a cluster, replicas take memory, too, but a node evicts only entries that it serves. So it evicts its
 //! share of the excess, and asks the primaries of its replicas to evict theirs ([`shares`]): otherwise the
@@ -14,6 +14,7 @@
 
 mod census;
 pub(crate) mod copies;
+mod lag;
 mod model;
 mod sample;
 mod scope;
@@ -22,6 +23,7 @@ pub(crate) use scope::Scope;
 
 use super::access::adaptive::{self, Adaptive};
 use super::access::{AccessClock, Recorder};
+use super::partition::PartitionSet;
 use crate::cluster::metadata::NodeId;
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::{id, notify};
@@ -34,10 +36,12 @@ use crate::store::db::is_stale;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use crossbeam::utils::CachePadded;
+use lag::Lag;
 use model::Model;
 use parking_lot::Mutex;
-use sample::{Candidate, fill, score};
+use sample::{Candidate, Pool, fill, score};
 use scope::{Order, Policy, node_bytes};
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
@@ -65,6 +69,7 @@ const ON_ITS_WAY: usize = 3;
 pub struct Eviction {
     /// For the caches by database, then for [`Scope::Shared`].
     scopes: Box<[Progress]>,
+    workers: usize,
     /// In the same order. Every access reads this, so it lies apart from what evictions write.
     adaptive: Box<[CachePadded<Adaptive>; MAX_CACHES + 1]>,
     /// The share of all entries that may be evicted, in thousandths.
@@ -72,12 +77,16 @@ pub struct Eviction {
     pub(crate) copies: copies::Copies,
 }
 
-/// The state of eviction in a scope. The pool holds the worst candidate first.
+/// The state of eviction in a scope.
 #[derive(Default)]
 struct Progress {
-    pool: Mutex<Vec<Candidate>>,
+    /// One for each worker, and one for all other threads. Present once the scope has been full.
+    evictors: OnceLock<Box<[CachePadded<Mutex<Evictor>>]>>,
+    /// Held by whoever looks for entries after none were found.
+    searching: Mutex<()>,
+    lag: CachePadded<Mutex<Lag>>,
     /// Present once an adaptive policy has evicted. Whoever holds it must not wait for a partition.
-    model: Mutex<Option<Box<Model>>>,
+    model: CachePadded<Mutex<Option<Box<Model>>>>,
     /// By how many bytes memory may exceed its limit, because enough has been evicted.
     excess: AtomicUsize,
     /// Until when this excess is tolerated, as Unix time in ms.
@@ -96,15 +105,45 @@ struct Progress {
     counts: Mutex<Vec<census::Counts>>,
 }
 
+/// What one thread keeps between its evictions in a scope.
+#[derive(Default)]
+struct Evictor {
+    pool: Pool,
+    /// What it has yet to add to the scope's `owed`.
+    owed: usize,
+    /// What it tolerates beyond the scope's `excess`, and until when. Both stay here while they are within its slack.
+    borne: usize,
+    borne_until_ms: i64,
+}
+
+impl Progress {
+    /// Writes only a change, as all workers read this.
+    fn set_stuck_under(&self, settings: i64) {
+        if self.stuck_under.load(Relaxed) != settings {
+            self.stuck_under.store(settings, Relaxed);
+        }
+    }
+}
+
 impl Default for Eviction {
     fn default() -> Eviction {
-        let scopes = (0..=MAX_CACHES).map(|_| Progress::default()).collect();
-        let adaptive = Box::new(std::array::from_fn(|_| CachePadded::default()));
-        Eviction { scopes, adaptive, evictable: AtomicUsize::new(0), copies: Default::default() }
+        Eviction::new(1)
     }
 }
 
 impl Eviction {
+    pub(crate) fn new(workers: usize) -> Eviction {
+        let scopes = (0..=MAX_CACHES).map(|_| Progress::default()).collect();
+        let adaptive = Box::new(std::array::from_fn(|_| CachePadded::default()));
+        Eviction { scopes, workers, adaptive, evictable: AtomicUsize::new(0), copies: Default::default() }
+    }
+
+    /// The evictor of the thread that counts in `stats`.
+    fn evictor(&self, scope: Scope, stats: &WorkerStats) -> &Mutex<Evictor> {
+        &self.of(scope).evictors.get_or_init(|| (0..=self.workers).map(|_| CachePadded::default()).collect())
+            [stats.worker]
+    }
+
     /// Records that memory usage is below its limit, so that there may be something to evict next time.
     pub fn note_room(&self) {
         self.note_room_in(Scope::Shared);
@@ -112,12 +151,12 @@ impl Eviction {
 
     /// [`Eviction::note_room`] for any scope.
     pub(crate) fn note_room_in(&self, scope: Scope) {
-        self.of(scope).stuck_under.store(0, Relaxed);
+        self.of(scope).set_stuck_under(0);
     }
 
     /// What the adaptive policies record in `scope`.
     #[inline]
-    pub(super) fn adaptive(&self, scope: Scope) -> &Adaptive {
+    pub(crate) fn adaptive(&self, scope: Scope) -> &Adaptive {
         &self.adaptive[scope.place()]
     }
 
@@ -180,7 +219,7 @@ pub(crate) fn may_grow(state: &State, db: usize, weight: usize, more: usize) -> 
 }
 
 #[inline]
-fn is_stuck(state: &State, scope: Scope) -> bool {
+pub(super) fn is_stuck(state: &State, scope: Scope) -> bool {
     scope.is_over(state)
         && (!scope.evicts(state)
             || state.eviction.of(scope).stuck_under.load(Relaxed) == settings_number(state))
@@ -236,6 +275,19 @@ pub(crate) fn make_room_for(state: &State, stats: &WorkerStats, now_ms: i64, db:
     reduce(state, stats, now_ms, scope, || scope.excess(state).max(of_node()))
 }
 
+/// Whether writes in database `db` have to wait for eviction. Ask this after [`Room::Wanted`].
+pub(crate) fn is_outrun(state: &State, now_ms: i64, db: usize) -> bool {
+    let scope = Scope::of(state, db);
+    let allowed = scope.limit(state).saturating_add(copies::grant_excess(state, scope));
+    // A cache also evicts to make room on a full node.
+    let of_node = Some(Scope::Shared.limit(state)).filter(|max| *max != 0 && scope != Scope::Shared);
+    let excess = scope
+        .used(state)
+        .saturating_sub(allowed)
+        .max(of_node.map_or(0, |max| node_bytes(state).saturating_sub(max)));
+    state.eviction.of(scope).lag.lock().has_grown(allowed, excess, now_ms)
+}
+
 /// Evicts entries of `scope` until there is no `excess`.
 fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess: impl Fn() -> usize) -> Room {
     if state.scripts.is_busy() || state.snapshots.keep_keys() {
@@ -243,19 +295,25 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         return Room::Made;
     }
     let (eviction, policy) = (state.eviction.of(scope), settings_number(state));
-    // Only one thread evicts at a time, since the others would wait equally long. They return the result of
-    // the previous eviction.
-    let Some(mut pool) = eviction.pool.try_lock() else {
-        return if eviction.stuck_under.load(Relaxed) == policy { Room::None } else { Room::Wanted };
-    };
+    // A search that finds nothing visits all partitions, so one thread at a time repeats it.
+    let _searching =
+        match (eviction.stuck_under.load(Relaxed) == policy).then(|| eviction.searching.try_lock()) {
+            Some(None) if excess() > 0 => return Room::None,
+            searching => searching,
+        };
+    let evictor = &mut *state.eviction.evictor(scope, stats).lock();
     let spared = if scope.evicts(state) { copies::grant_excess(state, scope) } else { 0 };
     let excess = || excess().saturating_sub(spared);
     // The previous eviction may have left an excess that is tolerated.
-    let is_borne = now_ms < eviction.borne_until_ms.load(Relaxed);
-    let borne = if is_borne { eviction.excess.load(Relaxed) } else { 0 };
+    let until_ms = eviction.borne_until_ms.load(Relaxed);
+    let (is_borne, by_all) = (now_ms < until_ms, eviction.excess.load(Relaxed));
+    if std::mem::replace(&mut evictor.borne_until_ms, until_ms) != until_ms {
+        evictor.borne = 0;
+    }
+    let borne = if is_borne { by_all + evictor.borne } else { 0 };
     let wanted = excess().saturating_sub(borne);
     if wanted == 0 {
-        eviction.stuck_under.store(0, Relaxed);
+        eviction.set_stuck_under(0);
         return Room::Made;
     }
     let mut foreign = eviction.foreign.load(Relaxed);
@@ -265,7 +323,8 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     let least = usize::from(may_ask_for_all);
     let own = (wanted - wanted.saturating_mul(foreign) / 1000).max(least) as i64;
     let is_enough = |freed: i64| freed >= own || excess() <= borne;
-    let (freed, mut room) = evict(state, stats, now_ms, &mut pool, scope, None, is_enough);
+    let (Freed { bytes: freed, notified }, mut room) =
+        evict(state, stats, now_ms, &mut evictor.pool, scope, None, is_enough);
     let left = excess();
     // Other nodes must evict a proportional part, and the excess is tolerated until they have.
     let mut owed = (freed.max(0) as usize).saturating_mul(foreign) / (1000 - foreign).max(1);
@@ -287,21 +346,32 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         }
     }
     if room == Room::None && is_tolerated(state, scope, left) {
-        eviction.stuck_under.store(0, Relaxed);
+        eviction.set_stuck_under(0);
         return Room::Made;
     }
-    eviction.stuck_under.store(if room == Room::None { policy } else { 0 }, Relaxed);
-    eviction.owed.fetch_add(owed, Relaxed);
+    eviction.set_stuck_under(if room == Room::None { policy } else { 0 });
+    if room == Room::None {
+        state.usage.tighten();
+    }
+    evictor.owed += owed;
+    if evictor.owed > state.usage.slack() {
+        eviction.owed.fetch_add(std::mem::take(&mut evictor.owed), Relaxed);
+    }
     let mut bears = match room {
         Room::None => 0,
         Room::Wanted => borne + owed,
-        Room::Made if foreign > 0 || is_borne => left.max(borne + owed),
-        Room::Made => left * ON_ITS_WAY,
+        Room::Made if foreign > 0 => left.max(borne + owed),
+        Room::Made if is_borne => left.min(borne + notified).max(borne),
+        // What other workers have written meanwhile is theirs to evict.
+        Room::Made => left.min(notified) * ON_ITS_WAY,
     };
     if foreign > 0 {
-        bears = bears.min(left.max(tolerance));
+        bears = bears.min(left.max(lag::band(scope.limit(state))));
     }
-    if bears > 0 {
+    if is_borne && (by_all..=by_all + state.usage.slack()).contains(&bears) {
+        evictor.borne = bears - by_all;
+    } else if bears > 0 {
+        evictor.borne = 0;
         eviction.excess.store(bears, Relaxed);
         if !is_borne {
             let for_ms = if foreign > 0 { OWED_TIMEOUT_MS } else { OVERHEAD_TIMEOUT_MS };
@@ -339,40 +409,50 @@ pub(crate) fn relieve(
     if state.scripts.is_busy() {
         return (0, Room::Made);
     }
-    let mut pool = Vec::new();
-    let (freed, room) =
-        evict(state, stats, now_ms, &mut pool, scope, Some(node), |freed| freed >= bytes as i64);
-    (freed.max(0) as usize, room)
+    let pool = &mut state.eviction.evictor(scope, stats).lock().pool;
+    // That node may have no copies of them.
+    pool.candidates.clear();
+    let (freed, room) = evict(state, stats, now_ms, pool, scope, Some(node), |freed| freed >= bytes as i64);
+    (freed.bytes.max(0) as usize, room)
 }
 
-/// Evicts entries until `is_enough` accepts the number of freed bytes, which is returned. With `copied_to`,
+/// What evictions have freed.
+#[derive(Default)]
+struct Freed {
+    bytes: i64,
+    /// The memory that notifications of them have taken, which `bytes` leaves out.
+    notified: usize,
+}
+
+/// Evicts entries until `is_enough` accepts the number of freed bytes. With `copied_to`,
 /// evicts only entries that this node has copies of.
 fn evict(
     state: &State,
     stats: &WorkerStats,
     now_ms: i64,
-    pool: &mut Vec<Candidate>,
+    pool: &mut Pool,
     scope: Scope,
     copied_to: Option<NodeId>,
     is_enough: impl Fn(i64) -> bool,
-) -> (i64, Room) {
+) -> (Freed, Room) {
     if !scope.evicts(state) || state.forbids_eviction() {
-        return (0, Room::None);
+        return (Freed::default(), Room::None);
     }
     let mut rng = fastrand::Rng::new();
     let (began, time_budget) = (Instant::now(), time_budget(state));
     // How often nothing was found although some partition was in use.
     let mut passes = 0;
     let mut rounds = 0;
-    // The memory freed by this call, not counting notifications.
-    let mut freed = 0;
-    while !is_enough(freed) {
+    let mut freed = Freed::default();
+    // With many workers, some partition is always in use. So each has to be seen only in one of the passes.
+    let mut barren = PartitionSet::default();
+    while !is_enough(freed.bytes) {
         rounds += 1;
         if rounds > MIN_ROUNDS && time_budget.is_some_and(|budget| began.elapsed() >= budget) {
             return (freed, Room::Wanted);
         }
-        let has_seen_all = fill(state, pool, &mut rng, scope, copied_to, now_ms);
-        let Some(best) = pool.pop() else {
+        let has_seen_all = fill(state, pool, &mut rng, &mut barren, scope, copied_to, now_ms);
+        let Some(best) = pool.candidates.pop() else {
             if !has_seen_all && passes < PASSES {
                 passes += 1;
                 continue;
@@ -381,17 +461,30 @@ fn evict(
             // out.
             return (freed, if has_seen_all { Room::None } else { Room::Wanted });
         };
-        freed += evict_one(state, stats, now_ms, scope, &best);
+        if let Some(more) = evict_one(state, stats, now_ms, scope, &best) {
+            (freed.bytes, freed.notified) = (freed.bytes + more.bytes, freed.notified + more.notified);
+            if let Some(sampler) =
+                pool.sampler.as_mut().filter(|_| best.policy.order == Order::Adaptive && !best.is_remains)
+            {
+                sampler.count_eviction(state, scope, now_ms);
+            }
+        }
     }
     (freed, Room::Made)
 }
 
-/// Evicts a candidate if it may still be evicted; returns the number of freed bytes, not counting notifications.
-fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best: &Candidate) -> i64 {
-    let Some(mut partition) = state.keyspace.try_enter(best.partition) else { return 0 };
+/// Evicts a candidate if it may still be evicted.
+fn evict_one(
+    state: &State,
+    stats: &WorkerStats,
+    now_ms: i64,
+    scope: Scope,
+    best: &Candidate,
+) -> Option<Freed> {
+    let mut partition = state.keyspace.try_enter(best.partition)?;
     // The partition may have been handed over since: only its primary evicts.
     if partition.is_misfiled() || !partition.is_led() || scope.policy(state, best.db) != Some(best.policy) {
-        return 0;
+        return None;
     }
     let (before, clock) = (crate::memory::of_thread(), AccessClock::of_db(state, best.db));
     let Policy { volatile, order } = best.policy;
@@ -404,23 +497,18 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     };
     let (db, is_pinned) = partition.evictable(best.db);
     if best.is_remains {
-        let Some(gone) = db
+        let gone = db
             .remains_mut()
-            .and_then(|all| all.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry)))
-        else {
-            return 0;
-        };
+            .and_then(|all| all.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry)))?;
         if is_stale(&gone) && state.tracking.is_active() {
             state.tracking.changed(&mut partition, best.db, gone.key(), NOBODY);
         }
         partition.drop_remains(best.db, gone.key());
         partition.tell_copies(best.partition);
         state.count_memory(&mut partition);
-        return gone.weight() as i64;
+        return Some(Freed { bytes: gone.weight() as i64, notified: 0 });
     }
-    let Some(entry) = db.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry)) else {
-        return 0;
-    };
+    let entry = db.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry))?;
     // If there is little memory for all partitions, the space their tables reserve for new entries may be
     // most of it.
     db.release_unused();
@@ -438,9 +526,6 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     stats.evicted.add(1);
     if order == Order::Adaptive {
         state.eviction.adaptive(scope).turn_over(entry.weight(), scope.limit(state), now_ms);
-        if let Some(model) = &mut *state.eviction.of(scope).model.lock() {
-            model.count_eviction(state, scope, now_ms);
-        }
     }
     if state.caches.named() & bit(best.db) != 0 {
         stats.cache(best.db).evictions.add(1);
@@ -456,7 +541,8 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     let weight = (scope != Scope::Shared || state.usage.is_embedded()).then(|| entry.weight() as i64);
     drop(state.lazyfree.dispose_entry(entry, in_thread));
     let queued = state.lazyfree.pending_bytes().saturating_sub(pending) as i64;
-    weight.unwrap_or_else(|| queued + before + notifications - crate::memory::of_thread())
+    let bytes = weight.unwrap_or_else(|| queued + before + notifications - crate::memory::of_thread());
+    Some(Freed { bytes, notified: notifications.max(0) as usize })
 }
 
 /// By how many bytes `work` increases this thread's memory usage.
@@ -535,12 +621,11 @@ mod tests {
             let mut partition = state.keyspace.enter(partition_of(&key));
             partition.dbs[0].put(hash(&key), &key, Payload::text(b"value"), Extras::default(), |_| 0, 0);
         }
-        let (mut pool, stats) = (Vec::new(), state.stats.worker(0));
-        let evict = |pool: &mut Vec<Candidate>| {
-            evict(&state, stats, 0, pool, Scope::Shared, None, |_| stats.evicted.get() > 0)
-        };
+        let (mut pool, stats) = (Pool::default(), state.stats.worker(0));
+        let evict =
+            |pool: &mut Pool| evict(&state, stats, 0, pool, Scope::Shared, None, |_| stats.evicted.get() > 0);
         evict(&mut pool);
-        assert!(stats.evicted.get() == 1 && !pool.is_empty());
+        assert!(stats.evicted.get() == 1 && !pool.candidates.is_empty());
         state.keyspace.each(|_, partition| {
             partition.replication = Some(Box::new(Replication::new(Role::Replica, 2)));
         });
@@ -562,7 +647,7 @@ mod tests {
         let survivors = || {
             // Samples are random, so one round may miss a key.
             for _ in 0..100 {
-                evict(&state, state.stats.worker(0), 0, &mut Vec::new(), Scope::Shared, None, |_| false);
+                evict(&state, state.stats.worker(0), 0, &mut Pool::default(), Scope::Shared, None, |_| false);
             }
             keys.map(|key| enter().dbs[0].find(hash(key), key).is_some())
         };

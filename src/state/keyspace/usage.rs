@@ -3,22 +3,35 @@
 //! Named caches are counted for their quotas. A node inside another program counts all databases, as its allocator cannot
 //! tell the node's memory from the program's. Each [`Db`](crate::store::db::Db) counts its own entries, and whoever has changed
 //! a partition adds the difference to the sums here. Housekeeping does that for whoever has not.
+//!
+//! A worker keeps small differences to itself, within its *slack*, so that a write moves no cache line that all workers read. It sees its own,
+//! and so evicts for what it has written.
 
+use super::evict;
 use super::partition::Partition;
 use crate::config::cache::MAX_CACHES;
+
 use crate::state::State;
+use crate::state::sync::worker::present_worker;
 use crossbeam::utils::CachePadded;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// The index of the sum over all databases.
+const TOTAL: usize = MAX_CACHES + 1;
+/// The slack of all workers together is at most one part in this many of a limit.
+const SLACK_DIVISOR: usize = 128;
+const MAX_SLACK_BYTES: usize = 128 << 10;
 
 /// The sums over all partitions.
 pub(crate) struct Usage {
     /// All databases for an embedded node, else none.
     always: AtomicU64,
-    /// By database; the last stands for all further ones.
-    by_db: Box<[CachePadded<AtomicUsize>]>,
-    /// The memory of an embedded node.
-    total: CachePadded<AtomicUsize>,
+    /// By database, then for all further ones, then the [`TOTAL`] of an embedded node. They wrap, as a difference may be negative.
+    sums: Box<[CachePadded<AtomicUsize>]>,
+    /// What each worker has not added to them yet.
+    held: Box<[CachePadded<[AtomicUsize; TOTAL + 1]>]>,
+    slack: CachePadded<AtomicUsize>,
 }
 
 /// What a partition has added to the sums.
@@ -28,14 +41,14 @@ pub(super) struct Added {
     bytes: Vec<usize>,
 }
 
-impl Default for Usage {
-    fn default() -> Usage {
-        let by_db = (0..=MAX_CACHES).map(|_| CachePadded::default()).collect();
-        Usage { always: AtomicU64::new(0), by_db, total: CachePadded::default() }
-    }
-}
-
 impl Usage {
+    pub(crate) fn new(workers: usize) -> Usage {
+        let sums = (0..=TOTAL).map(|_| CachePadded::default()).collect();
+        let held =
+            (0..workers).map(|_| CachePadded::new([const { AtomicUsize::new(0) }; TOTAL + 1])).collect();
+        Usage { always: AtomicU64::new(0), sums, held, slack: CachePadded::default() }
+    }
+
     /// Makes the node's memory that of its databases. They must be empty.
     pub(crate) fn embed(&self) {
         self.always.store(u64::MAX, Relaxed);
@@ -50,13 +63,66 @@ impl Usage {
     /// The memory of the cache with database `db`, in bytes.
     #[inline]
     pub(crate) fn of(&self, db: usize) -> usize {
-        self.by_db[db.min(MAX_CACHES)].load(Relaxed)
+        self.seen(db.min(MAX_CACHES))
     }
 
     /// The memory of all databases in bytes, if the node is embedded.
     #[inline]
     pub(crate) fn total(&self) -> Option<usize> {
-        self.is_embedded().then(|| self.total.load(Relaxed))
+        self.is_embedded().then(|| self.seen(TOTAL))
+    }
+
+    /// Makes the sums exact.
+    pub(crate) fn collect(&self) {
+        let all = self.held.iter().flat_map(|held| held.iter().zip(&self.sums));
+        for (held, sum) in all.filter(|(held, _)| held.load(Relaxed) != 0) {
+            sum.fetch_add(held.swap(0, Relaxed), Relaxed);
+        }
+    }
+
+    /// The slack of each worker, in bytes.
+    pub(super) fn slack(&self) -> usize {
+        self.slack.load(Relaxed)
+    }
+
+    /// Takes the slack away until [`State::size_slack`], so that all workers agree on whether there is room.
+    pub(super) fn tighten(&self) {
+        if self.slack() != 0 {
+            self.set_slack(0);
+            self.collect();
+        }
+        crate::memory::report();
+    }
+
+    fn set_slack(&self, bytes: usize) {
+        self.slack.store(bytes, Relaxed);
+        if !self.is_embedded() {
+            crate::memory::set_slack(bytes);
+        }
+    }
+
+    #[inline]
+    fn own(&self, at: usize) -> Option<&AtomicUsize> {
+        Some(&self.held.get(present_worker()?)?[at])
+    }
+
+    #[inline]
+    fn seen(&self, at: usize) -> usize {
+        let bytes = self.sums[at].load(Relaxed).wrapping_add(self.own(at).map_or(0, |own| own.load(Relaxed)));
+        // One worker may have removed what another has not added yet.
+        bytes.cast_signed().max(0).cast_unsigned()
+    }
+
+    fn add(&self, at: usize, mut growth: usize) {
+        if let Some(own) = self.own(at).filter(|_| self.slack() != 0) {
+            if own.fetch_add(growth, Relaxed).wrapping_add(growth).cast_signed().unsigned_abs()
+                <= self.slack()
+            {
+                return;
+            }
+            growth = own.swap(0, Relaxed);
+        }
+        self.sums[at].fetch_add(growth, Relaxed);
     }
 
     #[inline(never)]
@@ -66,9 +132,9 @@ impl Usage {
         partition.dbs.weigh(counted, |db, bytes| {
             let growth = bytes.wrapping_sub(std::mem::replace(&mut added.bytes[db], bytes));
             if growth != 0 {
-                self.by_db[db.min(MAX_CACHES)].fetch_add(growth, Relaxed);
+                self.add(db.min(MAX_CACHES), growth);
                 if self.is_embedded() {
-                    self.total.fetch_add(growth, Relaxed);
+                    self.add(TOTAL, growth);
                 }
             }
         });
@@ -83,6 +149,19 @@ impl Partition {
 }
 
 impl State {
+    /// Sizes the workers' slack for the present limits. There is none while writes are refused.
+    pub(crate) fn size_slack(&self) {
+        let workers = self.usage.held.len();
+        let limits = evict::Scope::all(self)
+            .map(|scope| if evict::is_stuck(self, scope) { 0 } else { scope.limit(self) });
+        let least = limits.fold(crate::memory::system_limit() / 2, usize::min);
+        self.usage.set_slack(if workers == 1 {
+            0
+        } else {
+            MAX_SLACK_BYTES.min(least / SLACK_DIVISOR / workers)
+        });
+    }
+
     /// The databases whose memory is counted.
     #[inline(always)]
     pub(crate) fn counted_databases(&self) -> u64 {

@@ -70,6 +70,7 @@ async fn lock_and_work(
     let worker = net.worker();
     let state = &*worker.state;
     let (regions, _) = step.under();
+    await_eviction(worker, step).await;
     let mut runner = admit(worker, step)?;
     if state.snapshots.concern_requests() {
         Box::pin(ahead::save_for_snapshot(net, step)).await;
@@ -142,7 +143,7 @@ fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
     if is_foreign && is_paused(state, step) {
         return Err(Answer::Paused);
     }
-    if step.needs_memory && is_out_of_memory(worker, step) {
+    if writes_to_any(step, |db| make_room(worker, db) == Room::None || crate::memory::is_short()) {
         return Err(Answer::NoMemory);
     }
     if step.writes && state.snapshots.concern_requests() {
@@ -175,21 +176,33 @@ fn is_paused(state: &State, step: &Step) -> bool {
     paused == Paused::All && step.work.iter().any(is_for_client)
 }
 
-/// Whether any database that `step` may write to is full, even after eviction.
-fn is_out_of_memory(worker: &Worker, step: &Step) -> bool {
-    let is_full = |db| is_full(worker, db);
-    step.work.iter().any(|work| match work {
-        Work::Call(call) | Work::Defer(_, call) => is_full(call.db),
-        // A delegated transaction only copies here. Its changes arrive after the commit, when they can no longer be
-        // refused.
-        Work::Copy { wanted, .. } if step.end != End::Continue => is_full(wanted.reads.db),
-        Work::Apply(_, change) => change.keys.iter().any(|(db, _)| is_full(*db)),
-        _ => false,
-    })
+/// Whether any database that `step` may write to `is_such`.
+fn writes_to_any(step: &Step, is_such: impl Fn(usize) -> bool) -> bool {
+    step.needs_memory
+        && step.work.iter().any(|work| match work {
+            Work::Call(call) | Work::Defer(_, call) => is_such(call.db),
+            // A delegated transaction only copies here. Its changes arrive after the commit, when they can no longer be
+            // refused.
+            Work::Copy { wanted, .. } if step.end != End::Continue => is_such(wanted.reads.db),
+            Work::Apply(_, change) => change.keys.iter().any(|(db, _)| is_such(*db)),
+            _ => false,
+        })
 }
 
-fn is_full(worker: &Worker, db: usize) -> bool {
-    let exceeds_maxmemory = evict::is_over_for(&worker.state, db)
-        && evict::make_room_for(&worker.state, worker.stats(), unix_ms(), db, true) == Room::None;
-    exceeds_maxmemory || crate::memory::is_short()
+/// Waits while writes outrun eviction, but not for long: the keys to evict may be locked by this transaction.
+async fn await_eviction(worker: &Worker, step: &Step) {
+    const MAX_ROUNDS: usize = 64;
+    let must_wait =
+        |db| make_room(worker, db) == Room::Wanted && evict::is_outrun(&worker.state, unix_ms(), db);
+    for _ in (0..MAX_ROUNDS).take_while(|_| writes_to_any(step, must_wait)) {
+        tokio::task::yield_now().await;
+    }
+}
+
+fn make_room(worker: &Worker, db: usize) -> Room {
+    if evict::is_over_for(&worker.state, db) {
+        evict::make_room_for(&worker.state, worker.stats(), unix_ms(), db, true)
+    } else {
+        Room::Made
+    }
 }

@@ -9,6 +9,8 @@
 
 use super::passed;
 use super::timeline::Timeline;
+use crate::state::sync::worker::present_worker;
+use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU32;
@@ -18,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(crate) const COUNTS: usize = 8;
 /// Up to this count, every use adds one. Beyond it, each step takes twice as many uses as the one before.
 const EXACT_COUNT: u8 = 3;
-/// Ticks wrap around after 24 days.
+/// Ticks wrap around after 24 days, so `access/ageing.rs` keeps ages below that.
 const TICK_BITS: u32 = 21;
 const TICK_MASK: u32 = (1 << TICK_BITS) - 1;
 /// The number of ranges of ages that are told apart: four for each doubling.
@@ -28,13 +30,17 @@ pub(crate) const AGES: usize = 4 * (TICK_BITS as usize - 1);
 const REQUEST_LAG: u32 = 256;
 /// The same for a snapshot, which keeps the time of its start.
 const SNAPSHOT_LAG: u32 = 1 << 16;
+/// Within so many ticks, every key is [held back](held_back) once.
+pub(super) const SWEEP_TICKS: u32 = 1 << 16;
+/// The age to which older keys are set back: 22 days. It leaves a sweep twice its time.
+const MAX_AGE: u32 = TICK_MASK - SNAPSHOT_LAG - 2 * SWEEP_TICKS;
 /// The clock ticks so often while keys of the size of the memory are created, and again while they are evicted.
 const TICKS_PER_TURNOVER: usize = 48;
 /// Turnover is counted in steps of this part of a tick, so that workers seldom write to the same memory.
 const STEPS_PER_TICK: usize = 16;
 
 /// The hits of keys, by their count and the [range](age_range) of their age.
-pub(crate) type Hits = [[AtomicU32; AGES]; COUNTS];
+type Hits = [[AtomicU32; AGES]; COUNTS];
 
 /// The clock and the hit counters of a scope.
 #[derive(Default)]
@@ -45,9 +51,9 @@ pub(crate) struct Adaptive {
     burst_bits: AtomicU32,
     /// One hit in 2^n is counted.
     sampling_bits: AtomicU32,
-    /// Present once a key has been evicted.
-    hits: OnceLock<Box<Hits>>,
-    turnover: Mutex<Turnover>,
+    /// For each worker. Present once a key has been evicted.
+    hits: OnceLock<Box<[CachePadded<Hits>]>>,
+    turnover: CachePadded<Mutex<Turnover>>,
 }
 
 #[derive(Default)]
@@ -77,7 +83,7 @@ impl Adaptive {
         let weight = 1 << self.sampling_bits.load(Relaxed);
         if random & (weight - 1) == 0
             && may_be_evicted
-            && let Some(hits) = self.hits.get()
+            && let Some(hits) = self.hits.get().and_then(|all| all.get(present_worker().unwrap_or(0)))
         {
             hits[usize::from(count)][age_range(age)].fetch_add(weight, Relaxed);
         }
@@ -93,10 +99,9 @@ impl Adaptive {
     /// The bits of a key with `count` that was last used `idle_s` ago.
     #[inline]
     pub(super) fn restored(&self, idle_s: u64, count: u8, now_ms: i64) -> u32 {
-        let oldest = TICK_MASK - SNAPSHOT_LAG;
-        let age = match idle_s.min(oldest.into()) as i64 {
+        let age = match idle_s.min(MAX_AGE.into()) as i64 {
             0 => 0,
-            idle_s => self.turnover.lock().timeline.ticks_in(idle_s, now_ms / 1000).min(oldest.into()),
+            idle_s => self.turnover.lock().timeline.ticks_in(idle_s, now_ms / 1000).min(MAX_AGE.into()),
         };
         pack(count.min(COUNTS as u8 - 1), self.tick(now_ms).wrapping_sub(age as u32))
     }
@@ -133,9 +138,23 @@ impl Adaptive {
         }
     }
 
-    /// The hit counters. They count from the first call on.
-    pub(crate) fn hits(&self) -> &Hits {
-        self.hits.get_or_init(|| Box::new([const { [const { AtomicU32::new(0) }; AGES] }; COUNTS]))
+    /// Counts hits from now on, and forgets the earlier ones.
+    pub(crate) fn count_hits_anew(&self, workers: usize) {
+        let none = |_| CachePadded::new([const { [const { AtomicU32::new(0) }; AGES] }; COUNTS]);
+        let all = self.hits.get_or_init(|| (0..workers).map(none).collect());
+        let counters = all.iter().flat_map(|hits| hits.as_flattened());
+        counters.filter(|hits| hits.load(Relaxed) != 0).for_each(|hits| hits.store(0, Relaxed));
+    }
+
+    /// The hits that all workers have counted.
+    pub(crate) fn hits(&self) -> [[u64; AGES]; COUNTS] {
+        let mut sums = [[0; AGES]; COUNTS];
+        for hits in self.hits.get().into_iter().flatten() {
+            for (sum, hits) in sums.as_flattened_mut().iter_mut().zip(hits.as_flattened()) {
+                *sum += u64::from(hits.load(Relaxed));
+            }
+        }
+        sums
     }
 
     /// Sets how many `ticks` make a burst, rounded down to a power of two.
@@ -159,6 +178,11 @@ pub(crate) fn count(bits: u32) -> u8 {
 #[inline]
 pub(crate) fn age(bits: u32, tick: u32) -> u32 {
     passed(tick, bits, TICK_MASK, REQUEST_LAG)
+}
+
+/// New bits for a key with `bits` if it is so old at `tick` that its age could wrap around.
+pub(super) fn held_back(bits: u32, tick: u32) -> Option<u32> {
+    (age(bits, tick) > MAX_AGE).then(|| pack(count(bits), tick.wrapping_sub(MAX_AGE)))
 }
 
 /// The range that `age` lies in, below [`AGES`].

@@ -12,7 +12,6 @@ use crate::state::State;
 use crate::state::keyspace::access::adaptive::{self, AGES, Adaptive, COUNTS, age_range, first_age};
 use crate::store::entry::Entry;
 use crate::store::table::BYTES_PER_ITEM;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// Keys that were used fewer ticks ago are evicted only if no others are found.
 const PROTECTED_TICKS: u32 = 2;
@@ -71,7 +70,7 @@ struct Round {
 impl Round {
     /// Starts a round at `tick`, and discards the hits that have been counted.
     fn start(state: &State, adaptive: &Adaptive, tick: u32) -> Round {
-        adaptive.hits().as_flattened().iter().for_each(|hits| hits.store(0, Relaxed));
+        adaptive.count_hits_anew(state.stats.worker_count());
         Round { seen: [[0; AGES]; COUNTS], evictions: 0, tick, misses: misses(state) }
     }
 
@@ -86,9 +85,58 @@ impl Round {
     }
 }
 
+/// One thread's copy of what the [`Model`] has learned, and the samples that it has yet to hand in.
+pub(super) struct Sampler {
+    costs: Classes<f32>,
+    most_bytes: usize,
+    seen: Classes<u32>,
+    /// Its evictions since it has last met the model, and after how many it does so again.
+    evictions: usize,
+    due: usize,
+}
+
+impl Sampler {
+    pub(super) fn new(state: &State, scope: Scope, now_ms: i64) -> Box<Sampler> {
+        Box::new(
+            state
+                .eviction
+                .of(scope)
+                .model
+                .lock()
+                .get_or_insert_with(|| Model::new(state, scope, now_ms))
+                .sampler(),
+        )
+    }
+
+    /// Counts `entry` as sampled at `tick`, and tells how good a candidate it is.
+    #[inline]
+    pub(super) fn sample(&mut self, entry: &Entry, tick: u32) -> u64 {
+        let age = adaptive::age(entry.clock(), tick);
+        let (count, range) = (usize::from(adaptive::count(entry.clock())), age_range(age));
+        self.seen[count][range] += 1;
+        if age < PROTECTED_TICKS {
+            return age.into();
+        }
+        let bytes = entry.weight().min(self.most_bytes) + BYTES_PER_ITEM;
+        // Positive numbers have the same order as their bits.
+        (self.costs[count][range] * bytes as f32).to_bits().into()
+    }
+
+    /// Counts an eviction. The caller must not hold a partition.
+    pub(super) fn count_eviction(&mut self, state: &State, scope: Scope, now_ms: i64) {
+        self.evictions += 1;
+        if self.evictions >= self.due
+            && let Some(Some(model)) = state.eviction.of(scope).model.try_lock().as_deref_mut()
+        {
+            model.take_in(self, state, scope, now_ms);
+            *self = model.sampler();
+        }
+    }
+}
+
 impl Model {
     /// A model of `scope` that knows only the prior.
-    pub(super) fn new(state: &State, scope: Scope, now_ms: i64) -> Box<Model> {
+    fn new(state: &State, scope: Scope, now_ms: i64) -> Box<Model> {
         let adaptive = state.eviction.adaptive(scope);
         Box::new(Model {
             costs: std::array::from_fn(|count| std::array::from_fn(|range| 1.0 / prior(count, range))),
@@ -102,27 +150,32 @@ impl Model {
         })
     }
 
-    /// Counts `entry` as sampled at `tick`, and tells how good a candidate it is.
-    #[inline]
-    pub(super) fn sample(&mut self, entry: &Entry, tick: u32) -> u64 {
-        let age = adaptive::age(entry.clock(), tick);
-        let (count, range) = (usize::from(adaptive::count(entry.clock())), age_range(age));
-        self.round.seen[count][range] += 1;
-        if age < PROTECTED_TICKS {
-            return age.into();
-        }
-        let bytes = entry.weight().min(self.most_bytes) + BYTES_PER_ITEM;
-        // Positive numbers have the same order as their bits.
-        (self.costs[count][range] * bytes as f32).to_bits().into()
+    /// How many evictions a round has.
+    fn due(&self) -> usize {
+        (self.keys / ROUNDS_PER_TURNOVER).clamp(ROUND_EVICTIONS.0, ROUND_EVICTIONS.1)
     }
 
-    /// Counts an eviction, and learns if that ends the round. The caller must not hold a partition.
-    pub(super) fn count_eviction(&mut self, state: &State, scope: Scope, now_ms: i64) {
+    fn sampler(&self) -> Sampler {
+        let due = if self.keys == 0 { 1 } else { self.due().div_ceil(2) };
+        Sampler {
+            costs: self.costs,
+            most_bytes: self.most_bytes,
+            seen: [[0; AGES]; COUNTS],
+            evictions: 0,
+            due,
+        }
+    }
+
+    /// Adds what a `sampler` has seen to the round, and learns if that ends it.
+    fn take_in(&mut self, sampler: &Sampler, state: &State, scope: Scope, now_ms: i64) {
         if self.keys == 0 {
             self.count_keys(state, scope);
         }
-        self.round.evictions += 1;
-        let due = (self.keys / ROUNDS_PER_TURNOVER).clamp(ROUND_EVICTIONS.0, ROUND_EVICTIONS.1);
+        self.round.evictions += sampler.evictions;
+        for (sum, seen) in self.round.seen.as_flattened_mut().iter_mut().zip(sampler.seen.as_flattened()) {
+            *sum += seen;
+        }
+        let due = self.due();
         if self.round.evictions < due {
             return;
         }
@@ -180,7 +233,7 @@ impl Model {
         for (count, new_hits) in adaptive.hits().iter().enumerate() {
             let (hits, waited) = (&mut self.hits[count], &mut self.waited[count]);
             for range in 0..AGES {
-                let new = new_hits[range].load(Relaxed) as f32 * (counted / ticks);
+                let new = new_hits[range] as f32 * (counted / ticks);
                 hits[range] = faded(hits[range], kept) + new;
                 waited[range] =
                     faded(waited[range], kept) + self.round.seen[count][range] as f32 * ticks_per_sample;

@@ -7,12 +7,13 @@
 //!
 //! Invariant: all candidates of a pool have the same policy, as the scores of different ones cannot be compared.
 
-use super::model::Model;
+use super::model::Sampler;
 use super::scope::{Order, Policy, Scope};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::state::State;
 use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::partition::PartitionSet;
 use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
@@ -38,6 +39,15 @@ pub(super) struct Candidate {
     pub hash: u32,
     /// Its access bits.
     pub bits: u32,
+}
+
+/// What a thread has sampled.
+#[derive(Default)]
+pub(super) struct Pool {
+    /// The worst comes first.
+    pub candidates: Vec<Candidate>,
+    /// Present once an adaptive policy has sampled.
+    pub sampler: Option<Box<Sampler>>,
 }
 
 /// The keys of a database in a partition, or their remains.
@@ -71,11 +81,13 @@ fn remains(db: &Db) -> usize {
 }
 
 /// Adds samples of `scope` to the pool, from as many partitions as necessary; returns false if it skipped partitions
-/// that were in use. With `copied_to`, that node must have copies of them.
+/// that were in use. With `copied_to`, that node must have copies of them. Partitions that have nothing to evict are added to
+/// `barren`, and not visited again.
 pub(super) fn fill(
     state: &State,
-    pool: &mut Vec<Candidate>,
+    pool: &mut Pool,
     rng: &mut fastrand::Rng,
+    barren: &mut PartitionSet,
     scope: Scope,
     copied_to: Option<NodeId>,
     now_ms: i64,
@@ -87,12 +99,16 @@ pub(super) fn fill(
     let (mut has_seen_all, mut decided) = (true, None);
     for step in 0..=if home.is_some() { 0 } else { u8::MAX } {
         let number = start.wrapping_add(step);
+        if barren.contains(number) {
+            continue;
+        }
         let Some(mut partition) = state.keyspace.try_enter(number) else {
             has_seen_all = false;
             continue;
         };
         let is_copied = |node| partition.replication.as_ref().is_some_and(|own| own.is_copied_to(node));
         if copied_to.is_some_and(|node| !is_copied(node)) || !partition.is_led() {
+            barren.insert(number);
             continue;
         }
         let mut tables = Tables::new();
@@ -101,6 +117,9 @@ pub(super) fn fill(
             tables.extend(policy.into_iter().flat_map(|policy| Table::of(&partition.dbs[db], db, policy)));
         }
         if tables.is_empty() {
+            if decided.is_none() {
+                barren.insert(number);
+            }
             continue;
         }
         has_seen_all &= !partition.is_reserved();
@@ -124,8 +143,8 @@ pub(super) fn fill(
             if entries.is_empty() {
                 continue;
             }
-            if is_random || pool.first().is_some_and(|other| other.policy != policy) {
-                pool.clear();
+            if is_random || pool.candidates.first().is_some_and(|other| other.policy != policy) {
+                pool.candidates.clear();
             }
             let place = Candidate { score: 0, policy, partition: number, db, is_remains, hash: 0, bits: 0 };
             offer_all(state, pool, scope, place, &entries, now_ms);
@@ -143,24 +162,23 @@ pub(super) fn fill(
 /// Scores `entries`, which lie where `place` says, and offers them to the pool.
 fn offer_all(
     state: &State,
-    pool: &mut Vec<Candidate>,
+    pool: &mut Pool,
     scope: Scope,
     place: Candidate,
     entries: &[&Entry],
     now_ms: i64,
 ) {
     let (clock, tick) = (AccessClock::of_db(state, place.db), state.eviction.adaptive(scope).tick(now_ms));
-    let mut model = None;
+
     for entry in entries {
         let score = score(entry, place.policy.order, clock, now_ms).unwrap_or_else(|| {
-            let model = model.get_or_insert_with(|| state.eviction.of(scope).model.lock());
-            model.get_or_insert_with(|| Model::new(state, scope, now_ms)).sample(entry, tick)
+            pool.sampler.get_or_insert_with(|| Sampler::new(state, scope, now_ms)).sample(entry, tick)
         });
-        offer(pool, Candidate { score, ..place }, entry);
+        offer(&mut pool.candidates, Candidate { score, ..place }, entry);
     }
 }
 
-/// How good a candidate `entry` is; `None` if only a [`Model`] can tell.
+/// How good a candidate `entry` is; `None` if only a [`Sampler`] can tell.
 pub(super) fn score(entry: &Entry, order: Order, clock: AccessClock, now_ms: i64) -> Option<u64> {
     Some(match order {
         Order::Adaptive => return None,
@@ -210,16 +228,17 @@ mod tests {
             let mut partition = state.keyspace.enter(partition_of(&key));
             partition.dbs[0].put(hash(&key), &key, Payload::text(b"value"), extras, |_| n, 0);
         }
-        let mut pool = Vec::new();
+        let mut pool = Pool::default();
         fill(
             &state,
             &mut pool,
             &mut fastrand::Rng::with_seed(1),
+            &mut PartitionSet::default(),
             Scope::Shared,
             None,
             i64::from(count) * 1000,
         );
-        pool
+        pool.candidates
     }
 
     #[test]

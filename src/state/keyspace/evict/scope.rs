@@ -178,7 +178,6 @@ impl Scope {
 /// The memory that counts against `maxmemory` and is not about to be freed, in bytes.
 pub(super) fn node_bytes(state: &State) -> usize {
     state.usage.total().unwrap_or_else(|| {
-        crate::memory::report();
         // In the other order, bytes that are freed in between would count as staying.
         let pending = state.lazyfree.pending_bytes();
         crate::memory::counted().saturating_sub(pending)

@@ -1,0 +1,59 @@
+//! Decides when writes wait for eviction: once they have added more than a *band* to the excess. Pure.
+//!
+//! They do not wait for the excess to be gone. After a limit was lowered, that could take minutes.
+
+/// The band is one part in this many of the limit, unless that is less than the second figure.
+const BAND_DIVISOR: usize = 50;
+const MIN_BAND_BYTES: usize = 1 << 20;
+/// After so long without a lag, the next one is judged by itself.
+const MEMORY_MS: i64 = 1000;
+
+/// The band of a scope with this `limit`, in bytes.
+pub(super) fn band(limit: usize) -> usize {
+    (limit / BAND_DIVISOR).max(MIN_BAND_BYTES.min(limit / 4))
+}
+
+/// What was left by the latest evictions that ran out of time.
+#[derive(Default)]
+pub(super) struct Lag {
+    limit: usize,
+    least_excess: usize,
+    seen_ms: i64,
+}
+
+impl Lag {
+    /// Notes that an eviction has left this `excess` over `limit`, and returns whether writes have to wait.
+    pub(super) fn has_grown(&mut self, limit: usize, excess: usize, now_ms: i64) -> bool {
+        let allowed = match self.limit.saturating_sub(limit) {
+            _ if now_ms - self.seen_ms > MEMORY_MS => excess,
+            lowered => self.least_excess.saturating_add(lowered),
+        };
+        *self = Lag { limit, least_excess: excess.min(allowed), seen_ms: now_ms };
+        excess > self.least_excess + band(limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_wait_for_what_they_add_but_not_for_a_lowered_limit() {
+        let mut lag = Lag::default();
+        let steps = [
+            (100, 0, false),
+            (100, 2, false),
+            (100, 3, true),
+            (50, 50, false),
+            (50, 20, false),
+            (50, 22, true),
+        ];
+        for (limit_mb, excess_mb, waits) in steps {
+            assert_eq!(
+                lag.has_grown(limit_mb << 20, excess_mb << 20, 5000),
+                waits,
+                "{excess_mb} over {limit_mb}"
+            );
+        }
+    }
+}
