@@ -57,6 +57,10 @@ impl Connection {
 /// it.
 impl Drop for Connection {
     fn drop(&mut self) {
+        if self.whereabouts.has_left {
+            return;
+        }
+        self.end_doubt();
         // The longest waits are those that end without a reply. A paused request is still in the input.
         if self.is_paused {
             self.client.stopwatch.add_request();

@@ -1,6 +1,6 @@
 //! A connection's life: read, run every complete request, write once, wait.
 //!
-//! A connection stays on one worker, whose other connections take each of these steps along with it (`connection/batch.rs`). It
+//! A connection has one worker at a time, whose other connections take each of these steps along with it (`connection/batch.rs`). It
 //! reads and writes in the worker's buffers, and has its own only for what must outlast a step. A turn never awaits
 //! anything, and no lock is held across an await.
 //!
@@ -20,6 +20,7 @@ mod login;
 mod lookup;
 mod messages;
 mod migrate;
+mod moving;
 mod other_clients;
 mod parking;
 pub(crate) mod pipe;
@@ -27,6 +28,7 @@ pub(crate) mod socket;
 mod turn;
 
 pub use batch::Batches;
+pub(crate) use moving::Traveller;
 
 use crate::engine::client::job::BackgroundJob;
 use crate::engine::client::{Blocked, Caller, Client, Ending, Login};
@@ -107,6 +109,9 @@ pub struct Connection {
     /// Whether its task has to go on with a wait for which it was parked, and the requests that were sent for that.
     was_parked: bool,
     flight: Option<Box<Flight>>,
+    whereabouts: moving::Whereabouts,
+    /// Whether another worker has served it before.
+    has_begun: bool,
 }
 
 /// What comes before a connection's next request.
@@ -125,6 +130,8 @@ enum End {
     Wait,
     /// A request needs to run on its own stack.
     OnStack,
+    /// It goes on at this worker.
+    Moves(usize),
     Closed,
 }
 
@@ -139,6 +146,8 @@ enum Event {
     TimeUp,
     /// The pause is over.
     Released,
+    /// It belongs at this other worker.
+    Misplaced(u16),
     Closed,
 }
 
@@ -173,22 +182,27 @@ impl Connection {
             after: Turn::Done,
             was_parked: false,
             flight: None,
+            whereabouts: Default::default(),
+            has_begun: false,
         }
     }
 
     /// Serves the connection until it ends.
     pub fn serve(self, batches: Rc<Batches>) -> impl Future<Output = ()> {
-        self.serve_holding(batches, ())
+        self.serve_or_pass_on(batches, |_| unreachable!("it has no address"))
     }
 
-    /// [`Connection::serve`], which drops `held` at the end.
+    /// [`Connection::serve`], which calls `pass_on` if the connection has to move.
     ///
     /// An idle connection takes as much memory as the largest state of this future, so larger waits are boxed.
-    pub(crate) fn serve_holding<T>(self, batches: Rc<Batches>, held: T) -> impl Future<Output = ()> {
+    pub(crate) fn serve_or_pass_on(
+        self,
+        batches: Rc<Batches>,
+        pass_on: impl FnOnce(Box<Traveller>),
+    ) -> impl Future<Output = ()> {
         let this = Rc::new(RefCell::new(self));
         #[expect(clippy::await_holding_refcell_ref, reason = "no batch has the connection meanwhile")]
         async move {
-            let _held = held;
             this.borrow_mut().begin().await;
             loop {
                 let event = poll_fn(|task| Connection::poll_task(&this, &batches, task)).await;
@@ -203,6 +217,7 @@ impl Connection {
                         });
                         turn.await;
                     }
+                    End::Moves(to) => return pass_on(this.borrow_mut().leave_for(to)),
                     End::Closed => break,
                 }
             }
@@ -214,6 +229,9 @@ impl Connection {
     async fn begin(&mut self) {
         self.waker = poll_fn(|task| Poll::Ready(task.waker().clone())).await;
         self.client.shared.wake_with(&self.waker);
+        if self.has_begun {
+            return;
+        }
         self.account();
         self.tell_watchers(None);
         let state = &self.worker.state;
@@ -243,6 +261,11 @@ impl Connection {
         if matches!(event, Event::Ended(Turn::AwaitNodes)) {
             drop(connection);
             return if batches.park(this) { Poll::Pending } else { Poll::Ready(event) };
+        }
+        if matches!(event, Event::Readable | Event::Mail)
+            && let Some(to) = connection.destination()
+        {
+            return Poll::Ready(Event::Misplaced(to as u16));
         }
         if !matches!(event, Event::Readable) {
             return Poll::Ready(event);
@@ -280,6 +303,7 @@ impl Connection {
             Event::Mail => self.deliver(),
             Event::TimeUp => self.give_up_waiting(),
             Event::Released => self.release(),
+            Event::Misplaced(to) => return End::Moves(to.into()),
             Event::Closed => return End::Closed,
         };
         loop {
@@ -289,6 +313,10 @@ impl Connection {
                 }
                 // The end of the wait resumes the input.
                 Turn::Again if self.client.request.blocked.is_some() => break,
+                Turn::Again if let Some(to) = self.refuge() => {
+                    self.next = Some(Turn::Again);
+                    return End::Moves(to);
+                }
                 // It lines up below. Tasks that give way would come back in another order.
                 Turn::Again if self.must_line_up() => {}
                 Turn::Again => self.worker.give_way().await,

@@ -154,6 +154,24 @@ impl Stream {
         };
     }
 
+    /// Has the present thread's runtime watch it. It keeps its descriptor, which other threads know, unless this fails.
+    pub(super) fn adopt(&mut self) -> io::Result<()> {
+        // TLS only lends its socket, so a duplicate stands in for a moment.
+        let socket = match self {
+            Stream::Tcp(stream) => stream,
+            Stream::Tls(encrypted) => encrypted.stream.get_mut().0,
+            Stream::Unix(stream) => {
+                let duplicate = AsyncLocalStream::from_std(SockRef::from(&*stream).try_clone()?.into())?;
+                *stream = AsyncLocalStream::from_std(std::mem::replace(stream, duplicate).into_std()?)?;
+                return Ok(());
+            }
+            Stream::Pipe(_) => return Ok(()),
+        };
+        let duplicate = TcpStream::from_std(SockRef::from(&*socket).try_clone()?.into())?;
+        *socket = TcpStream::from_std(std::mem::replace(socket, duplicate).into_std()?)?;
+        Ok(())
+    }
+
     /// Its file descriptor; negative if it has none.
     pub fn fd(&self) -> i32 {
         match self {

@@ -332,7 +332,7 @@ impl Connection {
 
     /// Whether the output may be sent: it depends on no other node and not on the log, or all of them have answered.
     #[inline]
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         self.client.pipeline.proxied.is_none()
             && (!self.worker.state.writes_effects() && !self.client.conditions.waits.has_receipts()
                 || self.client.pipeline.forwarded.is_empty()

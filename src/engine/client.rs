@@ -10,6 +10,7 @@ pub mod job;
 pub(crate) mod other_clients;
 mod request;
 mod requester;
+pub(crate) mod screening;
 pub(crate) mod subscriptions;
 
 pub use caller::{Caller, Peer};
@@ -155,6 +156,7 @@ pub struct Client {
     pub written: PartitionSet,
     /// Number of commands run for it.
     pub commands: u64,
+    pub(crate) screening: screening::Screening,
 
     // Its requests whose replies have not been sent.
     /// The one that is running, or blocked.
@@ -234,6 +236,7 @@ impl Client {
             tracking: None,
             written: PartitionSet::default(),
             commands: 0,
+            screening: Default::default(),
             request: InFlight::default(),
             pipeline: Pipeline::default(),
             conditions: Conditions::default(),

@@ -18,6 +18,7 @@ use super::table::command::{Command, flag};
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::state::cluster::gathering;
 use crate::state::stats::WorkerStats;
 use crate::state::stats::command_log::{CommandLog, Logged, shorten};
 use crate::state::stats::histogram::Histogram;
@@ -271,6 +272,9 @@ pub fn served(state: &State, stats: &WorkerStats, client: &ClientShared, row: &R
     if config.flag(id::LATENCY_TRACKING) {
         let histogram = stats.commands[row.id].latency.get_or_init(Box::<Histogram>::default);
         histogram.record(cost.nanos);
+    }
+    if cost.nanos > gathering::SLOW_NS {
+        state.cluster.gathering.habits.note_slow(row.id, cost.nanos);
     }
     if is_notable(config, args.extent(), cost) {
         note_command(state, client, row.command, args, cost);

@@ -136,7 +136,7 @@ impl Node {
         persistence::start::prepare(&state);
         membership::borrowing::prepare(&state, &setup);
         persistence::following::resume(&state, setup.cluster().is_some()).map_err(Error::Conflict)?;
-        let (jobs, given) = Jobs::new(workers);
+        let (jobs, given) = Jobs::new(workers, Arc::clone(&state.cluster.gathering));
         let jobs = Arc::new(jobs);
         let caches = Handles::new(Arc::clone(&state), Arc::clone(&jobs));
         let mut node =
@@ -566,6 +566,9 @@ fn run_worker(
         spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
         start_request_path(&worker, jobs.workers());
         spawn_local(crate::worker::patience::beat(worker.clone()));
+        if jobs.workers() > 1 {
+            spawn_local(crate::broadcast::gathering::run(worker.clone()));
+        }
         spawn_local(tick::run(worker.clone(), jobs.workers()));
         spawn_local(crate::worker::indexing::run(worker.clone(), jobs.workers()));
         tokio::select! {

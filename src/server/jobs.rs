@@ -4,8 +4,9 @@ use super::links;
 use super::listen::{self, Arrival};
 use super::listeners::Listeners;
 use crate::cluster::link::Connection;
-use crate::connection::Batches;
+use crate::connection::{self, Batches, Traveller};
 use crate::replication::sender;
+use crate::state::cluster::gathering::{Address, Gathering};
 use crate::state::replication::ReplicationStream;
 use crate::transport::{data, relay};
 use crate::worker::tasks::spawn_local;
@@ -28,6 +29,8 @@ const CLIENTS_PER_TURN: usize = 4;
 pub(crate) enum Job {
     /// A client has connected.
     Client(Arrival, Seat),
+    /// A client comes from another worker.
+    Moved(Box<Traveller>, Seat),
     /// Another node has connected, directly or through a third one.
     Peer { stream: TcpStream, is_relayed: bool },
     /// The worker `opener` of another node has been admitted, and wants to share a link with this one.
@@ -44,16 +47,27 @@ pub(crate) enum Job {
 pub(crate) struct Jobs {
     workers: Vec<UnboundedSender<Job>>,
     next: AtomicUsize,
-    /// The number of clients of each worker.
-    clients: Arc<[AtomicUsize]>,
+    /// How many clients have their home at each worker, and how many there have been in all.
+    clients: Box<[AtomicUsize]>,
+    seated: AtomicUsize,
+    gathering: Arc<Gathering>,
 }
 
 impl Jobs {
     /// Creates the queues for `workers` workers. Each receiver is for one worker's [`work`].
-    pub(crate) fn new(workers: usize) -> (Jobs, Vec<UnboundedReceiver<Job>>) {
+    pub(crate) fn new(workers: usize, gathering: Arc<Gathering>) -> (Jobs, Vec<UnboundedReceiver<Job>>) {
         let (senders, receivers) = (0..workers).map(|_| unbounded_channel()).unzip();
         let clients = (0..workers).map(|_| AtomicUsize::new(0)).collect();
-        (Jobs { workers: senders, next: AtomicUsize::new(0), clients }, receivers)
+        (
+            Jobs {
+                workers: senders,
+                next: AtomicUsize::new(0),
+                clients,
+                seated: AtomicUsize::new(0),
+                gathering,
+            },
+            receivers,
+        )
     }
 
     /// How many workers there are.
@@ -62,9 +76,10 @@ impl Jobs {
     }
 
     /// Assigns a client to a worker; false if the worker has stopped.
-    pub(crate) fn welcome(&self, arrival: Arrival) -> bool {
+    pub(crate) fn welcome(self: &Arc<Self>, arrival: Arrival) -> bool {
         let seat = self.seat();
-        self.workers[seat.worker].send(Job::Client(arrival, seat)).is_ok()
+        let worker = self.gathering.worker_of(seat.address, self.gathering.hosts(), false);
+        self.workers[worker].send(Job::Client(arrival, seat)).is_ok()
     }
 
     /// Gives `job` to the next worker.
@@ -78,23 +93,36 @@ impl Jobs {
         let _ = self.workers[index % self.workers.len()].send(job);
     }
 
-    fn seat(&self) -> Seat {
+    fn seat(self: &Arc<Self>) -> Seat {
         let groups = |worker: &usize| self.clients[*worker].load(Ordering::Relaxed) / CLIENTS_PER_TURN;
         let worker = (0..self.clients.len()).min_by_key(groups).unwrap_or_default();
         self.clients[worker].fetch_add(1, Ordering::Relaxed);
-        Seat { clients: Arc::clone(&self.clients), worker }
+        let number = self.seated.fetch_add(1, Ordering::Relaxed) as u16;
+        Seat { jobs: Arc::clone(self), address: Address { home: worker as u16, number } }
     }
 }
 
-/// A client's place at a worker, released when dropped.
+/// A client's home at a worker, released when dropped.
 pub(crate) struct Seat {
-    clients: Arc<[AtomicUsize]>,
-    worker: usize,
+    jobs: Arc<Jobs>,
+    address: Address,
+}
+
+impl Seat {
+    /// Serves its client's `connection` with these `batches`, until it ends or moves.
+    pub(super) fn serve(self, batches: &Rc<Batches>, connection: connection::Connection) {
+        spawn_local(connection.with_address(self.address).serve_or_pass_on(
+            Rc::clone(batches),
+            move |traveller| {
+                Arc::clone(&self.jobs).give(traveller.to, Job::Moved(traveller, self));
+            },
+        ));
+    }
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.clients[self.worker].fetch_sub(1, Ordering::Relaxed);
+        self.jobs.clients[usize::from(self.address.home)].fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -109,6 +137,7 @@ pub(crate) async fn work(
     while let Some(job) = given.recv().await {
         match job {
             Job::Client(arrival, seat) => listen::receive(&batches, &listeners, arrival, seat),
+            Job::Moved(traveller, seat) => seat.serve(&batches, traveller.arrive(Rc::clone(worker))),
             Job::Peer { stream, is_relayed } => {
                 drop(spawn_local(links::receive(Rc::clone(worker), Arc::clone(&jobs), stream, is_relayed)))
             }
@@ -128,12 +157,12 @@ mod tests {
 
     #[test]
     fn clients_sit_together_while_they_are_few_and_evenly_when_they_are_many() {
-        let (jobs, _receivers) = Jobs::new(3);
+        let jobs = Arc::new(Jobs::new(3, Arc::default()).0);
         let mut seats: Vec<Seat> = (0..50).map(|_| jobs.seat()).collect();
-        let at: Vec<usize> = seats.iter().map(|seat| seat.worker).collect();
+        let at: Vec<u16> = seats.iter().map(|seat| seat.address.home).collect();
         assert_eq!(at[..13], [0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2, 0]);
         assert_eq!([0, 1, 2].map(|worker| at.iter().filter(|&&w| w == worker).count()), [18, 16, 16]);
-        seats.retain(|seat| seat.worker != 1);
-        assert_eq!(jobs.seat().worker, 1);
+        seats.retain(|seat| seat.address.home != 1);
+        assert_eq!(jobs.seat().address.home, 1);
     }
 }

@@ -1,9 +1,9 @@
 //! The receiving side of data links: admits them, and passes each frame to the part that deals with it.
 //!
-//! A link stays on one worker, as a connection does.
+//! A link stays on one worker.
 
 use super::jobs::{Job, Jobs};
-use crate::broadcast::{awaited, aware, load, monitor, settings, subscriptions, survey};
+use crate::broadcast::{awaited, aware, gathering, load, monitor, settings, subscriptions, survey};
 use crate::cluster::link::{Bundle, Frame, Handler, Link, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
@@ -88,6 +88,7 @@ impl Handler for Receiver {
             kind::AWARE_CLIENTS => aware::learn(&self.worker.state, self.node, sender, &frame),
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
+            kind::DEMAND => gathering::learn(&self.worker.state, &frame.payload),
             kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
             kind::NOTICES => subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour),
             kind::SURVEY => {
@@ -132,7 +133,7 @@ impl Handler for Receiver {
     }
 
     fn is_urgent(&self, kind: u8) -> bool {
-        matches!(kind, kind::REPLICATION | kind::HINT | kind::AWAITED)
+        matches!(kind, kind::REPLICATION | kind::HINT | kind::AWAITED | kind::DEMAND)
     }
 
     fn excuses(&self, overdue: Duration) -> bool {

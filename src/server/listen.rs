@@ -17,6 +17,7 @@ use crate::engine::client::{Client, Login};
 use crate::os::{self, AsyncLocalListener, AsyncLocalStream, LocalStream};
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::state::cluster::gathering::FEW_CLIENTS;
 use crate::state::cluster::users::Users;
 use crate::tls::TlsAcceptor;
 use crate::worker::Worker;
@@ -157,7 +158,7 @@ pub(crate) async fn accept_unix(
     }
 }
 
-async fn pass_on(jobs: &Jobs, protocol: Protocol, accepted: io::Result<Way>) {
+async fn pass_on(jobs: &Arc<Jobs>, protocol: Protocol, accepted: io::Result<Way>) {
     match accepted {
         Ok(way) => drop(jobs.welcome(Arrival { protocol, way })),
         Err(error) => pause(error).await,
@@ -319,7 +320,8 @@ fn admit(
     names: &[String],
 ) -> Option<Arc<ClientShared>> {
     let (worker, state, protocol) = (&batches.worker, &batches.worker.state, service.protocol);
-    if state.clients.len() >= state.config.size(id::MAXCLIENTS) {
+    let earlier = state.clients.len();
+    if earlier >= state.config.size(id::MAXCLIENTS) {
         worker.stats().rejected_connections.add(1);
         let text: &[u8] = match protocol {
             Protocol::Resp => b"-ERR max number of clients reached\r\n",
@@ -329,6 +331,9 @@ fn admit(
         return None;
     }
     let shared = state.clients.add(addr, laddr, crate::state::unix_ms());
+    if earlier == FEW_CLIENTS {
+        state.choose_hosts();
+    }
     shared.figures.fd.store(stream.fd().try_into().unwrap_or(0), Ordering::Relaxed);
     let mut client = new_client(state, protocol, &shared, names);
     shared.first_db.store(service.db, Ordering::Relaxed);
@@ -385,5 +390,5 @@ fn serve(batches: &Rc<Batches>, protocol: Protocol, seat: Seat, stream: Stream, 
     let worker = &batches.worker;
     worker.stats().connections.add(1);
     let connection = Connection::new(Rc::clone(worker), stream, protocol, client);
-    spawn_local(connection.serve_holding(Rc::clone(batches), seat));
+    seat.serve(batches, connection);
 }

@@ -15,6 +15,7 @@ pub mod contact;
 pub(crate) mod cut_off;
 pub(crate) mod dialing;
 pub(crate) mod disk;
+pub(crate) mod gathering;
 pub(crate) mod key_counts;
 mod lease;
 pub(crate) mod load;
@@ -128,6 +129,7 @@ pub struct Cluster {
     pub(crate) loads: load::Loads,
     /// Whose workers are held up.
     pub(crate) busy: busy::Busy,
+    pub(crate) gathering: Arc<gathering::Gathering>,
     /// The cluster's time, and the members' clocks.
     pub(crate) clocks: clocks::Clocks,
     /// The forwarded requests that this node and the others still wait for.

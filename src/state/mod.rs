@@ -165,6 +165,7 @@ impl State {
         acl.set_default_password(&config.text(id::REQUIREPASS));
         let mut cluster = cluster::Cluster::default();
         cluster.workers = workers;
+        cluster.gathering = Arc::new(cluster::gathering::Gathering::new(workers));
         cluster.busy = cluster::busy::Busy::new(workers);
         cluster.awaited = cluster::awaited::Awaited::new(workers);
         cluster.acknowledge_at_once(config.acknowledged_at_once());

@@ -5,6 +5,7 @@ use super::mail;
 use super::prefetch::{Ahead, Next};
 use crate::command::cluster::sentinel;
 use crate::config::id;
+use crate::engine::client::screening::{self, Screening};
 use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::settle::unconfirmed::Before;
 use crate::engine::table::command::flag;
@@ -78,6 +79,11 @@ pub(crate) fn run(
 /// Runs a request, whose bytes are `raw`, and notes whether its reply has to be confirmed.
 #[inline(never)]
 fn call_unconfirmed(context: &mut RequestContext, request: &Next, raw: &[u8]) -> Flow {
+    if context.client.screening != Screening::Off
+        && !screening::admits(context, request.foreseen.row, request.args)
+    {
+        return Flow::Contended;
+    }
     if !context.client.pipeline.forwarded.is_empty() {
         let row = request.foreseen.row.or_else(|| table::find_any_count(request.args));
         if let Some(row) = row

@@ -1,5 +1,8 @@
 //! Requests on many partitions beside 32 busy workers, which hardly ever leave all those partitions free at once.
 
+mod full;
+mod gathering;
+
 use crate::harness::{node, text};
 use shoal_testkit::resp::{Client, encode};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +16,7 @@ const ROUNDS: usize = 2;
 const MAX_MEAN_RETRIES: usize = 10;
 
 fn figure(client: &mut Client, name: &str) -> usize {
-    let info = text(&client.line("INFO requests").expect("a reply"));
+    let info = text(&client.line("INFO everything").expect("a reply"));
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("a number")
 }
 

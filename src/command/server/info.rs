@@ -577,6 +577,7 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_keys_served", keys);
     line(text, "shoal_requests_served_for_others", cx.state.stats.sum(|worker| &worker.reported));
     line(text, "shoal_local_reads", cx.state.stats.sum(|worker| &worker.local_reads));
+    line(text, "shoal_workers_in_use", cluster.gathering.workers_in_use());
     line(text, "shoal_overload_waits", cluster.busy.delayed.load(Ordering::Relaxed));
     line(text, "shoal_abandoned_connections", cluster.busy.abandoned.load(Ordering::Relaxed));
     let syncs = cluster.syncs.lock();

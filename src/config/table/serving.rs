@@ -249,6 +249,7 @@ pub(super) const PROCESS: Group = Group {
             "Threads that serve clients, one per core; 0 means as many as there are cores.",
         )
         .change(Mutability::Startup),
+        row("gather-clients", BOOL, "yes", "Whether a member of a cluster serves its clients on only as many workers as its load needs."),
         row("databases", ONE31, "16", "Number of databases a client can SELECT. A cluster has more once all members have started with more; it never has fewer.").immutable().shared(),
         row(
             "dir",

@@ -1,0 +1,103 @@
+//! Which worker serves a connection. A member uses only as many workers as its load needs.
+//!
+//! Each worker has links of its own, so the same requests take more messages the more workers they are spread over. Connections
+//! therefore *gather* on a few *hosts*, and return to their *homes* when those get busy (`gathering/demand.rs`). A slow command would
+//! hold up all clients of a host, so one that may be slow runs *apart* from the hosts (`gathering/habits.rs`).
+//!
+//! The hosts are the last workers, as the first has the node's chores, and the first clients.
+
+mod demand;
+mod habits;
+
+pub(crate) use demand::FULL_LOAD;
+pub(crate) use habits::{Doubt, SLOW_NS};
+
+use crate::config::features::Features;
+use crate::config::id;
+use crate::state::State;
+use crossbeam::utils::CachePadded;
+use demand::Demand;
+use habits::Habits;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// So many clients have their homes at one or two workers anyway (`server/jobs.rs`).
+pub(crate) const FEW_CLIENTS: usize = 8;
+
+#[derive(Default)]
+pub(crate) struct Gathering {
+    workers: usize,
+    /// 0 while all connections are at home. Invariant: at most half of the workers.
+    hosts: AtomicUsize,
+    pub(crate) demand: CachePadded<Mutex<Demand>>,
+    pub(crate) habits: Habits,
+}
+
+/// What decides a connection's worker.
+#[derive(Clone, Copy)]
+pub(crate) struct Address {
+    pub(crate) home: u16,
+    /// Counts the connections, and so spreads them evenly over the hosts.
+    pub(crate) number: u16,
+}
+
+impl Gathering {
+    pub(crate) fn new(workers: usize) -> Gathering {
+        Gathering { workers, demand: Mutex::new(Demand::new(workers)).into(), ..Gathering::default() }
+    }
+
+    #[inline]
+    pub(crate) fn hosts(&self) -> usize {
+        self.hosts.load(Relaxed)
+    }
+
+    /// How many workers the connections are meant to use.
+    pub(crate) fn workers_in_use(&self) -> usize {
+        Some(self.hosts()).filter(|hosts| *hosts > 0).unwrap_or(self.workers)
+    }
+
+    /// The worker of a connection while there are so many `hosts`.
+    pub(crate) fn worker_of(&self, address: Address, hosts: usize, is_apart: bool) -> usize {
+        let (home, number, others) =
+            (usize::from(address.home), usize::from(address.number), self.workers - hosts);
+        if hosts > 0 && !is_apart {
+            self.workers - 1 - number % hosts
+        } else if home < others {
+            home
+        } else {
+            number % others
+        }
+    }
+}
+
+impl State {
+    /// Sets the number of hosts by the present demand.
+    pub(crate) fn choose_hosts(&self) {
+        let gathering = &self.cluster.gathering;
+        // A connection's session with upstream servers cannot move.
+        let is_on = self.cluster.is_on()
+            && self.config.flag(id::GATHER_CLIENTS)
+            && !self.config.switches.on().any(Features::PROXY)
+            && self.clients.len() > FEW_CLIENTS;
+        let demand = gathering.demand.lock();
+        let hosts = Some(demand.of_cluster(self.cluster.now_ns()))
+            .filter(|hosts| is_on && *hosts <= gathering.workers / 2);
+        gathering.hosts.store(hosts.unwrap_or(0), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_share_the_hosts_unless_they_are_apart() {
+        let gathering = Gathering::new(4);
+        let places = |hosts, is_apart| {
+            [0, 1, 2, 3].map(|n| gathering.worker_of(Address { home: n, number: n }, hosts, is_apart))
+        };
+        assert_eq!([places(0, false), places(0, true)], [[0, 1, 2, 3]; 2]);
+        assert_eq!([places(1, false), places(1, true)], [[3; 4], [0, 1, 2, 0]]);
+        assert_eq!([places(2, false), places(2, true)], [[3, 2, 3, 2], [0, 1, 0, 1]]);
+    }
+}
