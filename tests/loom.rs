@@ -60,6 +60,7 @@ fn a_closed_lock_has_one_holder_at_a_time() {
         let lock = Arc::new(Lock::new(Cell::new(0)));
         let theirs = Arc::clone(&lock);
         let other = thread::spawn(move || theirs.try_lock().map(|held| add(&held)).is_some());
+        let _turn = lock.await_turn();
         lock.close();
         let own = lock.overtake().map(|held| add(&held)).is_some();
         let taken = u32::from(own) + u32::from(other.join().unwrap());

@@ -78,6 +78,11 @@ type Work = Box<dyn FnOnce(&mut Partition) + Send>;
 impl Keyspace {
     /// An empty keyspace of `databases` databases.
     pub fn new(databases: usize) -> Keyspace {
+        Keyspace::for_workers(databases, 1)
+    }
+
+    /// [`Keyspace::new`] for a node with so many `workers`.
+    pub(crate) fn for_workers(databases: usize, workers: usize) -> Keyspace {
         let counted = |_| {
             let mut partition = Partition::new(databases);
             partition.added = Some(usage::Added::default());
@@ -86,7 +91,7 @@ impl Keyspace {
         let partitions = (0..PARTITIONS).map(counted).collect();
         Keyspace {
             partitions,
-            queue: Box::default(),
+            queue: Box::new(CachePadded::new(Queue::new(workers))),
             databases: databases.into(),
             max_databases: databases,
             present: Default::default(),

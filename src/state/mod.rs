@@ -172,7 +172,7 @@ impl State {
         let log = Arc::new(log::Log::new(workers));
         log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
-        let keyspace = keyspace::Keyspace::new(databases);
+        let keyspace = keyspace::Keyspace::for_workers(databases, workers);
         keyspace.begin_with(keyspace::partition::Unsharded(config.unsharded()));
         let switches = || config.switches.clone();
         config.switches.set(Features::RENAMES, !config.renamed().is_empty());

@@ -11,6 +11,7 @@
 //! Invariant: a thread that has a [`Guard`] has exclusive access.
 
 use super::platform::{AtomicU8, prefetch_to_write, sleep, spin_loop, yield_now};
+use parking_lot::{Mutex, MutexGuard};
 use std::cell::UnsafeCell;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
@@ -38,6 +39,8 @@ pub struct Lock<T> {
     ///
     /// Invariant: [`FREE`] or [`NEVER`].
     admits_at: AtomicU8,
+    /// The right to close the lock. About once a millisecond, this mutex goes to the thread that has waited longest.
+    turn: Mutex<()>,
     value: UnsafeCell<T>,
 }
 
@@ -56,7 +59,12 @@ unsafe impl<T: Sync> Sync for Guard<'_, T> {}
 impl<T> Lock<T> {
     /// A lock that is free.
     pub fn new(value: T) -> Lock<T> {
-        Lock { state: AtomicU8::new(FREE), admits_at: AtomicU8::new(FREE), value: UnsafeCell::new(value) }
+        Lock {
+            state: AtomicU8::new(FREE),
+            admits_at: AtomicU8::new(FREE),
+            turn: Mutex::new(()),
+            value: UnsafeCell::new(value),
+        }
     }
 
     /// Prefetches the lock. An exchange waits for all earlier ones, but several prefetches wait together.
@@ -87,6 +95,11 @@ impl<T> Lock<T> {
     #[inline]
     pub fn lock(&self) -> Guard<'_, T> {
         self.take_at(FREE).unwrap_or_else(|| retry(|_| self.overtake()))
+    }
+
+    /// Waits for the right to close and open the lock, which lasts until the result is dropped.
+    pub(super) fn await_turn(&self) -> MutexGuard<'_, ()> {
+        self.turn.lock()
     }
 
     /// Makes [`Lock::try_lock`] fail until [`Lock::open`].

@@ -5,6 +5,10 @@
 //! takes them. It holds none meanwhile, and whoever waits while holding a lock ignores that others are closed. So there is
 //! no deadlock.
 //!
+//! Each lock has a queue of its own, so requests without a common lock have their turns at the same time. A request passes
+//! the queues of its locks in ascending order, and stays at the front of each until its turn is over. So waiters form no cycle,
+//! and a request for many locks keeps what it has gained.
+//!
 //! A turn blocks its thread and holds up the newcomers, so it is short. A holder that outlasts it is marked as slow, and
 //! requests for its lock fail at once until it has left. A request that meets one slow holder after another gets a turn
 //! four times as long each time.
@@ -13,12 +17,13 @@
 //! waited leave the locks to requests that need only one.
 
 use super::lock::{Guard, Lock, retry};
+use super::worker::PerWorker;
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 /// The length of a request's first turn.
@@ -58,31 +63,39 @@ thread_local! {
     static REFUSALS: [Cell<u8>; 256] = const { [const { Cell::new(0) }; 256] };
 }
 
-/// The queue of one set of locks.
+/// Takes the locks of one set.
 #[derive(Default)]
 pub(crate) struct Queue {
-    /// Held during a turn. About once a millisecond, this mutex goes to the thread that has waited longest.
-    turn: Mutex<()>,
+    /// Only slow requests, and those that they have held up, use this.
     rest_ends: Mutex<Option<Instant>>,
-    waits: AtomicU64,
-    retries: AtomicU64,
+    waits: PerWorker<AtomicU64>,
+    retries: PerWorker<AtomicU64>,
 }
 
 impl Queue {
+    /// For a node with so many `workers`.
+    pub(crate) fn new(workers: usize) -> Queue {
+        Queue {
+            rest_ends: Mutex::default(),
+            waits: PerWorker::new(workers),
+            retries: PerWorker::new(workers),
+        }
+    }
+
     /// How often a request has queued.
     pub(crate) fn waits(&self) -> u64 {
-        self.waits.load(Ordering::Relaxed)
+        self.waits.sum()
     }
 
     /// How often a request for several locks has had to start again: once for each slow holder that it has met.
     pub(crate) fn retries(&self) -> u64 {
-        self.retries.load(Ordering::Relaxed)
+        self.retries.sum()
     }
 
     /// Sets both counters to 0.
     pub(crate) fn reset_counts(&self) {
-        self.waits.store(0, Ordering::Relaxed);
-        self.retries.store(0, Ordering::Relaxed);
+        self.waits.reset();
+        self.retries.reset();
     }
 
     /// Begins a rest of this `length`, unless the last one is too recent. The caller still holds its locks.
@@ -153,7 +166,7 @@ impl Queue {
                     Ok(taken) => return Some(taken),
                     Err(behind) => behind,
                 };
-                self.retries.fetch_add(1, Ordering::Relaxed);
+                self.retries.add(1);
                 (behind, turn)
             }
         };
@@ -199,8 +212,12 @@ impl Queue {
             _ => Ok(()),
         };
         check_holders()?;
-        self.waits.fetch_add(1, Ordering::Relaxed);
-        let _turn = self.turn.lock();
+        self.waits.add(1);
+        let mut ascending = SmallVec::<[u8; 32]>::from_slice(numbers);
+        ascending.sort_unstable();
+        debug_assert!(ascending.is_sorted_by(|one, next| one < next), "a request would wait for itself");
+        let _turns: SmallVec<[_; 32]> =
+            ascending.iter().map(|number| locks[usize::from(*number)].await_turn()).collect();
         check_holders()?;
 
         wanted().for_each(|(_, lock)| lock.close());

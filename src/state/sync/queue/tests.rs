@@ -1,6 +1,7 @@
 //! Tests of the queue, on four locks.
 
 use super::*;
+use crate::state::sync::worker::run_beside;
 use std::thread::{scope, yield_now};
 
 fn locks() -> [CachePadded<Lock<()>>; 4] {
@@ -75,4 +76,42 @@ fn a_rest_holds_only_requests_for_several_locks_that_have_waited() {
     *queue.rest_ends.lock() = Some(Instant::now());
     queue.rest(Duration::from_secs(3600));
     assert!(queue.take_all(&locks, 0..3).is_some());
+}
+
+/// All requests that had found a lock in use took their turns one by one, under one mutex.
+#[test]
+fn requests_without_a_common_lock_have_their_turns_at_once() {
+    let queue = Queue::new(2);
+    let locks = locks();
+    scope(|scope| {
+        let held = locks[1].lock();
+        let waiter = scope.spawn(|| queue.take_in_turn(&locks, &[0, 1], Duration::from_secs(60)).is_ok());
+        while !locks[1].is_closed() && !waiter.is_finished() {
+            yield_now();
+        }
+        assert!(run_beside(held, 1, || queue.take_in_turn(&locks, &[2, 3], FIRST_TURN).is_ok()));
+        assert!(waiter.join().unwrap());
+    });
+    assert_eq!(queue.waits(), 2);
+}
+
+#[test]
+fn requests_that_overlap_in_a_cycle_all_get_their_locks() {
+    const ROUNDS: usize = 200;
+    let queue = &Queue::default();
+    let locks = &[0usize; 4].map(|count| CachePadded::new(Lock::new(count)));
+    let requests: [&[u8]; 5] = [&[0, 1], &[1, 2], &[2, 3], &[3, 0], &[3, 2, 1, 0]];
+    scope(|scope| {
+        for numbers in requests {
+            scope.spawn(move || {
+                for _ in 0..ROUNDS {
+                    let taken = queue.take_in_turn(locks, numbers, Duration::from_secs(60));
+                    for (_, mut count) in taken.expect("no holder is slow") {
+                        *count += 1;
+                    }
+                }
+            });
+        }
+    });
+    assert!(locks.iter().all(|lock| lock.try_lock().as_deref() == Some(&(3 * ROUNDS))));
 }
