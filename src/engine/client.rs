@@ -198,12 +198,15 @@ impl Client {
         let author =
             Author { node: if node == state.cluster.me() { 0 } else { node }, client: caller.client };
         let request = InFlight { waiting: Waiting::Denied, ..InFlight::default() };
+        // A new id would come from a counter that all workers share.
+        let shared = state.clients.detached_as(caller.client);
         Client {
             author,
+            caller: Caller::Peer(Peer::default()),
             no_touch: caller.no_touch,
             imports: caller.imports,
             request,
-            ..Client::for_peer(state)
+            ..Client::new(shared, Arc::clone(state.acl.peer()))
         }
     }
 

@@ -92,7 +92,7 @@ impl SimulatedWorker {
         let cluster = &self.0.worker.state.cluster;
         Counts {
             local_reads: self.0.worker.stats().local_reads.get(),
-            combined: cluster.coordinated.combined.load(Ordering::Relaxed),
+            combined: cluster.coordinated.combined.sum(),
             undecided: cluster.unknown.of(Cause::Undecided),
         }
     }

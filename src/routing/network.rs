@@ -23,7 +23,7 @@ pub(crate) fn of(worker: &Rc<Worker>) -> Net {
 
 /// Waits until a transaction releases a partition, or for a moment.
 pub(crate) async fn released(state: &State) {
-    let seen = state.cluster.releases();
+    let seen = state.cluster.watch_releases();
     let _ = tokio::time::timeout(participant::RETRY_DELAY, state.cluster.released(seen)).await;
 }
 

@@ -13,6 +13,7 @@ pub mod log;
 pub mod rules;
 pub mod selector;
 
+use super::sync::worker::PerWorker;
 use catalogue::Catalogue;
 use parking_lot::RwLock;
 use rules::{RuleError, Rules, merge_selectors};
@@ -34,7 +35,8 @@ pub struct Terms<'a> {
     pub all_channels: bool,
 }
 
-/// A user.
+/// A user. Its alignment gives the count of its references a cache line to itself.
+#[repr(align(64))]
 pub struct User {
     /// Its name.
     pub name: Box<[u8]>,
@@ -98,7 +100,8 @@ pub struct Acl {
     pub log: log::Log,
     default: Arc<User>,
     /// Represents other nodes, which have already checked the requests they forward. Not one of the users.
-    peer: Arc<User>,
+    /// Each step of a transaction takes a reference, so each worker has its own.
+    peer: PerWorker<Arc<User>>,
     /// For connections that must log in although the default user needs no password. Not one of the users,
     /// and has no permissions.
     unauthenticated: Arc<User>,
@@ -123,16 +126,25 @@ pub struct Changed {
     pub changed: Vec<Arc<User>>,
 }
 
+fn peers(workers: usize, rules: &Rules) -> PerWorker<Arc<User>> {
+    PerWorker::from_fn(workers, || Arc::new(User::new(b"", rules.clone())))
+}
+
 impl Acl {
     /// The initial users of a node: only the default user, which needs no password and may do everything.
     pub fn new(catalogue: Catalogue, all_channels: bool) -> Acl {
         let terms = Terms { catalogue: &catalogue, all_channels };
         let unauthenticated = Arc::new(User::new(DEFAULT, Rules::new(terms)));
         let rules = Rules::of_default(terms);
-        let peer = Arc::new(User::new(b"", rules.clone()));
+        let peer = peers(1, &rules);
         let default = Arc::new(User::new(DEFAULT, rules));
         let users = RwLock::new([(DEFAULT.into(), Arc::clone(&default))].into_iter().collect_tree());
         Acl { catalogue, log: log::Log::default(), default, peer, unauthenticated, users }
+    }
+
+    /// These users, on a node with so many `workers`.
+    pub(crate) fn for_workers(self, workers: usize) -> Acl {
+        Acl { peer: peers(workers, &self.peer().rules()), ..self }
     }
 
     /// The terms that rules are parsed with.
@@ -142,7 +154,7 @@ impl Acl {
 
     /// The user for requests from other nodes, which have already checked the permissions.
     pub fn peer(&self) -> &Arc<User> {
-        &self.peer
+        self.peer.own()
     }
 
     /// The user for connections that must log in, whatever the default user's password.

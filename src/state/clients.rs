@@ -450,15 +450,17 @@ impl Clients {
 
     /// A client without a connection that has this `id`.
     pub(crate) fn detached_as(&self, id: u64) -> Arc<ClientShared> {
-        let mut client = self.detached();
-        Arc::get_mut(&mut client).expect("nobody else has a new client").id = id;
-        client
+        Clients::create_as(id, true, String::new(), String::new(), 0)
     }
 
     fn create(&self, is_detached: bool, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {
+        Clients::create_as(self.last_id.fetch_add(1, Ordering::Relaxed) + 1, is_detached, addr, laddr, now_ms)
+    }
+
+    fn create_as(id: u64, is_detached: bool, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {
         Arc::new(ClientShared {
             is_detached,
-            id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
+            id,
             addr,
             laddr,
             created_ms: now_ms,

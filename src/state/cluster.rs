@@ -39,6 +39,7 @@ use super::replication::ReplicationStream;
 use super::replication::read_leases::ReadLeases;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
+use super::sync::worker::PerWorker;
 use super::transaction::contention::Contention;
 use super::transaction::coordinated::Coordinated;
 use super::transaction::queue::Queue;
@@ -66,12 +67,15 @@ pub struct Cluster {
     me: AtomicU64,
     map: CurrentMap,
     /// The version of the map, readable without locking the map.
-    version: EventCount,
+    version: AtomicU64,
+    /// Counts the maps. Each request to another node waits for the next one, and to wait takes a lock.
+    new_maps: PerWorker<EventCount>,
     lease: Lease,
     /// The leases under which replicas answer reads.
     pub read_leases: ReadLeases,
-    /// How often distributed transactions released locks.
+    /// How often distributed transactions released locks while a request waited for that.
     releases: EventCount,
+    is_release_awaited: AtomicBool,
     /// Distributed transactions that wait for locks here.
     pub reserving: Queue,
     /// The clock that orders distributed transactions.
@@ -202,6 +206,19 @@ pub enum Route {
 }
 
 impl Cluster {
+    /// For a node with so many `workers`, which is alone so far.
+    pub(crate) fn new(workers: usize) -> Cluster {
+        Cluster {
+            workers,
+            new_maps: PerWorker::new(workers),
+            contention: Contention::new(workers),
+            busy: busy::Busy::new(workers),
+            awaited: awaited::Awaited::new(workers),
+            coordinated: Coordinated::new(workers),
+            ..Cluster::default()
+        }
+    }
+
     /// The port that other nodes are told to connect to; 0 if there is none.
     pub fn port(&self) -> u16 {
         self.port.load(Ordering::Relaxed)
@@ -271,7 +288,7 @@ impl Cluster {
 
     /// The version of the map.
     pub fn version(&self) -> u64 {
-        self.version.get()
+        self.version.load(Ordering::Acquire)
     }
 
     /// Publishes a newer map. The roles of partitions must be set before.
@@ -288,7 +305,8 @@ impl Cluster {
             }
         }
         self.map.replace(map);
-        self.version.set(version);
+        self.version.store(version, Ordering::Release);
+        self.new_maps.iter().for_each(EventCount::increase);
     }
 
     /// How often this node has seen partitions get another primary without a hand-over.
@@ -333,7 +351,7 @@ impl Cluster {
 
     /// Ready once the map's version differs from `seen`.
     pub async fn newer(&self, seen: u64) {
-        self.version.wait_for(|version| version != seen).await;
+        self.new_maps.own().wait_for(|_| self.version() != seen).await;
     }
 
     /// A token to hold while answers to clients may rest on what [hint holders](crate::cluster::hint_holders) have, or they
@@ -448,9 +466,13 @@ impl Cluster {
         self.founded.swap(false, Ordering::AcqRel)
     }
 
-    /// How often distributed transactions released partitions.
-    pub fn releases(&self) -> u64 {
-        self.releases.get()
+    /// Has the next release of locks reported, and returns the count to pass to [`Cluster::released`]. A caller that
+    /// holds a partition misses no release in it.
+    pub(crate) fn watch_releases(&self) -> u64 {
+        // In this order, whoever clears the flag raises the count above the one that is returned.
+        let seen = self.releases.get();
+        self.is_release_awaited.swap(true, Ordering::AcqRel);
+        seen
     }
 
     /// No ordered transaction above this place has run anywhere: see `state/transaction/order.rs`.
@@ -460,7 +482,12 @@ impl Cluster {
 
     /// Reports that a distributed transaction released locks.
     pub fn note_release(&self) {
-        self.releases.increase();
+        // Usually nobody waits, and then nothing is written.
+        if self.is_release_awaited.load(Ordering::Acquire)
+            && self.is_release_awaited.swap(false, Ordering::AcqRel)
+        {
+            self.releases.increase();
+        }
     }
 
     /// Ready once a partition was released since the count was `seen`.
@@ -579,5 +606,29 @@ mod tests {
         assert_eq!([at(second), at(2 * second - 1), at(2 * second)], [1, 1, 0]);
         cluster.contact.reached(2);
         assert_eq!([cluster.lost().len(), at(3 * second)], [0, 1]);
+    }
+
+    #[test]
+    fn a_release_is_reported_only_if_a_request_waits() {
+        let cluster = Cluster::default();
+        let mut task = Context::from_waker(std::task::Waker::noop());
+        cluster.note_release();
+        let mut released = std::pin::pin!(cluster.released(cluster.watch_releases()));
+        assert!(released.as_mut().poll(&mut task).is_pending());
+        cluster.note_release();
+        assert!(released.as_mut().poll(&mut task).is_ready());
+        cluster.note_release();
+        assert_eq!(cluster.releases.get(), 1);
+    }
+
+    #[test]
+    fn a_new_map_wakes_the_tasks_of_any_worker() {
+        let cluster = Cluster::new(2);
+        let mut task = Context::from_waker(std::task::Waker::noop());
+        let mut newer = std::pin::pin!(cluster.newer(0));
+        assert_eq!(newer.as_mut().poll(&mut task), Poll::Pending);
+        let map = Arc::new(Metadata { version: 1, ..Metadata::default() });
+        crate::state::sync::worker::run_beside((), 1, || cluster.publish(map));
+        assert_eq!(newer.as_mut().poll(&mut task), Poll::Ready(()));
     }
 }

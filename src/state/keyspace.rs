@@ -94,7 +94,7 @@ impl Keyspace {
             queue: Box::new(CachePadded::new(Queue::new(workers))),
             databases: databases.into(),
             max_databases: databases,
-            present: Default::default(),
+            present: resharding::Present::new(workers),
             put_off: Mutex::default(),
         }
     }

@@ -161,12 +161,10 @@ impl State {
     pub fn new(config: Config, workers: usize, catalogue: acl::catalogue::Catalogue) -> State {
         let databases = config.size(id::DATABASES);
         let commands = catalogue.len();
-        let acl = acl::Acl::new(catalogue, config.choice(id::ACL_PUBSUB_DEFAULT) == "allchannels");
+        let acl = acl::Acl::new(catalogue, config.choice(id::ACL_PUBSUB_DEFAULT) == "allchannels")
+            .for_workers(workers);
         acl.set_default_password(&config.text(id::REQUIREPASS));
-        let mut cluster = cluster::Cluster::default();
-        cluster.workers = workers;
-        cluster.busy = cluster::busy::Busy::new(workers);
-        cluster.awaited = cluster::awaited::Awaited::new(workers);
+        let cluster = cluster::Cluster::new(workers);
         cluster.acknowledge_at_once(config.acknowledged_at_once());
         cluster.read_leases.allow(config.read_locally());
         let log = Arc::new(log::Log::new(workers));
@@ -198,12 +196,12 @@ impl State {
             housekeeping_paused_by: AtomicU64::new(0),
             tracking: pubsub::tracking::Tracking::default(),
             pubsub: pubsub::PubSub::default(),
-            regions: regions::RegionState::default(),
+            regions: regions::RegionState::new(workers),
             search: search::Catalog::default(),
             cursors: cursors::Cursors::default(),
             clients: clients::Clients::default(),
             cluster,
-            audience: pubsub::audience::Audience::default(),
+            audience: pubsub::audience::Audience::new(workers),
             hints: replication::hints::Hints::default(),
             log,
             import: import::Import::new(&config),

@@ -7,6 +7,7 @@ pub(crate) mod flushes;
 
 use super::State;
 use super::sync::mailbox::Mailbox;
+use super::sync::worker::PerWorker;
 use super::transaction::regions::Usage;
 use crate::cluster::capacity::Capacity;
 use crate::cluster::metadata::{NodeId, Settings};
@@ -14,9 +15,12 @@ use crate::config::id;
 use flushes::Flushes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 /// Transactions at one node that make a prefix a candidate.
 const MIN_TRANSACTIONS: u64 = 500;
+/// A worker adds so many transactions to the tallies at once, as all workers share those.
+const BATCH: usize = 64;
 /// The interval at which the counts of a prefix are halved.
 const HALF_LIFE_NS: u64 = 600_000_000_000;
 /// Maximum number of prefixes that are counted.
@@ -78,6 +82,15 @@ pub(crate) struct RegionState {
     rescanned_ns: Mutex<HashMap<usize, u64>>,
     /// Keyed by the database's number followed by the prefix.
     tallies: Mutex<HashMap<Box<[u8]>, Tally>>,
+    untallied: PerWorker<Mutex<Vec<Untallied>>>,
+}
+
+/// A transaction that has yet to be added to the tally of its prefix.
+struct Untallied {
+    db: usize,
+    prefix: SmallVec<[u8; 48]>,
+    hashes: SmallVec<[u32; 16]>,
+    at_ns: u64,
 }
 
 /// The distributed transactions of one prefix.
@@ -104,7 +117,7 @@ pub(crate) struct Totals {
     pub(crate) fresh: u64,
 }
 
-fn name(db: usize, prefix: &[u8]) -> smallvec::SmallVec<[u8; 64]> {
+fn name(db: usize, prefix: &[u8]) -> SmallVec<[u8; 64]> {
     db.to_le_bytes().iter().chain(prefix).copied().collect()
 }
 
@@ -146,6 +159,11 @@ impl Tally {
 }
 
 impl RegionState {
+    /// For a node with so many `workers`.
+    pub(crate) fn new(workers: usize) -> RegionState {
+        RegionState { untallied: PerWorker::new(workers), ..RegionState::default() }
+    }
+
     /// Runs a `command` of the `client`. If it changes directives, the cluster takes them together with `ending`, or not at all.
     pub(crate) fn with_ending(&self, client: u64, ending: Settings, command: impl FnOnce()) {
         if !ending.is_empty() {
@@ -184,8 +202,33 @@ impl RegionState {
 
     /// Counts a distributed transaction whose keys have this `prefix` and these `hashes`.
     pub(crate) fn count(&self, db: usize, prefix: &[u8], hashes: &[u32], now_ns: u64) {
-        let name = name(db, prefix);
+        let mut batch = self.untallied.own().lock();
+        batch.push(Untallied { db, prefix: prefix.into(), hashes: hashes.into(), at_ns: now_ns });
+        if batch.len() >= BATCH {
+            self.tally_batch(&mut batch);
+        }
+    }
+
+    /// Adds to the tallies all that the workers have counted. Call this now and then, as a batch may never become full.
+    pub(crate) fn update_tallies(&self) {
+        for batch in self.untallied.iter() {
+            self.tally_batch(&mut batch.lock());
+        }
+    }
+
+    fn tally_batch(&self, batch: &mut Vec<Untallied>) {
+        if batch.is_empty() {
+            return;
+        }
         let mut tallies = self.tallies.lock();
+        for transaction in batch.drain(..) {
+            self.tally(&mut tallies, transaction);
+        }
+    }
+
+    fn tally(&self, tallies: &mut HashMap<Box<[u8]>, Tally>, transaction: Untallied) {
+        let Untallied { db, prefix, hashes, at_ns: now_ns } = transaction;
+        let name = name(db, &prefix);
         if !tallies.contains_key(&*name) {
             if tallies.len() >= MAX_TALLIES {
                 tallies.retain(|_, tally| {
@@ -197,7 +240,7 @@ impl RegionState {
             tallies.insert(name[..].into(), Tally::new(now_ns));
         }
         let tally = tallies.get_mut(&*name).expect("it is there");
-        tally.count(hashes, now_ns);
+        tally.count(&hashes, now_ns);
         if tally.transactions >= MIN_TRANSACTIONS
             && 2 * tally.recurring > tally.keys
             && now_ns >= tally.backoff_until_ns
@@ -207,12 +250,13 @@ impl RegionState {
             tally.keys = 0;
             tally.recurring = 0;
             tally.trials += 1;
-            self.orders.send(Order::Try(db, prefix.into()));
+            self.orders.send(Order::Try(db, prefix.into_vec()));
         }
     }
 
     /// The totals of `prefix`.
     pub(crate) fn totals(&self, db: usize, prefix: &[u8]) -> Totals {
+        self.update_tallies();
         self.tallies.lock().get(&*name(db, prefix)).map(|tally| tally.totals).unwrap_or_default()
     }
 
@@ -246,12 +290,14 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::sync::worker::run_beside;
     use std::task::{Context, Poll, Waker};
 
     /// How often `transactions`, one in each millisecond, make their prefix a candidate.
     fn trials(transactions: impl Iterator<Item = Vec<u32>>) -> usize {
         let regions = RegionState::default();
         (0..).zip(transactions).for_each(|(ms, hashes)| regions.count(0, b"app:", &hashes, ms * 1_000_000));
+        regions.update_tallies();
         match std::pin::pin!(regions.orders.receive()).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(orders) => orders.len(),
             Poll::Pending => 0,
@@ -276,5 +322,15 @@ mod tests {
     #[test]
     fn a_candidate_that_is_turned_down_is_tried_ever_more_rarely() {
         assert_eq!(trials((0..100_000).map(|_| vec![1, 2])), 5);
+    }
+
+    #[test]
+    fn workers_lock_the_tallies_once_for_a_batch_and_lose_no_count() {
+        let regions = RegionState::new(2);
+        let count = || regions.count(0, b"app:", &[1, 2], 0);
+        run_beside(regions.tallies.lock(), 1, || (1..BATCH).for_each(|_| count()));
+        (0..BATCH).for_each(|_| count());
+        assert!(regions.untallied.own().lock().is_empty());
+        assert_eq!(regions.totals(0, b"app:").keys, 2 * (2 * BATCH as u64 - 1));
     }
 }

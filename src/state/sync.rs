@@ -5,6 +5,7 @@ pub mod event_count;
 pub mod lock;
 pub mod mailbox;
 pub(crate) mod queue;
+pub(crate) mod read_mostly;
 pub(crate) mod turns;
 pub mod worker;
 

@@ -34,7 +34,6 @@ use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a request is retried while no node serves one of its keys, in ns.
@@ -209,7 +208,7 @@ impl<'a> Coordinator<'a> {
             drop(attempt);
             match abort {
                 Abort::Conflict => {
-                    cluster.coordinated.conflicts.fetch_add(1, Ordering::Relaxed);
+                    cluster.coordinated.conflicts.add(1);
                     self.has_conflicted = true;
                     net.sleep(Duration::ZERO).await;
                 }
@@ -340,7 +339,7 @@ impl<'a> Coordinator<'a> {
         stats.misses.add(attempt.misses);
         let coordinated = &state.cluster.coordinated;
         let count = if attempt.way == Way::Ordered { &coordinated.ordered } else { &coordinated.locked };
-        count.fetch_add(1, Ordering::Relaxed);
+        count.add(1);
         if !request.changes_nothing() {
             self.connection.written.extend(&attempt.locks.partitions());
         }
@@ -427,7 +426,8 @@ impl<'a> Coordinator<'a> {
         row: &'static Row,
         args: &OwnedArgs,
     ) -> Result<Done, Abort> {
-        let state = Arc::clone(&self.origin.net.worker().state);
+        let worker = Rc::clone(self.origin.net.worker());
+        let state = &*worker.state;
         let mut client =
             Box::new(Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user)));
         client.db = self.client.db;
@@ -438,7 +438,7 @@ impl<'a> Coordinator<'a> {
         // Monitors see the script's commands as they run. Without monitors, they go into a report, so that only those
         // of the committed attempt count.
         if !state.monitors.any() {
-            client.report.begin(Detail::wanted(&state));
+            client.report.begin(Detail::wanted(state));
         }
         let declared = attempt.reach(row, args.as_args(), client.db);
         let reached_before = std::mem::take(&mut attempt.reached);
@@ -448,7 +448,7 @@ impl<'a> Coordinator<'a> {
         // Learn which declared keys the script writes, so that its next run takes the right locks at once.
         let locks_show_writes = ran.is_ok() && attempt.way == Way::Locking && !attempt.is_exclusive;
         if locks_show_writes && let Some(called) = Distributed::called(row, args.as_args()) {
-            let locks = named_uses(&state, &attempt.sharding, self.client.db, row.command, args.as_args());
+            let locks = named_uses(state, &attempt.sharding, self.client.db, row.command, args.as_args());
             let is_written = |at: &usize| attempt.locks.mode_of(locks[*at]) == Some(Mode::Write);
             state.cluster.contention.note_written(called, (0..locks.len()).filter(is_written));
         }
@@ -462,7 +462,7 @@ impl<'a> Coordinator<'a> {
             }
         }
         let ran = ran?;
-        attempt.messages.publish(&state, ran.messages)?;
+        attempt.messages.publish(state, ran.messages)?;
         self.report.append(&ran.report);
         Ok(Done::Ran { pending: Pending::Ready(ran.reply), is_error_counted: ran.is_error_counted })
     }

@@ -86,7 +86,9 @@ pub(crate) async fn ask(net: &Net, node: NodeId, message: Ask) -> Answer {
 /// Asks the primary of `partition` something that may be asked again; the answer is [`Answer::Unknown`] if there is
 /// none in time.
 pub(crate) async fn ask_primary(net: &Net, partition: u8, message: Ask) -> Answer {
-    let Some(node) = net.worker().state.cluster.map().primary(partition) else { return Answer::Elsewhere };
+    let Some(node) = net.worker().state.cluster.local_map().primary(partition) else {
+        return Answer::Elsewhere;
+    };
     within(net, ANSWER_TIMEOUT, ask(net, node, message)).await.unwrap_or(Answer::Unknown)
 }
 

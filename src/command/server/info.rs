@@ -565,10 +565,10 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_partitions_unserved", health.unserved());
     line(text, "shoal_partitions_begun_empty", cluster.begun_empty());
     line(text, "shoal_unknown_outcomes", cluster.unknown.text());
-    line(text, "shoal_transactions_locked", cluster.coordinated.locked.load(Ordering::Relaxed));
-    line(text, "shoal_transactions_ordered", cluster.coordinated.ordered.load(Ordering::Relaxed));
-    line(text, "shoal_requests_combined", cluster.coordinated.combined.load(Ordering::Relaxed));
-    line(text, "shoal_transaction_conflicts", cluster.coordinated.conflicts.load(Ordering::Relaxed));
+    line(text, "shoal_transactions_locked", cluster.coordinated.locked.sum());
+    line(text, "shoal_transactions_ordered", cluster.coordinated.ordered.sum());
+    line(text, "shoal_requests_combined", cluster.coordinated.combined.sum());
+    line(text, "shoal_transaction_conflicts", cluster.coordinated.conflicts.sum());
     line(text, "cluster_files_disagree", cx.state.declared.disagreeing());
     line(text, "shoal_zones", zones::all(map).len());
     line(text, "shoal_zones_critical", zones::risks(map, &health.voters.nodes).len());

@@ -9,11 +9,12 @@ use crate::cluster::regions::Regions;
 use crate::ordered::{CollectTree, VecMap};
 use crate::state::log::item::Item;
 use crate::state::pubsub::tracking::NOBODY;
+use crate::state::sync::read_mostly::{ReadMostly, WriteGuard};
 use crate::state::{State, unix_ms};
 use crate::store::db::Db;
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::RwLock;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +35,7 @@ thread_local! {
 /// The present sharding. It changes while all partitions are locked.
 #[derive(Default)]
 pub(super) struct Present {
-    sharding: RwLock<Sharding>,
+    sharding: ReadMostly<Sharding>,
     /// Its stamp and its version, which need no lock.
     stamp: AtomicU64,
     version: AtomicU64,
@@ -42,10 +43,16 @@ pub(super) struct Present {
     moves: RwLock<BTreeMap<usize, u64>>,
 }
 
+impl Present {
+    pub(super) fn new(workers: usize) -> Present {
+        Present { sharding: ReadMostly::new(workers), ..Present::default() }
+    }
+}
+
 /// All partitions, and the right to replace the sharding.
 struct Locked<'k> {
     held: Held<'k>,
-    sharding: RwLockWriteGuard<'k, Sharding>,
+    sharding: WriteGuard<'k, Sharding>,
     present: &'k Present,
 }
 

@@ -16,7 +16,8 @@ use crate::state::State;
 use crate::state::cluster::awaited;
 use crate::state::replication::Waits;
 use crate::state::sync::event_count::EventCount;
-use parking_lot::{Mutex, RwLock};
+use crate::state::sync::read_mostly::ReadMostly;
+use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub(crate) struct Audience {
     /// The notices for this node's own subscribers.
     pub own: Arc<Outbox>,
     /// The other members of the map of `version`.
-    pub(super) neighbours: RwLock<Vec<Arc<Neighbour>>>,
+    pub(super) neighbours: ReadMostly<Vec<Arc<Neighbour>>>,
     pub(super) version: AtomicU64,
     /// The prefixes that they know. Locked while they are told of subscriptions, so that an older count never follows a newer one.
     prefixes: Mutex<Vec<Vec<u8>>>,
@@ -50,6 +51,11 @@ pub(crate) struct Audience {
 }
 
 impl Audience {
+    /// For a node with so many `workers`.
+    pub(crate) fn new(workers: usize) -> Audience {
+        Audience { neighbours: ReadMostly::new(workers), ..Audience::default() }
+    }
+
     /// Whether it has seen any map.
     pub(crate) fn knows_members(&self) -> bool {
         self.version.load(Ordering::Acquire) != 0

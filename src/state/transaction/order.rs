@@ -12,6 +12,7 @@
 //! a client that has seen the later one would miss it. But a node that does not answer is left out if no earlier
 //! transaction concerns it, directly or through others.
 
+use crossbeam::atomic::AtomicCell;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -31,34 +32,34 @@ impl Place {
 
 /// A node's logical clock.
 #[derive(Default)]
-pub(crate) struct Sequencer(Mutex<Marks>);
-
-#[derive(Default)]
-struct Marks {
-    /// The highest place to which a coordinator has raised the horizon.
-    raised: Place,
+pub(crate) struct Sequencer {
+    /// The highest place to which a coordinator has raised the horizon. It changes under the lock of `proposed`, but
+    /// other requests than ordered transactions read it without.
+    raised: AtomicCell<Place>,
     /// This node's latest proposal.
-    proposed: Place,
+    proposed: Mutex<Place>,
 }
 
 impl Sequencer {
     /// The horizon of a node whose map has this `version`.
     pub(crate) fn horizon(&self, version: u64) -> Place {
-        self.0.lock().raised.max(Place { version, tick: 0 })
+        self.raised.load().max(Place { version, tick: 0 })
     }
 
     /// Raises the horizon to `place`.
     pub(crate) fn raise(&self, place: Place) {
-        let mut marks = self.0.lock();
-        marks.raised = marks.raised.max(place);
+        if self.raised.load() < place {
+            let _proposed = self.proposed.lock();
+            self.raised.store(self.raised.load().max(place));
+        }
     }
 
     /// Proposes a place above the horizon and all earlier proposals. Following `unix_ns` keeps the proposals of
     /// different nodes close, which saves waiting; correctness does not depend on it.
     pub(crate) fn propose(&self, version: u64, unix_ns: u64) -> Place {
-        let mut marks = self.0.lock();
-        let floor = marks.proposed.max(marks.raised).max(Place { version, tick: 0 });
-        marks.proposed = Place { tick: (floor.tick + 1).max(unix_ns / 1000), ..floor };
-        marks.proposed
+        let mut proposed = self.proposed.lock();
+        let floor = self.horizon(version).max(*proposed);
+        *proposed = Place { tick: (floor.tick + 1).max(unix_ns / 1000), ..floor };
+        *proposed
     }
 }

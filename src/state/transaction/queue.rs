@@ -6,24 +6,31 @@
 //! The end of a transaction may arrive before its request for locks, if the request came over a link whose
 //! worker was busy. So a transaction that ended without releasing anything is remembered for a while.
 //!
+//! A transaction locks the queue only if it waits itself, or another waits in one of its partitions.
+//!
 //! Invariant: no transaction takes a lock that excludes one which an earlier one in the queue wants.
 
 use super::{Locks, TransactionId};
+use crate::cluster::metadata::PARTITIONS;
 use crate::state::sync::event_count::EventCount;
+use crossbeam::utils::CachePadded;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// How long an ended transaction is remembered at least, in ns.
 const REMEMBERED_NS: u64 = 30_000_000_000;
+/// Cancellations are spread over so many locks by the numbers of their transactions. A prime, as those are all even.
+const SHARDS: u64 = 61;
 
 /// The transactions that wait for locks, and those that were cancelled recently.
-#[derive(Default)]
 pub struct Queue {
     /// The waiting transactions, the oldest first.
     entries: Mutex<Vec<Arc<Entry>>>,
-    cancelled: Mutex<Cancelled>,
+    /// For each partition, how many of them want locks in it.
+    waiters: Box<[AtomicU32]>,
+    cancelled: Box<[CachePadded<Mutex<Cancelled>>]>,
     /// Until when transactions do not begin here, in ns.
     held_back_until_ns: AtomicU64,
 }
@@ -44,6 +51,8 @@ struct Cancelled {
     /// The generation before `new`.
     old: HashSet<TransactionId>,
     since_ns: u64,
+    /// How many transactions of this shard are in the queue, where a cancellation has to wake them.
+    queued: usize,
 }
 
 /// A transaction's entry in the queue. Dropping it leaves the queue.
@@ -52,9 +61,23 @@ pub struct Waiting<'q> {
     entry: Arc<Entry>,
 }
 
+impl Default for Queue {
+    fn default() -> Queue {
+        Queue {
+            entries: Mutex::default(),
+            waiters: (0..PARTITIONS).map(|_| AtomicU32::new(0)).collect(),
+            cancelled: (0..SHARDS).map(|_| CachePadded::default()).collect(),
+            held_back_until_ns: AtomicU64::new(0),
+        }
+    }
+}
+
 impl Queue {
     /// Whether a transaction of this `age` would have to queue behind another for these `locks`.
     pub(crate) fn has_older(&self, age: u64, locks: &Locks) -> bool {
+        if self.waiters_for(locks).all(|count| count.load(Ordering::Acquire) == 0) {
+            return false;
+        }
         self.entries
             .lock()
             .iter()
@@ -65,6 +88,10 @@ impl Queue {
     /// Queues `id` for `locks` behind all that are not younger.
     pub(crate) fn join_by_age(&self, id: TransactionId, age: u64, locks: Locks) -> Waiting<'_> {
         let entry = Arc::new(Entry { id, age, locks, changes: EventCount::default() });
+        self.shard(id).lock().queued += 1;
+        for count in self.waiters_for(&entry.locks) {
+            count.fetch_add(1, Ordering::AcqRel);
+        }
         let mut entries = self.entries.lock();
         let at = entries.partition_point(|other| other.age <= age);
         entries.insert(at, Arc::clone(&entry));
@@ -84,12 +111,15 @@ impl Queue {
 
     /// Cancels `id`: from now on it neither waits nor locks anything.
     pub fn cancel(&self, id: TransactionId, now_ns: u64) {
-        let mut cancelled = self.cancelled.lock();
+        let mut cancelled = self.shard(id).lock();
         if now_ns.saturating_sub(cancelled.since_ns) > REMEMBERED_NS {
             cancelled.old = std::mem::take(&mut cancelled.new);
             cancelled.since_ns = now_ns;
         }
         cancelled.new.insert(id);
+        if cancelled.queued == 0 {
+            return;
+        }
         drop(cancelled);
         for entry in self.entries.lock().iter().filter(|entry| entry.id == id) {
             entry.changes.increase();
@@ -98,7 +128,7 @@ impl Queue {
 
     /// Forgets that `id` was cancelled. All its requests for locks must have arrived, and the locks been released.
     pub fn forget(&self, id: TransactionId) {
-        let mut cancelled = self.cancelled.lock();
+        let mut cancelled = self.shard(id).lock();
         if !cancelled.new.remove(&id) {
             cancelled.old.remove(&id);
         }
@@ -106,12 +136,25 @@ impl Queue {
 
     /// Whether `id` was cancelled recently.
     pub fn is_cancelled(&self, id: TransactionId) -> bool {
-        let cancelled = self.cancelled.lock();
+        let cancelled = self.shard(id).lock();
         cancelled.new.contains(&id) || cancelled.old.contains(&id)
+    }
+
+    fn shard(&self, id: TransactionId) -> &Mutex<Cancelled> {
+        &self.cancelled[(id.number % SHARDS) as usize]
+    }
+
+    /// The counts of the waiters in the partitions of these `locks`.
+    fn waiters_for(&self, locks: &Locks) -> impl Iterator<Item = &AtomicU32> {
+        locks.0.iter().map(|(partition, _)| &self.waiters[usize::from(*partition)])
     }
 
     /// Takes `leaving` out of the queue, and wakes the transactions whose turn it is then.
     fn leave(&self, leaving: &Arc<Entry>) {
+        self.shard(leaving.id).lock().queued -= 1;
+        for count in self.waiters_for(&leaving.locks) {
+            count.fetch_sub(1, Ordering::AcqRel);
+        }
         let mut entries = self.entries.lock();
         entries.retain(|entry| !Arc::ptr_eq(entry, leaving));
         for (at, entry) in
@@ -148,6 +191,7 @@ impl Drop for Waiting<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::sync::worker::run_beside;
     use crate::state::transaction::Use;
 
     fn join<'q>(queue: &'q Queue, number: u64, partitions: &[u8]) -> Waiting<'q> {
@@ -182,7 +226,7 @@ mod tests {
     #[test]
     fn cancelled_transactions_are_remembered_for_a_while() {
         let queue = Queue::default();
-        let [lost, released, later] = [1, 2, 3].map(|number| TransactionId { node: 1, number });
+        let [lost, released, later] = [1, 2, 3].map(|nth| TransactionId { node: 1, number: nth * SHARDS });
         queue.cancel(lost, REMEMBERED_NS);
         queue.cancel(released, REMEMBERED_NS);
         queue.forget(released);
@@ -191,5 +235,20 @@ mod tests {
         assert!(queue.is_cancelled(lost));
         queue.cancel(later, 4 * REMEMBERED_NS);
         assert!(queue.is_cancelled(later) && !queue.is_cancelled(lost));
+    }
+
+    #[test]
+    fn a_transaction_in_partitions_without_waiters_does_not_lock_the_queue() {
+        let queue = Queue::default();
+        let whole = |partition| Locks::from_iter([Use::whole(partition)]);
+        let waiting = join(&queue, 2, &[1]);
+        drop(join(&queue, 4, &[2]));
+        assert!(queue.has_older(5, &whole(1)));
+        run_beside((queue.entries.lock(), queue.shard(waiting.entry.id).lock()), 1, || {
+            let id = TransactionId { node: 1, number: 4 };
+            assert!(!queue.has_older(5, &whole(2)) && !queue.is_cancelled(id));
+            queue.cancel(id, 0);
+            queue.forget(id);
+        });
     }
 }

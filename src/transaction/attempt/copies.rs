@@ -169,7 +169,8 @@ impl Attempt {
     ) -> Result<Ran, Abort> {
         let command = request.row.command;
         let args = request.args;
-        let state = Arc::clone(&self.net().worker().state);
+        let worker = Rc::clone(self.net().worker());
+        let state = &worker.state;
         // Each participant has checked that its copies fit here, but by an older figure and without knowing of the
         // others.
         let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
@@ -179,13 +180,13 @@ impl Attempt {
         for Copied { keys: copy, .. } in
             copies.iter_mut().filter(|copy| copy.keys.effects.len() >= ahead::MIN_BYTES)
         {
-            offers.push(Box::pin(ahead::decode_lent(&state, &mut Rc::make_mut(copy).effects)).await);
-            if let Some(moved) = Move::of(&state, request.db, command, args)
+            offers.push(Box::pin(ahead::decode_lent(state, &mut Rc::make_mut(copy).effects)).await);
+            if let Some(moved) = Move::of(state, request.db, command, args)
                 && shelf.is_none()
             {
                 let effects = &mut Rc::make_mut(copy).effects;
                 let source = (request.db, &args[1]);
-                let ready = Box::pin(ahead::ready_lent(&state, effects, source, moved.wants.copy)).await;
+                let ready = Box::pin(ahead::ready_lent(state, effects, source, moved.wants.copy)).await;
                 shelf = ready.map(|ready| (copy.partition, Shelf::new(ready.into())));
             }
         }

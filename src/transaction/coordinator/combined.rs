@@ -15,7 +15,6 @@ use crate::transaction::attempt::{Abort, Attempt, Budget, Committed, UsedKeys};
 use crate::transaction::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 
 /// Maximum number of attempts. A retry after a conflict is worthwhile, as the key is then hot and the attempt can be
 /// ordered.
@@ -58,7 +57,7 @@ impl Coordinator<'_> {
             if abort != Abort::Conflict {
                 break;
             }
-            attempt.state().cluster.coordinated.conflicts.fetch_add(1, Ordering::Relaxed);
+            attempt.state().cluster.coordinated.conflicts.add(1);
             self.has_conflicted = true;
         }
         None
@@ -95,7 +94,7 @@ impl Coordinator<'_> {
             report_used(attempt, self.client.db, request);
         }
         self.note_committed(attempt, combined);
-        attempt.state().cluster.coordinated.combined.fetch_add(requests.len() as u64, Ordering::Relaxed);
+        attempt.state().cluster.coordinated.combined.add(requests.len() as u64);
         let mut results = results.into_iter();
         let answer = |request: &&Distributed| {
             self.answer(attempt, request, results.by_ref().take(request.requests.len()).collect())

@@ -41,7 +41,6 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<u64, Answer> {
     let mut queued = None;
     let mut is_first = !cluster.reserving.has_older(step.age, &step.wanted);
     loop {
-        let releases = cluster.releases();
         let now_ns = cluster.now_ns();
         let Some(held) = state.keyspace.try_enter_all(partitions.iter()) else {
             net.give_way().await;
@@ -72,6 +71,7 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<u64, Answer> {
         if left_ns == 0 {
             return Err(Answer::Contended(contended(step, &held)));
         }
+        let releases = cluster.watch_releases();
         drop(held);
         let queued = queued
             .get_or_insert_with(|| cluster.reserving.join_by_age(step.id, step.age, step.wanted.clone()));

@@ -77,6 +77,7 @@ pub async fn keep(net: Net) {
             continue;
         }
         send_forgets(&net);
+        net.worker().state.regions.update_tallies();
         let (transactions, is_misfiled) = sweep(net.worker());
         let version = net.worker().state.keyspace.regions_version();
         misfiled_sweeps = if is_misfiled && version == last_version { misfiled_sweeps + 1 } else { 0 };

@@ -25,7 +25,6 @@ pub(super) async fn look(net: &Net, number: u8, db: usize, keys: &[Vec<u8>]) -> 
     loop {
         let mut held = enter(net, PartitionSet::from_iter([number])).await;
         let mut response = Response::new(net);
-        let releases = state.cluster.releases();
         let now_ns = state.cluster.now_ns();
         if !serves(state, &held) {
             return Answer::Elsewhere;
@@ -35,6 +34,7 @@ pub(super) async fn look(net: &Net, number: u8, db: usize, keys: &[Vec<u8>]) -> 
             drop(held);
             return response.confirm(Answer::Seen(seen)).await;
         }
+        let releases = state.cluster.watch_releases();
         drop(held);
         if now_ns > until_ns {
             return Answer::Busy;
