@@ -243,7 +243,7 @@ pub fn source(state: &State, digest: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
 
 /// Whether this node knows the script with this digest.
 pub(crate) fn is_known(state: &State, digest: &[u8]) -> bool {
-    state.scripts.eval().as_ref().is_some_and(|scripts| scripts.find(digest).is_some())
+    state.scripts.knows(digest)
 }
 
 /// Adds a script to those that this node knows, as EVAL does, unless it is invalid.

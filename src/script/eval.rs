@@ -43,11 +43,16 @@ pub(crate) struct Source {
 impl Source {
     /// Notes a use; false if the script is gone. Most uses write nothing, as all workers would wait for that.
     #[inline]
-    fn note_use(&self) -> bool {
+    pub(crate) fn note_use(&self) -> bool {
         if !self.is_loaded.load(Relaxed) && self.used.load(Relaxed) != self.uses.load(Relaxed) {
             self.used.store(self.uses.fetch_add(1, Relaxed) + 1, Relaxed);
         }
         !self.is_dropped.load(Relaxed)
+    }
+
+    /// The answer of [`Scripts::is_confined`], if that has been asked.
+    pub(crate) fn is_confined(&self) -> Option<bool> {
+        self.is_confined.get().copied()
     }
 }
 

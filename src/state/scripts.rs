@@ -7,6 +7,8 @@
 //! One request at a time has the *claim*, which nobody waits for: it may wait for partitions while it holds others,
 //! and change scripts and functions.
 
+use super::sync::read_mostly::ReadMostly;
+use super::sync::worker::PerWorker;
 use super::unix_ms;
 use crate::config::features::{Features, Switches};
 use crate::script::eval;
@@ -18,14 +20,16 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 /// The number of scripts for which it is remembered that they have strayed.
 const KNOWN: usize = 10_000;
 /// See [`Scripts::note_settling`].
 const RUNS_TO_SETTLE: u8 = 8;
-/// The number of spare machines that are kept while no script needs them.
-const SPARES: usize = 64;
+/// The number of spare machines that each worker keeps while no script needs them.
+const OWN_SPARES: usize = 16;
+/// The number of further ones that the node keeps, for whichever worker has a burst of scripts.
+const COMMON_SPARES: usize = 48;
 
 /// A script that exceeds its time limit.
 pub struct Slow {
@@ -88,13 +92,16 @@ pub struct Scripts {
     main: Machines,
     /// The machines of each worker, and those of all other threads.
     own: Box<[CachePadded<Machines>]>,
-    spares: Mutex<Vec<Machines>>,
+    own_spares: PerWorker<Mutex<Vec<Machines>>>,
+    common_spares: Mutex<Vec<Machines>>,
+    /// The scripts that each worker has found in the main machine since that has last changed.
+    found: PerWorker<Mutex<HashMap<eval::Digest, Arc<eval::Source>>>>,
     /// Increases when the scripts are flushed or libraries change.
     generation: AtomicU64,
     /// The libraries that clients of other nodes have changed, and clients of this node have not named since.
     pub adopted: Mutex<BTreeSet<String>>,
     /// For how many runs yet a script is expected to access undeclared keys, by [`Scripts::fingerprint`].
-    strays: CachePadded<Mutex<HashMap<u64, u8>>>,
+    strays: ReadMostly<HashMap<u64, AtomicU8>>,
     /// Figures for INFO.
     pub figures: Figures,
 }
@@ -187,7 +194,13 @@ impl Scripts {
 
     /// No scripts, on a node with this many workers.
     pub(crate) fn new(workers: usize) -> Scripts {
-        Scripts { own: (0..=workers).map(|_| CachePadded::default()).collect(), ..Scripts::default() }
+        Scripts {
+            own: (0..=workers).map(|_| CachePadded::default()).collect(),
+            own_spares: PerWorker::new(workers),
+            found: PerWorker::new(workers),
+            strays: ReadMostly::new(workers),
+            ..Scripts::default()
+        }
     }
 
     /// Takes the claim, if it is free.
@@ -204,22 +217,56 @@ impl Scripts {
 
     /// Whether a script has strayed lately. That only predicts which way is faster: any script may stray in its next run.
     pub(crate) fn has_strayed(&self, fingerprint: u64) -> bool {
-        self.strays.lock().get(&fingerprint).is_some_and(|runs| *runs > 0)
+        self.strays.read().get(&fingerprint).is_some_and(|runs| runs.load(Ordering::Relaxed) > 0)
     }
 
     /// Records that a script has used a key beyond the partitions of its declared ones.
     pub(crate) fn note_stray(&self, fingerprint: u64) {
-        let mut known = self.strays.lock();
+        if self.update_runs(fingerprint, |_| RUNS_TO_SETTLE) {
+            return;
+        }
+        let mut known = self.strays.write();
         if known.len() >= KNOWN {
             known.clear();
         }
-        known.insert(fingerprint, RUNS_TO_SETTLE);
+        known.insert(fingerprint, RUNS_TO_SETTLE.into());
     }
 
     /// Records that a script has kept to the partitions of its keys in a database with regions. Its other keys may have joined
     /// them there, so after some such runs in a row it counts as one that has not strayed.
     pub(crate) fn note_settling(&self, fingerprint: u64) {
-        self.strays.lock().entry(fingerprint).and_modify(|runs| *runs = runs.saturating_sub(1));
+        self.update_runs(fingerprint, |runs| runs.saturating_sub(1));
+    }
+
+    /// Changes for how many runs a script is expected to stray; false if it is not known to have strayed.
+    fn update_runs(&self, fingerprint: u64, next: fn(u8) -> u8) -> bool {
+        let strays = self.strays.read();
+        let Some(runs) = strays.get(&fingerprint) else { return false };
+        // Most runs change nothing, and then they must not write what all workers read.
+        let before = runs.load(Ordering::Relaxed);
+        if next(before) != before {
+            runs.store(next(before), Ordering::Relaxed);
+        }
+        true
+    }
+
+    /// Whether this node knows the script with this `digest`.
+    pub(crate) fn knows(&self, digest: &[u8]) -> bool {
+        self.inspect(digest, |_| ()).is_some()
+    }
+
+    /// Calls `look` with the script that has this `digest`, if there is one. A worker locks the main machine only the first time.
+    pub(crate) fn inspect<R>(&self, digest: &[u8], look: impl FnOnce(&eval::Source) -> R) -> Option<R> {
+        let digest = eval::parse_digest(digest)?;
+        if let Some(source) = self.found.own().lock().get(&digest)
+            && source.note_use()
+        {
+            return Some(look(source));
+        }
+        let scripts = self.eval();
+        let source = scripts.as_ref()?.find(&digest)?.1.original();
+        self.found.own().lock().insert(digest, Arc::clone(&source));
+        Some(look(&source))
     }
 
     /// The machines that have all scripts and functions.
@@ -256,21 +303,27 @@ impl Scripts {
 
     /// Spare machines, which may lack any script or library.
     pub(crate) fn borrow_spare(&self) -> Machines {
-        self.spares.lock().pop().unwrap_or_default()
+        let own = self.own_spares.own().lock().pop();
+        own.or_else(|| self.common_spares.lock().pop()).unwrap_or_default()
     }
 
     /// Keeps spare machines for the next script.
     pub(crate) fn return_spare(&self, spare: Machines) {
-        let mut spares = self.spares.lock();
-        if spares.len() < SPARES {
-            spares.push(spare);
+        for (spares, limit) in [(self.own_spares.own(), OWN_SPARES), (&self.common_spares, COMMON_SPARES)] {
+            let mut spares = spares.lock();
+            if spares.len() < limit {
+                spares.push(spare);
+                return;
+            }
         }
     }
 
     /// Frees the copies of scripts and libraries. Those in use are replaced when they are next needed.
     fn drop_copies(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
-        self.spares.lock().clear();
+        for spares in self.own_spares.iter().chain([&self.common_spares]) {
+            spares.lock().clear();
+        }
         for machines in &self.own {
             drop(machines.eval.try_lock().and_then(|mut scripts| scripts.take()));
             drop(machines.functions.try_lock().and_then(|mut libraries| libraries.take()));
@@ -335,8 +388,12 @@ impl Scripts {
         tell(slow.first().map(|(slow, _)| (slow, unix_ms() - slow.began_ms)))
     }
 
-    /// Updates the figures about scripts for INFO.
+    /// Records that the scripts have changed, and updates the figures for INFO.
     pub fn note_scripts(&self, scripts: Option<&eval::Scripts>) {
+        // The workers must not keep the sources of dropped scripts in memory.
+        for found in self.found.iter() {
+            found.lock().clear();
+        }
         if scripts.is_none() {
             self.drop_copies();
         }
@@ -349,12 +406,48 @@ impl Scripts {
     /// Records that libraries have changed: updates the figures for INFO, and forgets which keys functions
     /// access, as a name may now stand for another function.
     pub fn note_functions(&self, libraries: Option<&Libraries>) {
-        self.strays.lock().clear();
+        self.strays.write().clear();
         self.drop_copies();
         let figures = &self.figures;
         figures.libraries.store(libraries.map_or(0, |libraries| libraries.all().len()), Ordering::Relaxed);
         figures.functions.store(libraries.map_or(0, Libraries::functions), Ordering::Relaxed);
         figures.functions_memory.store(libraries.map_or(0, Libraries::memory), Ordering::Relaxed);
         figures.functions_vm.store(libraries.map_or(0, |all| all.vm().memory()), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::sync::worker::run_beside;
+
+    #[test]
+    fn a_script_that_strays_again_or_settles_waits_for_no_other_worker() {
+        let scripts = Scripts::new(2);
+        scripts.note_stray(7);
+        run_beside((), 1, || scripts.return_spare(Machines::default()));
+        run_beside((scripts.strays.read(), scripts.common_spares.lock()), 1, || {
+            scripts.return_spare(scripts.borrow_spare());
+            scripts.note_settling(7);
+            scripts.note_stray(7);
+            for _ in 0..RUNS_TO_SETTLE {
+                assert!(scripts.has_strayed(7));
+                scripts.note_settling(7);
+            }
+        });
+        assert!(!scripts.has_strayed(7));
+    }
+
+    #[cfg(feature = "lua")]
+    #[test]
+    fn a_worker_knows_a_script_without_the_main_machine_until_it_is_dropped() {
+        let scripts = Scripts::new(2);
+        let digest = scripts.eval().get_or_insert_default().add(b"return 1", true).unwrap();
+        assert!(run_beside((), 1, || scripts.knows(&digest)));
+        assert!(run_beside(scripts.eval(), 1, || scripts.knows(&digest)));
+        *scripts.eval() = None;
+        assert!(!run_beside((), 1, || scripts.knows(&digest)));
+        scripts.note_scripts(None);
+        assert!(scripts.found.iter().all(|found| found.lock().is_empty()));
     }
 }

@@ -34,6 +34,9 @@ pub(in crate::engine) fn is_confined(state: &State, command: &Command, args: Arg
     }
     let has_source = !command.is(Fact::CallsDigest);
     let digest = if has_source { &eval::digest(called) } else { called };
+    if let Some(known) = state.scripts.inspect(digest, eval::Source::is_confined).flatten() {
+        return known;
+    }
     let mut scripts = state.scripts.eval();
     let scripts = scripts.get_or_insert_default();
     if has_source && scripts.find(digest).is_none() && scripts.add(called, false).is_ok() {

@@ -509,7 +509,5 @@ pub(crate) fn may_keep_state(state: &State, command: &Command, args: Args) -> bo
 
 /// Whether a request is to run a script by a digest that is unknown on this node.
 pub(crate) fn is_unknown(state: &State, command: &Command, args: Args) -> bool {
-    command.is(Fact::CallsDigest)
-        && args[1].len() == 40
-        && state.scripts.eval().as_ref().is_none_or(|scripts| scripts.find(&args[1]).is_none())
+    command.is(Fact::CallsDigest) && args[1].len() == 40 && !state.scripts.knows(&args[1])
 }
