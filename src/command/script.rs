@@ -241,11 +241,6 @@ pub fn source(state: &State, digest: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
     Ok(scripts.as_ref().and_then(|scripts| Some(scripts.find(digest)?.1.source().to_vec())))
 }
 
-/// Whether this node knows the script with this digest.
-pub(crate) fn is_known(state: &State, digest: &[u8]) -> bool {
-    state.scripts.knows(digest)
-}
-
 /// Adds a script to those that this node knows, as EVAL does, unless it is invalid.
 pub(crate) fn learn(state: &State, source: &[u8]) {
     let mut scripts = state.scripts.eval();

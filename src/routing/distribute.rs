@@ -39,7 +39,7 @@ impl PendingRequest<'_> {
     async fn learn_script(&mut self, args: Args<'_>) {
         let Some(digest) = script::digest(args) else { return };
         let state = &self.worker.state;
-        if !script::is_known(state, digest)
+        if !state.scripts.knows(digest)
             && let Some(source) = Box::pin(self.find_script(digest)).await
         {
             script::learn(state, &source);

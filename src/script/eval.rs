@@ -50,6 +50,11 @@ impl Source {
         !self.is_dropped.load(Relaxed)
     }
 
+    /// The flags that the script declares.
+    pub(crate) fn flags(&self) -> ScriptFlags {
+        script_flags(&self.text).expect("the script has been compiled").0
+    }
+
     /// The answer of [`Scripts::is_confined`], if that has been asked.
     pub(crate) fn is_confined(&self) -> Option<bool> {
         self.is_confined.get().copied()

@@ -627,8 +627,9 @@ mod tests {
         let mut task = Context::from_waker(std::task::Waker::noop());
         let mut newer = std::pin::pin!(cluster.newer(0));
         assert_eq!(newer.as_mut().poll(&mut task), Poll::Pending);
-        let map = Arc::new(Metadata { version: 1, ..Metadata::default() });
-        crate::state::sync::worker::run_beside((), 1, || cluster.publish(map));
+        let mut map = Metadata::default();
+        map.version = 1;
+        crate::state::sync::worker::run_beside((), 1, || cluster.publish(Arc::new(map)));
         assert_eq!(newer.as_mut().poll(&mut task), Poll::Ready(()));
     }
 }

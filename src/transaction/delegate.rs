@@ -11,7 +11,7 @@ use super::messages::{Announcing, Messages};
 use super::participant::finish::await_turn;
 use super::participant::{Response, enter, serves};
 use super::{Net, script, user_named};
-use crate::command::script::{digest, is_known, learn};
+use crate::command::script::{digest, learn};
 use crate::config::optional::HAS_LUA;
 use crate::engine::client::{Client, Waiting};
 use crate::engine::place::distributed::runs_script;
@@ -113,7 +113,7 @@ async fn execute(attempt: &mut Attempt, delegation: Delegation) -> Result<Record
     attempt.locks = locks;
     if let Some((digest, source)) = digest(call.args.as_args()).zip(source)
         && HAS_LUA
-        && !is_known(attempt.state(), digest)
+        && !attempt.state().scripts.knows(digest)
     {
         learn(attempt.state(), &source);
     }

@@ -484,8 +484,7 @@ pub(crate) fn promises_no_writes(state: &State, command: &Command, args: Args) -
     let flags = if !runs_script(command) {
         None
     } else if command.is(Fact::CallsDigest) {
-        let scripts = state.scripts.eval();
-        scripts.as_ref().and_then(|scripts| scripts.find(&args[1])).map(|(_, script)| script.flags)
+        state.scripts.inspect(&args[1], |source| source.flags())
     } else if command.is(Fact::CallsFunction) {
         let libraries = state.scripts.functions();
         let name = std::str::from_utf8(&args[1]).unwrap_or_default();
