@@ -277,10 +277,10 @@ instructions record-instructions: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 16
 instructions record-instructions: build-tests
 	benches/instructions.py target/debug/shoal $(if $(filter record-%,$@),--write)
 
-# Whether GET and SET store to a cache line that all workers write; needs valgrind, pkg-config and gcc.
+# Whether common requests store to a cache line that all workers write; needs valgrind, pkg-config and gcc. ONLY=MGET selects loads by name.
 shared-lines:
 	cargo build --release
-	benches/shared_lines.py target/release/shoal
+	benches/shared_lines.py target/release/shoal --only '$(ONLY)'
 
 # A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j fuzz` runs them side by side. It begins with the inputs
 # in protocol/fuzz/corpus and keeps what it finds in target/fuzz.

@@ -1,7 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that GET and SET store to no cache line that all workers of a node write: one would limit it on many cores.
-
-    shared_lines.py SHOAL
+"""Checks that common requests store to no cache line that all workers of a node write: one would limit it on many cores.
 
 A node with two workers runs under a valgrind tool (shared_lines.c). Clients of the two take turns, each with
 partitions of its own. A line that then passes between the workers with every few requests is reported, with the code
@@ -9,8 +7,11 @@ that writes it. The check proves itself on clients that use the same key. SHOAL 
 symbols: in a slower one, timers fire as often as requests come.
 """
 
+import argparse
 import binascii
 import contextlib
+import hashlib
+import itertools
 import os
 import re
 import subprocess
@@ -19,16 +20,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from instructions import (
-    VALUE,
-    Client,
-    Node,
-    await_result,
-    free_port,
-    memcached_get,
-    memcached_set,
-    resp,
-)
+from instructions import VALUE, Client, Node, await_result, bulk, free_port, memcached_get, memcached_set, resp
 
 # Housekeeping visits each partition a few times a second, and the allocator reports every 8 KB.
 MAX_MOVES_PER_REQUEST = 0.1
@@ -41,12 +33,78 @@ TOOL = "shared-lines"
 # hundreds share one.
 CALLS_WRITER = re.compile("Log::order|Condvar::notify_one")
 
-Exchange = Callable[[str], tuple[bytes, bytes]]
-EXCHANGES: dict[str, Exchange] = {
-    "SET": lambda key: (resp("SET", key, VALUE), b"+OK\r\n"),
-    "GET": lambda key: (resp("GET", key), f"${len(VALUE)}\r\n{VALUE}\r\n".encode()),
-    "memcached set": memcached_set,
-    "memcached get": memcached_get,
+WATCHING = [f"--tool={TOOL}", "--log-file=lines", "--quiet", "--fair-sched=yes"]
+
+OK = b"+OK\r\n"
+LONG_VALUE = "x" * 10_000
+WIDTH = 20
+SCRIPT = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('SET', KEYS[2], ARGV[1])"
+DIGEST = hashlib.sha1(SCRIPT.encode()).hexdigest()
+# The second key of a transaction. It is odd, as a client's keys alternate between the nodes. It is far from the first,
+# as keys that recur soon would get a region.
+PARTNER = KEYS // 2 + 1
+SERIALS = itertools.count()
+
+# Makes a request and its reply from the keys of a client, which begin with another one each time.
+Exchange = Callable[[list[str]], tuple[bytes, bytes]]
+# The name of a load, and the lines that it shares.
+Finding = tuple[str, list[str]]
+
+
+def set_new(keys: list[str], value: str = VALUE) -> tuple[bytes, bytes]:
+    return resp("SET", f"{{{keys[0]}}}{next(SERIALS)}", value), OK
+
+
+def get_many(keys: list[str]) -> tuple[bytes, bytes]:
+    return resp("MGET", *keys[:WIDTH]), b"*%d\r\n" % WIDTH + WIDTH * bulk(VALUE)
+
+
+def set_many(keys: list[str]) -> tuple[bytes, bytes]:
+    return resp("MSET", *(word for key in keys[:WIDTH] for word in (key, VALUE))), OK
+
+
+def multi(first: bytes, second: bytes, replies: bytes) -> tuple[bytes, bytes]:
+    return resp("MULTI") + first + second + resp("EXEC"), OK + 2 * b"+QUEUED\r\n" + b"*2\r\n" + replies
+
+
+SINGLE: dict[str, Exchange] = {
+    "SET": lambda keys: (resp("SET", keys[0], VALUE), OK),
+    "GET": lambda keys: (resp("GET", keys[0]), bulk(VALUE)),
+    "memcached set": lambda keys: memcached_set(keys[0]),
+    "memcached get": lambda keys: memcached_get(keys[0]),
+}
+LONG: dict[str, Exchange] = {
+    "SET of 10 KB": lambda keys: (resp("SET", keys[0], LONG_VALUE), OK),
+    "GET of 10 KB": lambda keys: (resp("GET", keys[0]), bulk(LONG_VALUE)),
+}
+COMMON: dict[str, Exchange] = {**SINGLE, **LONG, "MGET": get_many, "SET of a new key": set_new}
+EVICTING: dict[str, Exchange] = {"SET of 1 KB": lambda keys: set_new(keys, "x" * 1000)}
+TRANSACTIONS: dict[str, Exchange] = {
+    "transaction of SETs": lambda keys: multi(
+        resp("SET", keys[0], VALUE), resp("SET", keys[PARTNER], VALUE), 2 * OK
+    ),
+    "transaction of GETs": lambda keys: multi(
+        resp("GET", keys[0]), resp("GET", keys[PARTNER]), 2 * bulk(VALUE)
+    ),
+    "transaction of a script": lambda keys: (resp("EVALSHA", DIGEST, "2", keys[0], keys[PARTNER], VALUE), OK),
+}
+# The directives of nodes outside a cluster, and their loads.
+NODES: dict[str, tuple[list[str], dict[str, Exchange]]] = {
+    "alone": ([], {**COMMON, "MSET": set_many}),
+    "with the log": (["--appendonly", "yes"], SINGLE),
+    "below maxmemory": (["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-adaptive"], COMMON),
+    "in a named cache": (["--cache", "pages db=0 maxmemory=1gb policy=allkeys-adaptive"], COMMON),
+    "in a full cache": (["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-adaptive"], EVICTING),
+    "in a full named cache": (["--cache", "pages db=0 maxmemory=8mb policy=allkeys-adaptive"], EVICTING),
+}
+# The parts that the watched one of two nodes plays: which node has the clients, which have the keys, and the loads.
+ROLES: dict[str, tuple[str, list[str], dict[str, Exchange]]] = {
+    "at its primary": ("watched", ["watched"], COMMON),
+    "forwarded to another node": ("watched", ["other"], COMMON),
+    "forwarded from another node": ("other", ["watched"], COMMON),
+    "at its replica": ("other", ["other"], COMMON),
+    "at its coordinator": ("watched", ["watched", "other"], TRANSACTIONS),
+    "at a participant": ("other", ["watched", "other"], TRANSACTIONS),
 }
 
 
@@ -78,7 +136,7 @@ def build_tool(directory: Path) -> None:
 
 
 def two_workers(node: Node) -> dict[str, list[Client]]:
-    """Clients for each command, of a node that has only its own yet. The first and the last have different workers."""
+    """Clients for each protocol, of a node that has only its own yet. The first and the last have different workers."""
     await_result("a node goes on loading", lambda: "\nloading:0" in node.client.ask("INFO", "persistence"))
     of_redis, of_memcached = [node.client], []
     # Each sends a request, as the next one must not be accepted before it.
@@ -88,19 +146,19 @@ def two_workers(node: Node) -> dict[str, list[Client]]:
     for _ in range(CLIENTS_PER_WORKER + 1):
         of_memcached.append(Client(node.memcached_port))
         of_memcached[-1].play([(b"mn\r\n", b"MN\r\n")], 1, checks=True)
-    return {command: of_memcached if command.startswith("memcached") else of_redis for command in EXCHANGES}
+    return {"redis": of_redis, "memcached": of_memcached}
 
 
 def shared(watched: Node, clients: list[Client], exchange: Exchange, keys: list[list[str]]) -> list[str]:
     """The lines of `watched` that pass between its workers while the first and the last client use their `keys`."""
     turns = [
-        turn
-        for pair in zip(*keys, strict=True)
-        for turn in zip(clients[::CLIENTS_PER_WORKER], pair, strict=True)
+        (client, own[first:] + own[:first])
+        for first in range(KEYS)
+        for client, own in zip(clients[::CLIENTS_PER_WORKER], keys, strict=True)
     ]
     for rounds in (1, ROUNDS):
-        for client, key in turns * rounds:
-            client.play([exchange(key)], 1, checks=True)
+        for client, own in turns * rounds:
+            client.play([exchange(own)], 1, checks=True)
         watched.client.ask("ECHO", "mark")
     rows = [row.split("\t") for row in (watched.dir / "lines").read_text().split("mark\n")[-2].splitlines()]
     moved = [(int(moves) / (len(turns) * ROUNDS), stack) for moves, *stack in rows]
@@ -130,52 +188,103 @@ def slots_of(node: Node) -> list[range]:
     ]
 
 
-def findings(shoal: str) -> Iterator[tuple[str, list[str]]]:
-    watching = [f"--tool={TOOL}", "--log-file=lines", "--quiet", "--fair-sched=yes"]
-    for name, directives in [("alone", []), ("with the log", ["--appendonly", "yes"])]:
+def figure(node: Node, name: str) -> int:
+    return int(re.findall(rf"\n{name}:(\d+)", node.client.ask("INFO", "everything"))[0])
+
+
+def chosen(loads: dict[str, Exchange], place: str, only: str) -> dict[str, Exchange]:
+    return {name: exchange for load, exchange in loads.items() if only in (name := f"{load} {place}")}
+
+
+def measure(
+    watched: Node, clients: dict[str, list[Client]], name: str, exchange: Exchange, keys: list[list[str]]
+) -> Finding:
+    """Stores the keys, each through the worker that will use it, and runs a load."""
+    value = LONG_VALUE if exchange in LONG.values() else VALUE
+    for client, own in zip(clients["redis"][::CLIENTS_PER_WORKER], keys, strict=True):
+        client.play([(resp("SET", key, value), OK) for key in own], 1, checks=True)
+    protocol = "memcached" if name.startswith("memcached") else "redis"
+    return name, shared(watched, clients[protocol], exchange, keys)
+
+
+def fill(node: Node, clients: list[Client], exchange: Exchange, keys: list[list[str]]) -> None:
+    """Writes through both workers until the node evicts."""
+    for _ in range(1000):
+        for client, own in zip(clients[::CLIENTS_PER_WORKER], keys, strict=True):
+            client.play([exchange([key]) for key in own], KEYS, checks=True)
+        if figure(node, "evicted_keys"):
+            return
+    raise RuntimeError("the cache does not become full")
+
+
+def on_one_node(shoal: str, only: str) -> Iterator[Finding]:
+    keys = keys_of([range(16384)])
+    for place, (directives, loads) in NODES.items():
+        if not chosen(loads, place, only):
+            continue
         with contextlib.ExitStack() as stack:
-            node = Node(stack, shoal, ["--workers", "2", *directives], watching)
+            node = Node(stack, shoal, ["--workers", "2", *directives], WATCHING)
             clients = two_workers(node)
-            for command, exchange in EXCHANGES.items():
-                yield f"{command} {name}", shared(node, clients[command], exchange, keys_of([range(16384)]))
-            for command in ("SET", "memcached set"):
-                if not shared(node, clients[command], EXCHANGES[command], [["one"] * KEYS] * 2):
-                    raise RuntimeError("the tool does not see two workers write one key")
+            for name, exchange in chosen(loads, place, only).items():
+                if loads is EVICTING:
+                    fill(node, clients["redis"], exchange, keys)
+                yield measure(node, clients, name, exchange, keys)
+            prove(node, clients, "one")
+
+
+def prove(node: Node, clients: dict[str, list[Client]], key: str) -> None:
+    for protocol, load in [("redis", "SET"), ("memcached", "memcached set")]:
+        if not shared(node, clients[protocol], SINGLE[load], [[key]] * 2):
+            raise RuntimeError("the tool does not see two workers write one key")
+
+
+def in_a_cluster(shoal: str, only: str) -> Iterator[Finding]:
+    if not any(chosen(loads, role, only) for role, (_, _, loads) in ROLES.items()):
+        return
     with contextlib.ExitStack() as stack:
 
         def member(directives: list[str], options: list[str] | None) -> Node:
             cluster = ["--workers", "2", "--cluster-port", str(free_port()), "--cluster-lease-time", "5000"]
-            return Node(stack, shoal, cluster + directives, options)
+            # Under so light a load, all clients would move to one worker.
+            return Node(stack, shoal, [*cluster, "--gather-clients", "no", *directives], options)
 
         def is_settled(asked: Node) -> bool:
             status = asked.client.ask("CLUSTER", "STATUS")
             return "left to do: nothing" in status and len(re.findall(r" up +128 +128 ", status)) == 2
 
         other = member([], None)
-        node = member(["--join", f"127.0.0.1:{other.port}"], watching)
+        node = member(["--join", f"127.0.0.1:{other.port}"], WATCHING)
         await_result("the cluster does not settle", lambda: is_settled(other) and is_settled(node))
-        own, others = two_workers(node), two_workers(other)
-        for name, clients, primary in [
-            ("at its primary", own, node),
-            ("forwarded to another node", own, other),
-            ("forwarded from another node", others, node),
-            ("at its replica", others, other),
-        ]:
-            keys = keys_of(slots_of(primary))
-            for command, exchange in EXCHANGES.items():
-                yield f"{command} {name}", shared(node, clients[command], exchange, keys)
+        nodes = {"watched": node, "other": other}
+        clients = {which: two_workers(asked) for which, asked in nodes.items()}
+        node.client.ask("SCRIPT", "LOAD", SCRIPT)
+        for role, (asked, primaries, loads) in ROLES.items():
+            served = [keys_of(slots_of(nodes[primary])) for primary in primaries]
+            keys = [[served[at % len(served)][client][at] for at in range(KEYS)] for client in (0, 1)]
+            for name, exchange in chosen(loads, role, only).items():
+                before = figure(nodes[asked], "shoal_transactions_locked")
+                yield measure(node, clients[asked], name, exchange, keys)
+                distributed = figure(nodes[asked], "shoal_transactions_locked") - before
+                if loads is TRANSACTIONS and distributed < 2 * KEYS * ROUNDS:
+                    raise RuntimeError(f"{name}: only {distributed} were distributed")
+        prove(node, clients["watched"], keys_of(slots_of(node))[0][0])
 
 
 def main() -> None:
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    is_clean = True
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("shoal", metavar="SHOAL", type=Path)
+    parser.add_argument("--only", metavar="TEXT", default="", help="only the loads whose names contain TEXT")
+    options = parser.parse_args()
+    counts = []
     with tempfile.TemporaryDirectory() as directory:
         build_tool(Path(directory))
-        for name, lines in findings(str(Path(sys.argv[1]).resolve())):
-            print(f"{len(lines)} shared lines  {name}", *lines, sep="\n    ", flush=True)
-            is_clean &= not lines
-    sys.exit(0 if is_clean else 1)
+        for findings in (on_one_node, in_a_cluster):
+            for name, lines in findings(str(options.shoal.resolve()), options.only):
+                print(f"{len(lines)} shared lines  {name}", *lines, sep="\n    ", flush=True)
+                counts.append(len(lines))
+    if not counts:
+        parser.error(f"no load has {options.only!r} in its name")
+    sys.exit(1 if any(counts) else 0)
 
 
 if __name__ == "__main__":
