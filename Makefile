@@ -254,7 +254,7 @@ bench-compare-quick: dist
 # Only the headline figures.
 bench-targets: dist
 	tests/clients/run --install
-	$(COMPARE) targets --charts $(CHARTS)
+	$(COMPARE) targets --charts $(CHARTS) $(OPTIONS)
 
 # The CPU time of every command with keys on three nodes, beside Valkey with a replica.
 bench-sweep: dist

@@ -27,7 +27,7 @@ pub enum Kind {
     Valkey,
     /// memcached with this many worker threads.
     Memcached(usize),
-    /// Shoal with this many workers.
+    /// Shoal with this many workers; 0 for its default.
     Shoal(usize),
 }
 
@@ -58,7 +58,7 @@ impl Kind {
             Kind::Valkey => "valkey".into(),
             Kind::Memcached(1) => "memcached".into(),
             Kind::Memcached(n) => format!("memcached -t {n}"),
-            Kind::Shoal(1) => "shoal".into(),
+            Kind::Shoal(0 | 1) => "shoal".into(),
             Kind::Shoal(n) => format!("shoal x{n}"),
         }
     }

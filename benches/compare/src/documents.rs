@@ -92,8 +92,8 @@ fn row(name: &str, figure: f64, bound: f64, detail: String) -> Row {
 }
 
 fn cost(workload: &Workload, options: &Options) -> Result<Row, Failure> {
-    let kinds @ [redis, shoal] = [Kind::RedisWithModules, Kind::Shoal(1)];
-    let figures = Figures::take(workload, &kinds, true, options)?;
+    let kinds @ [redis, shoal] = [Kind::RedisWithModules, Kind::Shoal(options.workers)];
+    let figures = Figures::take(workload, &kinds, options.is_apart(), options)?;
     let detail = kinds.map(|kind| format!("{} {} us", kind.name(), figures.cell(kind))).join(", ");
     Ok(row(workload.name, figures.ratio(shoal, redis).ok_or("nothing was measured")?, 1.0, detail))
 }
@@ -105,7 +105,7 @@ fn resident(options: &Options) -> Result<Row, Failure> {
             memory::per_item(kind, Op::Line(SET), count, options)?.ok_or("nothing was measured")?,
         )
     };
-    let (redis, shoal) = (bytes(Kind::RedisWithModules)?, bytes(Kind::Shoal(2))?);
+    let (redis, shoal) = (bytes(Kind::RedisWithModules)?, bytes(Kind::Shoal(0))?);
     Ok(row(
         MEMORY,
         shoal / redis,

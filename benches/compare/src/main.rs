@@ -47,6 +47,8 @@ const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
+  --workers N     the workers of clusters, targets and production loads, instead of one for each core;
+                  with 1, a single server gets a core to itself
   --rounds N      measured rounds per workload and server, and times that each fault strikes
   --keys N        to how many keys the servers grow: 10 million, at most 50
   --charts DIR    draw the results as SVG files in this directory
@@ -59,6 +61,8 @@ pub struct Options {
     quick: bool,
     shoal: PathBuf,
     only: String,
+    /// 0 for the default.
+    workers: usize,
     rounds: usize,
     keys: Option<u64>,
     charts: Option<PathBuf>,
@@ -67,6 +71,22 @@ pub struct Options {
 }
 
 impl Options {
+    /// Whether a single server has one core, and the load another. Otherwise they share all, as on one core the default
+    /// would be one worker.
+    fn is_apart(&self) -> bool {
+        self.workers == 1
+    }
+
+    /// The cores of a single server, in the format of `taskset -c`.
+    fn server_cores(&self) -> String {
+        if self.is_apart() { contender::SERVER_CORE.to_string() } else { contender::all_cores() }
+    }
+
+    /// The core of its load; `None` for all.
+    fn load_core(&self) -> Option<usize> {
+        if self.is_apart() { contender::load_core() } else { None }
+    }
+
     /// Whether the row `name` is selected.
     fn names(&self, name: &str) -> bool {
         let is_meant = |text: &str| text.strip_prefix('=').map_or(name.contains(text), |whole| name == whole);
@@ -109,6 +129,10 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
         eprintln!("{} is not there: measuring the others alone", options.shoal.display());
     }
     println!("{}\n{}", contender::machine(), contender::versions(&options));
+    match options.workers {
+        0 => println!("Workers in clusters, targets and production loads: the default, one for each core"),
+        workers => println!("Workers in clusters, targets and production loads: {workers}"),
+    }
     let all = what == "all";
     let mut held = true;
     if (all || what == "targets") && options.shoal.exists() {
@@ -158,6 +182,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
         quick: false,
         shoal: PathBuf::from("target/dist/shoal"),
         only: String::new(),
+        workers: 0,
         rounds: 0,
         keys: None,
         charts: None,
@@ -175,6 +200,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--trace" => options.traces.push(PathBuf::from(value()?)),
             "--only" => options.only = value()?.clone(),
             "--keys" => options.keys = Some(value()?.parse()?),
+            "--workers" => options.workers = value()?.parse()?,
             "--rounds" => options.rounds = value()?.parse()?,
             "targets" | "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
             | "snapshots" | "tags" | "distance" | "all" | "train"

@@ -8,7 +8,7 @@ use std::path::Path;
 use fastrand::Rng;
 use shoal_testkit::resp::{self, Client};
 
-use crate::contender::{self, Contender, Kind, SERVER_CORE};
+use crate::contender::{self, Contender, Kind};
 use crate::targets::Row;
 use crate::workload::{Protocol, RESP};
 use crate::{Failure, Options};
@@ -81,16 +81,16 @@ fn read(path: &Path) -> Result<Vec<u32>, Failure> {
 
 fn compare(name: String, trace: &[u32], memory_bytes: usize, options: &Options) -> Result<Row, Failure> {
     let percent = |kind: Kind, policy| -> Result<f64, Failure> {
-        let server = Contender::start(kind, &SERVER_CORE.to_string(), &RESP, options)?;
+        let server = Contender::start(kind, &options.server_cores(), &RESP, options)?;
         server.set("maxmemory-policy", policy)?;
         server.set("maxmemory", &memory_bytes.to_string())?;
-        contender::pin(contender::load_core());
+        contender::pin(options.load_core());
         let misses = replay(&mut Client::connect(server.addr(Protocol::Resp))?, trace)
             .map_err(|why| format!("{name}: {} with {policy} {why}", kind.name()))?;
         Ok(100.0 * misses as f64 / trace.len() as f64)
     };
     let (lru, lfu) = (percent(Kind::Redis, "allkeys-lru")?, percent(Kind::Redis, "allkeys-lfu")?);
-    let own = percent(Kind::Shoal(1), "allkeys-adaptive")?;
+    let own = percent(Kind::Shoal(options.workers), "allkeys-adaptive")?;
     let detail = format!("{own:.1} %; Redis {lru:.1} % (LRU), {lfu:.1} % (LFU); {} MB", memory_bytes >> 20);
     Ok(Row { name, figure: own / lru.min(lfu), bound: Some(BOUND), detail })
 }

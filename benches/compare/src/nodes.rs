@@ -43,14 +43,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a process with one worker, at the node's ports and directory.
+    /// Starts a process at the node's ports and directory.
     pub fn start(&mut self) -> Result<(), Failure> {
         let mut command = Command::new("taskset");
         command.args(["-c", &self.cores]);
         if let Some(space) = &self.space {
             command.args(["ip", "netns", "exec", space]);
         }
-        command.arg(&self.binary).args(["--workers", "1"]).args(&self.directives);
+        command.arg(&self.binary).args(&self.directives);
         self.place.tell(&mut command);
         command.args(["--memcached-port", &self.memcached_port.to_string()]);
         // Each process has a temporary directory; that of the node must persist.
@@ -156,6 +156,7 @@ impl Cluster {
         let dir = TempDir::new()?;
         let mut place = Place::new(dir.to_path_buf())?;
         let mut directives: Vec<String> = directives.iter().map(ToString::to_string).collect();
+        directives.extend(["--workers".into(), options.workers.to_string()]);
         directives.extend(["--copies".into(), self.copies.to_string()]);
         if let Some(seed) = self.nodes.first() {
             directives.extend(["--join".into(), seed.addr().to_string()]);

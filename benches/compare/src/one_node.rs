@@ -61,9 +61,10 @@ const TWO_WORKERS_BOUND: f64 = 0.75;
 pub fn rows(options: &Options) -> Result<Vec<Row>, Failure> {
     let mut rows = Vec::new();
     for (workload, rivals) in ROWS.iter().filter(|(workload, _)| options.names(workload.name)) {
-        let kinds = [rivals, &[Kind::Shoal(1)][..]].concat();
-        let figures = Figures::take(workload, &kinds, true, options)?;
-        let figure = figures.ratio(Kind::Shoal(1), figures.fastest(rivals)).ok_or("nothing was measured")?;
+        let shoal = Kind::Shoal(options.workers);
+        let kinds = [rivals, &[shoal][..]].concat();
+        let figures = Figures::take(workload, &kinds, options.is_apart(), options)?;
+        let figure = figures.ratio(shoal, figures.fastest(rivals)).ok_or("nothing was measured")?;
         let times = kinds
             .iter()
             .map(|&kind| format!("{} {} us ({:.0}/s)", kind.name(), figures.cell(kind), figures.rate(kind)));

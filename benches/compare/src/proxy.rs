@@ -44,15 +44,15 @@ fn row(workload: &Workload, options: &Options) -> Result<Row, Failure> {
     let servers = [start()?, start()?];
     let [first, second] = servers.each_ref().map(|server| server.addr(workload.protocol));
 
-    let shoal = Contender::start(Kind::Shoal(1), &SERVER_CORE.to_string(), workload, options)?;
+    let shoal = Contender::start(Kind::Shoal(options.workers), &options.server_cores(), workload, options)?;
     shoal.set("upstream-mode", "proxy")?;
     shoal.set("upstream", &format!("'{word} {first} {second}'"))?;
-    let twemproxy = twemproxy(&[first, second], workload.protocol, &SERVER_CORE.to_string())?;
+    let twemproxy = twemproxy(&[first, second], workload.protocol, &options.server_cores())?;
     let addr = twemproxy.resp_addr();
 
     // Shoal then finds the keys only if it asks the right servers.
     fill(addr, workload)?;
-    contender::pin(contender::load_core());
+    contender::pin(options.load_core());
     let mut meters = Vec::new();
     for (addr, pid) in [(shoal.addr(workload.protocol), shoal.pid()), (addr, twemproxy.pid())] {
         let load = Load::connect(addr, CONNECTIONS)?;

@@ -60,7 +60,7 @@ pub fn rows(options: &Options) -> Result<Vec<Row>, Failure> {
 fn each<T>(options: &Options, measure: impl Fn(&Contender) -> Result<T, Failure>) -> Result<[T; 3], Failure> {
     contender::pin(None);
     let of = |kind| measure(&Contender::start(kind, &contender::all_cores(), &RESP, options)?);
-    Ok([of(Kind::Shoal(2))?, of(Kind::Redis)?, of(Kind::Valkey)?])
+    Ok([of(Kind::Shoal(0))?, of(Kind::Redis)?, of(Kind::Valkey)?])
 }
 
 fn connect(server: &Contender) -> Result<Client, Failure> {
