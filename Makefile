@@ -3,7 +3,7 @@
 
 .PHONY: run cluster dist deb release check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
 	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts lint-clients lint-packages test-packages test-platforms bench-compare bench-compare-quick \
-	bench-targets bench-sweep bench-counts bench-restart instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
+	bench-targets bench-production bench-sweep bench-counts bench-restart instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
 	test-release test-long-pool test-long-sim test-release-pool prepare-clients prepare-upgrade
 
 # Where `.ci/run` and this file install tools. Its Go comes first, as it is only there if the system's is too old.
@@ -255,6 +255,10 @@ bench-compare-quick: dist
 bench-targets: dist
 	tests/clients/run --install
 	$(COMPARE) targets --charts $(CHARTS) $(OPTIONS)
+
+# Full caches under loads with the shapes of production caches; needs 4 GB of memory.
+bench-production: dist
+	$(COMPARE) production $(OPTIONS)
 
 # The CPU time of every command with keys on three nodes, beside Valkey with a replica.
 bench-sweep: dist

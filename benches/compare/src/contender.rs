@@ -176,6 +176,28 @@ impl Contender {
         Ok(log.items().iter().filter_map(|entry| entry.items().get(2)?.int()).max())
     }
 
+    /// The number of items, including expired ones that are still in memory.
+    pub(crate) fn items(&self) -> io::Result<u64> {
+        self.statistic("db0:keys=", "STAT curr_items ")
+    }
+
+    /// The number of items that have been evicted.
+    pub(crate) fn evictions(&self) -> io::Result<u64> {
+        self.statistic("evicted_keys:", "STAT evictions ")
+    }
+
+    /// The number after a label in INFO, or in the `stats` of memcached.
+    fn statistic(&self, in_info: &str, in_stats: &str) -> io::Result<u64> {
+        let (text, label) = if self.resp.is_some() {
+            let info = self.server.connect().line("INFO")?;
+            (String::from_utf8_lossy(info.text().unwrap_or_default()).into_owned(), in_info)
+        } else {
+            (self.server.connect_memcached().line("stats")?, in_stats)
+        };
+        let number = text.lines().find_map(|line| line.strip_prefix(label)?.split(',').next()?.parse().ok());
+        number.ok_or_else(|| io::Error::other(format!("{} does not tell {label}", self.kind.name())))
+    }
+
     /// The process id.
     pub fn pid(&self) -> u32 {
         self.server.pid()

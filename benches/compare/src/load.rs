@@ -1,6 +1,8 @@
 //! The load generator: connections in one thread, each of which sends a batch, reads its replies and sends
 //! the next.
 
+pub(crate) mod through;
+
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
-use crate::workload::{Op, Reply, Workload};
+use crate::workload::{Op, Reply, Workload, line};
 
 /// The results of a run.
 pub struct Outcome {
@@ -236,17 +238,25 @@ impl Connection {
 
     /// Sends the prepared batches, each once the one before is answered.
     async fn drive(mut self, workload: Workload, latency: Rc<RefCell<Histogram<u64>>>) -> io::Result<Self> {
+        // Now and then, two connections draw the same key.
+        let excused = (workload.op == Op::Watched).then_some(ABORTED);
         for (batch, count) in std::mem::take(&mut self.batches) {
             let sent = Instant::now();
             self.stream.write_all(&self.out[batch]).await?;
-            self.read(&workload, count).await?;
+            self.read(&workload, count, excused).await?;
             latency.borrow_mut().saturating_record(sent.elapsed().as_nanos() as u64);
         }
         Ok(self)
     }
 
-    /// Reads `count` replies.
-    async fn read(&mut self, workload: &Workload, count: u64) -> io::Result<()> {
+    /// Reads `count` replies. A miss or an error fails, unless it begins with `excused`. Returns the positions of those.
+    async fn read(
+        &mut self,
+        workload: &Workload,
+        count: u64,
+        excused: Option<&[u8]>,
+    ) -> io::Result<Vec<usize>> {
+        let mut positions = Vec::new();
         let Connection { stream, input, .. } = self;
         let (mut filled, mut used, mut answered) = (0, 0, 0);
         while answered < count {
@@ -270,11 +280,9 @@ impl Connection {
                         answered += 1;
                     }
                     Reply::Partial => break,
-                    // Now and then, two connections draw the same key.
-                    Reply::Wrong
-                        if workload.op == Op::Watched && input[used..filled].starts_with(ABORTED) =>
-                    {
-                        used += ABORTED.len();
+                    Reply::Wrong if excused.is_some_and(|start| input[used..filled].starts_with(start)) => {
+                        used += line(&input[used..filled]).expect("only a whole line is wrong");
+                        positions.push(answered as usize);
                         answered += 1;
                     }
                     Reply::Wrong => {
@@ -284,6 +292,6 @@ impl Connection {
                 }
             }
         }
-        Ok(())
+        Ok(positions)
     }
 }

@@ -22,11 +22,13 @@ mod growth;
 mod load;
 mod memory;
 mod misses;
+mod mix;
 mod moving;
 mod nodes;
 mod one_node;
 mod patterns;
 mod peers;
+mod production;
 mod proxy;
 mod resident;
 mod scale;
@@ -42,7 +44,7 @@ mod writers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale|cluster|distance|patterns|log|snapshots|tags|all] [options]
+const USAGE: &str = "usage: shoal-compare [targets|production|cost|memory|full|growth|scale|cluster|distance|patterns|log|snapshots|tags|all] [options]
        shoal-compare train [--shoal FILE]    measures nothing: the training for `make dist`
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
@@ -119,7 +121,7 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
         return training::run(&options).map(|()| true);
     }
     if !options.shoal.exists() {
-        if what == "targets" || what == "distance" {
+        if ["targets", "production", "distance"].contains(&what.as_str()) {
             return Err(format!(
                 "{} is not there: build it, or name another with --shoal",
                 options.shoal.display()
@@ -137,6 +139,9 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
     let mut held = true;
     if (all || what == "targets") && options.shoal.exists() {
         held &= targets::report(&options)?;
+    }
+    if (all || what == "production") && options.shoal.exists() {
+        held &= production::report(&options)?;
     }
     if all || what == "cost" {
         held &= cost::report(&options)?;
@@ -203,7 +208,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--workers" => options.workers = value()?.parse()?,
             "--rounds" => options.rounds = value()?.parse()?,
             "targets" | "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
-            | "snapshots" | "tags" | "distance" | "all" | "train"
+            | "snapshots" | "tags" | "distance" | "production" | "all" | "train"
                 if what.is_none() =>
             {
                 what = Some(arg.clone());

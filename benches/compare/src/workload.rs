@@ -444,7 +444,7 @@ fn memcached_reply(input: &[u8]) -> Reply {
 }
 
 /// Length of the first line, including its line end.
-fn line(input: &[u8]) -> Option<usize> {
+pub(crate) fn line(input: &[u8]) -> Option<usize> {
     Some(input.iter().position(|&b| b == b'\n')? + 1)
 }
 
