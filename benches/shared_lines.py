@@ -20,7 +20,17 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from instructions import VALUE, Client, Node, await_result, bulk, free_port, memcached_get, memcached_set, resp
+from instructions import (
+    VALUE,
+    Client,
+    Node,
+    await_result,
+    bulk,
+    free_port,
+    memcached_get,
+    memcached_set,
+    resp,
+)
 
 # Housekeeping visits each partition a few times a second, and the allocator reports every 8 KB.
 MAX_MOVES_PER_REQUEST = 0.1
@@ -258,10 +268,14 @@ def in_a_cluster(shoal: str, only: str) -> Iterator[Finding]:
         nodes = {"watched": node, "other": other}
         clients = {which: two_workers(asked) for which, asked in nodes.items()}
         node.client.ask("SCRIPT", "LOAD", SCRIPT)
+        _, read_from = node.client.ask("CONFIG", "GET", "read-from")
         for role, (asked, primaries, loads) in ROLES.items():
             served = [keys_of(slots_of(nodes[primary])) for primary in primaries]
             keys = [[served[at % len(served)][client][at] for at in range(KEYS)] for client in (0, 1)]
             for name, exchange in chosen(loads, role, only).items():
+                # Each node has a copy of all keys, and would answer from that.
+                is_read = exchange is TRANSACTIONS["transaction of GETs"]
+                nodes[asked].client.ask("CONFIG", "SET", "read-from", "primary" if is_read else read_from)
                 before = figure(nodes[asked], "shoal_transactions_locked")
                 yield measure(node, clients[asked], name, exchange, keys)
                 distributed = figure(nodes[asked], "shoal_transactions_locked") - before
