@@ -3,7 +3,7 @@
 
 .PHONY: run cluster dist deb release check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
 	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts lint-clients lint-packages test-packages test-platforms bench-compare bench-compare-quick \
-	bench-targets bench-sweep bench-counts bench-restart instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
+	bench-targets bench-production bench-sweep bench-counts bench-restart instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
 	test-release test-long-pool test-long-sim test-release-pool prepare-clients prepare-upgrade
 
 # Where `.ci/run` and this file install tools. Its Go comes first, as it is only there if the system's is too old.
@@ -254,7 +254,11 @@ bench-compare-quick: dist
 # Only the headline figures.
 bench-targets: dist
 	tests/clients/run --install
-	$(COMPARE) targets --charts $(CHARTS)
+	$(COMPARE) targets --charts $(CHARTS) $(OPTIONS)
+
+# Full caches under loads with the shapes of production caches; needs 4 GB of memory.
+bench-production: dist
+	$(COMPARE) production $(OPTIONS)
 
 # The CPU time of every command with keys on three nodes, beside Valkey with a replica.
 bench-sweep: dist
@@ -277,10 +281,10 @@ instructions record-instructions: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 16
 instructions record-instructions: build-tests
 	benches/instructions.py target/debug/shoal $(if $(filter record-%,$@),--write)
 
-# Whether GET and SET store to a cache line that all workers write; needs valgrind, pkg-config and gcc.
+# Whether common requests store to a cache line that all workers write; needs valgrind, pkg-config and gcc. ONLY=MGET selects loads by name.
 shared-lines:
 	cargo build --release
-	benches/shared_lines.py target/release/shoal
+	benches/shared_lines.py target/release/shoal --only '$(ONLY)'
 
 # A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j fuzz` runs them side by side. It begins with the inputs
 # in protocol/fuzz/corpus and keeps what it finds in target/fuzz.

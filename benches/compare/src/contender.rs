@@ -27,7 +27,7 @@ pub enum Kind {
     Valkey,
     /// memcached with this many worker threads.
     Memcached(usize),
-    /// Shoal with this many workers.
+    /// Shoal with this many workers; 0 for its default.
     Shoal(usize),
 }
 
@@ -58,7 +58,7 @@ impl Kind {
             Kind::Valkey => "valkey".into(),
             Kind::Memcached(1) => "memcached".into(),
             Kind::Memcached(n) => format!("memcached -t {n}"),
-            Kind::Shoal(1) => "shoal".into(),
+            Kind::Shoal(0 | 1) => "shoal".into(),
             Kind::Shoal(n) => format!("shoal x{n}"),
         }
     }
@@ -174,6 +174,28 @@ impl Contender {
     pub fn slowest_us(&self) -> io::Result<Option<i64>> {
         let log = self.server.connect().line("SLOWLOG GET -1")?;
         Ok(log.items().iter().filter_map(|entry| entry.items().get(2)?.int()).max())
+    }
+
+    /// The number of items, including expired ones that are still in memory.
+    pub(crate) fn items(&self) -> io::Result<u64> {
+        self.statistic("db0:keys=", "STAT curr_items ")
+    }
+
+    /// The number of items that have been evicted.
+    pub(crate) fn evictions(&self) -> io::Result<u64> {
+        self.statistic("evicted_keys:", "STAT evictions ")
+    }
+
+    /// The number after a label in INFO, or in the `stats` of memcached.
+    fn statistic(&self, in_info: &str, in_stats: &str) -> io::Result<u64> {
+        let (text, label) = if self.resp.is_some() {
+            let info = self.server.connect().line("INFO")?;
+            (String::from_utf8_lossy(info.text().unwrap_or_default()).into_owned(), in_info)
+        } else {
+            (self.server.connect_memcached().line("stats")?, in_stats)
+        };
+        let number = text.lines().find_map(|line| line.strip_prefix(label)?.split(',').next()?.parse().ok());
+        number.ok_or_else(|| io::Error::other(format!("{} does not tell {label}", self.kind.name())))
     }
 
     /// The process id.
