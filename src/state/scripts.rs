@@ -26,10 +26,10 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 const KNOWN: usize = 10_000;
 /// See [`Scripts::note_settling`].
 const RUNS_TO_SETTLE: u8 = 8;
-/// The number of spare machines that each worker keeps while no script needs them.
-const OWN_SPARES: usize = 16;
+/// The number of spare machines that are kept while no script needs them. The workers get equal shares, rounded up.
+const OWN_SPARES: usize = 32;
 /// The number of further ones that the node keeps, for whichever worker has a burst of scripts.
-const COMMON_SPARES: usize = 48;
+const COMMON_SPARES: usize = 32;
 
 /// A script that exceeds its time limit.
 pub struct Slow {
@@ -93,6 +93,8 @@ pub struct Scripts {
     /// The machines of each worker, and those of all other threads.
     own: Box<[CachePadded<Machines>]>,
     own_spares: PerWorker<Mutex<Vec<Machines>>>,
+    /// Each worker's share of [`OWN_SPARES`].
+    max_own_spares: usize,
     common_spares: Mutex<Vec<Machines>>,
     /// The scripts that each worker has found in the main machine since that has last changed.
     found: PerWorker<Mutex<HashMap<eval::Digest, Arc<eval::Source>>>>,
@@ -197,6 +199,7 @@ impl Scripts {
         Scripts {
             own: (0..=workers).map(|_| CachePadded::default()).collect(),
             own_spares: PerWorker::new(workers),
+            max_own_spares: OWN_SPARES.div_ceil(workers.max(1)),
             found: PerWorker::new(workers),
             strays: ReadMostly::new(workers),
             ..Scripts::default()
@@ -309,7 +312,8 @@ impl Scripts {
 
     /// Keeps spare machines for the next script.
     pub(crate) fn return_spare(&self, spare: Machines) {
-        for (spares, limit) in [(self.own_spares.own(), OWN_SPARES), (&self.common_spares, COMMON_SPARES)] {
+        let own = (self.own_spares.own(), self.max_own_spares);
+        for (spares, limit) in [own, (&self.common_spares, COMMON_SPARES)] {
             let mut spares = spares.lock();
             if spares.len() < limit {
                 spares.push(spare);
@@ -436,6 +440,16 @@ mod tests {
             }
         });
         assert!(!scripts.has_strayed(7));
+    }
+
+    #[test]
+    fn many_workers_keep_few_spare_machines() {
+        let scripts = Scripts::new(64);
+        for worker in 0..64 {
+            run_beside((), worker, || (0..20).for_each(|_| scripts.return_spare(Machines::default())));
+        }
+        assert!(scripts.own_spares.iter().all(|spares| spares.lock().len() == 1));
+        assert_eq!(scripts.common_spares.lock().len(), COMMON_SPARES);
     }
 
     #[cfg(feature = "lua")]
