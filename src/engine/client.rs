@@ -198,8 +198,9 @@ impl Client {
         let author =
             Author { node: if node == state.cluster.me() { 0 } else { node }, client: caller.client };
         let request = InFlight { waiting: Waiting::Denied, ..InFlight::default() };
-        // A new id would come from a counter that all workers share.
-        let shared = state.clients.detached_as(caller.client);
+        // A new id would come from a counter that all workers share, and the caller's may be that of another client
+        // here. No connection has the id 0.
+        let shared = state.clients.detached_as(0);
         Client {
             author,
             caller: Caller::Peer(Peer::default()),
