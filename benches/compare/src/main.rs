@@ -118,7 +118,8 @@ fn main() -> ExitCode {
 fn compare(args: &[String]) -> Result<bool, Failure> {
     let (what, options) = parse(args)?;
     if what == "train" {
-        return training::run(&options).map(|()| true);
+        // The profile must not depend on how many cores the machine that builds has.
+        return training::run(&Options { workers: 1, ..options }).map(|()| true);
     }
     if !options.shoal.exists() {
         if ["targets", "production", "distance"].contains(&what.as_str()) {
