@@ -50,8 +50,7 @@ LONG_VALUE = "x" * 10_000
 WIDTH = 20
 SCRIPT = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('SET', KEYS[2], ARGV[1])"
 DIGEST = hashlib.sha1(SCRIPT.encode()).hexdigest()
-# The second key of a transaction. It is odd, as a client's keys alternate between the nodes. It is far from the first,
-# as keys that recur soon would get a region.
+# The second key of a transaction. It is odd, as a client's keys alternate between the nodes.
 PARTNER = KEYS // 2 + 1
 SERIALS = itertools.count()
 
@@ -255,6 +254,8 @@ def in_a_cluster(shoal: str, only: str) -> Iterator[Finding]:
 
         def member(directives: list[str], options: list[str] | None) -> Node:
             cluster = ["--workers", "2", "--cluster-port", str(free_port()), "--cluster-lease-time", "5000"]
+            # The keys of the transactions recur, and must fit no region. `region-auto no` would also skip their tallies.
+            cluster += ["--region-max-size", "1"]
             # Under so light a load, all clients would move to one worker.
             return Node(stack, shoal, [*cluster, "--gather-clients", "no", *directives], options)
 
