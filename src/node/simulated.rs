@@ -80,6 +80,9 @@ impl SimulatedWorker {
             tick::expire_some(worker, partition, unix_ms());
         }
         worker.state.settle_tracking();
+        if worker.state.tracking.tick() {
+            worker.state.sweep_readers();
+        }
     }
 
     /// Its links and timers.

@@ -338,6 +338,7 @@ impl State {
     #[cold]
     fn settle_trackers(&self) {
         self.tracking.settle();
+        self.sweep_readers_if_grown();
         // The limit counts keys, however long they are.
         let most =
             if crate::memory::is_critical() { 1 } else { self.config.size(id::TRACKING_TABLE_MAX_KEYS) };

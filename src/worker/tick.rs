@@ -49,6 +49,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             state.keyspace.catch_up();
             state.exports.taps.tidy(state);
             take_figures(state);
+            sweep_readers(state).await;
             ticks += 1;
             if ticks.is_multiple_of(TICKS_PER_SECOND) {
                 follow_memory_limit(state);
@@ -118,6 +119,21 @@ async fn make_room(worker: &Worker, scope: Scope) {
         let room = evict::make_room_in(state, worker.stats(), unix_ms(), scope);
         state.settle_tracking();
         if room != Room::Wanted {
+            return;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Forgets caching clients that have gone, letting others run in between.
+async fn sweep_readers(state: &State) {
+    /// The rest of the housekeeping must go on while clients keep leaving.
+    const MAX_SLICES: usize = 256;
+    if !state.tracking.tick() {
+        return;
+    }
+    for _ in 0..MAX_SLICES {
+        if !state.sweep_readers() {
             return;
         }
         tokio::task::yield_now().await;

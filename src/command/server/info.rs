@@ -383,7 +383,7 @@ fn stats(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "total_active_defrag_time", defrag.total_time().as_millis() as u64);
     line(text, "current_active_defrag_time", defrag.current_time().as_millis() as u64);
     line(text, "tracking_total_keys", cx.state.tracking.keys());
-    line(text, "tracking_total_items", cx.state.tracking.keys());
+    line(text, "tracking_total_items", cx.state.tracking.items());
     line(text, "tracking_total_prefixes", cx.state.tracking.prefixes());
     line(text, "unexpected_error_replies", 0);
     line(text, "total_error_replies", stats.sum(|worker| &worker.errors));

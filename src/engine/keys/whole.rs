@@ -143,16 +143,17 @@ impl Keys<'_> {
         if self.is_uncovered() {
             return;
         }
-        let (mut tables, mut forgotten) = (Vec::new(), 0);
+        let mut tables = Vec::new();
         // This also covers keys of other nodes, which invalidate them as well, and clients that have
         // disconnected since.
         if self.state.tracking.is_active() {
             for number in 0..=u8::MAX {
                 // Whoever holds a partition may wait for one that is held here. What stays tracked does no harm.
-                forgotten += match self.index_of(number) {
-                    Some(at) => self.held[at].1.untrack_all(),
-                    None => self.state.keyspace.try_enter(number).map_or(0, |mut other| other.untrack_all()),
-                };
+                if let Some(at) = self.index_of(number) {
+                    self.state.tracking.clear(&mut self.held[at].1);
+                } else if let Some(mut other) = self.state.keyspace.try_enter(number) {
+                    self.state.tracking.clear(&mut other);
+                }
             }
         }
         let (state, mut removed) = (self.state, 0);
@@ -182,7 +183,7 @@ impl Keys<'_> {
                 }
             }
         });
-        self.state.tracking.flushed(forgotten);
+        self.state.tracking.flushed();
         // A flush counts as a change even if there were no keys.
         self.dirty += 1 + removed;
         if !of_quotas.is_empty() {

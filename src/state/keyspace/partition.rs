@@ -5,7 +5,7 @@
 use super::lazyfree::Lazyfree;
 use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
-use crate::state::pubsub::tracking::Reader;
+use crate::state::pubsub::tracking::ReaderTable;
 use crate::state::replication::effect;
 use crate::state::replication::{Replication, Role};
 use crate::state::transaction::Ledger;
@@ -14,7 +14,7 @@ use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::prefetch::prefetch;
 use crate::store::table::Keyed;
-use hashbrown::{Equivalent, HashMap, HashSet};
+use hashbrown::{Equivalent, HashMap};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,7 +66,7 @@ pub struct Partition {
     /// False if no waiting request is a prompt guest. Each job would otherwise look at all its queue's waiters for their promises.
     pub(crate) has_prompt_guests: bool,
     /// The clients that cache a key, whatever its database.
-    tracked: HashMap<Box<[u8]>, HashSet<Reader>>,
+    pub(crate) tracked: ReaderTable,
     /// Its replication state, if the node belongs to a cluster or has had an append-only log.
     pub replication: Option<Box<Replication>>,
     /// Its part in distributed transactions, if any.
@@ -93,7 +93,7 @@ impl Partition {
             waiting: HashMap::new(),
             has_other_waiters: false,
             has_prompt_guests: false,
-            tracked: HashMap::new(),
+            tracked: ReaderTable::default(),
             replication: None,
             ledger: None,
             uncommitted: None,
@@ -444,54 +444,6 @@ impl Partition {
     /// The number of keys that requests of the command-table row `row` wait for.
     pub fn awaited_by(&self, row: usize) -> usize {
         self.waiting.values().filter(|queue| queue.iter().any(|waiter| waiter.row == row)).count()
-    }
-
-    /// Records that `reader` caches `key`; returns true if no client did before.
-    pub fn track(&mut self, key: &[u8], reader: Reader) -> bool {
-        match self.tracked.get_mut(key) {
-            Some(readers) => {
-                readers.insert(reader);
-                false
-            }
-            None => {
-                self.tracked.insert(key.into(), HashSet::from_iter([reader]));
-                true
-            }
-        }
-    }
-
-    /// Whether `reader` caches `key`.
-    pub fn is_tracked_by(&self, key: &[u8], reader: Reader) -> bool {
-        self.tracked.get(key).is_some_and(|readers| readers.contains(&reader))
-    }
-
-    /// Forgets which clients cache `key`, and returns them.
-    pub fn untrack(&mut self, key: &[u8]) -> Option<HashSet<Reader>> {
-        if self.tracked.is_empty() { None } else { self.tracked.remove(key) }
-    }
-
-    /// Forgets all cached keys; returns how many there were.
-    pub fn untrack_all(&mut self) -> usize {
-        std::mem::take(&mut self.tracked).len()
-    }
-
-    /// Any key that a client caches.
-    pub fn tracked_key(&self) -> Option<Box<[u8]>> {
-        self.tracked.keys().next().cloned()
-    }
-
-    /// The bytes by which the table of tracked keys grows for one more.
-    pub(crate) fn tracked_growth(&self) -> usize {
-        crate::memory::table_growth::<(Box<[u8]>, HashSet<Reader>)>(
-            self.tracked.len(),
-            self.tracked.capacity(),
-            1,
-        )
-    }
-
-    /// At `most` so many of the tracked keys.
-    pub(crate) fn some_tracked(&self, most: usize) -> Vec<Box<[u8]>> {
-        self.tracked.keys().take(most).cloned().collect()
     }
 
     /// The number of watched keys.

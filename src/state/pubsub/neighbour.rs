@@ -1,9 +1,9 @@
 //! Another member, as pub/sub and client-side caching see it: what it is told, and what it tells.
 
-use super::notice::{Item, Publisher};
+use super::notice::{Item, Publisher, UNCACHED, UNTRACKED};
 use super::outbox::Outbox;
 use super::remote_subscribers::RemoteSubscribers;
-use super::tracking::{self, Mode, Tracker};
+use super::tracking::{self, Mode, NOBODY, Tracker};
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
@@ -242,6 +242,12 @@ impl Neighbour {
                 }
                 inbox.redirected.insert(id);
             }
+            Item::Invalidate(UNCACHED, Some(keys)) => state.untrack_for(node, &keys),
+            Item::Invalidate(UNTRACKED, Some(keys)) => {
+                for key in &keys {
+                    state.tracking.forget(&mut state.keyspace.enter(partition_of(key)), key, NOBODY);
+                }
+            }
             Item::Invalidate(id, keys) => match state.clients.get(id) {
                 Some(client) => {
                     let keys = keys.as_ref().map(|keys| Vec::from_iter(keys.iter().map(Vec::as_slice)));
@@ -253,7 +259,9 @@ impl Neighbour {
         }
     }
 
-    fn track_prefixes(&self, state: &State, inbox: &mut Inbox, prefixes: Vec<Vec<u8>>) {
+    fn track_prefixes(&self, state: &State, inbox: &mut Inbox, mut prefixes: Vec<Vec<u8>>) {
+        prefixes.sort_unstable();
+        prefixes.dedup();
         let prefixes = Vec::from_iter(prefixes.into_iter().map(Vec::into_boxed_slice));
         let listener =
             (!prefixes.is_empty()).then(|| Tracker::of_node(&self.outbox, Mode::Broadcast, prefixes));

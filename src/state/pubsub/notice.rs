@@ -12,6 +12,12 @@ use std::sync::Arc;
 /// About what a name, a key or a message takes in memory beyond its bytes.
 pub(super) const OVERHEAD_BYTES: usize = 96;
 
+/// In place of the connection of an [`Item::Invalidate`]: no client of the sender caches these keys any more. The previous release
+/// takes it for a closed connection, and goes on tracking the keys.
+pub(super) const UNCACHED: u64 = 0;
+/// Likewise, and only in answer to [`UNCACHED`]: the sender no longer tracks these keys for the receiver.
+pub(super) const UNTRACKED: u64 = u64::MAX;
+
 /// A published message, or a keyspace event on one of its channels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
@@ -138,7 +144,7 @@ pub(crate) enum Item {
     Replaced,
     /// A client of the sender redirects its invalidations to this connection of the receiver.
     Redirects(u64),
-    /// An invalidation for such a connection: of these keys, or of all.
+    /// An invalidation for such a connection: of these keys, or of all. See also [`UNCACHED`] and [`UNTRACKED`].
     Invalidate(u64, Option<Vec<Vec<u8>>>),
     /// Answers an [`Item::Invalidate`] for this connection, which is closed.
     Gone(u64),
@@ -149,6 +155,7 @@ impl Item {
     pub(super) fn is_news(&self) -> bool {
         match self {
             Item::Begin { has_missed } => *has_missed,
+            Item::Invalidate(UNCACHED, _) => false,
             Item::Notice(_)
             | Item::Release(..)
             | Item::Changed(..)

@@ -183,7 +183,7 @@ impl Partition {
             .for_each(|flag| flag.store(true, std::sync::atomic::Ordering::Relaxed));
         let sent_on = self.waiting.extract_if(|(db, key), _| have_left(*db, key));
         sent_on.flat_map(|(_, queue)| queue).for_each(|waiter| waiter.send_on());
-        self.tracked.keys().filter(|key| dbs.iter().any(|db| have_left(*db, key))).cloned().collect()
+        self.tracked.keys().filter(|key| dbs.iter().any(|db| have_left(*db, key))).map(Box::from).collect()
     }
 }
 
