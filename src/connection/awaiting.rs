@@ -22,16 +22,19 @@ use crate::state::unix_ms;
 use crate::upstream;
 use crate::upstream::warm::fetch_ahead;
 use crate::worker::codec::{Protocol, Turn};
+use crate::worker::tasks::erased;
 use crate::worker::{REQUEST_TIMEOUT, patience};
 use bytes::Bytes;
 use shoal_protocol::resp::{Mark, Proto};
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::{Duration, Instant};
+use tokio::io::ReadBuf;
 
 /// The end of the reply to a change that ran just before the log failed.
 const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
@@ -39,7 +42,8 @@ const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Connection {
-    /// Waits for other nodes, sends the output and continues according to how the turn ended.
+    /// Waits for other nodes, sends the output and continues according to how the turn ended. A blocked client keeps this
+    /// future, so all that it awaits is boxed.
     pub(super) async fn await_nodes(&mut self) -> Turn {
         self.was_parked = false;
         self.client.stopwatch.has_waited = true;
@@ -62,7 +66,13 @@ impl Connection {
         let was_resp3 = self.client.shared.resp3.load(Ordering::Relaxed);
         // Reads that this node cannot confirm are forwarded in a further round.
         loop {
-            self.confirm(&mut until).await;
+            if !self.may_block_elsewhere() {
+                erased(self.confirm(None, &mut until)).await;
+            } else if let Some(answered) = erased(self.fetch_blocking(&mut until)).await {
+                erased(self.confirm(Some(answered), &mut until)).await;
+            } else {
+                self.kill();
+            }
             if let Some((began_ns, timeout)) = blocks {
                 self.client.stopwatch.restart_within(began_ns, timeout);
             }
@@ -134,12 +144,17 @@ impl Connection {
         client.request.fetches.ended().await;
     }
 
-    /// Waits for the answers to forwarded requests and for all that the replies depend on, and completes the output.
-    async fn confirm(&mut self, until: &mut Instant) {
-        let was_in_time = self.client.conditions.lease.end(&self.worker.state.cluster);
-        let mut answered = Answered { has_lapsed: !was_in_time, ..Answered::default() };
-        if !self.client.pipeline.forwarded.is_empty() && !self.fetch_answers(&mut answered, until).await {
-            self.kill();
+    /// Waits for the answers to forwarded requests, unless they have been `fetched`, and for all that the replies depend on. Then
+    /// completes the output.
+    async fn confirm(&mut self, fetched: Option<Box<Answered>>, until: &mut Instant) {
+        let mut answered = Answered::default();
+        if let Some(fetched) = fetched {
+            answered = *fetched;
+        } else {
+            answered.has_lapsed = !self.client.conditions.lease.end(&self.worker.state.cluster);
+            if !self.client.pipeline.forwarded.is_empty() {
+                self.fetch_answers(&mut answered, until).await;
+            }
         }
         if self.client.ending == Ending::Now {
             return;
@@ -255,14 +270,10 @@ impl Connection {
         record::if_error(&self.worker.state, self.worker.stats(), self.client.db, error);
     }
 
-    /// Waits until the forwarded requests are `answered`. Returns false if the client has gone meanwhile. `until` is the
-    /// deadline, which a request that blocks puts off.
-    async fn fetch_answers(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
-        let parts = self.client.pipeline.forwarded.iter().flat_map(|request| &request.parts);
-        let may_search = parts.clone().any(|part| matches!(part.target, Target::Partitions(_)));
-        if parts.clone().any(|part| part.form.token().is_some()) {
-            return Box::pin(self.fetch_blocking(answered, until)).await;
-        }
+    /// Waits until the forwarded requests are `answered`. `until` is the deadline.
+    async fn fetch_answers(&mut self, answered: &mut Answered, until: &mut Instant) {
+        let mut parts = self.client.pipeline.forwarded.iter().flat_map(|request| &request.parts);
+        let may_search = parts.any(|part| matches!(part.target, Target::Partitions(_)));
         let shared = Arc::clone(&self.client.shared);
         let may_withdraw = self.may_withdraw();
         let stream = RefCell::new(&mut self.stream);
@@ -298,7 +309,6 @@ impl Connection {
             self.confirmed = end;
         }
         self.client.stopwatch.queued_ns = self.client.stopwatch.queued_ns.or(queued_ns);
-        true
     }
 }
 
@@ -328,9 +338,14 @@ pub(super) async fn until_closed(
         if input.len() > crate::memory::SMALL_BYTES.max(crate::memory::room_for_work() / 4) {
             return;
         }
-        input.reserve(READ_ON_BYTES);
         let start = input.len();
-        if poll_fn(|task| stream.poll_append(task, input)).await.is_err() || input.len() == start {
+        let read = poll_fn(|task| {
+            // Most blocked clients send nothing, so the input gets no room in advance.
+            let mut room = [MaybeUninit::uninit(); READ_ON_BYTES];
+            let mut buf = ReadBuf::uninit(&mut room);
+            stream.poll_read(task, &mut buf).map_ok(|()| input.extend_from_slice(buf.filled()))
+        });
+        if read.await.is_err() || input.len() == start {
             return;
         }
     }

@@ -27,9 +27,16 @@ use std::time::{Duration, Instant};
 const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Connection {
-    /// [`Connection::fetch_answers`] if a request may block on keys of other nodes.
-    pub(super) async fn fetch_blocking(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
+    /// Whether a forwarded request may block on keys of other nodes.
+    pub(super) fn may_block_elsewhere(&self) -> bool {
+        let mut parts = self.client.pipeline.forwarded.iter().flat_map(|request| &request.parts);
+        parts.any(|part| part.form.token().is_some())
+    }
+
+    /// [`Connection::fetch_answers`] for such a request, which puts off the deadline; `None` if the client has gone meanwhile.
+    pub(super) async fn fetch_blocking(&mut self, until: &mut Instant) -> Option<Box<Answered>> {
         let Connection { worker, client, stream, input, output, flight, .. } = self;
+        let was_in_time = client.conditions.lease.end(&worker.state.cluster);
         let shared = Arc::clone(&client.shared);
         // A new request is alone in its batch. A read that is sent again may have replies behind it, which must not leave yet.
         let is_alone = matches!(&*client.pipeline.forwarded, [only] if only.is_counted);
@@ -51,12 +58,12 @@ impl Connection {
         };
         let (mut ending, _waits) = (client.ending, WaitElsewhere::begin(&shared));
         let mut gate = (client.login != Login::Exempt).then_some(AttemptGate { wait: None });
-        {
-            let mut answer = pin!(routing::answer(worker, client, flight.take(), answered, until, None));
-            let is_answered = poll_fn(|task| {
+        let mut answered = {
+            let mut answer = routing::answer_blocking(worker, client, flight.take(), until);
+            let answered = poll_fn(|task| {
                 let may_attempt = gate.as_mut().is_none_or(|gate| gate.is_open(worker, &shared, task));
-                if may_attempt && answer.as_mut().poll(task).is_ready() {
-                    return Poll::Ready(true);
+                if may_attempt && let Poll::Ready(answered) = answer.as_mut().poll(task) {
+                    return Poll::Ready(Some(answered));
                 }
                 if is_alone {
                     ending = ending.max(pass_pushes(worker, &shared, stream, (&mut pushes, output), task));
@@ -64,19 +71,24 @@ impl Connection {
                 let is_over = ending != Ending::No
                     || shared.is_closed()
                     || pin!(until_closed(stream, input, may_go_on)).poll(task).is_ready();
-                if is_over { Poll::Ready(false) } else { Poll::Pending }
-            });
-            if !is_answered.await {
+                if is_over { Poll::Ready(None) } else { Poll::Pending }
+            })
+            .await;
+            if let Some(answered) = answered {
+                answered
+            } else {
                 // A client that has only closed its sending direction still reads, and so does one whose node stops.
                 ending = ending.max(Ending::AfterReplies);
                 shared.set_flag(client_flag::LEAVES, true);
                 routing::abandon(worker, &shared);
-                if ending == Ending::Now || tokio::time::timeout(LAST_ATTEMPT_TIMEOUT, answer).await.is_err()
-                {
-                    return false;
+                if ending == Ending::Now {
+                    return None;
                 }
+                let last_attempt = Box::pin(tokio::time::timeout(LAST_ATTEMPT_TIMEOUT, answer));
+                last_attempt.await.ok()?
             }
-        }
+        };
+        answered.has_lapsed |= !was_in_time;
         client.ending = client.ending.max(ending);
         if let (true, [request], [(mark, _)]) = (is_alone, &mut *answered.requests, &mut *answered.answers) {
             self.confirmed = output.mark();
@@ -87,7 +99,7 @@ impl Connection {
             output.raw(&pushes.held.take_bytes());
             client.check_for_gap(&worker.state);
         }
-        true
+        Some(answered)
     }
 
     /// Ends the wait of a connection that is about to close. If it has been served at the last moment, it gets that reply.

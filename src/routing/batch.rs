@@ -22,7 +22,9 @@ use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
 use crate::state::cluster::unknown::Cause;
+use crate::transaction::Task;
 use crate::transaction::coordinator::Outcome;
+use crate::worker::tasks::erased;
 use crate::worker::{Worker, patience};
 use bytes::Bytes;
 use shoal_protocol::resp::{Mark, OwnedArgs};
@@ -71,17 +73,7 @@ pub(crate) async fn answer(
     let mut forwarded = client.pipeline.take();
     // Track before sending, as the keys may change right after they are read.
     track(&worker.state, &forwarded);
-    answered.answers = forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
-    let mut batch = Batch {
-        worker,
-        client,
-        answered,
-        until,
-        queues: BTreeMap::new(),
-        bytes: 0,
-        has_failed: false,
-        has_unknown: false,
-    };
+    let mut batch = Batch::new(worker, client, answered, until, &forwarded);
     let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
     if forwarded.iter().all(|request| request.wave == 0) {
         batch.answer_wave(&mut forwarded, &places, flight).await;
@@ -97,7 +89,81 @@ pub(crate) async fn answer(
     batch.end(forwarded);
 }
 
-impl Batch<'_> {
+/// [`answer`] for a batch with a request that may block.
+pub(crate) fn answer_blocking<'a>(
+    worker: &'a Rc<Worker>,
+    client: &'a mut Client,
+    flight: Option<Box<Flight>>,
+    until: &'a mut Instant,
+) -> Task<'a, Box<Answered>> {
+    let is_alone = matches!(&*client.pipeline.forwarded, [Forwarded { wave: 0, distributed: None, parts, .. }] if parts.len() == 1);
+    if !is_alone || flight.is_some() {
+        return Box::pin(async move {
+            let mut answered = Box::<Answered>::default();
+            answer(worker, client, flight, &mut answered, until, None).await;
+            answered
+        });
+    }
+    // A new request is alone. It needs no waves, whose futures would double the memory of a blocked client.
+    Box::pin(async move {
+        if !erased(crate::broadcast::settings::known(worker, client, *until)).await {
+            client.ending = Ending::Now;
+            return Box::default();
+        }
+        let mut forwarded = client.pipeline.take();
+        forwarded.shrink_to_fit();
+        track(&worker.state, &forwarded);
+        let request = &forwarded[0];
+        let mut course = Course::begin(client, None);
+        let answer = PendingRequest::new(worker, client, request, &[], *until, &mut course.failure)
+            .block(&request.parts[0])
+            .await;
+        let mut answered = Box::<Answered>::default();
+        let mut batch = Batch::new(worker, client, &mut answered, until, &forwarded);
+        let answer = batch.conclude(request, 0, course, answer);
+        batch.note_answer(request, 0, answer);
+        batch.end(forwarded);
+        answered
+    })
+}
+
+/// How the wait for one answer has gone.
+struct Course {
+    began: Instant,
+    /// How often the connection's waits had been added to by then.
+    waits: u32,
+    /// The request's number, if it had been sent by then.
+    number: Option<u64>,
+    failure: Option<Failure>,
+}
+
+impl Course {
+    fn begin(client: &Client, number: Option<u64>) -> Course {
+        Course { began: Instant::now(), waits: client.conditions.waits.additions(), number, failure: None }
+    }
+}
+
+impl<'a> Batch<'a> {
+    fn new(
+        worker: &'a Rc<Worker>,
+        client: &'a mut Client,
+        answered: &'a mut Answered,
+        until: &'a mut Instant,
+        requests: &[Forwarded],
+    ) -> Self {
+        answered.answers = requests.iter().map(|request| (request.mark, Bytes::new())).collect();
+        Batch {
+            worker,
+            client,
+            answered,
+            until,
+            queues: BTreeMap::new(),
+            bytes: 0,
+            has_failed: false,
+            has_unknown: false,
+        }
+    }
+
     /// Answers `requests` that are sorted by their waves, and have these `places`.
     async fn answer_stages(
         &mut self,
@@ -298,8 +364,8 @@ impl Batch<'_> {
         asked: &mut [Option<Asked>],
         later: &[Forwarded],
     ) -> (Bytes, bool) {
-        let began = Instant::now();
-        let waits = self.client.conditions.waits.additions();
+        let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
+        let mut course = Course::begin(self.client, number);
         let distributed = request.distributed.take();
         self.note_changes(distributed.as_deref());
         let has_signal = distributed.as_ref().is_some_and(|distributed| {
@@ -308,25 +374,21 @@ impl Batch<'_> {
         if has_signal {
             Box::pin(self.await_local_changes()).await;
         }
-        let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
-        let mut failure = None;
-        let mut pending = PendingRequest {
-            worker: self.worker,
-            client: self.client,
-            request,
-            // If this request was not sent, no later request was sent to its node either.
-            later: if number.is_some() { later } else { &[] },
-            until: *self.until,
-            shares: Vec::new(),
-            given_up: Default::default(),
-            failure: &mut failure,
-            lone_answers: 0,
-        };
+        // If this request was not sent, no later request was sent to its node either.
+        let later = if number.is_some() { later } else { &[] };
+        let mut pending =
+            PendingRequest::new(self.worker, self.client, request, later, *self.until, &mut course.failure);
         let answer = match distributed {
             Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
         let came_alone = pending.lone_answers > 0;
+        (self.conclude(request, place, course, answer), came_alone)
+    }
+
+    /// Notes what an awaited `answer` depends on, and how it has failed.
+    fn conclude(&mut self, request: &Forwarded, place: usize, course: Course, answer: Vec<u8>) -> Bytes {
+        let Course { began, waits, number, failure } = course;
         // If this node has run a part, the answer depends on its lease and its replicas.
         let has_lapsed = !self.client.conditions.lease.end(&self.worker.state.cluster);
         if has_lapsed || self.client.conditions.waits.additions() != waits {
@@ -351,7 +413,7 @@ impl Batch<'_> {
             count_error(self.worker, request, &answer);
         }
         // The answer is set aside, as a slow client may keep it in memory for long.
-        (crate::memory::set_aside(answer).into(), came_alone)
+        crate::memory::set_aside(answer).into()
     }
 
     /// Notes what a `distributed` request may change, if an earlier read may have to run again.

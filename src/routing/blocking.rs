@@ -5,6 +5,9 @@
 //! right after this node has checked that the client is still connected.
 //!
 //! Keys of several partitions are asked one by one (`shape.rs`).
+//!
+//! A future takes the memory of its largest state, and thousands of clients may be blocked for hours. So all futures from
+//! `Connection::await_nodes` down to [`Wait::sleep`] box whatever else they await.
 
 mod attempts;
 mod queues;
@@ -16,7 +19,8 @@ use crate::engine::table::command::{Command, flag};
 use crate::ordered::CollectTree;
 use crate::state::clients::{ClientShared, Unblock, client_flag};
 use crate::state::transaction::{Awaited, Question, Queued};
-use crate::transaction::{Net, within};
+use crate::transaction::Net;
+use crate::worker::tasks::erased;
 use attempts::Attempts;
 use queues::Queues;
 use shape::Shape;
@@ -48,30 +52,6 @@ enum Attempted {
     WrongType,
 }
 
-/// Runs a `request` of `client` in database `db` until it ends.
-async fn run(
-    net: &Net,
-    attempts: Attempts<'_, '_>,
-    client: &ClientShared,
-    db: usize,
-    command: &'static Command,
-    request: OwnedArgs,
-) -> Ended {
-    let Some((shape, keys)) = shape::of(command, request.as_args()) else { return out_of_memory() };
-    let limit = command.inspect.longest_wait(request.as_args());
-    let mut wait = Wait {
-        net,
-        client,
-        queues: Queues::new(net, client.id, db),
-        tries: Tries { attempts, command, request, again: None, has_waited: false },
-        shape,
-        keys,
-        is_split: false,
-    };
-    let Err(ended) = wait.run(db, limit).await;
-    ended
-}
-
 /// A blocking request in progress. Its methods return `Err(Ended)` when it ends, even with success, so that `?` leaves the
 /// loop.
 struct Wait<'a, 'p> {
@@ -80,6 +60,7 @@ struct Wait<'a, 'p> {
     queues: Queues<'a>,
     tries: Tries<'a, 'p>,
     shape: Shape,
+    /// May be empty while the request sleeps.
     keys: Vec<Awaited>,
     /// Whether its keys are asked one by one, as when they lie in several partitions.
     is_split: bool,
@@ -95,38 +76,98 @@ struct Tries<'a, 'p> {
     has_waited: bool,
 }
 
-impl Wait<'_, '_> {
-    async fn run(&mut self, db: usize, limit: Option<Duration>) -> Result<std::convert::Infallible, Ended> {
+impl<'a, 'p> Wait<'a, 'p> {
+    fn new(
+        net: &'a Net,
+        attempts: Attempts<'a, 'p>,
+        client: &'a ClientShared,
+        db: usize,
+        command: &'static Command,
+        request: OwnedArgs,
+    ) -> Self {
+        Wait {
+            net,
+            client,
+            queues: Queues::new(net, client.id, db),
+            tries: Tries { attempts, command, request, again: None, has_waited: false },
+            shape: Shape::Whole,
+            keys: Vec::new(),
+            is_split: false,
+        }
+    }
+
+    /// Runs the request in database `db` until it ends.
+    async fn run(&mut self, db: usize) -> Result<std::convert::Infallible, Ended> {
         let state = &*self.net.worker().state;
         let began_ns = state.cluster.now_ns();
-        let left =
-            |limit: Duration| limit.saturating_sub(Duration::from_nanos(state.cluster.now_ns() - began_ns));
+        let limit = self.tries.command.inspect.longest_wait(self.tries.request.as_args());
+        let left = move || {
+            let waited = Duration::from_nanos(state.cluster.now_ns() - began_ns);
+            limit.filter(|limit| *limit != Duration::MAX).map(|limit| limit.saturating_sub(waited))
+        };
+        self.cut()?;
         self.is_split = shape::is_split(state, db, self.tries.command, self.tries.request.as_args());
         self.queues.is_prompt = !self.is_split;
-        self.begin(limit.is_some()).await?;
+        erased(self.begin(limit.is_some())).await?;
         self.tries.has_waited = true;
         let _blocked = Counted::begin(&state.clients.blocked);
-        let limit = limit.filter(|limit| *limit != Duration::MAX);
-        let is_time_up = || limit.map(left) == Some(Duration::ZERO);
-        while !is_time_up() {
+        while left() != Some(Duration::ZERO) {
             self.client.set_flag(client_flag::ATTEMPTS, false);
-            let woken = unless_ended(self.client, self.queues.woken(&self.keys));
-            let ready = match limit.map(left).into_iter().chain(self.tries.again.take()).min() {
-                Some(time) => within(self.net, time, woken).await.transpose()?,
-                None => Some(woken.await?),
-            };
-            if ready.is_none() && is_time_up() {
+            let timeout = left().into_iter().chain(self.tries.again.take()).min();
+            let ready = self.sleep(timeout).await?;
+            if ready.is_none() && left() == Some(Duration::ZERO) {
                 break;
             }
             // The keys may lie in several partitions by now, if their region has dissolved.
             self.is_split |= shape::is_split(state, db, self.tries.command, self.tries.request.as_args());
-            match self.shape {
-                Shape::Pop if self.is_split => self.pop(ready.unwrap_or_default()).await?,
-                Shape::Read if self.is_split => self.read().await?,
-                _ => self.whole().await?,
-            }
+            let attempt = match self.shape {
+                Shape::Pop if self.is_split => erased(self.pop(ready.unwrap_or_default())),
+                Shape::Read if self.is_split => erased(self.read()),
+                _ => erased(self.whole()),
+            };
+            attempt.await?;
         }
         Err(Ended::Unblocked(Unblock::TimeUp))
+    }
+
+    /// Cuts the request into one for each key.
+    fn cut(&mut self) -> Result<(), Ended> {
+        (self.shape, self.keys) =
+            shape::of(self.tries.command, self.tries.request.as_args()).ok_or_else(out_of_memory)?;
+        Ok(())
+    }
+
+    /// Waits until some keys are worth an attempt, and returns their indexes; `None` after the `timeout`.
+    async fn sleep(&mut self, timeout: Option<Duration>) -> Result<Option<Vec<usize>>, Ended> {
+        let cluster = &self.net.worker().state.cluster;
+        let mut timer = timeout.map(|timeout| self.net.sleep(timeout));
+        loop {
+            let mut new_map = pin!(cluster.newer(cluster.version()));
+            self.queues.ask_for_next(&self.keys);
+            // The requests for single streams cannot be made again, as only they have the ids that `$` stood for.
+            if !(self.is_split && matches!(self.shape, Shape::Read)) {
+                self.keys.clear();
+            }
+            self.keys.shrink_to_fit();
+            let ready = poll_fn(|task| {
+                if let Some(ended) = interruption(self.client) {
+                    Poll::Ready(Err(ended))
+                } else if let Poll::Ready(ready) = self.queues.poll_open(task) {
+                    Poll::Ready(Ok(Some(ready)))
+                } else if new_map.as_mut().poll(task).is_ready() {
+                    Poll::Ready(Ok(Some(Vec::new())))
+                } else {
+                    timer.as_mut().map_or(Poll::Pending, |timer| timer.as_mut().poll(task).map(|()| Ok(None)))
+                }
+            })
+            .await?;
+            if self.keys.is_empty() {
+                self.cut()?;
+            }
+            if ready.as_ref().is_none_or(|ready| !ready.is_empty()) {
+                return Ok(ready);
+            }
+        }
     }
 
     /// Makes the first attempt, before any waiting.
@@ -189,8 +230,8 @@ impl Wait<'_, '_> {
         }
         match self.tries.one(self.tries.request.clone()).await? {
             Some(pinned) if pinned != self.tries.request => {
-                (_, self.keys) = shape::of(self.tries.command, pinned.as_args()).ok_or_else(out_of_memory)?;
                 self.tries.request = pinned;
+                self.cut()?;
             }
             Some(_) => {}
             // One key now has the wrong type. Its error would hide the other keys, so they are tried one by one.

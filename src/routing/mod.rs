@@ -27,7 +27,7 @@ mod rounds;
 mod run;
 mod size;
 
-pub(crate) use batch::answer;
+pub(crate) use batch::{answer, answer_blocking};
 pub(crate) use pending::PendingRequest;
 
 use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, Veto};

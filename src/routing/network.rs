@@ -1,5 +1,6 @@
 //! The links and timers of a worker, for distributed transactions and blocking requests.
 
+use crate::cluster::link::CallError;
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::transaction::{Answer, Ask, Question, encode};
@@ -8,6 +9,7 @@ use crate::transport::data::{is_down, kind, link, link_soon, open_link};
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
+use bytes::Bytes;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -39,6 +41,24 @@ async fn is_cut_off(state: &State) {
     }
 }
 
+/// Asks [`Question::Next`]. Each blocked client keeps this future, so it watches neither the map nor the lease: the request does the
+/// first, and `connection/cut_off.rs` the second.
+fn ask_for_next(worker: &Rc<Worker>, node: NodeId, payload: Vec<u8>) -> Task<'_, Answer> {
+    let sent = Box::pin(async move { link(worker, node).await?.try_request(kind::GUEST, &payload).ok() });
+    Box::pin(async move {
+        let Some(reply) = sent.await else { return Answer::Elsewhere };
+        decode(reply.await)
+    })
+}
+
+fn decode(reply: Result<Bytes, CallError>) -> Answer {
+    match reply {
+        Ok(answer) => postcard::from_bytes(&answer).unwrap_or(Answer::Unknown),
+        Err(error) if error.is_harmless() => Answer::Elsewhere,
+        Err(_) => Answer::Unknown,
+    }
+}
+
 impl Network for Links {
     fn worker(&self) -> &Rc<Worker> {
         &self.0
@@ -49,10 +69,13 @@ impl Network for Links {
     }
 
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer> {
+        let question = if let Ask::Queue(asked) = &ask { Some(asked.question) } else { None };
+        if question == Some(Question::Next) {
+            return ask_for_next(&self.0, node, encode(&ask));
+        }
         Box::pin(async move {
             let Some(sender) = link(&self.0, node).await else { return Answer::Elsewhere };
             let payload = encode(&ask);
-            let question = if let Ask::Queue(asked) = &ask { Some(asked.question) } else { None };
             let is_periodic = matches!(ask, Ask::Renew(_));
             drop(ask);
             let sent = match question {
@@ -68,15 +91,10 @@ impl Network for Links {
             };
             tokio::select! {
                 biased;
-                answer = reply => match answer {
-                    Ok(answer) => postcard::from_bytes(&answer).unwrap_or(Answer::Unknown),
-                    Err(error) if error.is_harmless() => Answer::Elsewhere,
-                    Err(_) => Answer::Unknown,
-                },
+                answer = reply => decode(answer),
                 // Give up only if the node is down, not if it serves no partition: a witness serves none, but has clients.
                 () = is_down(&self.0, node) => Answer::Unknown,
-                // An idle client needs no timer: `connection/cut_off.rs` closes it.
-                () = is_cut_off(&self.0.state), if question != Some(Question::Next) => Answer::Unknown,
+                () = is_cut_off(&self.0.state) => Answer::Unknown,
             }
         })
     }

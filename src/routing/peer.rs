@@ -76,17 +76,13 @@ impl Refused {
 /// Handles a message about a guest, which stays no longer than its link.
 pub(crate) async fn host(peer: Rc<RefCell<Peer>>, sender: Sender, Frame { id, payload, .. }: Frame) {
     let (worker, ask) = (Rc::clone(&peer.borrow().worker), postcard::from_bytes(&payload));
-    // It would keep the link's buffer for as long as the guest waits.
+    // It would keep the link's buffer for as long as a script holds a partition.
     drop(payload);
     match ask {
         Ok(Ask::Queue(asked)) if sender.closed().is_none() => {
-            let guest = asked.id;
-            peer.borrow_mut().guests.insert(guest);
-            let answer = participant::guests::queue(&network::of(&worker), asked).await;
-            // Nobody waits for the answer once the guest has said that it leaves.
-            if peer.borrow().guests.contains(&guest) {
-                sender.reply(id, &encode(&answer));
-            }
+            peer.borrow_mut().guests.insert(asked.id);
+            let respond = Box::new(move |answer| sender.reply(id, &encode(&answer)));
+            participant::guests::queue(&network::of(&worker), asked, respond).await;
         }
         Ok(Ask::Leave(guest)) => {
             peer.borrow_mut().guests.remove(&guest);
@@ -418,7 +414,7 @@ impl Peer {
         self.fetches.clear();
         std::mem::take(&mut self.guests)
             .into_iter()
-            .for_each(|guest| participant::guests::leave(&self.worker, guest));
+            .for_each(|guest| participant::guests::expel(&self.worker, guest));
     }
 }
 

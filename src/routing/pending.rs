@@ -56,7 +56,28 @@ pub(crate) struct PendingRequest<'a> {
     pub(super) lone_answers: usize,
 }
 
-impl PendingRequest<'_> {
+impl<'a> PendingRequest<'a> {
+    pub(super) fn new(
+        worker: &'a Rc<Worker>,
+        client: &'a mut Client,
+        request: &'a Forwarded,
+        later: &'a [Forwarded],
+        until: Instant,
+        failure: &'a mut Option<Failure>,
+    ) -> Self {
+        PendingRequest {
+            worker,
+            client,
+            request,
+            later,
+            until,
+            shares: Vec::new(),
+            given_up: PartitionSet::default(),
+            failure,
+            lone_answers: 0,
+        }
+    }
+
     /// Gets the answers to all parts, and merges them into one reply. `asked` has the parts that are in flight already.
     pub(super) async fn resolve_parts(&mut self, asked: &mut [Option<Asked>]) -> Vec<u8> {
         let request = self.request;

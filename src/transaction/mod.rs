@@ -57,7 +57,8 @@ pub trait Network {
     /// Opens a link to another node unless there is one; false if it cannot be reached.
     fn connect(&self, node: NodeId) -> Task<'_, bool>;
     /// Asks another node, and waits as long as an answer can still come. Returns [`Answer::Elsewhere`] if the message
-    /// was not sent, and [`Answer::Unknown`] if it was sent but not answered.
+    /// was not sent, and [`Answer::Unknown`] if it was sent but not answered. Whoever asks for the next keys of a blocked
+    /// request must itself notice that the node is down.
     fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer>;
     /// Sends a message that needs no answer, behind the earlier ones, if there is a link.
     fn tell(&self, node: NodeId, ask: Ask);

@@ -97,11 +97,8 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Flushed { db, node, has_failed } => Answer::Lag(state.note_flushed(db, node, has_failed)),
         Ask::ForgetPast(db) => Answer::Lag(state.forget_past(db)),
         Ask::AwaitUpstream(id) => Box::pin(warm::await_write_backs(net, id)).await,
-        Ask::Queue(asked) => guests::queue(net, asked).await,
-        Ask::Leave(id) => {
-            guests::leave(net.worker(), id);
-            Answer::Done
-        }
+        // These travel as a kind of their own, as a guest must leave when its link ends.
+        Ask::Queue(_) | Ask::Leave(_) => Answer::Refused,
         Ask::Renew(renewal) => {
             let grant = Box::pin(read_leases::grant(net, *renewal)).await;
             grant.map_or(Answer::Refused, |grant| Answer::Granted(Box::new(grant)))

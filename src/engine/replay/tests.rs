@@ -124,8 +124,9 @@ fn a_replayed_pop_takes_a_promised_element() {
     run(&state, &mut client, "RPUSH q job");
     let pop = OwnedArgs::from_iter("BLMOVE q {q}kept LEFT RIGHT 0".split(' ').map(str::as_bytes));
     let row = table::find(pop.as_args()).expect("a command");
-    let origin = Arc::new(Origin::new(1, Arc::clone(&client.shared)));
-    let guest = Guest::new(&Arc::new(Bell { origin, is_prompt: true, rings: Default::default() }));
+    let origin = Arc::new(Origin::new(1, Arc::default(), Arc::clone(&client.shared)));
+    let id = crate::state::transaction::WaitId { node: 1, client: 7, number: 0 };
+    let guest = Guest::new(&Arc::new(Bell::new(id, origin, true)));
     guest.wake(&state.cluster);
     let keys = vec![b"q"[..].into()];
     let mut waiter =

@@ -1,6 +1,6 @@
 //! Forwards the attempts of a blocking request, so that its connection sees one request with one answer.
 
-use super::{Ended, shape};
+use super::{Ended, Wait, shape};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::engine::admit::permission;
 use crate::engine::place::distributed::Distributed;
@@ -40,8 +40,9 @@ impl PendingRequest<'_> {
         let net = network::of(self.worker);
         let shared = Arc::clone(&self.client.shared);
         let attempts = Attempts { pending: self, row, args };
-        let mut out = Output::new(attempts.pending.request.caller.proto);
-        match super::run(&net, attempts, &shared, db, row.command, args.into()).await {
+        let Err(ended) = Wait::new(&net, attempts, &shared, db, row.command, args.into()).run(db).await;
+        let mut out = Output::new(self.request.caller.proto);
+        match ended {
             Ended::Answered(reply) => {
                 // One stream may have failed while the reply has the entries of others.
                 if !reply.starts_with(b"-") {
@@ -88,7 +89,7 @@ impl PendingRequest<'_> {
 
 impl Attempts<'_, '_> {
     /// Runs the `requests`, and returns their answers. The list may end early with an error. A request on several partitions runs as
-    /// a distributed transaction. The future is boxed, so that a waiting client does not keep its memory.
+    /// a distributed transaction. The future is boxed, as it is large.
     pub(super) fn make(&mut self, requests: Vec<OwnedArgs>, has_waited: bool) -> Task<'_, Vec<Vec<u8>>> {
         Box::pin(async move {
             if let Some(refusal) = self.refusal() {

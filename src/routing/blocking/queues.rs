@@ -5,12 +5,13 @@
 //! deadline of any request.
 
 use crate::cluster::metadata::NodeId;
+use crate::ordered::VecSet;
 use crate::state::transaction::{Answer, Ask, Awaited, Question, Queued, Queueing, WaitId};
-use crate::transaction::{Net, Task, ask, join_all, participant};
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
-use std::task::{Context, Poll};
+use crate::transaction::{Net, Task, join_all, participant};
+use std::collections::BTreeMap;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Delay before an attempt at keys whose node has given no usable answer. It doubles up to `MAX_DELAY`.
 const FIRST_DELAY: Duration = Duration::from_millis(10);
@@ -25,32 +26,50 @@ pub(super) struct Queues<'a> {
     id: WaitId,
     db: usize,
     pub(super) is_prompt: bool,
-    visited: BTreeSet<NodeId>,
+    visited: VecSet<NodeId>,
     /// The [`Question::Next`] that each node has yet to answer.
-    open: BTreeMap<Option<NodeId>, OpenQuestion<'a>>,
+    open: Vec<OpenQuestion<'a>>,
     delay: Duration,
 }
 
 /// A question that a node has yet to answer.
 struct OpenQuestion<'a> {
+    node: Option<NodeId>,
     /// The indexes of the keys that the node was asked about.
     places: Vec<usize>,
-    answer: Task<'a, Option<Queued>>,
+    stage: Stage<'a>,
+}
+
+enum Stage<'a> {
+    Asked(Task<'a, Option<Queued>>),
+    /// There is no usable answer. All its keys count as ready after this delay.
+    Failed(Task<'a, ()>),
+}
+
+impl<'a> OpenQuestion<'a> {
+    /// Ready with the keys that are worth an attempt. A failure takes the `delay`, and doubles it.
+    fn poll(&mut self, net: &'a Net, delay: &mut Duration, task: &mut Context<'_>) -> Poll<Vec<usize>> {
+        loop {
+            match &mut self.stage {
+                Stage::Asked(answer) => match ready!(answer.as_mut().poll(task)) {
+                    Some(queued) => return Poll::Ready(queued.ready),
+                    None => self.stage = Stage::Failed(net.sleep(*delay)),
+                },
+                Stage::Failed(timer) => {
+                    ready!(timer.as_mut().poll(task));
+                    *delay = MAX_DELAY.min(*delay * 2);
+                    return Poll::Ready(std::mem::take(&mut self.places));
+                }
+            }
+        }
+    }
 }
 
 impl<'a> Queues<'a> {
     pub(super) fn new(net: &'a Net, client: u64, db: usize) -> Queues<'a> {
         let cluster = &net.worker().state.cluster;
         let id = WaitId { node: cluster.me(), client, number: cluster.now_ns() };
-        Queues {
-            net,
-            id,
-            db,
-            is_prompt: false,
-            visited: BTreeSet::new(),
-            open: BTreeMap::new(),
-            delay: FIRST_DELAY,
-        }
+        Queues { net, id, db, is_prompt: false, visited: VecSet::new(), open: Vec::new(), delay: FIRST_DELAY }
     }
 
     pub(super) fn node_of(&self, awaited: &Awaited) -> Option<NodeId> {
@@ -72,47 +91,33 @@ impl<'a> Queues<'a> {
         all
     }
 
-    /// Waits until some of `keys` are worth an attempt, and returns their indexes in the request.
-    pub(super) async fn woken(&mut self, keys: &[Awaited]) -> Vec<usize> {
-        let net = self.net;
-        let cluster = &net.worker().state.cluster;
-        loop {
-            let seen = cluster.version();
-            let mut shares = self.shares(keys);
-            self.open.retain(|node, open| shares.get(node).is_some_and(|keys| places(keys) == open.places));
-            shares.retain(|node, _| !self.open.contains_key(node));
-            for (node, keys) in shares {
-                let places = places(&keys);
-                let asked = self.ask(node, keys, Question::Next);
-                let delay = self.delay;
-                let answer = Box::pin(async move {
-                    let answer = asked.await;
-                    if answer.is_none() {
-                        net.sleep(delay).await;
-                    }
-                    answer
-                });
-                self.open.insert(node, OpenQuestion { places, answer });
-            }
-            tokio::select! {
-                biased;
-                ready = poll_fn(|task| self.poll_open(task)) => if !ready.is_empty() {
-                    return ready;
-                },
-                () = cluster.newer(seen) => {}
+    /// Sees to it that the node of each key has an open question about it. Call this again with each new map.
+    pub(super) fn ask_for_next(&mut self, keys: &[Awaited]) {
+        let mut shares = self.shares(keys);
+        self.open.retain(|open| shares.get(&open.node).is_some_and(|keys| places(keys) == open.places));
+        shares.retain(|node, _| self.open.iter().all(|open| open.node != *node));
+        self.open.reserve_exact(shares.len());
+        for (node, keys) in shares {
+            let places = places(&keys);
+            let stage = Stage::Asked(self.ask(node, keys, Question::Next));
+            self.open.push(OpenQuestion { node, places, stage });
+        }
+        let cluster = &self.net.worker().state.cluster;
+        let is_down = |node| node != cluster.me() && !cluster.local_map().is_up(node);
+        for open in &mut self.open {
+            if matches!(open.stage, Stage::Asked(_)) && open.node.is_some_and(is_down) {
+                open.stage = Stage::Failed(self.net.sleep(self.delay));
             }
         }
     }
 
-    fn poll_open(&mut self, task: &mut Context<'_>) -> Poll<Vec<usize>> {
+    /// Ready once an open question has ended, with the indexes of the keys that are worth an attempt. There may be none.
+    pub(super) fn poll_open(&mut self, task: &mut Context<'_>) -> Poll<Vec<usize>> {
         let mut ready = Vec::new();
         let before = self.open.len();
-        self.open.retain(|_, open| {
-            let Poll::Ready(answer) = open.answer.as_mut().poll(task) else { return true };
-            if answer.is_none() {
-                self.delay = MAX_DELAY.min(self.delay * 2);
-            }
-            ready.extend(answer.map_or_else(|| open.places.clone(), |queued| queued.ready));
+        self.open.retain_mut(|open| {
+            let Poll::Ready(places) = open.poll(self.net, &mut self.delay, task) else { return true };
+            ready.extend(places);
             false
         });
         if self.open.len() < before { Poll::Ready(ready) } else { Poll::Pending }
@@ -134,14 +139,20 @@ impl<'a> Queues<'a> {
         question: Question,
     ) -> Task<'a, Option<Queued>> {
         let Queues { net, id, db, is_prompt, .. } = *self;
-        if let Some(node) = node {
-            self.visited.insert(node);
+        let Some(node) = node else { return Box::pin(async { None }) };
+        self.visited.insert(node);
+        let asked = Queueing { id, db, keys, question, is_prompt };
+        if node != net.worker().state.cluster.me() {
+            let answer = net.send(node, Ask::Queue(asked));
+            return Box::pin(async move { usable(answer.await) });
         }
+        let (sender, answer) = oneshot::channel();
+        let respond = Box::new(move |answer| _ = sender.send(usable(answer)));
+        // A box of its own, which is freed before the long wait.
+        let queued = Box::pin(participant::guests::queue(net, asked, respond));
         Box::pin(async move {
-            match ask(net, node?, Ask::Queue(Queueing { id, db, keys, question, is_prompt })).await {
-                Answer::Queued(queued) => Some(queued),
-                _ => None,
-            }
+            queued.await;
+            answer.await.ok()?
         })
     }
 }
@@ -156,6 +167,10 @@ impl Drop for Queues<'_> {
             }
         }
     }
+}
+
+fn usable(answer: Answer) -> Option<Queued> {
+    if let Answer::Queued(queued) = answer { Some(queued) } else { None }
 }
 
 fn places(keys: &[Awaited]) -> Vec<usize> {

@@ -8,12 +8,15 @@ use super::waiting::Waiter;
 use crate::cluster::metadata::NodeId;
 use crate::state::cluster::Cluster;
 use crate::state::sync::event_count::EventCount;
+use crate::state::transaction::{Answer, WaitId};
 use crossbeam::atomic::AtomicCell;
+use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{AcqRel, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// Where a guest stands in the queue of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,16 +41,26 @@ pub(crate) struct Guest {
 
 /// What the waiters of one guest share.
 pub(crate) struct Bell {
+    pub(crate) id: WaitId,
     pub(crate) origin: Arc<Origin>,
     /// Whether all its keys lie in one partition. It then answers a promise with one attempt, for which others can wait.
     pub(crate) is_prompt: bool,
-    /// Grows whenever there is something to tell its node.
-    pub(crate) rings: EventCount,
+    /// Whether it is listed at the door.
+    has_rung: AtomicBool,
+}
+
+/// Where any thread tells a worker which of its guests need attention.
+#[derive(Default)]
+pub(crate) struct Door {
+    rung: Mutex<Vec<WaitId>>,
+    rings: EventCount,
 }
 
 /// A node that sends guests.
 pub(crate) struct Origin {
     node: NodeId,
+    /// That of the worker to which they have come.
+    door: Arc<Door>,
     /// Stands for all its clients.
     pub(crate) client: Arc<ClientShared>,
     /// When it last asked anything, and the version of this node's map by then.
@@ -62,13 +75,54 @@ pub(crate) struct Stay {
     /// One for each key, by the key's place among those of the request.
     pub(crate) waiters: RefCell<BTreeMap<usize, Arc<Waiter>>>,
     pub(crate) has_left: Cell<bool>,
+    pub(crate) question: RefCell<Option<Unanswered>>,
+}
+
+/// Sends an answer to the node of a guest.
+pub(crate) type Respond = Box<dyn FnOnce(Answer)>;
+
+/// The question for the next keys that get data.
+pub(crate) struct Unanswered {
+    /// The places of the keys that it is about.
+    pub(crate) places: Box<[usize]>,
+    pub(crate) respond: Respond,
 }
 
 /// The guests that have come to one worker.
 #[derive(Default)]
 pub(crate) struct Guests {
     pub(crate) origins: HashMap<NodeId, Arc<Origin>>,
-    pub(crate) stays: HashMap<crate::state::transaction::WaitId, Rc<Stay>>,
+    pub(crate) stays: HashMap<WaitId, Rc<Stay>>,
+    /// `None` until the first guest comes.
+    pub(crate) door: Option<Arc<Door>>,
+}
+
+impl Bell {
+    pub(crate) fn new(id: WaitId, origin: Arc<Origin>, is_prompt: bool) -> Bell {
+        Bell { id, origin, is_prompt, has_rung: AtomicBool::new(false) }
+    }
+
+    /// Says that there is something to tell the guest's node.
+    pub(crate) fn ring(&self) {
+        if !self.has_rung.swap(true, AcqRel) {
+            self.origin.door.rung.lock().push(self.id);
+            self.origin.door.rings.increase();
+        }
+    }
+
+    /// Lets it ring again. Call this before looking at the guest's waiters.
+    pub(crate) fn reset(&self) {
+        // Unlike a store, this also shows the changes of those who have rung in vain.
+        self.has_rung.swap(false, AcqRel);
+    }
+}
+
+impl Door {
+    /// Waits until bells have rung, and takes their guests, in that order.
+    pub(crate) async fn rung(&self) -> Vec<WaitId> {
+        self.rings.wait_for(|_| !self.rung.lock().is_empty()).await;
+        std::mem::take(&mut *self.rung.lock())
+    }
 }
 
 impl Guest {
@@ -100,7 +154,7 @@ impl Guest {
         } else {
             Standing::Promised
         });
-        self.bell.rings.increase();
+        self.bell.ring();
     }
 
     /// Has the next change of the key wake it. The caller holds the partition.
@@ -115,9 +169,9 @@ impl Guest {
 }
 
 impl Origin {
-    pub(crate) fn new(node: NodeId, client: Arc<ClientShared>) -> Origin {
+    pub(crate) fn new(node: NodeId, door: Arc<Door>, client: Arc<ClientShared>) -> Origin {
         let (heard_ns, heard_under, is_silent) = Default::default();
-        Origin { node, client, heard_ns, heard_under, is_silent }
+        Origin { node, door, client, heard_ns, heard_under, is_silent }
     }
 
     pub(crate) fn note_heard(&self, cluster: &Cluster) {

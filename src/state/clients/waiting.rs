@@ -115,7 +115,7 @@ impl Waiter {
     pub fn send_on(&self) {
         if self.cancel() {
             match &self.guest {
-                Some(guest) => guest.bell.rings.increase(),
+                Some(guest) => guest.bell.ring(),
                 None => self.client.send(Mail::AskAgain),
             }
         }

@@ -4,11 +4,13 @@
 //! A guest stays until its node says that it has left, or their link ends. Nothing here takes an element, so any
 //! message may be lost or repeated.
 
+mod porter;
+
 use super::{enter, serves};
 use crate::command::stream::read::lacks_group;
 use crate::engine::run::blocking::{self, promises::Promised};
 use crate::engine::table::{self, Row, command::Group};
-use crate::state::clients::guests::{Bell, Guest, Origin, Standing, Stay};
+use crate::state::clients::guests::{Bell, Guest, Origin, Respond, Standing, Stay, Unanswered};
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::pubsub::tracking::Author;
@@ -17,51 +19,77 @@ use crate::state::transaction::{
 };
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
-use crate::transaction::{Net, within};
+use crate::transaction::Net;
 use crate::worker::Worker;
 use shoal_protocol::resp::Proto;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How long an element stays promised to a woken guest, in ns. Then the next guest is woken, in vain if the first was
-/// only slow.
-const PROMISE_NS: u64 = 500_000_000;
-
-/// Answers [`Ask::Queue`](crate::state::transaction::Ask::Queue).
-pub(crate) async fn queue(net: &Net, asked: Queueing) -> Answer {
+/// Takes an [`Ask::Queue`](crate::state::transaction::Ask::Queue). The answer to [`Question::Next`] may follow after this has returned.
+pub(crate) async fn queue(net: &Net, asked: Queueing, respond: Respond) {
     let row = asked.keys.first().and_then(|first| table::find(first.request.as_args()).ok());
-    let Some(row) = row else { return Answer::Elsewhere };
+    let Some(row) = row else { return respond(Answer::Elsewhere) };
     if asked.db >= net.worker().state.keyspace.max_databases() {
-        return Answer::Elsewhere;
+        return respond(Answer::Elsewhere);
     }
     let stay = stay(net, &asked);
-    let answer = look(net, &stay, row, &asked, asked.question).await;
+    let answer = look(net, &stay, row, &asked).await;
     if asked.question != Question::Next || !matches!(answer, Answer::Queued(_)) {
-        return answer;
+        return respond(answer);
     }
-    let keys_where = |predicate: fn(&Waiter) -> bool| {
-        let waiters = stay.waiters.borrow();
-        let indexes = asked.keys.iter().map(|awaited| awaited.nth);
-        Vec::from_iter(indexes.filter(|nth| waiters.get(nth).is_some_and(|waiter| predicate(waiter))))
+    let places = asked.keys.iter().map(|awaited| awaited.nth).collect();
+    // The guest's node asks anew when its keys have moved. If it still waits for the other answer, it will ask again.
+    if let Some(other) = stay.question.replace(Some(Unanswered { places, respond })) {
+        (other.respond)(Answer::Aborted);
+    }
+    answer_if_awake(net, &stay);
+}
+
+/// Answers the open question of a guest, unless it sleeps at all the keys of that.
+fn answer_if_awake(net: &Net, stay: &Rc<Stay>) {
+    let waiters = stay.waiters.borrow();
+    let is_awake = |nth: &usize| waiters[nth].is_over() || waiters[nth].standing() != Some(Standing::Asleep);
+    let due = stay.question.borrow_mut().take_if(|question| question.places.iter().any(is_awake));
+    let Some(Unanswered { places, respond }) = due else { return };
+    let is_promised = |nth: &usize| waiters[nth].standing() == Some(Standing::Promised);
+    let ready = Vec::from_iter(places.iter().copied().filter(is_promised));
+    let first = &waiters[&places[0]];
+    let row = table::by_number(first.row);
+    if !row.command.inspect.takes_from_first || ready.first() <= places.first() {
+        return respond(Answer::Queued(Queued { ready, may_fail: false }));
+    }
+    // The transaction that has filled one key may be about to fill an earlier one.
+    let awaited = |nth: &usize| Awaited {
+        nth: *nth,
+        key: waiters[nth].keys[0].to_vec(),
+        request: waiters[nth].request.clone(),
     };
-    let is_awake = |waiter: &Waiter| waiter.is_over() || waiter.standing() != Some(Standing::Asleep);
-    stay.bell.rings.wait_for(|_| stay.has_left.get() || !keys_where(is_awake).is_empty()).await;
-    match keys_where(|waiter| waiter.standing() == Some(Standing::Promised)) {
-        _ if stay.has_left.get() => Answer::Aborted,
-        // The transaction that has filled one key may be about to fill an earlier one.
-        ready if row.command.inspect.takes_from_first && ready.first() > Some(&asked.keys[0].nth) => {
-            look(net, &stay, row, &asked, Question::Now).await
-        }
-        ready => Answer::Queued(Queued { ready, may_fail: false }),
+    let asked = Queueing {
+        id: stay.bell.id,
+        db: first.db,
+        keys: places.iter().map(awaited).collect(),
+        question: Question::Now,
+        is_prompt: stay.bell.is_prompt,
+    };
+    let own_net = Rc::clone(net);
+    let stay = Rc::clone(stay);
+    net.spawn(Box::pin(async move { respond(look(&own_net, &stay, row, &asked).await) }));
+}
+
+/// [`leave`] for a guest whose link has ended. Its node may have asked again over a new link, and waits for that answer.
+pub(crate) fn expel(worker: &Worker, id: WaitId) {
+    let question = worker.guests.borrow().stays.get(&id).and_then(|stay| stay.question.take());
+    leave(worker, id);
+    if let Some(question) = question {
+        (question.respond)(Answer::Aborted);
     }
 }
 
-/// Takes a guest out of its queues, and passes on what was promised to it.
+/// Takes a guest out of its queues, and passes on what was promised to it. Its open question gets no answer.
 pub(crate) fn leave(worker: &Worker, id: WaitId) {
     let Some(stay) = worker.guests.borrow_mut().stays.remove(&id) else { return };
     stay.has_left.set(true);
-    stay.bell.rings.increase();
+    stay.question.take();
     let mut ready = Vec::new();
     for waiter in stay.waiters.take().into_values().filter(|waiter| waiter.cancel()) {
         blocking::leave_queues(&worker.state, &waiter);
@@ -78,43 +106,18 @@ fn stay(net: &Net, asked: &Queueing) -> Rc<Stay> {
     let state = &net.worker().state;
     let guests = &mut *net.worker().guests.borrow_mut();
     let node = asked.id.node;
-    let origin =
-        guests.origins.entry(node).or_insert_with(|| Arc::new(Origin::new(node, state.clients.detached())));
+    let door = guests.door.get_or_insert_with(|| {
+        let door = Arc::default();
+        net.spawn(Box::pin(porter::run(Rc::clone(net), Arc::clone(&door))));
+        door
+    });
+    let new_origin = || Arc::new(Origin::new(node, Arc::clone(door), state.clients.detached()));
+    let origin = guests.origins.entry(node).or_insert_with(new_origin);
     origin.note_heard(&state.cluster);
     Rc::clone(guests.stays.entry(asked.id).or_insert_with(|| {
-        let bell = Bell { origin: Arc::clone(origin), is_prompt: asked.is_prompt, rings: Default::default() };
-        let stay =
-            Rc::new(Stay { bell: Arc::new(bell), waiters: Default::default(), has_left: false.into() });
-        net.spawn(Box::pin(end_promises(Rc::clone(net), Rc::clone(&stay))));
-        stay
+        let bell = Arc::new(Bell::new(asked.id, Arc::clone(origin), asked.is_prompt));
+        Rc::new(Stay { bell, waiters: Default::default(), has_left: false.into(), question: None.into() })
     }))
-}
-
-/// Runs until the guest has left. Whenever it does not take a promised element in time, the next client in the queue is
-/// served.
-async fn end_promises(net: Net, stay: Rc<Stay>) {
-    let cluster = &net.worker().state.cluster;
-    let rings = &stay.bell.rings;
-    let promised_ns = |waiter: &Arc<Waiter>| waiter.guest.as_ref()?.promised_ns();
-    let oldest_ns = || stay.waiters.borrow().values().filter_map(promised_ns).min();
-    while !stay.has_left.get() {
-        rings.wait_for(|_| stay.has_left.get() || oldest_ns().is_some()).await;
-        let Some(since_ns) = oldest_ns() else { continue };
-        let timeout = Duration::from_nanos(
-            (since_ns + cluster.stretched_ns(PROMISE_NS)).saturating_sub(cluster.now_ns()),
-        );
-        within(&net, timeout, rings.wait_for(|_| stay.has_left.get())).await;
-        let mut lapsed = Vec::new();
-        for waiter in stay.waiters.borrow().values() {
-            if promised_ns(waiter) == Some(since_ns) && waiter.guest.as_ref().is_some_and(Guest::pass) {
-                lapsed.push(key_of(waiter));
-            }
-        }
-        if !lapsed.is_empty() {
-            stay.bell.origin.note_lapse(since_ns);
-            net.worker().serve(lapsed);
-        }
-    }
 }
 
 fn key_of(waiter: &Waiter) -> DbKey {
@@ -123,7 +126,8 @@ fn key_of(waiter: &Waiter) -> DbKey {
 
 /// Queues the guest for all its keys and checks them, under the locks of all their partitions, so that it misses no
 /// later change.
-async fn look(net: &Net, stay: &Stay, row: &Row, asked: &Queueing, question: Question) -> Answer {
+async fn look(net: &Net, stay: &Stay, row: &Row, asked: &Queueing) -> Answer {
+    let question = asked.question;
     let state = &*net.worker().state;
     let sharding = state.keyspace.sharding();
     let numbers =

@@ -1,0 +1,89 @@
+//! The one task of a worker that attends to all its guests, so that a sleeping guest needs no task of its own. It answers for those
+//! whose bells have rung, and ends the promises that are not followed up.
+
+use super::{answer_if_awake, key_of};
+use crate::state::clients::guests::{Door, Guest, Stay};
+use crate::state::clients::waiting::Waiter;
+use crate::state::transaction::WaitId;
+use crate::transaction::{Net, within};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an element stays promised to a woken guest, in ns. Then the next guest is woken, in vain if the first was
+/// only slow.
+const PROMISE_NS: u64 = 500_000_000;
+
+struct Porter {
+    net: Net,
+    /// When each guest has got its oldest promise. That may have ended since.
+    promises: BTreeSet<(u64, WaitId)>,
+}
+
+/// Runs for as long as the worker.
+pub(super) async fn run(net: Net, door: Arc<Door>) {
+    let mut porter = Porter { net, promises: BTreeSet::new() };
+    loop {
+        let rung = match porter.end_overdue_promises() {
+            Some(timeout) => within(&porter.net, timeout, door.rung()).await.unwrap_or_default(),
+            None => door.rung().await,
+        };
+        for id in rung {
+            let Some(stay) = porter.stay(id) else { continue };
+            stay.bell.reset();
+            porter.note_promise(&stay);
+            answer_if_awake(&porter.net, &stay);
+        }
+    }
+}
+
+impl Porter {
+    fn stay(&self, id: WaitId) -> Option<Rc<Stay>> {
+        self.net.worker().guests.borrow().stays.get(&id).cloned()
+    }
+
+    fn note_promise(&mut self, stay: &Stay) {
+        if let Some(since_ns) = stay.waiters.borrow().values().filter_map(promised_ns).min() {
+            self.promises.insert((since_ns, stay.bell.id));
+        }
+    }
+
+    /// Returns the time until the next promise is due.
+    fn end_overdue_promises(&mut self) -> Option<Duration> {
+        loop {
+            let (since_ns, id) = *self.promises.first()?;
+            let stay = self.stay(id);
+            let cluster = &self.net.worker().state.cluster;
+            let left_ns = (since_ns + cluster.stretched_ns(PROMISE_NS)).saturating_sub(cluster.now_ns());
+            if stay.is_some() && left_ns > 0 {
+                return Some(Duration::from_nanos(left_ns));
+            }
+            self.promises.pop_first();
+            if let Some(stay) = stay {
+                self.pass_on(&stay, since_ns);
+                self.note_promise(&stay);
+            }
+        }
+    }
+
+    /// Serves the next clients with what has been promised to a guest at `since_ns`, unless it has come for that.
+    fn pass_on(&self, stay: &Stay, since_ns: u64) {
+        let mut lapsed = Vec::new();
+        for waiter in stay.waiters.borrow().values() {
+            if promised_ns(waiter) == Some(since_ns) && waiter.guest.as_ref().is_some_and(Guest::pass) {
+                lapsed.push(key_of(waiter));
+            }
+        }
+        if !lapsed.is_empty() {
+            stay.bell.origin.note_lapse(since_ns);
+            // A panic in one of their commands must not end the porter.
+            let worker = Rc::clone(self.net.worker());
+            self.net.spawn(Box::pin(async move { worker.serve(lapsed) }));
+        }
+    }
+}
+
+fn promised_ns(waiter: &Arc<Waiter>) -> Option<u64> {
+    waiter.guest.as_ref()?.promised_ns()
+}
