@@ -46,6 +46,7 @@ mod local;
 mod local_reads;
 mod log_format;
 mod machine;
+mod many_clients;
 mod many_workers;
 mod membership;
 mod memcache;
