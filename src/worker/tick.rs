@@ -55,6 +55,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             while ageing.step(state, unix_ms()) && sweeping.elapsed() < TURN_TIMEOUT {}
             state.exports.taps.tidy(state);
             take_figures(state);
+            sweep_readers(state).await;
             ticks += 1;
             if ticks.is_multiple_of(TICKS_PER_SECOND) {
                 follow_memory_limit(state);
@@ -124,6 +125,21 @@ async fn make_room(worker: &Worker, scope: Scope) {
         let room = evict::make_room_in(state, worker.stats(), unix_ms(), scope);
         state.settle_tracking();
         if room != Room::Wanted {
+            return;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Forgets caching clients that have gone, letting others run in between.
+async fn sweep_readers(state: &State) {
+    /// The rest of the housekeeping must go on while clients keep leaving.
+    const MAX_SLICES: usize = 256;
+    if !state.tracking.tick() {
+        return;
+    }
+    for _ in 0..MAX_SLICES {
+        if !state.sweep_readers() {
             return;
         }
         tokio::task::yield_now().await;
