@@ -29,6 +29,7 @@ pub(crate) use reserve::{
 };
 
 use crossbeam::utils::CachePadded;
+use parking_lot::Mutex;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -46,6 +47,8 @@ const QUIET: u32 = 10;
 static IS_DEDICATED: AtomicBool = AtomicBool::new(false);
 static USED: AtomicI64 = AtomicI64::new(0);
 static ALLOCATED: AtomicU64 = AtomicU64::new(0);
+/// For each thread with slack, the bytes that are not in [`USED`] yet.
+static HELD: Mutex<Vec<&AtomicI64>> = Mutex::new(Vec::new());
 static SLACK: CachePadded<AtomicU64> = CachePadded::new(AtomicU64::new(0));
 /// Returns the calling thread's free memory to the system.
 static COLLECT: OnceLock<fn()> = OnceLock::new();
@@ -55,8 +58,8 @@ static PURGES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     static UNREPORTED: Cell<i64> = const { Cell::new(0) };
     static REPORTED: Cell<i64> = const { Cell::new(0) };
-    /// The reported bytes that are not in the common sum yet. `None` in a thread without slack.
-    static HELD: Cell<Option<i64>> = const { Cell::new(None) };
+    /// Its part of [`HELD`], if it has slack.
+    static OWN_HELD: Cell<Option<&'static AtomicI64>> = const { Cell::new(None) };
 }
 
 /// The memory of a heap's pages, in bytes.
@@ -103,7 +106,12 @@ pub(crate) fn counted() -> usize {
 #[inline]
 pub fn used_and_unreported() -> usize {
     let unreported = UNREPORTED.try_with(Cell::get).unwrap_or(0);
-    usize::try_from(USED.load(Ordering::Relaxed) + unreported + HELD.get().unwrap_or(0)).unwrap_or(0)
+    usize::try_from(
+        USED.load(Ordering::Relaxed)
+            + unreported
+            + OWN_HELD.get().map_or(0, |held| held.load(Ordering::Relaxed)),
+    )
+    .unwrap_or(0)
 }
 
 /// Reports this thread's count, for a caller that needs an exact figure now.
@@ -112,9 +120,25 @@ pub fn report() {
     add(unreported, 0);
 }
 
-/// Gives the calling thread [slack](set_slack). It has to [`report`] regularly.
+/// Gives the calling thread [slack](set_slack).  It has to last as long as the node.
 pub(crate) fn use_slack() {
-    HELD.set(HELD.get().or(Some(0)));
+    if is_dedicated() {
+        let held: &AtomicI64 = Box::leak(Box::new(CachePadded::new(AtomicI64::new(0))));
+        HELD.lock().push(held);
+        OWN_HELD.set(Some(held));
+    }
+}
+
+/// [`report`], and adds what all threads hold within their slack.
+pub(crate) fn report_all() {
+    report();
+    let all = HELD.lock();
+    publish(
+        all.iter()
+            .filter(|held| held.load(Ordering::Relaxed) != 0)
+            .map(|held| held.swap(0, Ordering::Relaxed))
+            .sum(),
+    );
 }
 
 /// Lets each thread that [uses slack](use_slack) keep so many `bytes` out of the common sum. One that frees about as much as it
@@ -132,13 +156,16 @@ fn add_step(bytes: i64) {
 
 fn add(mut bytes: i64, slack: u64) {
     REPORTED.set(REPORTED.get().wrapping_add(bytes));
-    if let Some(held) = HELD.get() {
-        bytes += held;
-        if bytes.unsigned_abs() <= slack {
-            return HELD.set(Some(bytes));
+    if let Some(held) = OWN_HELD.get() {
+        if (held.fetch_add(bytes, Ordering::Relaxed) + bytes).unsigned_abs() <= slack {
+            return;
         }
-        HELD.set(Some(0));
+        bytes = held.swap(0, Ordering::Relaxed);
     }
+    publish(bytes);
+}
+
+fn publish(bytes: i64) {
     let before = USED.fetch_add(bytes, Ordering::Relaxed);
     if bytes > 0 {
         ALLOCATED.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -23,8 +23,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         // More threads would not help a worker that lacks CPU time rather than uses it.
         let used_ns = thread_cpu_ns() - cpu_ns;
         (now_ns, cpu_ns) = (now_ns + passed_ns, cpu_ns + used_ns);
-        // A host that is held up reports nothing, and must get no new clients.
-        let is_any_stuck = worker.index == 0 && cluster.busy.late_ns(now_ns).is_some();
+        // A host that is held up reports nothing, and must not get all new clients.
+        let is_any_stuck =
+            worker.index == 0 && cluster.busy.late_ns_of_last(gathering.hosts().max(1), now_ns).is_some();
         let load = if is_any_stuck { FULL_LOAD } else { used_ns / (passed_ns / FULL_LOAD) };
         let has_risen = gathering.demand.lock().note_load(worker.index, load, now_ns);
         if has_risen || worker.index == 0 {

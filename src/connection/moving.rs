@@ -5,13 +5,13 @@
 //! Invariant: it moves only while none of its requests is unanswered, as the new worker's links could overtake the old one's.
 
 use super::socket::Stream;
-use super::{Connection, pipe};
+use super::{Batches, Connection, pipe};
 use crate::engine::client::Client;
 use crate::engine::client::screening::Screening;
-use crate::process::uptime_ns;
-use crate::state::State;
+
 use crate::state::cluster::gathering::{Address, Doubt};
-use crate::worker::Worker;
+use crate::state::{State, unix_ms};
+
 use crate::worker::codec::{Codec, Protocol, Turn};
 use shoal_protocol::resp::Output;
 use std::mem::{replace, take};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// For how long a connection stays apart after a slow command, as it will probably send another.
-const APART_NS: u64 = 1_000_000_000;
+const APART_MS: i64 = 1000;
 
 /// Where a connection belongs.
 #[derive(Clone, Copy, Default)]
@@ -29,7 +29,7 @@ pub(super) struct Whereabouts {
     address: Option<Address>,
     /// The number of hosts under which it is in its place. `None` if it has to look before its next request.
     settled_under: Option<u16>,
-    apart_until_ns: u64,
+    apart_until_ms: i64,
     /// Whether it is what remains of a connection that has moved.
     pub(super) has_left: bool,
 }
@@ -60,19 +60,23 @@ impl Drop for Listing {
 }
 
 impl Traveller {
-    pub(crate) fn arrive(mut self, worker: Rc<Worker>) -> Connection {
+    pub(crate) fn arrive(mut self, batches: &Batches) -> Connection {
         self.listing.0 = None;
         // If this fails, the socket works on, but the old worker may go on watching it.
         if self.stream.adopt().is_err() {
             self.client.shared.figures.fd.store(self.stream.fd().try_into().unwrap_or(0), Ordering::Relaxed);
         }
 
-        let mut connection = Connection::new(worker, self.stream, self.codec.protocol(), self.client);
+        let mut connection =
+            Connection::new(Rc::clone(&batches.worker), self.stream, self.codec.protocol(), self.client);
 
         connection.confirmed = self.output.mark();
         (connection.codec, connection.input, connection.output) = (self.codec, self.input, self.output);
         (connection.next, connection.whereabouts) = (self.next, self.whereabouts);
         connection.has_begun = true;
+        if connection.next.is_some() {
+            connection.try_enter(&batches.admission, &[], connection.input.len());
+        }
         connection
     }
 }
@@ -101,7 +105,7 @@ impl Connection {
         if !is_queueing {
             self.end_doubt();
         }
-        self.take_place(hosts, is_queueing || uptime_ns() < self.whereabouts.apart_until_ns)
+        self.take_place(hosts, is_queueing || unix_ms() < self.whereabouts.apart_until_ms)
     }
 
     /// The worker that it has to move to, if its next request has been turned away.
@@ -134,7 +138,10 @@ impl Connection {
         if let Screening::Apart(doubt) = &mut self.client.screening {
             match doubt.take() {
                 Some(Doubt::Unusual(slot)) => self.worker.state.cluster.gathering.habits.note_use(slot),
-                Some(Doubt::Slow) => self.whereabouts.apart_until_ns = uptime_ns() + APART_NS,
+                Some(Doubt::Slow) => {
+                    self.whereabouts.apart_until_ms =
+                        self.client.shared.active_ms.load(Ordering::Relaxed) + APART_MS
+                }
                 None => {}
             }
         }
@@ -146,11 +153,12 @@ impl Connection {
         self.return_ticket();
         self.has_gone_on();
         let state = &self.worker.state;
+        let stand_in = Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user));
         Box::new(Traveller {
             to,
             listing: Listing(Some((Arc::clone(state), self.client.shared.id))),
             stream: replace(&mut self.stream, Stream::Pipe(pipe::pair().0)),
-            client: replace(&mut self.client, Client::detached(state)),
+            client: replace(&mut self.client, stand_in),
             codec: replace(&mut self.codec, Codec::new(Protocol::Resp)),
             input: take(&mut self.input),
             output: take(&mut self.output),

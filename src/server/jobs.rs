@@ -137,7 +137,7 @@ pub(crate) async fn work(
     while let Some(job) = given.recv().await {
         match job {
             Job::Client(arrival, seat) => listen::receive(&batches, &listeners, arrival, seat),
-            Job::Moved(traveller, seat) => seat.serve(&batches, traveller.arrive(Rc::clone(worker))),
+            Job::Moved(traveller, seat) => seat.serve(&batches, traveller.arrive(&batches)),
             Job::Peer { stream, is_relayed } => {
                 drop(spawn_local(links::receive(Rc::clone(worker), Arc::clone(&jobs), stream, is_relayed)))
             }

@@ -427,7 +427,6 @@ impl State {
 
     /// Current memory usage in bytes; also updates the peak.
     pub fn used_memory(&self) -> usize {
-        crate::memory::report();
         self.usage.collect();
         let used = self.usage.total().unwrap_or_else(crate::memory::used);
         self.peak_memory.fetch_max(used, Ordering::Relaxed);

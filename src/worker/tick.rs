@@ -46,7 +46,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let resting = state.housekeeping_paused_by.load(Ordering::Relaxed) != 0;
         memcache::flush_due(state, worker.stats());
         memory.look(state.stats.commands_processed());
-        crate::memory::report();
+
         if worker.index == 0 {
             state.size_slack();
             crate::memory::size_reserve(state.config.size(id::MAXMEMORY));

@@ -187,7 +187,7 @@ fn general(context: &mut RequestContext, form: Form) {
     let items = state.keyspace.len(context.client.db);
     let (system, user) = process::cpu_times(CpuOf::Process);
     let seconds = |time: std::time::Duration| format!("{}.{:06}", time.as_secs(), time.subsec_micros());
-    memory::report();
+    memory::report_all();
     let mut w = Writer { state, out: context.out, form };
     w.number("pid", std::process::id());
     w.number("uptime", crate::state::time::uptime_s(context.clock.unix_ms, state.started.elapsed()));
@@ -327,7 +327,7 @@ fn items(context: &mut RequestContext, form: Form) {
     if items == 0 {
         return;
     }
-    memory::report();
+    memory::report_all();
     let mut w = Writer { state, out: context.out, form };
     w.number("items:1:number", items);
     w.zeros(

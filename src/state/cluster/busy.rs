@@ -39,7 +39,19 @@ impl Busy {
 
     /// For how long the busiest worker has not beaten, in ns; `None` if none is late.
     pub(crate) fn late_ns(&self, now_ns: u64) -> Option<u64> {
-        let oldest_ns = self.beats.iter().map(|beat| beat.load(Relaxed)).filter(|at_ns| *at_ns != 0).min()?;
+        self.late_ns_of_last(self.beats.len(), now_ns)
+    }
+
+    /// [`Busy::late_ns`] for the last so many `workers`.
+    pub(crate) fn late_ns_of_last(&self, workers: usize, now_ns: u64) -> Option<u64> {
+        let oldest_ns = self
+            .beats
+            .iter()
+            .rev()
+            .take(workers)
+            .map(|beat| beat.load(Relaxed))
+            .filter(|at_ns| *at_ns != 0)
+            .min()?;
         Some(now_ns.saturating_sub(oldest_ns)).filter(|late_ns| *late_ns > LATE_NS)
     }
 

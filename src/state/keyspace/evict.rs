@@ -285,7 +285,7 @@ pub(crate) fn is_outrun(state: &State, now_ms: i64, db: usize) -> bool {
         .used(state)
         .saturating_sub(allowed)
         .max(of_node.map_or(0, |max| node_bytes(state).saturating_sub(max)));
-    state.eviction.of(scope).lag.lock().has_grown(allowed, excess, now_ms)
+    excess > state.eviction.of(scope).lag.lock().ceiling(allowed, excess, now_ms)
 }
 
 /// Evicts entries of `scope` until there is no `excess`.
@@ -310,18 +310,30 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     if std::mem::replace(&mut evictor.borne_until_ms, until_ms) != until_ms {
         evictor.borne = 0;
     }
-    let borne = if is_borne { by_all + evictor.borne } else { 0 };
-    let wanted = excess().saturating_sub(borne);
+    let (mut foreign, found) = (eviction.foreign.load(Relaxed), excess());
+    // If the other nodes evict more slowly than clients write, this one has to make up for that.
+    let ceiling = if foreign > 0
+        && found > lag::band(scope.limit(state))
+        && !state.eviction.copies.are_moving.load(Relaxed)
+        && !eviction.has_leftovers.load(Relaxed)
+    {
+        eviction.lag.lock().ceiling(scope.limit(state).saturating_add(spared), found, now_ms)
+    } else {
+        usize::MAX
+    };
+    let borne = if is_borne { ceiling.min(by_all + evictor.borne) } else { 0 };
+    let wanted = found.saturating_sub(borne);
     if wanted == 0 {
         eviction.set_stuck_under(0);
         return Room::Made;
     }
-    let mut foreign = eviction.foreign.load(Relaxed);
+
     // Leftover copies are about to be replaced or dropped. The few replicas that are in sync must not be emptied for them.
     let may_ask_for_all = !eviction.has_leftovers.load(Relaxed);
     // A node with nothing but replicas to evict must try too, as only its failure makes it ask their primaries.
     let least = usize::from(may_ask_for_all);
-    let own = (wanted - wanted.saturating_mul(foreign) / 1000).max(least) as i64;
+    let own =
+        (wanted - wanted.saturating_mul(foreign) / 1000).max(least).max(found.saturating_sub(ceiling)) as i64;
     let is_enough = |freed: i64| freed >= own || excess() <= borne;
     let (Freed { bytes: freed, notified }, mut room) =
         evict(state, stats, now_ms, &mut evictor.pool, scope, None, is_enough);
@@ -372,7 +384,9 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         evictor.borne = bears - by_all;
     } else if bears > 0 {
         evictor.borne = 0;
-        eviction.excess.store(bears, Relaxed);
+        // Others may have added to it meanwhile.
+        let of_others = |now: usize| if is_borne { now.saturating_sub(by_all) } else { 0 };
+        let _ = eviction.excess.fetch_update(Relaxed, Relaxed, |now| Some(bears + of_others(now).min(owed)));
         if !is_borne {
             let for_ms = if foreign > 0 { OWED_TIMEOUT_MS } else { OVERHEAD_TIMEOUT_MS };
             eviction.borne_until_ms.store(now_ms + for_ms, Relaxed);

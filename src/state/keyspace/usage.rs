@@ -72,8 +72,9 @@ impl Usage {
         self.is_embedded().then(|| self.seen(TOTAL))
     }
 
-    /// Makes the sums exact.
+    /// Adds what the workers hold to the sums, and to that of the allocator.
     pub(crate) fn collect(&self) {
+        crate::memory::report_all();
         let all = self.held.iter().flat_map(|held| held.iter().zip(&self.sums));
         for (held, sum) in all.filter(|(held, _)| held.load(Relaxed) != 0) {
             sum.fetch_add(held.swap(0, Relaxed), Relaxed);

@@ -70,7 +70,7 @@ async fn lock_and_work(
     let worker = net.worker();
     let state = &*worker.state;
     let (regions, _) = step.under();
-    await_eviction(worker, step).await;
+    await_eviction(net, step).await;
     let mut runner = admit(worker, step)?;
     if state.snapshots.concern_requests() {
         Box::pin(ahead::save_for_snapshot(net, step)).await;
@@ -190,12 +190,13 @@ fn writes_to_any(step: &Step, is_such: impl Fn(usize) -> bool) -> bool {
 }
 
 /// Waits while writes outrun eviction, but not for long: the keys to evict may be locked by this transaction.
-async fn await_eviction(worker: &Worker, step: &Step) {
+async fn await_eviction(net: &Net, step: &Step) {
     const MAX_ROUNDS: usize = 64;
+    let worker = net.worker();
     let must_wait =
         |db| make_room(worker, db) == Room::Wanted && evict::is_outrun(&worker.state, unix_ms(), db);
     for _ in (0..MAX_ROUNDS).take_while(|_| writes_to_any(step, must_wait)) {
-        tokio::task::yield_now().await;
+        net.give_way().await;
     }
 }
 

@@ -6,11 +6,11 @@ use crate::harness::{eventually, text};
 use crate::scripts::pipeline;
 use crate::tls::{Authority, tunnel};
 use shoal_testkit::Server;
-use shoal_testkit::resp::Client;
+use shoal_testkit::resp::{Client, PATIENCE};
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use std::cell::Cell;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const DIRECTIVES: [&str; 4] = ["--workers", "8", "--cluster-lease-time", "3000"];
 
@@ -21,7 +21,8 @@ fn await_workers(client: &mut Client, count: usize) {
 /// Connects so many clients that all workers are home to some, and waits until they gather.
 fn crowd(node: &Server, count: usize) -> Vec<Client> {
     let mut clients = Vec::from_iter((0..count).map(|_| node.connect()));
-    await_workers(&mut clients[0], 1);
+    await_workers(&mut node.connect(), 1);
+    clients.iter_mut().for_each(|client| assert_eq!(pipeline(client, ["PING"]), ["+PONG"]));
     clients
 }
 
@@ -32,7 +33,7 @@ fn a_slow_command_leaves_the_crowd() {
         let mut clients = crowd(&cluster.nodes[0], 32);
         // Its home is the worker on which they gather.
         let mut sleeper = clients.pop().expect("a client");
-        assert_eq!(pipeline(&mut sleeper, ["PING"]), ["+PONG"]);
+
         sleeper.send(&["DEBUG", "SLEEP", "3"]).expect("sent");
         for (n, client) in clients.iter_mut().enumerate() {
             assert_eq!(pipeline(client, [format!("INCR k{n}")]), [":1"]);
@@ -48,13 +49,24 @@ fn a_worker_that_cannot_keep_up_makes_all_nodes_spread_their_clients() {
     repeat_if_stalled(|| {
         let cluster = Cluster::start_with(2, &DIRECTIVES);
         let mut watcher = crowd(&cluster.nodes[0], 32);
-        let mut sleeper = crowd(&cluster.nodes[1], 32).swap_remove(12);
-        sleeper.send(&["DEBUG", "SLEEP", "2"]).expect("sent");
+        let sleeper = &mut crowd(&cluster.nodes[1], 32)[12];
+        // It becomes a habit first, and so runs at the host.
+        let script = "for i = 1, ARGV[1] do end";
+        for _ in 0..40 {
+            sleeper.call(&["EVAL", script, "0", "0"]).expect("a reply");
+        }
+        sleeper.send(&["EVAL", script, "0", "1e12"]).expect("sent");
+        let began = Instant::now();
         while figure(&mut watcher[0], "shoal_workers_in_use") < 8 {
-            if sleeper.recv_within(Duration::from_millis(50)).expect("it stays open").is_some() {
+            if sleeper.recv_within(Duration::from_millis(50)).expect("it stays open").is_some()
+                || began.elapsed() > PATIENCE
+            {
                 disturbed("they have stayed together");
             }
         }
+        eventually("the script is killed", || {
+            pipeline(&mut cluster.nodes[1].connect(), ["SCRIPT KILL"]) == ["+OK"]
+        });
         await_workers(&mut watcher[0], 1);
     });
 }

@@ -22,14 +22,14 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Notes that an eviction has left this `excess` over `limit`, and returns whether writes have to wait.
-    pub(super) fn has_grown(&mut self, limit: usize, excess: usize, now_ms: i64) -> bool {
+    /// Notes that an eviction has left this `excess` over `limit`, and returns the excess beyond which writes wait.
+    pub(super) fn ceiling(&mut self, limit: usize, excess: usize, now_ms: i64) -> usize {
         let allowed = match self.limit.saturating_sub(limit) {
             _ if now_ms - self.seen_ms > MEMORY_MS => excess,
             lowered => self.least_excess.saturating_add(lowered),
         };
         *self = Lag { limit, least_excess: excess.min(allowed), seen_ms: now_ms };
-        excess > self.least_excess + band(limit)
+        self.least_excess + band(limit)
     }
 }
 
@@ -50,7 +50,7 @@ mod tests {
         ];
         for (limit_mb, excess_mb, waits) in steps {
             assert_eq!(
-                lag.has_grown(limit_mb << 20, excess_mb << 20, 5000),
+                lag.ceiling(limit_mb << 20, excess_mb << 20, 5000) < excess_mb << 20,
                 waits,
                 "{excess_mb} over {limit_mb}"
             );
