@@ -216,7 +216,8 @@ fn settle(w: &mut World, within_ms: u64) -> u64 {
                 calm = 0;
                 let map = w.group.last();
                 let mut dead = w.nodes.iter().filter(|node| !node.alive);
-                if dead.any(|node| map.members.contains_key(&node.id)) {
+                // A caller with a shorter deadline tests that very deadline.
+                if within_ms >= SETTLES_MS && dead.any(|node| map.members.contains_key(&node.id)) {
                     excused = GIVES_UP_MS.min(excused + 100);
                 }
                 assert!(waited < within_ms + excused, "it does not settle: {why}");
