@@ -27,6 +27,7 @@
 
 mod bundle;
 mod connection;
+mod cut;
 mod error;
 pub mod frame;
 mod handshake;
@@ -60,6 +61,7 @@ pub use wire::{Tls, Wire};
 
 use arrayvec::ArrayVec;
 use bytes::BytesMut;
+use cut::CutWatch;
 use pieces::Pieces;
 use queue::Fetched;
 use resume::Resume;
@@ -91,9 +93,6 @@ const ROUNDS: usize = 16;
 /// figure, as long values are cheap for their size.
 const TURN_BYTES: usize = 64 << 10;
 const MAX_STEP_BYTES: usize = 4 << 10;
-/// A link ends if the peer's machine confirms nothing for this long. Links last much longer if only its process does not
-/// answer, as it may be busy.
-const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Receives the peer's requests and messages, in batches: those of one read.
 pub trait Handler {
@@ -171,6 +170,7 @@ pub struct Link {
     heard: bool,
     wrote: bool,
     quiet: Duration,
+    cut: CutWatch,
 }
 
 impl Link {
@@ -203,6 +203,7 @@ impl Link {
             heard: false,
             wrote: false,
             quiet: Duration::ZERO,
+            cut: CutWatch::default(),
         }
     }
 
@@ -517,9 +518,10 @@ impl Link {
             // A peer whose requests are not being read shows that it is alive by reading answers.
             let lives = self.heard || (self.wrote && self.clogged());
             self.quiet = if lives { Duration::ZERO } else { self.quiet + limits.ping };
-            let is_cut = || self.quiet >= CUT_TIMEOUT && self.stream.unconfirmed_for() >= CUT_TIMEOUT;
+            let unconfirmed = if lives { Duration::ZERO } else { self.stream.unconfirmed_for() };
+            let is_cut = self.cut.look(unconfirmed, Instant::now()) && self.quiet >= cut::TIMEOUT;
             if self.quiet.checked_sub(limits.silence).is_some_and(|overdue| !handler.excuses(overdue))
-                || is_cut()
+                || is_cut
             {
                 return Poll::Ready(());
             }

@@ -8,7 +8,7 @@
 //! A frame that ends a catch-up is answered only once the copy is on disk. Clients must not wait for that, so an empty
 //! frame follows it, whose answer acknowledges its records.
 
-use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, WorkerTurn};
+use crate::cluster::link::{CallError, LARGE_BYTES, LinkError, Reply, Sender, WorkerTurn};
 use crate::cluster::metadata::NodeId;
 use crate::state::replication::hints::{Hint, HintSender};
 use crate::state::replication::{Acknowledgement, ReplicationStream};
@@ -64,7 +64,10 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
     };
     tokio::select! {
         end = sender.ended() => {
-            tracing::debug!("the replication stream to node {:016x} has ended: {end}", stream.node);
+            // The peer cannot know why this side has ended the link.
+            if matches!(*end, LinkError::Silent) {
+                tracing::warn!("node {} does not follow: {end}", sending.to);
+            }
         }
         () = poll_fn(|task| sending.poll(task)) => {}
     }
