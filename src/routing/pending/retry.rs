@@ -165,7 +165,8 @@ impl PendingRequest<'_> {
                     return self.unknown(part, Cause::Unserved);
                 }
                 self.note_failure(Failure::Unserved);
-                if self.is_given_up(part) && cluster.has_lease() {
+                // A client that this node has let go may still listen.
+                if self.is_given_up(part) && cluster.has_lease() && self.client.shared.has_hung_up() {
                     return self.fail(part, ABANDONED);
                 }
                 return self.fail(part, &unserved_error(worker, &part.target.partitions()));
