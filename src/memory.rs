@@ -4,9 +4,11 @@
 //! memory really taken, including rounding to size classes. Each thread counts separately and adds to the
 //! common sum in steps, so the count costs no contention and is exact to [`STEP`] bytes per thread.
 
+mod account;
 mod aside;
 mod doubling;
 mod limit;
+mod line;
 #[cfg_attr(not(feature = "mimalloc"), path = "memory/absent.rs")]
 mod mimalloc;
 mod pledge;
@@ -15,6 +17,7 @@ mod reserve;
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
+pub(crate) use account::{Account, SMALL_REPLY_BYTES, bytes_in_accounts, is_backed_up};
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
 pub use limit::has_room;
@@ -22,10 +25,11 @@ pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies,
     system_limit,
 };
+pub(crate) use line::Verdict;
 pub(crate) use pledge::Pledge;
 pub(crate) use reserve::{
-    Grant, SMALL_BYTES, extend_capacity, is_critical, is_short, room_before, room_for_data, room_for_replay,
-    room_for_work, size_reserve, used_leaving,
+    SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, room_before, room_for_data,
+    room_for_replay, room_for_work, size_reserve, used_leaving,
 };
 
 use std::alloc::{GlobalAlloc, Layout};

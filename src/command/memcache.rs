@@ -177,8 +177,10 @@ fn needs_confirmation(context: &RequestContext) -> bool {
 /// whole.
 #[inline]
 fn is_full(context: &RequestContext) -> bool {
-    // Changes take memory until the replicas and the log have them.
-    let holds_memory = crate::memory::is_short() && !context.client.conditions.waits.is_empty();
+    // Changes take memory until the replicas and the log have them, and replies until they are sent.
+    let holds_memory = crate::memory::is_pressed()
+        && (!context.client.conditions.waits.is_empty()
+            || context.out.len() > crate::memory::SMALL_REPLY_BYTES);
     (context.out.len() >= MAX_OUTPUT_BYTES || holds_memory) && !context.client.is_peer()
 }
 

@@ -29,7 +29,7 @@ impl Connection {
         }
         while self.client.ending != Ending::Now && !self.output.is_empty() {
             let Ok(Ok(())) = timeout(UNREAD_TIMEOUT, self.stream.writable()).await else { return };
-            self.flush();
+            self.send_on();
         }
         if self.client.ending != Ending::Now && !self.input.is_empty() {
             let _ = timeout(LAST_INPUT_TIMEOUT, self.ignore_input()).await;

@@ -538,7 +538,7 @@ impl Connection {
     /// Publishes the connection's figures and accounts for its memory.
     fn account(&mut self) {
         // Its requests have been answered, or wait for something that takes no further memory.
-        self.client.request.grant = memory::Grant::default();
+        self.settle_account();
         let figures = &self.client.shared.figures;
         figures.input.store(self.input.len().saturating_sub(self.codec.parsed()), Ordering::Relaxed);
         figures.input_spare.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
@@ -548,6 +548,24 @@ impl Connection {
         let buffers = memory::taken(self.input.capacity()) + memory::taken(output);
         let bytes = size_of::<Connection>() + size_of::<ClientShared>() + buffers + self.client.memory();
         limits::account(&self.worker.state, self.worker.stats(), &self.client.shared, bytes);
+    }
+
+    /// Leaves only the unsent replies in the account of its requests.
+    #[inline]
+    fn settle_account(&mut self) {
+        let (request, shared) = (&mut self.client.request, &self.client.shared);
+        // Nobody may wait for a connection that cannot be closed.
+        let exempt =
+            client_flag::NO_EVICT | client_flag::FOLLOWER | client_flag::EMBEDDED | client_flag::INTERNAL;
+        if self.output.is_empty() || shared.has_flag(exempt) {
+            request.relayed_bytes = 0;
+            request.account.settle(0);
+        } else {
+            // Of what the output shares, only answers take memory: this node's values are stored anyway.
+            request.relayed_bytes = request.relayed_bytes.min(self.output.len() + self.output.shared_sent());
+            request.account.settle(self.output.memory().max(request.relayed_bytes));
+        }
+        shared.figures.held.store(request.account.held(), Ordering::Relaxed);
     }
 
     /// Sends more output, and continues with what had to wait for that.
@@ -561,6 +579,8 @@ impl Connection {
             figures.over_soft_limit_since_ms.store(0, Ordering::Relaxed);
             if self.output.free_above(MAX_IDLE_BUFFER_BYTES) {
                 self.account();
+            } else {
+                self.settle_account();
             }
         }
         if turn == Turn::Done && self.behind == Behind::Output && self.output.is_empty() {

@@ -268,6 +268,10 @@ impl Connection {
             return self.kill();
         }
         if !self.is_settled() {
+            if self.output.len() > memory::SMALL_REPLY_BYTES {
+                let request = &mut self.client.request;
+                request.account.hold(self.output.memory().min(self.output.len()).max(request.relayed_bytes));
+            }
             self.after = turn;
             return Turn::AwaitNodes;
         }

@@ -1,11 +1,15 @@
 //! Replies shared by commands on several types.
 
 use super::error::{self, CmdError};
-use super::table::command::Cx;
+use super::table::command::{Command, Cx, flag};
+use super::table::spec::{self, Usage};
 use crate::cluster::metadata::NodeId;
 use crate::memory;
 use crate::state::State;
 use crate::state::clients::limits;
+use crate::state::keyspace::partition::Partition;
+use crate::store::entry::ValueRef;
+use crate::store::hasher::hash;
 use crate::store::types::listpack::Element;
 use shoal_protocol::resp::{Args, Output};
 
@@ -22,6 +26,28 @@ pub fn element(out: &mut Output, element: Element<'_>) {
 pub(crate) fn bytes_of(element: Element<'_>) -> usize {
     const FRAME_BYTES: usize = 12;
     FRAME_BYTES + element.as_bytes(&mut itoa::Buffer::new()).len()
+}
+
+/// Visits the keys of a request whose values may be part of its reply.
+pub(crate) fn visit_returned_keys(command: &Command, args: Args, mut visit: impl FnMut(&[u8])) {
+    spec::visit(command, args, &mut |at, usage| {
+        if let Some(key) = args.get(at).filter(|_| usage.contains(&Usage::Access)) {
+            visit(key);
+        }
+    });
+}
+
+/// About the most bytes that a request returns of such a `key`.
+pub(crate) fn estimate(command: &Command, args: Args, partition: &Partition, db: usize, key: &[u8]) -> usize {
+    let Some(entry) = partition.dbs.get(db).and_then(|table| table.find(hash(key), key)) else { return 0 };
+    let ValueRef::Object(object) = entry.value() else { return entry.weight() };
+    if !command.flags.has(flag::FAST) {
+        return entry.weight();
+    }
+    // A fast command returns an element for each argument, or as many as a pop asks for.
+    let count = args.get(2).filter(|_| super::place::pops(command)).and_then(crate::text::number::parse_i64);
+    let elements = count.map_or(0, |count| count.unsigned_abs() as usize).max(args.len() - 1);
+    entry.weight() / object.len().max(1) * elements.min(object.len())
 }
 
 /// Runs the command of `cx`. A reply for which there is no memory becomes an error.

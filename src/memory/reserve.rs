@@ -1,4 +1,4 @@
-//! The last part of the process's memory limit, which data must leave free, and grants for large pieces of work.
+//! The last part of the process's memory limit, which data must leave free.
 //!
 //! A failed allocation ends the process, and so does a control group at its limit. `maxmemory` alone prevents neither: it may
 //! be unset, it is checked only between requests, and it leaves out buffers. So the node gives way in stages:
@@ -6,10 +6,10 @@
 //! | free memory | the node |
 //! |---|---|
 //! | less than the reserve: it is *short* | refuses what would keep more memory. Reads and deletions go on |
-//! | less than half of it: it is *critical* | closes the connections that hold most, and makes no [`Grant`] |
+//! | less than half of it: it is *critical* | closes the connections that hold most, and books no memory |
 //! | less than a quarter | gives up the copies that other nodes write to |
 //!
-//! Work that knows its size ahead takes a [`Grant`]. Work that grows in steps, or runs under its request's grant, asks
+//! Work that knows its size ahead books it in an [`Account`](super::Account). Work that grows in steps, or runs under its request's account, asks
 //! [`has_room`](super::has_room) before each step.
 //!
 //! Requests above 256 KB are counted before they run, with the copies for log, replicas and monitors. A union counts as if
@@ -17,8 +17,9 @@
 
 use super::limit::{allowed, spare};
 use super::used;
+use crossbeam::utils::CachePadded;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 
 /// Work that takes at most so many bytes is paid from the reserve, and not counted ahead.
 pub(crate) const SMALL_BYTES: usize = 256 << 10;
@@ -40,13 +41,14 @@ static RESERVE: AtomicUsize = AtomicUsize::new(0);
 /// The used bytes above which memory is short.
 static SHORT_ABOVE: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// Every request reads this, and would otherwise share the count's cache line with all threads that allocate.
-static IS_SHORT: crossbeam::utils::CachePadded<AtomicBool> =
-    crossbeam::utils::CachePadded::new(AtomicBool::new(false));
-/// The bytes of all grants.
-static GRANTED: AtomicUsize = AtomicUsize::new(0);
+static PRESSURE: CachePadded<AtomicU8> = CachePadded::new(AtomicU8::new(0));
+/// Its bits: see [`is_short`] and [`is_used_up`].
+const SHORT: u8 = 1;
+pub(super) const USED_UP: u8 = 2;
 
 /// Sizes the reserve for the present limit of the process, and for this `maxmemory`. Call it several times a second.
 pub(crate) fn size_reserve(maxmemory: usize) {
+    super::account::review();
     // The memory of a program that embeds the node is not the node's to judge.
     if !super::is_dedicated() {
         return;
@@ -89,16 +91,34 @@ fn reserve_for(allowed: usize, maxmemory: usize) -> usize {
 /// Notes that the process now uses so many `bytes`.
 #[inline]
 pub(super) fn note_used(bytes: usize) {
-    let is_short_now = bytes > SHORT_ABOVE.load(Relaxed);
-    if is_short() != is_short_now {
-        IS_SHORT.store(is_short_now, Relaxed);
+    note_pressure(SHORT, bytes > SHORT_ABOVE.load(Relaxed));
+}
+
+#[inline]
+pub(super) fn note_pressure(bit: u8, is_on: bool) {
+    match (PRESSURE.load(Relaxed) & bit != 0, is_on) {
+        (false, true) => _ = PRESSURE.fetch_or(bit, Relaxed),
+        (true, false) => _ = PRESSURE.fetch_and(!bit, Relaxed),
+        _ => {}
     }
+}
+
+/// Whether memory [is short](is_short) or the budget [is used up](is_used_up).
+#[inline(always)]
+pub(crate) fn is_pressed() -> bool {
+    PRESSURE.load(Relaxed) != 0
+}
+
+/// Whether replies have used up the budget of requests.
+#[inline]
+pub(crate) fn is_used_up() -> bool {
+    PRESSURE.load(Relaxed) & USED_UP != 0
 }
 
 /// Whether the process has begun to use its reserve.
 #[inline(always)]
 pub(crate) fn is_short() -> bool {
-    IS_SHORT.load(Relaxed)
+    PRESSURE.load(Relaxed) & SHORT != 0
 }
 
 /// Whether the process has used half of its reserve.
@@ -135,44 +155,6 @@ pub(crate) fn room_before(bytes: usize) -> usize {
 /// The bytes that are left for changes which another node has already made.
 pub(crate) fn room_for_replay() -> usize {
     spare(0).saturating_sub((RESERVE.load(Relaxed) / 4).max(waste()))
-}
-
-/// Memory that is promised to some work until this is dropped, so that other workers do not count on it too.
-#[derive(Default)]
-#[must_use = "the memory is promised only while the grant lives"]
-pub(crate) struct Grant(usize);
-
-impl Grant {
-    /// A grant of `bytes`, if they are free.
-    #[inline]
-    pub(crate) fn of(bytes: usize) -> Option<Grant> {
-        if bytes <= SMALL_BYTES { Some(Grant(0)) } else { Grant::within(bytes, room_before(bytes)) }
-    }
-
-    /// A grant for work that can wait for other grants to end. Such work leaves most of the room to work that cannot.
-    pub(crate) fn in_turn(bytes: usize) -> Option<Grant> {
-        let room = room_for_work();
-        Grant::within(bytes, room.min(bytes + room / 4))
-    }
-
-    fn within(bytes: usize, room: usize) -> Option<Grant> {
-        let with_these = |granted: usize| granted.checked_add(bytes).filter(|all| *all <= room);
-        GRANTED.fetch_update(Relaxed, Relaxed, with_these).ok().map(|_| Grant(bytes))
-    }
-
-    /// Keeps `other` for as long as this one.
-    pub(crate) fn join(&mut self, mut other: Grant) {
-        self.0 += std::mem::take(&mut other.0);
-    }
-}
-
-impl Drop for Grant {
-    #[inline]
-    fn drop(&mut self) {
-        if self.0 != 0 {
-            GRANTED.fetch_sub(self.0, Relaxed);
-        }
-    }
 }
 
 /// Makes room for `more` bytes. A large buffer does not double, as the few bytes behind a large value would make it do.

@@ -310,6 +310,7 @@ impl Batch<'_> {
         }
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
         let mut failure = None;
+        self.client.request.later_requests = (self.answered.answers.len() - 1 - place) as u32;
         let mut pending = PendingRequest {
             worker: self.worker,
             client: self.client,
@@ -327,6 +328,7 @@ impl Batch<'_> {
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
         let came_alone = pending.lone_answers > 0;
+        self.client.request.later_requests = 0;
         // If this node has run a part, the answer depends on its lease and its replicas.
         let has_lapsed = !self.client.conditions.lease.end(&self.worker.state.cluster);
         if has_lapsed || self.client.conditions.waits.additions() != waits {

@@ -1,8 +1,11 @@
 //! The links and timers of a worker, for distributed transactions and blocking requests.
 
+use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
+use crate::memory;
 use crate::state::State;
 use crate::state::transaction::{Answer, Ask, Question, encode};
+use crate::transaction::replies::{repeatable_results, reply_bytes};
 use crate::transaction::{Net, Network, Task, participant};
 use crate::transport::data::{is_down, kind, link, link_soon, open_link};
 use crate::worker::REQUEST_TIMEOUT;
@@ -19,6 +22,18 @@ struct Links(Rc<Worker>);
 /// The network of `worker`.
 pub(crate) fn of(worker: &Rc<Worker>) -> Net {
     Rc::new(Links(Rc::clone(worker)))
+}
+
+/// Answers a message that has come over the link of `sender`. A step whose replies would pile up there has to be tried again.
+pub(crate) async fn answer(worker: &Rc<Worker>, sender: &Sender, ask: Ask) -> Answer {
+    let end = if let Ask::Step(step) = &ask { Some(step.end) } else { None };
+    let answer = participant::answer(&of(worker), ask).await;
+    let bytes = end.map_or(0, |end| reply_bytes(repeatable_results(&answer, end)));
+    if bytes > memory::SMALL_REPLY_BYTES && memory::is_backed_up(sender.unsent_bytes()) {
+        Answer::Paused
+    } else {
+        answer
+    }
 }
 
 /// Waits until a transaction releases a partition, or for a moment.

@@ -221,9 +221,8 @@ impl Peer {
     /// Whether a request with these `bytes` has to let others run first.
     #[cold]
     fn puts_off(&mut self, sender: &Sender, header: &RequestHeader, bytes: &[u8]) -> bool {
-        // Many readers of one stream are woken at once, and their answers must leave before more are made.
-        let unsent = sender.unsent_bytes() + self.held.bytes();
-        if unsent > 0 && !crate::memory::has_room(4 * unsent) && backlog::is_attempt(header, bytes) {
+        // Answers must leave before more are made.
+        if crate::memory::is_backed_up(sender.unsent_bytes() + self.held.bytes()) {
             self.is_held_up = true;
             return true;
         }

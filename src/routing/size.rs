@@ -63,6 +63,9 @@ pub(super) fn keep(
     let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));
     if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) {
         *held += answer.len();
+        if answer.len() > MAX_SHORT_BYTES {
+            client.request.relayed_bytes += answer.len();
+        }
         return answer;
     }
     // An error has no place among the items of one reply, or in the binary protocol.

@@ -16,7 +16,6 @@ use crate::state::State;
 use crate::state::cluster::busy;
 use crate::state::pubsub::neighbour::Opener;
 use crate::state::transaction::{Ask, encode};
-use crate::transaction::participant;
 use crate::transport::clones::is_clone;
 use crate::transport::data::{NOT_UNDERSTOOD, kind, read_worker};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
@@ -160,7 +159,7 @@ async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
     match postcard::from_bytes(&frame.payload) {
         Ok(ask) => {
             let is_periodic = matches!(ask, Ask::Renew(_));
-            let answer = participant::answer(&network::of(&worker), ask).await;
+            let answer = network::answer(&worker, &sender, ask).await;
             let reply = || {
                 sender.reply_from(frame.id, std::io::Cursor::new(crate::memory::aside(|| encode(&answer))))
             };

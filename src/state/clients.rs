@@ -161,6 +161,8 @@ pub struct Figures {
     pub output: AtomicUsize,
     /// The total memory that the connection uses.
     pub memory: AtomicUsize,
+    /// What its unsent replies take of the budget of requests.
+    pub(crate) held: AtomicUsize,
     /// Since when its unsent replies exceed the soft limit, as Unix time in ms; 0 if they do not.
     pub over_soft_limit_since_ms: AtomicI64,
     /// The number of bytes read.
@@ -405,6 +407,7 @@ pub(crate) fn first_id(node: NodeId) -> u64 {
 /// All connections, by id.
 #[derive(Default)]
 pub struct Clients {
+    pub(crate) memory_waits: limits::MemoryWaits,
     pub(crate) freezes: Mutex<super::cluster::cut_off::Freezes>,
     /// The number of connections that wait for a key.
     pub blocked: AtomicUsize,

@@ -9,6 +9,7 @@
 mod commit;
 mod copies;
 mod fetched;
+mod memory;
 mod mirror;
 mod operands;
 mod ordered;
@@ -19,6 +20,7 @@ mod submit;
 mod used;
 
 pub(super) use commit::{CommitError, Committed};
+pub(super) use memory::Memory;
 pub(super) use postponed::Postponed;
 pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
@@ -41,7 +43,7 @@ use crate::state::{State, unix_ms};
 use fetched::FetchedCopies;
 use mirror::{MIRROR, Mirror};
 use smallvec::SmallVec;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -59,7 +61,7 @@ pub(super) enum Abort {
     Unplanned,
     /// A watched key has changed.
     Changed,
-    /// The clients of a node are paused.
+    /// The clients of a node are paused, or its budget has no memory for the results now.
     Paused,
     /// A node is out of memory.
     NoMemory,
@@ -88,6 +90,7 @@ pub(super) struct Origin {
     pub caches: bool,
     /// What the attempts have changed in the definitions of indexes.
     pub changes: Cell<Changes>,
+    pub memory: RefCell<Memory>,
 }
 
 /// When the commands of an attempt run.

@@ -6,7 +6,7 @@ mod freeze;
 mod watches;
 mod way;
 
-use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Postponed, Reply, Request, Way};
+use super::attempt::{Abort, Attempt, Committed, Memory, Origin, Pending, Postponed, Reply, Request, Way};
 use super::foresight::Foresight;
 use super::plan::Plan;
 use super::replies::HeldReplies;
@@ -124,6 +124,7 @@ impl<'a> Coordinator<'a> {
                 tracker: requester.tracker.clone(),
                 caches,
                 changes: Default::default(),
+                memory: Memory::of(connection).into(),
             }),
             connection,
             requester,
@@ -206,7 +207,9 @@ impl<'a> Coordinator<'a> {
                 release.await;
             }
             let has_shared_rounds = attempt.has_shared_rounds;
+            let was_ordered = attempt.way == Way::Ordered;
             drop(attempt);
+            let has_awaited_memory = self.origin.renew_memory(|| self.client.shared.has_given_up()).await;
             match abort {
                 Abort::Conflict => {
                     cluster.coordinated.conflicts.fetch_add(1, Ordering::Relaxed);
@@ -219,6 +222,9 @@ impl<'a> Coordinator<'a> {
                     out.null_array();
                     return self.conclude(request, out.take_bytes(), 0);
                 }
+                // Only an attempt under locks can give its results up.
+                Abort::Paused if was_ordered => self.may_order = false,
+                Abort::Paused if has_awaited_memory => {}
                 Abort::Paused => net.sleep(PAUSED_DELAY).await,
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
@@ -332,6 +338,7 @@ impl<'a> Coordinator<'a> {
     /// Publishes and counts what `attempt` has done.
     fn note_committed(&mut self, attempt: &mut Attempt, request: &Distributed) {
         attempt.release_messages(self.connection);
+        self.origin.memory.borrow_mut().hand_over(self.connection);
         let state = attempt.state();
         let stats = attempt.net().worker().stats();
         attempt.used.report(state);

@@ -70,6 +70,7 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
         user,
         tracker: None,
         caches: false,
+        memory: Default::default(),
         changes: Default::default(),
     };
     let mut attempt = Attempt::empty(Rc::new(origin), id, Way::Delegated);

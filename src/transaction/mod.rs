@@ -21,7 +21,7 @@ mod messages;
 mod outcome;
 pub mod participant;
 mod plan;
-mod replies;
+pub(crate) mod replies;
 mod script;
 
 pub(crate) use attempt::{Failure, Refiled, refile};

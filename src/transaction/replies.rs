@@ -4,12 +4,31 @@
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::table::command::Command;
 use crate::memory;
+use crate::state::transaction::{Answer, End, Output};
 
 /// Replies up to this length are always kept: they tell the outcome of a change, and an error would save little.
 const MAX_SHORT_BYTES: usize = 256;
 /// The replies of one node may take the coordinator's free memory divided by this. The coordinator copies them, and
 /// gets those of other nodes too.
 const ROOM_DIVISOR: usize = 6;
+
+/// The results in the `answer` to a step with this `end`, if they may be dropped: its node has not voted, so another attempt gets
+/// them again.
+pub(crate) fn repeatable_results(answer: &Answer, end: End) -> &[Output] {
+    match answer {
+        Answer::Stepped(stepped) => &stepped.outputs,
+        Answer::Concluded(stepped) if end == End::Release => &stepped.outputs,
+        _ => &[],
+    }
+}
+
+/// The bytes of the replies among these `results`.
+pub(crate) fn reply_bytes<'o>(results: impl IntoIterator<Item = &'o Output>) -> usize {
+    results
+        .into_iter()
+        .map(|output| if let Output::Reply { bytes, .. } = output { bytes.len() } else { 0 })
+        .sum()
+}
 
 /// Counts the replies that are in memory at the same time.
 #[derive(Default)]

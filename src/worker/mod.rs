@@ -1,5 +1,6 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
+mod budget;
 pub(crate) mod codec;
 pub(crate) mod cursors;
 pub(crate) mod defrag;

@@ -417,7 +417,7 @@ fn detail(context: &mut RequestContext, form: Form, word: Option<&[u8]>) {
         Some(b"dump") => {
             let bytes = prefixes.bytes(DETAIL_LINE_BYTES);
             // For the sorted copy, the text and the reply.
-            let grant = if memory::may_copy(bytes) { memory::Grant::of(3 * bytes) } else { None };
+            let grant = if memory::may_copy(bytes) { memory::Account::of(3 * bytes) } else { None };
             let Some(_grant) = grant else { return form.refuse_for_memory(context.out) };
             let mut text = Vec::with_capacity(bytes);
             for (prefix, counts) in prefixes.all() {

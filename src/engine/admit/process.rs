@@ -6,14 +6,16 @@
 use super::{Stop, commands};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::{self, CmdError};
-use crate::engine::place;
 use crate::engine::table::command::{Command, Group, flag};
 use crate::engine::table::facts::Fact;
-use crate::memory::{self, Grant, SMALL_BYTES};
+use crate::engine::{place, reply};
+use crate::memory::{self, SMALL_BYTES, SMALL_REPLY_BYTES, Verdict};
 use crate::process::uptime_ns;
 use crate::state::State;
+use crate::state::clients::limits;
 use crate::store::prepared::MIN_LENT_BYTES;
 use shoal_protocol::resp::Args;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// What an argument may take beyond its bytes: as a member, a key or a subscription, and in lists on its way.
 const ARGUMENT_BYTES: usize = 96;
@@ -21,13 +23,13 @@ const ARGUMENT_BYTES: usize = 96;
 const MONITOR_COPIES: usize = 8;
 /// What a connection may say about itself while memory is short.
 const MAX_NAME_BYTES: usize = 4 << 10;
-/// How long a request waits for memory, in ns.
+/// How long an import waits for memory that it has been refused, in ns.
 const PATIENCE_NS: u64 = 10_000_000_000;
 
 /// Whether [`admit`] has to look at a request.
 #[inline(always)]
 pub(in crate::engine) fn is_concerned(args: Args) -> bool {
-    memory::is_short() | (args.extent() > SMALL_BYTES)
+    memory::is_pressed() | (args.extent() > SMALL_BYTES)
 }
 
 /// Refuses a request for which the process has no memory, or holds it back until other large ones are done.
@@ -36,27 +38,37 @@ pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args)
     // A small request does not come here once memory is no longer short, and leaves its wait to a later one.
     let wait =
         context.client.request.memory_wait_ns.take().filter(|wait| uptime_ns() - wait.end < PATIENCE_NS / 4);
+    let is_new = wait.is_none();
     let since_ns = wait.map(|wait| wait.start);
     let is_import = context.client.is_importer() && !context.client.is_peer();
     let is_overdue = since_ns.is_some_and(|since_ns| uptime_ns() - since_ns > PATIENCE_NS);
-    let (error, may_pass) = match try_admit(context, command, args) {
+    match try_admit(context, command, args, since_ns) {
         Ok(true) => return Ok(()),
-        Ok(false) => (error::TAKES_TOO_MUCH, true),
+        Ok(false) => limits::close_stalled(context.state, context.stats),
         // An import ends at its first error.
-        Err(Stop::Refuse(error)) => (error, is_import && !context.client.request.has_waited_in_vain),
+        Err(Stop::Refuse(_)) if is_import && !context.client.request.has_waited_in_vain && !is_overdue => {}
+        Err(Stop::Refuse(error)) => {
+            context.client.request.has_waited_in_vain = is_import;
+            return Err(error.into());
+        }
         Err(hold) => return Err(hold),
-    };
-    if !may_pass || is_overdue {
-        context.client.request.has_waited_in_vain = is_import;
-        return Err(error.into());
+    }
+    if is_new {
+        context.state.clients.memory_waits.count.fetch_add(1, Relaxed);
     }
     let now_ns = uptime_ns();
     context.client.request.memory_wait_ns = Some(since_ns.unwrap_or(now_ns)..now_ns);
     Err(Stop::Hold(Flow::Reserved))
 }
 
-/// False if the request would fit but for the grants of others.
-fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<bool, Stop> {
+/// False if the request, which may have waited `since_ns`, has to wait for others to give memory back.
+fn try_admit(
+    context: &mut RequestContext,
+    command: &Command,
+    args: Args,
+    since_ns: Option<u64>,
+) -> Result<bool, Stop> {
+    let since_ns = || since_ns.unwrap_or_else(uptime_ns);
     let (state, client) = (context.state, &*context.client);
     if memory::is_short() {
         // The changes of a pipeline may themselves be what fills the memory, until the replicas and the log have them.
@@ -67,9 +79,23 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
             return Err(error::PROCESS_IS_FULL.into());
         }
     }
+    // A forwarded request has its account at its client's node, and waits only there.
+    let is_own = !client.is_peer() && !client.shared.is_detached;
+    if is_own && memory::is_used_up() && client.request.progress.is_none() {
+        if context.out.len() > SMALL_REPLY_BYTES {
+            return Err(Stop::Hold(Flow::Full));
+        }
+        // The reply enters the account once it is written, unless the socket takes it at once.
+        if may_reply_much(context, command, args)
+            && !context.client.request.account.expect_in_turn(0, since_ns())
+        {
+            return Ok(false);
+        }
+    }
+    let client = &*context.client;
     let queue = client.multi.as_ref().filter(|_| command.flags.has(flag::EXEC));
     let bytes = queue.map_or(args.extent(), |multi| multi.bytes);
-    // A request in slices would add a grant with each, until it waits for its own.
+    // A request in slices would book memory with each, until it waits for itself.
     if bytes <= SMALL_BYTES || client.request.progress.is_some() {
         return Ok(true);
     }
@@ -78,15 +104,33 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
     if client.multi.is_none() && stays_in_its_input(command, args) {
         cost -= bytes;
     }
-    if cost > memory::room_before(cost) || !state.fits_at_other_nodes(bytes) {
+    if !state.fits_at_other_nodes(bytes) {
         return Err(error::TAKES_TOO_MUCH.into());
     }
-    // The client's node holds the grant of a forwarded request.
-    if !client.is_peer() && !client.shared.is_detached {
-        let Some(grant) = Grant::in_turn(cost) else { return Ok(false) };
-        context.client.request.grant.join(grant);
+    if !is_own {
+        return if cost <= memory::room_before(cost) { Ok(true) } else { Err(error::TAKES_TOO_MUCH.into()) };
     }
-    Ok(true)
+    match context.client.request.account.book_in_turn(cost, since_ns()) {
+        Verdict::Admitted => Ok(true),
+        Verdict::Wait => Ok(false),
+        Verdict::Never => Err(error::TAKES_TOO_MUCH.into()),
+    }
+}
+
+/// Whether a request may get a large reply from this node's keys. The answers of other nodes are judged as they arrive.
+fn may_reply_much(context: &RequestContext, command: &Command, args: Args) -> bool {
+    let (keyspace, client) = (&context.state.keyspace, &*context.client);
+    let mut bytes = 0;
+    let is_much = |(command, args): (&Command, Args)| {
+        reply::visit_returned_keys(command, args, |key| {
+            bytes += match keyspace.try_enter(keyspace.partition_of(client.db, key)) {
+                Some(partition) => reply::estimate(command, args, &partition, client.db, key),
+                None => SMALL_BYTES,
+            };
+        });
+        bytes > SMALL_REPLY_BYTES || place::distributed::runs_script(command)
+    };
+    !client.is_queueing(command) && commands(client, command, args).any(is_much)
 }
 
 /// Checks a write of a script. One that `may_be_stopped` is refused as a request would be, any other only to save the node.

@@ -37,8 +37,12 @@ pub struct InFlight {
     pub(crate) len: Option<usize>,
     /// What is known of its first key, if it is of memcached.
     pub(crate) located: Option<Located>,
-    /// The memory for the large requests of the connection's turn, until they are answered.
-    pub(crate) grant: crate::memory::Grant,
+    /// The memory for the large requests of the connection's turn, and for their replies until these are sent.
+    pub(crate) account: crate::memory::Account,
+    /// The bytes of other nodes' long answers that are on their way to the client.
+    pub(crate) relayed_bytes: usize,
+    /// While a forwarded request is awaited, how many of its batch follow it.
+    pub(crate) later_requests: u32,
     /// When it has first and last found no memory.
     pub(crate) memory_wait_ns: Option<std::ops::Range<u64>>,
     /// Whether an import has been refused memory. It learns that at the end of its batch, so the rest must not wait as well.

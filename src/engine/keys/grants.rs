@@ -1,10 +1,10 @@
 //! Memory for commands that copy or combine values: a few bytes of request may ask for more than the process has.
 //!
-//! A command asks before it changes anything, and keeps the [`Grant`] until it returns.
+//! A command asks before it changes anything, and keeps the [`Account`] until it returns.
 
 use super::Keys;
 use crate::engine::error::{CmdError, NO_ROOM, TAKES_TOO_MUCH};
-use crate::memory::{self, Grant, SMALL_BYTES};
+use crate::memory::{self, Account, SMALL_BYTES};
 use crate::state::State;
 use crate::store::entry::{Entry, INLINE_MAX, ValueRef};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ impl<'s> Keys<'s> {
     }
 
     /// Memory to put the value of `key` under another key as well or, unless it `stays`, instead.
-    pub(crate) fn grant_for_moving(&self, key: &[u8], stays: bool) -> Result<Grant, CmdError> {
-        let Some(entry) = self.peek(key) else { return Ok(Grant::default()) };
+    pub(crate) fn grant_for_moving(&self, key: &[u8], stays: bool) -> Result<Account, CmdError> {
+        let Some(entry) = self.peek(key) else { return Ok(Account::default()) };
         let is_undoable = self.held.iter().any(|(_, partition)| partition.uncommitted.is_some());
         // Keys share a long string.
         let is_cloned = (stays || is_undoable) && matches!(entry.value(), ValueRef::Object(_));
@@ -43,7 +43,7 @@ impl<'s> Keys<'s> {
 
     /// Memory to change the string at `key` in place, and to extend it to `len` bytes if it is shorter.
     #[inline]
-    pub(crate) fn grant_for_editing(&self, key: &[u8], len: usize) -> Result<Grant, CmdError> {
+    pub(crate) fn grant_for_editing(&self, key: &[u8], len: usize) -> Result<Account, CmdError> {
         let bytes = match self.peek(key).map(Entry::value) {
             // A reply, a snapshot or another key keeps the old bytes. Their copy is copied again if it grows.
             Some(ValueRef::Shared(text)) if Arc::strong_count(text) > 1 => {
@@ -64,27 +64,27 @@ impl Grants<'_> {
 
     /// Memory for temporary data of so many `bytes`.
     #[inline]
-    pub(crate) fn for_work(self, bytes: usize) -> Result<Grant, CmdError> {
+    pub(crate) fn for_work(self, bytes: usize) -> Result<Account, CmdError> {
         self.for_change(bytes, 0)
     }
 
     /// Memory for a command that replicas run too, and that takes so many `bytes` at each.
     #[inline]
-    pub(crate) fn for_replayed_work(self, bytes: usize) -> Result<Grant, CmdError> {
+    pub(crate) fn for_replayed_work(self, bytes: usize) -> Result<Account, CmdError> {
         let fits_elsewhere = self.state.replays_at_other_nodes(bytes) || self.is_settled();
         if fits_elsewhere { self.for_work(bytes) } else { Err(TAKES_TOO_MUCH) }
     }
 
     /// Memory for a new value of so many `bytes`.
     #[inline]
-    pub(crate) fn for_value(self, bytes: usize) -> Result<Grant, CmdError> {
+    pub(crate) fn for_value(self, bytes: usize) -> Result<Account, CmdError> {
         self.for_change(bytes, bytes)
     }
 
     /// Memory for a command that allocates `bytes` itself, and gives a key a value of `stored` bytes.
-    fn for_change(self, bytes: usize, stored: usize) -> Result<Grant, CmdError> {
+    fn for_change(self, bytes: usize, stored: usize) -> Result<Account, CmdError> {
         if bytes.max(stored) <= SMALL_BYTES || self.is_settled() {
-            return Ok(Grant::default());
+            return Ok(Account::default());
         }
         let is_sent = self.sends_values && self.state.writes_effects();
         // The value is encoded before it becomes an effect.
@@ -94,6 +94,6 @@ impl Grants<'_> {
         } else {
             self.state.replays_at_other_nodes(bytes.min(stored))
         };
-        Grant::of(bytes + sent).filter(|_| fits_elsewhere).ok_or(TAKES_TOO_MUCH)
+        Account::of(bytes + sent).filter(|_| fits_elsewhere).ok_or(TAKES_TOO_MUCH)
     }
 }

@@ -16,7 +16,7 @@ use crate::engine::table::Row;
 use crate::engine::table::command::Command;
 use crate::engine::table::facts::Fact;
 use crate::engine::{Single, under_locks};
-use crate::memory::Grant;
+use crate::memory::Account;
 use crate::state::State;
 use crate::state::snapshots::DumpNotice;
 use crate::store::db::Dumping;
@@ -126,7 +126,7 @@ fn says_replace(options: Args) -> bool {
 }
 
 /// Memory for two more copies of so many `bytes`, if that leaves what the command itself will ask for.
-fn grant(state: &State, bytes: usize) -> Option<Grant> {
-    drop(Grant::of(bytes * (4 + state.copies_of_a_change()))?);
-    Grant::of(2 * bytes)
+fn grant(state: &State, bytes: usize) -> Option<Account> {
+    drop(Account::of(bytes * (4 + state.copies_of_a_change()))?);
+    Account::of(2 * bytes)
 }

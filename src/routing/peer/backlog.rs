@@ -104,7 +104,7 @@ impl Peer {
 }
 
 /// Whether a forwarded request is an attempt of one that waits if it finds nothing.
-pub(super) fn is_attempt(header: &RequestHeader, bytes: &[u8]) -> bool {
+fn is_attempt(header: &RequestHeader, bytes: &[u8]) -> bool {
     header.kind == Kind::Single
         && read_request(bytes).is_some_and(|request| blocking::asks_to_wait(request.as_args()))
 }

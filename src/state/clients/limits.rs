@@ -7,14 +7,27 @@
 use super::{ClientShared, Figures, client_flag};
 use crate::config::{ClientClass, id};
 use crate::ordered::ColdSort;
-use crate::state::State;
 use crate::state::stats::WorkerStats;
-use std::sync::atomic::AtomicUsize;
+use crate::state::{State, unix_ms};
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 
 /// Unsent replies up to this size, in bytes, are not subject to limits. A client can therefore still raise a
 /// limit that is lower than any reply.
 const FREE_BYTES: usize = 16 * 1024;
+
+/// How long a client may leave large replies unread while other requests wait for their memory.
+const STALLED_MS: i64 = 1000;
+/// How often the requests that wait look for such clients.
+const SEARCH_INTERVAL_MS: u64 = 100;
+
+/// What the requests share that wait for memory.
+#[derive(Default)]
+pub(crate) struct MemoryWaits {
+    /// How many there have been.
+    pub(crate) count: AtomicU64,
+    searched_ms: AtomicI64,
+}
 
 /// The class of output limits that applies to a connection.
 fn class_of(client: &ClientShared) -> ClientClass {
@@ -66,6 +79,33 @@ pub fn account(state: &State, stats: &WorkerStats, client: &ClientShared, bytes:
             close_largest(state, stats, |figures| &figures.memory);
         } else if crate::memory::is_crowded() {
             close_largest(state, stats, |figures| &figures.output);
+        }
+    }
+}
+
+/// Closes the clients that have stopped reading, for a request that waits for the memory of their replies.
+#[cold]
+pub(crate) fn close_stalled(state: &State, stats: &WorkerStats) {
+    let (searched_ms, now_ms) = (&state.clients.memory_waits.searched_ms, unix_ms());
+    let pause_ms = now_ms.abs_diff(searched_ms.load(Relaxed));
+    if pause_ms < SEARCH_INTERVAL_MS || !crate::memory::is_used_up() {
+        return;
+    }
+    searched_ms.store(now_ms, Relaxed);
+    // The node itself may have stood still, so its connections first get the time to send.
+    if pause_ms > 5 * SEARCH_INTERVAL_MS {
+        return;
+    }
+    for client in state.clients.all() {
+        let bytes = client.figures.held.load(Relaxed);
+        if bytes > 0 && now_ms - client.active_ms.load(Relaxed) > STALLED_MS {
+            stats.evicted_clients.add(1);
+            tracing::warn!(
+                "evicting client {} ({}): requests wait for memory, and it does not read {bytes} bytes of replies",
+                client.id,
+                client.addr
+            );
+            state.clients.kill(&client);
         }
     }
 }

@@ -19,7 +19,7 @@
 use super::notice::{Change, Item};
 use super::outbox::{Arrivals, Outbox};
 use crate::cluster::metadata::NodeId;
-use crate::memory::Grant;
+use crate::memory::Account;
 use crate::state::acl::User;
 use crate::state::acl::rules::Rules;
 use crate::state::acl::selector::Access;
@@ -444,7 +444,7 @@ impl Tracking {
 
     /// Records that `reader` has read `key`.
     pub fn remember(&self, partition: &mut Partition, key: &[u8], reader: Reader) {
-        let memory = Grant::of(partition.tracked_growth());
+        let memory = Account::of(partition.tracked_growth());
         if memory.is_none() {
             self.forget_all(partition);
         }

@@ -16,7 +16,7 @@ use crate::engine::run::ahead::moving::Move;
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::Usage;
 use crate::engine::table::uses::read_mode;
-use crate::memory::{self, Grant};
+use crate::memory::{self, Account};
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
@@ -173,7 +173,7 @@ impl Attempt {
         // Each participant has checked that its copies fit here, but by an older figure and without knowing of the
         // others.
         let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
-        let memory = Grant::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
+        let memory = Account::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
         let mut offers = Vec::new();
         let mut shelf = None;
         for Copied { keys: copy, .. } in

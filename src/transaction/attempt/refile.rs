@@ -59,6 +59,7 @@ pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Fa
         user,
         tracker: None,
         caches: false,
+        memory: Default::default(),
         changes: Default::default(),
     }));
     attempt.refiles = true;

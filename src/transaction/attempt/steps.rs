@@ -11,6 +11,7 @@ use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, Patience, Step, Stepped, Work};
 use crate::transaction::{ask, join_all};
+use futures_util::FutureExt;
 use smallvec::SmallVec;
 
 /// How long a step waits if a deadlock is unlikely, in ns.
@@ -102,7 +103,11 @@ impl Attempt {
         let is_first = !self.holds_anything() || self.is_plan_pending;
         let steps: SmallVec<[Step; 1]> =
             nodes.iter().map(|node| self.next_step(*node, patience, is_first, end)).collect();
-        let send = |(node, step): (&NodeId, Step)| ask(self.net(), *node, Ask::Step(step));
+        // Each answer counts as it arrives, as another node may be slow.
+        let this = &*self;
+        let send = |(node, step): (&NodeId, Step)| {
+            ask(this.net(), *node, Ask::Step(step)).map(move |answer| this.charge(answer, end))
+        };
         join_all(nodes.iter().zip(steps).map(send)).await
     }
 

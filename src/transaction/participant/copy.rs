@@ -2,7 +2,7 @@
 
 use crate::command::stream::read::{entries_read, part_read};
 use crate::engine::table;
-use crate::memory::Grant;
+use crate::memory::Account;
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
@@ -18,6 +18,9 @@ use crate::store::value::{Object, Stored};
 use crate::text::glob::Glob;
 use crate::transaction::Net;
 use shoal_protocol::resp::OwnedArgs;
+
+/// How many transactions may be reading the same keys.
+pub(super) const MANY_READERS: usize = 256;
 
 /// Estimates the bytes of the values that `step` would copy now.
 pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
@@ -48,15 +51,14 @@ pub(super) async fn has_outgrown(net: &Net, step: &Step, read_bytes: usize) -> b
 ///
 /// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if there is no memory for many
 /// readers at once, the step's locks on those keys become write locks.
-pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Option<Grant> {
+pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Option<Account> {
     /// A value is encoded, made an effect, put into a message and decoded. A change is also prepared.
     const COPIES: usize = 4;
-    const MANY_READERS: usize = 256;
     let mut written_bytes = 0;
     for work in &step.work {
         match work {
             Work::Apply(_, change) => written_bytes += change.effects.len(),
-            // At the coordinator, the request has a grant of its own.
+            // At the coordinator, the request has an account of its own.
             Work::Call(call) | Work::Defer(_, call) if step.id.node != state.cluster.me() => {
                 written_bytes += call.args.as_args().extent()
             }
@@ -64,7 +66,7 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Op
         }
     }
     if read_bytes + written_bytes <= crate::memory::SMALL_BYTES {
-        return Some(Grant::default());
+        return Some(Account::default());
     }
     let for_many = read_bytes.saturating_mul(MANY_READERS);
     let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room_for_work();
@@ -80,7 +82,7 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Op
         }
     }
     let grant =
-        Grant::of((read_bytes + written_bytes) * COPIES + written_bytes * state.copies_of_a_change())?;
+        Account::of((read_bytes + written_bytes) * COPIES + written_bytes * state.copies_of_a_change())?;
     // The coordinator needs a margin, as it gets the values of other nodes too.
     if state.fits_at_other_nodes(2 * read_bytes) { Some(grant) } else { None }
 }

@@ -5,12 +5,17 @@ use super::work::Runner;
 use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::tracking::Tracked;
+use crate::engine::{reply, table};
+use crate::memory::{self, Account};
+use crate::state::clients::limits;
 use crate::state::clients::pause::Paused;
+use crate::state::keyspace::Held;
 use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{Answer, Call, End, Step, Work};
+use crate::state::transaction::{Answer, Call, End, Step, TransactionId, Work};
 use crate::state::{State, unix_ms};
 use crate::transaction::Net;
+use crate::transaction::replies::reply_bytes;
 use crate::worker::Worker;
 use std::collections::BTreeMap;
 
@@ -33,6 +38,12 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     if stepped.has_failed || has_nothing_to_confirm {
         return Answer::Stepped(stepped);
     }
+    // The replies may have to wait for replicas. This node's own transactions have an account already.
+    let bytes = if step.id.node == state.cluster.me() { 0 } else { reply_bytes(&stepped.outputs) };
+    let Some(_replies) = Account::for_peer(bytes) else {
+        limits::close_stalled(state, net.worker().stats());
+        return Answer::Paused;
+    };
     let mut held = enter(net, step.held).await;
     let mut response = Response::new(net);
     response.waits = waits;
@@ -50,6 +61,7 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
             }
             Answer::Concluded(stepped)
         }
+        End::Vote(_) if !may_defer(state, step.id, &held, &deferred) => Answer::Paused,
         End::Vote(ballot) if ballot.is_ordered => {
             vote::propose(&mut response, &step, ballot, &mut held, deferred, stepped)
         }
@@ -58,6 +70,25 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     };
     drop(held);
     response.confirm(answer).await
+}
+
+/// Whether there is memory for the replies of many transactions with these `deferred` commands. They run after the commit, when
+/// they can neither wait nor be repeated.
+fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred) -> bool {
+    let mut bytes = 0;
+    for (number, partition) in held.iter() {
+        for call in deferred.get(number).into_iter().flatten() {
+            let args = call.args.as_args();
+            let Ok(row) = table::find(args) else { continue };
+            reply::visit_returned_keys(row.command, args, |key| {
+                bytes += reply::estimate(row.command, args, partition, call.db, key);
+            });
+        }
+    }
+    let for_many = bytes.saturating_mul(copy::MANY_READERS);
+    let fits_there =
+        || state.cluster.loads.room_of(id.node, state.cluster.now_ns()).is_none_or(|room| for_many <= room);
+    bytes <= memory::SMALL_REPLY_BYTES || (memory::has_room(for_many) && fits_there())
 }
 
 /// Takes the locks of `step` and does its work, except for the deferred commands. Memory has been reserved to copy
@@ -191,5 +222,5 @@ fn is_out_of_memory(worker: &Worker, step: &Step) -> bool {
 fn is_full(worker: &Worker, db: usize) -> bool {
     let exceeds_maxmemory = evict::is_over_for(&worker.state, db)
         && evict::make_room_for(&worker.state, worker.stats(), unix_ms(), db, true) == Room::None;
-    exceeds_maxmemory || crate::memory::is_short()
+    exceeds_maxmemory || memory::is_short()
 }

@@ -1,0 +1,170 @@
+//! The memory budget of requests: each has an [`Account`], and the node keeps their sum.
+//!
+//! An account *books* memory that it is about to allocate, so that nobody else counts on it. It *holds* its replies, those that
+//! it has and those that it expects. The budget is *used up* once the accounts have a quarter as much as is free. Large requests
+//! then wait (`line.rs`), and the other three quarters let those finish that have begun.
+//!
+//! Waits cannot form a cycle. A request waits only at its client's node, with no locks. To book, it waits with an empty account.
+//! To hold, it waits while it holds nothing, and only for what others hold.
+//!
+//! Invariant: an account of few bytes is empty, so that small requests write to nothing that workers share.
+
+use super::line::{Line, Verdict};
+use super::reserve::{USED_UP, note_pressure};
+use super::{ALWAYS_ALLOWED, SMALL_BYTES, bytes_aside, room_before, room_for_work};
+use crate::process::uptime_ns;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Replies up to this length are in no account, and never wait.
+pub(crate) const SMALL_REPLY_BYTES: usize = 64 << 10;
+/// The budget is one part in this many of the free memory.
+const BUDGET_DIVISOR: usize = 4;
+
+/// The sums of all accounts.
+static BOOKED: AtomicUsize = AtomicUsize::new(0);
+static HELD: AtomicUsize = AtomicUsize::new(0);
+/// The requests that wait to book, and those that wait to hold.
+static TO_BOOK: Line = Line::new();
+static TO_HOLD: Line = Line::new();
+
+/// The memory of a request or of other work, which counts until this is dropped.
+#[derive(Default)]
+#[must_use = "the memory counts only while the account lives"]
+pub(crate) struct Account {
+    booked: usize,
+    held: usize,
+}
+
+impl Account {
+    /// An account with `bytes` booked, if they are free. For work that has begun, and cannot wait.
+    #[inline]
+    pub(crate) fn of(bytes: usize) -> Option<Account> {
+        let mut account = Account::default();
+        (bytes <= SMALL_BYTES || account.book(bytes, room_before(bytes))).then_some(account)
+    }
+
+    /// The same for work that may be left out, and is once the budget is used up.
+    pub(crate) fn within_budget(bytes: usize) -> Option<Account> {
+        let mut account = Account::default();
+        account.book_within_budget(bytes).then_some(account)
+    }
+
+    /// An account that holds `bytes` of replies for another node; `None` if that node should ask again. Its request has been
+    /// admitted there, so it may exceed this node's budget. Otherwise two busy nodes would refuse each other for ever.
+    pub(crate) fn for_peer(bytes: usize) -> Option<Account> {
+        let mut account = Account::default();
+        if bytes > SMALL_REPLY_BYTES && HELD.load(Relaxed) > BUDGET_DIVISOR * budget() {
+            return None;
+        }
+        account.hold(bytes);
+        Some(account)
+    }
+
+    /// Books `bytes` for a new request, which has first asked at `since_ns`.
+    pub(crate) fn book_in_turn(&mut self, bytes: usize, since_ns: u64) -> Verdict {
+        let room = room_before(bytes);
+        if bytes > room.saturating_add(HELD.load(Relaxed)) {
+            return Verdict::Never;
+        }
+        let book = |is_stuck| if is_stuck { self.book(bytes, room) } else { self.book_within_budget(bytes) };
+        TO_BOOK.ask(since_ns, uptime_ns(), book)
+    }
+
+    /// Holds the memory for replies of about `bytes`; false if the request, which has first asked at `since_ns`, has to wait.
+    /// Whether the replies fit at all shows when they are written.
+    pub(crate) fn expect_in_turn(&mut self, bytes: usize, since_ns: u64) -> bool {
+        let may_begin = |is_stuck| is_stuck || HELD.load(Relaxed) <= budget();
+        let is_admitted = self.held > 0 || TO_HOLD.ask(since_ns, uptime_ns(), may_begin) == Verdict::Admitted;
+        if is_admitted {
+            self.expect(bytes);
+        }
+        is_admitted
+    }
+
+    /// The same for a request that is running, and whose replies grow. If this fails, it has to give them up.
+    pub(crate) fn try_expect(&mut self, bytes: usize) -> bool {
+        let is_covered = self.held >= cost_of_replies(bytes).min(budget());
+        let may_grow = is_covered || HELD.load(Relaxed).saturating_sub(self.held) <= budget();
+        may_grow && self.expect_in_turn(bytes, uptime_ns())
+    }
+
+    /// Holds the memory for replies of about `bytes`, whatever others have.
+    pub(crate) fn expect(&mut self, bytes: usize) {
+        // An estimate may be far too high. A little more than the budget is enough to run alone.
+        self.hold(cost_of_replies(bytes).min(budget() / 4 * 5).max(self.held));
+    }
+
+    /// Sets the bytes that it holds.
+    #[inline]
+    pub(crate) fn hold(&mut self, bytes: usize) {
+        let bytes = if bytes > SMALL_REPLY_BYTES { bytes } else { 0 };
+        if bytes != self.held {
+            HELD.fetch_add(bytes.wrapping_sub(self.held), Relaxed);
+            self.held = bytes;
+            review();
+        }
+    }
+
+    pub(crate) fn held(&self) -> usize {
+        self.held
+    }
+
+    /// Gives back all but the bytes of `unsent` replies.
+    #[inline]
+    pub(crate) fn settle(&mut self, unsent: usize) {
+        if self.booked != 0 {
+            BOOKED.fetch_sub(std::mem::take(&mut self.booked), Relaxed);
+        }
+        self.hold(unsent);
+    }
+
+    fn book_within_budget(&mut self, bytes: usize) -> bool {
+        let left = budget().checked_sub(HELD.load(Relaxed));
+        left.is_some_and(|left| self.book(bytes, room_for_work().min(bytes.saturating_add(left))))
+    }
+
+    /// Books `bytes`, unless all bookings would then exceed `most`.
+    fn book(&mut self, bytes: usize, most: usize) -> bool {
+        let with_these = |booked: usize| booked.checked_add(bytes).filter(|all| *all <= most);
+        let is_booked = BOOKED.fetch_update(Relaxed, Relaxed, with_these).is_ok();
+        if is_booked {
+            self.booked += bytes;
+        }
+        is_booked
+    }
+}
+
+impl Drop for Account {
+    #[inline]
+    fn drop(&mut self) {
+        self.settle(0);
+    }
+}
+
+/// Replies arrive in pieces, which are then joined.
+fn cost_of_replies(bytes: usize) -> usize {
+    bytes.saturating_mul(2)
+}
+
+fn budget() -> usize {
+    (room_for_work() / BUDGET_DIVISOR).max(ALWAYS_ALLOWED / 2)
+}
+
+/// Notes whether replies have used up the budget, which also changes with the free memory.
+#[inline(never)]
+pub(super) fn review() {
+    note_pressure(USED_UP, HELD.load(Relaxed) > budget());
+}
+
+/// Whether a link's queue of so many `unsent` bytes must shrink before more is added. No account covers it, but it drains
+/// whatever the requests of either node wait for.
+pub(crate) fn is_backed_up(unsent: usize) -> bool {
+    // Values that are sent from where they are stored take no memory.
+    unsent > SMALL_BYTES && unsent.min(bytes_aside()) > budget() / 2
+}
+
+/// The bytes in all accounts.
+pub(crate) fn bytes_in_accounts() -> usize {
+    BOOKED.load(Relaxed) + HELD.load(Relaxed)
+}

@@ -1,0 +1,99 @@
+//! Keeps the results that a coordinator collects in the account of its request (`memory/account.rs`).
+//!
+//! Their size shows only when they arrive, and by then the attempt has locks, so it must not wait. If the budget is used up, it drops
+//! them and aborts. The request then waits for as much memory as it has learned that it needs.
+
+use super::{Attempt, Origin, Way};
+use crate::engine::client::Client;
+use crate::memory::{Account, SMALL_REPLY_BYTES};
+use crate::process::uptime_ns;
+use crate::state::transaction::{Answer, End, Output};
+use crate::transaction::replies::repeatable_results;
+
+/// The memory of a request, through all its attempts.
+#[derive(Default)]
+pub(in crate::transaction) struct Memory {
+    account: Account,
+    /// The bytes of the results of the present attempt.
+    received: usize,
+    /// How many requests of its pipeline follow. Their replies leave with its own, and are taken to be as long.
+    later_requests: usize,
+    /// Whether its connection holds memory already, which others may be waiting for.
+    must_go_on: bool,
+    /// Whether the present attempt has dropped results.
+    has_dropped: bool,
+    /// When the request first had to wait.
+    since_ns: Option<u64>,
+}
+
+impl Memory {
+    pub(in crate::transaction) fn of(connection: &Client) -> Memory {
+        let request = &connection.request;
+        Memory {
+            later_requests: request.later_requests as usize,
+            must_go_on: request.account.held() > 0,
+            ..Memory::default()
+        }
+    }
+
+    /// Counts `bytes` of results; false if they have to be dropped.
+    fn receive(&mut self, bytes: usize) -> bool {
+        self.received += bytes;
+        if bytes == 0 || self.received <= SMALL_REPLY_BYTES {
+            return true;
+        }
+        if self.must_go_on {
+            self.account.expect(self.received);
+        } else if !self.has_dropped {
+            self.has_dropped = !self.account.try_expect(self.expected());
+        }
+        !self.has_dropped
+    }
+
+    fn expected(&self) -> usize {
+        self.received.saturating_mul(1 + self.later_requests)
+    }
+
+    /// Leaves the memory to the `connection`, which keeps the reply until it is sent.
+    pub(in crate::transaction) fn hand_over(&mut self, connection: &mut Client) {
+        let account = &mut connection.request.account;
+        account.hold(account.held().max(self.account.held()));
+        self.account.hold(0);
+    }
+}
+
+impl Origin {
+    /// Forgets the results of an aborted attempt. If it has dropped some, waits for memory for the next, and returns true.
+    pub(in crate::transaction) async fn renew_memory(&self, is_gone: impl Fn() -> bool) -> bool {
+        let mut memory = self.memory.take();
+        let has_dropped = std::mem::take(&mut memory.has_dropped);
+        if has_dropped {
+            // The attempt may have seen only a part of its results.
+            let bytes = memory.expected().saturating_mul(2);
+            let since_ns = *memory.since_ns.get_or_insert_with(uptime_ns);
+            memory.account.hold(0);
+            let is_over = || is_gone() || memory.account.expect_in_turn(bytes, since_ns);
+            Box::pin(self.net.worker().await_memory(is_over)).await;
+        }
+        memory.received = 0;
+        self.memory.replace(memory);
+        has_dropped
+    }
+}
+
+impl Attempt {
+    /// Counts the results in the `answer` to a step with this `end`, or replaces it by one that aborts the attempt.
+    pub(super) fn charge(&self, answer: Answer, end: End) -> Answer {
+        let bytes_of = |output: &Output| match output {
+            Output::Reply { bytes, .. } => bytes.len(),
+            Output::Copies(copies) | Output::Outlined(copies, _) => copies.effects.len(),
+            _ => 0,
+        };
+        // Requests wait for a refiling, and for a transaction that has its turn.
+        if self.refiles || self.way != Way::Locking {
+            return answer;
+        }
+        let bytes = repeatable_results(&answer, end).iter().map(bytes_of).sum();
+        if self.origin.memory.borrow_mut().receive(bytes) { answer } else { Answer::Paused }
+    }
+}
