@@ -17,7 +17,7 @@ mod reserve;
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
-pub(crate) use account::{Account, SMALL_REPLY_BYTES, bytes_in_accounts, is_backed_up};
+pub(crate) use account::{Account, SMALL_REPLY_BYTES, bytes_in_accounts, is_backed_up, is_beyond_budget};
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
 pub use limit::has_room;

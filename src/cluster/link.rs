@@ -482,7 +482,7 @@ impl Link {
                     continue;
                 };
                 frame = whole;
-            } else if crate::memory::is_short() && frame.kind == frame::REPLY {
+            } else if frame.kind == frame::REPLY && pending::may_be_vetoed(frame.payload.len()) {
                 if !shared.admits(frame.id, frame.payload.len()) {
                     continue;
                 }

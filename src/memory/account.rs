@@ -164,6 +164,13 @@ pub(crate) fn is_backed_up(unsent: usize) -> bool {
     unsent > SMALL_BYTES && unsent.min(bytes_aside()) > budget() / 2
 }
 
+/// Whether an answer of `bytes` has to wait, for a request that is not admitted yet. Answers that wait in links for those of a slow
+/// node are in no account, so this also looks at all buffers.
+pub(crate) fn is_beyond_budget(bytes: usize) -> bool {
+    let buffers = bytes_aside();
+    (bytes > SMALL_REPLY_BYTES && super::is_used_up()) || (buffers > ALWAYS_ALLOWED && buffers > budget())
+}
+
 /// The bytes in all accounts.
 pub(crate) fn bytes_in_accounts() -> usize {
     BOOKED.load(Relaxed) + HELD.load(Relaxed)

@@ -118,7 +118,7 @@ impl Flight {
             let Some(answer) = try_read(worker, client, request, part) else { return LocalParts::Failed };
             // Larger answers are left to the general path, which checks the memory after each request.
             bytes += answer.bytes.len();
-            if bytes > ALWAYS_ALLOWED {
+            if bytes > ALWAYS_ALLOWED || super::size::must_wait(bytes) {
                 return LocalParts::Failed;
             }
             reads.waits.append(answer.conditions.waits);

@@ -130,7 +130,7 @@ fn ask_all(
             let sent = match *link {
                 Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
                     let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                    let veto = if count > 1 { size::veto_in_batch(part) } else { size::veto(part) };
+                    let veto = size::first_veto(part);
                     send(worker, sender, request, part, run, known.is_some(), veto).ok()
                 }
                 _ => None,

@@ -1,16 +1,22 @@
-//! Keeps the answers of other nodes within the memory that a request may take. Each node limits its own answer, but
-//! many answers add up.
+//! Keeps the answers of other nodes within the memory budget (`memory/account.rs`).
+//!
+//! The size of an answer shows only when it arrives, and a link cannot wait. So an answer beyond the budget is dropped as if it were
+//! lost. Its request waits for memory and is retried: a read runs again, and a write gets its answer from its record.
 
-use crate::cluster::link::{CallError, Veto};
+use super::PendingRequest;
+use crate::cluster::link::{CallError, LinkError, Veto};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::table::command::Merge;
 use crate::memory;
+use crate::process::uptime_ns;
 use crate::transport::data::NO_ROOM;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Instant;
 
 /// Answers up to this length are always kept: they may tell the outcome of a change.
 const MAX_SHORT_BYTES: usize = 4096;
@@ -25,21 +31,63 @@ fn is_memcached(request: &Forwarded) -> bool {
     request.parts.first().is_some_and(|part| part.form == Form::Memcached)
 }
 
-/// The check that drops the answer to a read if this node has no memory for it. While one node is slow, the answers of the
-/// others pile up for all clients, although each is within its request's limit.
+/// The check on the answer to a part that is sent for the first time.
 #[inline]
-pub(super) fn veto(part: &Part) -> Option<Veto> {
-    // A question to a node, as for a script's source, is not a client's read.
-    let is_read = part.is_repeatable && !matches!(part.target, Target::Node(_));
-    // Only half of the room counts, as the answer is copied once more.
-    is_read.then_some(|bytes| refuse_beyond(bytes, || memory::room_before(bytes) / 2))
+pub(super) fn first_veto(part: &Part) -> Option<Veto> {
+    match part.target {
+        Target::Partition(_) if part.is_repeatable => {
+            Some(|bytes| put_off(bytes).or_else(|| refuse_read(bytes)))
+        }
+        Target::Partition(_) if part.is_recorded => Some(put_off),
+        _ => veto(part),
+    }
 }
 
-/// [`veto`] for a part whose answer will wait for those of others. The answer to a write may have the only copy of a popped
-/// element, so it is dropped only if the node would otherwise run out of memory.
+/// The check that fails a request if this node has no memory at all for its answer.
 #[inline]
-pub(super) fn veto_in_batch(part: &Part) -> Option<Veto> {
-    if part.is_repeatable { veto(part) } else { Some(|bytes| refuse_beyond(bytes, memory::room_for_replay)) }
+pub(super) fn veto(part: &Part) -> Option<Veto> {
+    match part.target {
+        // A write cannot be repeated, so its answer may use most of the reserve.
+        _ if !part.is_repeatable => Some(|bytes| refuse_beyond(bytes, memory::room_for_replay)),
+        // A question to a node, as for a script's source, is not a client's read.
+        Target::Node(_) => None,
+        _ => Some(refuse_read),
+    }
+}
+
+/// Whether an answer of so many `bytes` is dropped for now, unless its request has been admitted.
+pub(super) fn must_wait(bytes: usize) -> bool {
+    bytes > MAX_SHORT_BYTES && memory::is_beyond_budget(bytes)
+}
+
+fn put_off(bytes: usize) -> Option<CallError> {
+    must_wait(bytes).then(|| CallError::Unknown(Arc::new(LinkError::Dropped(bytes))))
+}
+
+/// The length of the answer, if this `error` stands for one that has to wait.
+pub(super) fn dropped_bytes(error: &CallError) -> Option<usize> {
+    let CallError::Unknown(why) = error else { return None };
+    if let LinkError::Dropped(bytes) = **why { Some(bytes) } else { None }
+}
+
+impl PendingRequest<'_> {
+    /// Waits until there is memory for an answer of `bytes`, and for the rest of its batch. If each part waited by itself, half-answered
+    /// batches would fill the memory.
+    pub(super) async fn await_memory(&mut self, bytes: usize) {
+        let (request, shared) = (&mut self.client.request, &self.client.shared);
+        let bytes =
+            bytes.saturating_mul(self.request.parts.len().max(1) * (1 + request.later_requests as usize));
+        let (began, since_ns) = (Instant::now(), uptime_ns());
+        self.worker
+            .await_memory(|| shared.has_given_up() || request.account.expect_in_turn(bytes, since_ns))
+            .await;
+        self.until += began.elapsed();
+    }
+}
+
+fn refuse_read(bytes: usize) -> Option<CallError> {
+    // Only half of the room counts, as the answer is copied once more.
+    refuse_beyond(bytes, || memory::room_before(bytes) / 2)
 }
 
 fn refuse_beyond(bytes: usize, room: impl FnOnce() -> usize) -> Option<CallError> {

@@ -81,6 +81,8 @@ pub enum LinkError {
     Silent,
     /// The link goes on, but the peer cannot tell the outcome of this request.
     Lost,
+    /// The link goes on, but this side has dropped an answer of so many bytes, for lack of memory.
+    Dropped(usize),
     /// The peer sent a frame that is too large.
     TooLarge(TooLarge),
     /// This side closed the link.
@@ -135,6 +137,7 @@ impl std::fmt::Display for LinkError {
             LinkError::RelayEnded => f.write_str("the connection through another node has ended"),
             LinkError::NotResumed => f.write_str("too much was lost with the last connection"),
             LinkError::Silent => f.write_str("the peer has been silent for too long"),
+            LinkError::Dropped(bytes) => write!(f, "no memory for an answer of {bytes} bytes"),
             LinkError::Lost => f.write_str("the peer cannot tell"),
             LinkError::TooLarge(what) => what.fmt(f),
             LinkError::Closed => f.write_str("the link was closed"),

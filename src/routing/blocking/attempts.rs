@@ -107,6 +107,7 @@ impl Attempts<'_, '_> {
                 // The client never sees these empty answers, so a later failover must not make its reply UNKNOWN.
                 if answers.iter().all(|answer| Vain::is(answer)) {
                     client.conditions.lease = lease;
+                    client.request.account.settle(0);
                     client.report.is_counted = false;
                     return answers;
                 }

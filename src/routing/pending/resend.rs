@@ -137,8 +137,7 @@ impl Resender {
             if run.attempt.before == 0 {
                 run.version = map.version;
             }
-            match send(worker, sender, slot.request, slot.part, run, follows, size::veto_in_batch(slot.part))
-            {
+            match send(worker, sender, slot.request, slot.part, run, follows, size::veto(slot.part)) {
                 Ok(sent) => *asked = Some(sent),
                 Err(_) => *link = None,
             }

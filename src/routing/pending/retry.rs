@@ -65,6 +65,9 @@ impl PendingRequest<'_> {
         let cluster = &worker.state.cluster;
         let mut is_retry = false;
         let mut has_not_run = false;
+        // Whether an answer of this node may be dropped, so that the part waits for memory and runs again.
+        let mut may_wait =
+            part.is_repeatable && run.attempt.request == 0 && matches!(part.target, Target::Partition(_));
         let mut pause = FIRST_RETRY_DELAY;
         loop {
             if is_retry && self.client.shared.has_withdrawn() && part.is_attempt() {
@@ -103,6 +106,19 @@ impl PendingRequest<'_> {
                             Vec::new()
                         };
                         match Box::pin(run_here(worker, self.client, self.request, part, run)).await {
+                            Ok(answer) if !part.is_repeatable => return answer,
+                            Ok(answer)
+                                if may_wait
+                                    && size::must_wait(answer.len())
+                                    && self.client.request.account.held() == 0
+                                    && !part.is_attempt() =>
+                            {
+                                let bytes = answer.len();
+                                drop(answer);
+                                Box::pin(self.await_memory(bytes)).await;
+                                may_wait = false;
+                                continue;
+                            }
                             Ok(answer) => match size::veto(part).and_then(|veto| veto(answer.len())) {
                                 Some(error) => Err(error),
                                 None => return answer,
@@ -122,6 +138,9 @@ impl PendingRequest<'_> {
                 // Make EXEC abort: the reads after this WATCH may have been answered, and the key may change before it is
                 // retried.
                 self.client.watching.changed.store(true, Ordering::Relaxed);
+            }
+            if let Some(bytes) = size::dropped_bytes(&error) {
+                Box::pin(self.await_memory(bytes)).await;
             }
             let refusal = Refusal::of(&error);
             if refusal == Some(Refusal::Strays)

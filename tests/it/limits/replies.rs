@@ -37,6 +37,8 @@ fn pile_up(requests: &str) {
         assert!(!patiently(&mut quick.connect(), &format!("SETRANGE {large} {bytes} x")).is_error());
         let mut readers = Vec::from_iter((0..count).map(|_| small.connect()));
         let last = [(); 4].map(|()| small.connect());
+        let waits = || figure(&mut small.connect(), "request_memory_waits");
+        let waits_before = waits();
         signal(slow, "STOP");
         for reader in &mut readers {
             reader.send_raw(requests.as_bytes()).unwrap();
@@ -47,18 +49,19 @@ fn pile_up(requests: &str) {
             let _ = client.recv_within(LONG);
         }
         signal(slow, "CONT");
-        let mut refused = 0;
+        let mut served = 0;
         // A full node may also close those with unread replies.
         for reply in readers.into_iter().filter_map(last_reply) {
             let reply = reply.expect("a reply");
             if reply.is_error() {
                 assert_out_of_memory(&reply, &requests);
-                refused += 1;
             } else {
                 assert_eq!(text(reply.items().last().unwrap_or(&reply)).len(), bytes + 1);
+                served += 1;
             }
         }
-        assert!(refused > 0, "the answers of {bytes} bytes have not filled the node");
+        assert!(served > 0, "no answer of {bytes} bytes has arrived");
+        assert!(waits() > waits_before, "the answers of {bytes} bytes have not filled the node");
         eventually("it reads again", || {
             text(&patiently(&mut small.connect(), &format!("GET {large}"))).len() > bytes
         });
