@@ -22,8 +22,8 @@ pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
 pub use limit::has_room;
 pub(crate) use limit::{
-    ALWAYS_ALLOWED, Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies,
-    system_limit,
+    ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, may_copy, refresh_allowed, request_limit,
+    reserve_replies, system_limit,
 };
 pub(crate) use line::Verdict;
 pub(crate) use pledge::Pledge;

@@ -75,6 +75,8 @@ pub(crate) struct Delivery<'s> {
     /// The client's node; 0 for this one.
     node: NodeId,
     is_copied: bool,
+    /// The bytes of this node's earlier answers that the client's node keeps until it has this one.
+    ahead: usize,
     /// Whether the command has already run elsewhere, so that nobody wants the reply.
     is_settled: bool,
 }
@@ -86,6 +88,7 @@ impl<'s> Delivery<'s> {
             state: cx.state,
             node: cx.client.author.node,
             is_copied: is_copied(cx),
+            ahead: cx.client.request.relayed_bytes,
             is_settled: cx.keys.grants().is_settled() || cx.keys.is_importing(),
         }
     }
@@ -99,10 +102,10 @@ impl<'s> Delivery<'s> {
     pub(crate) fn check_behind(self, written: usize, bytes: usize) -> Result<(), CmdError> {
         let all = written + bytes;
         // This is stricter than the checks on the reply itself, as callers estimate.
-        let arrives = bytes <= memory::SMALL_BYTES
-            || (all <= memory::request_limit(0) / 2
-                && memory::has_room(2 * all)
-                && self.fits_at_its_node(all));
+        let is_never_cut = all <= memory::ALWAYS_ALLOWED && !memory::cuts_reply(all, all);
+        let is_small = bytes <= memory::SMALL_BYTES && is_never_cut;
+        let fits_here = is_small || (all <= memory::request_limit(0) / 2 && memory::has_room(2 * all));
+        let arrives = fits_here && self.fits_at_its_node(all);
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 
@@ -116,9 +119,17 @@ impl<'s> Delivery<'s> {
 
     /// Whether the client's node could receive and pass on so many `bytes`, as far as it has told.
     fn fits_at_its_node(self, bytes: usize) -> bool {
+        if self.node == 0 || bytes < Output::SHARE_MIN {
+            return true;
+        }
         let cluster = &self.state.cluster;
-        bytes <= memory::ALWAYS_ALLOWED
-            || cluster.loads.room_of(self.node, cluster.now_ns()).is_none_or(|room| bytes <= room / 2)
+        // Each node may have answered as much of the pipeline.
+        let nodes = if self.ahead > 0 { cluster.local_map().serving_nodes().count() } else { 0 };
+        let all = bytes + nodes * self.ahead;
+        let fits = all <= memory::ALWAYS_ALLOWED
+            || cluster.loads.room_of(self.node, cluster.now_ns()).is_none_or(|room| all <= room / 2);
+        // If that node's budget is used up, it drops the answer, and asks for its record later.
+        fits && self.state.has_room_for_record(bytes)
     }
 }
 

@@ -86,13 +86,19 @@ pub fn has_room(bytes: usize) -> bool {
     bytes <= SMALL_BYTES || bytes <= room_for_work().min(spare(0) / 4 * 3)
 }
 
+/// Whether replies of which so much is `written` may not grow to the `needed` bytes, although these are [`ALWAYS_ALLOWED`].
+#[inline]
+pub(crate) fn cuts_reply(written: usize, needed: usize) -> bool {
+    // That may be most of the reserve of a small node. A single element always fits, as a pop has removed it.
+    written > 4 * SMALL_BYTES && is_short() && 2 * needed > room_for_replay()
+}
+
 /// Makes room for `more` bytes in a buffer of replies. If it `may_refuse`, returns false instead of exceeding the
 /// [`request_limit`].
 pub(crate) fn reserve_replies(buffer: &mut Vec<u8>, more: usize, may_refuse: bool) -> bool {
     let needed = buffer.len().saturating_add(more);
     if needed <= ALWAYS_ALLOWED {
-        // That may be most of the reserve of a small node. A single element always fits, as a pop has removed it.
-        if may_refuse && buffer.len() > 4 * SMALL_BYTES && is_short() && 2 * needed > room_for_replay() {
+        if may_refuse && cuts_reply(buffer.len(), needed) {
             return false;
         }
         aside(|| buffer.reserve(more));

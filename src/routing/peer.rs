@@ -9,6 +9,7 @@ pub(crate) mod bundled;
 mod fetching;
 pub(super) mod held;
 pub(crate) mod large;
+mod relayed;
 
 use super::dedup::{Forgotten, recall};
 use super::header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
@@ -36,6 +37,7 @@ use crate::worker::run_memcache;
 use crate::worker::tasks::spawn_local;
 use backlog::Backlog;
 use held::Held;
+use relayed::Relayed;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -105,6 +107,7 @@ pub(crate) struct Peer {
     out: Output,
     parser: RequestParser,
     held: Held,
+    relayed: Relayed,
     /// Requests that could not run yet.
     backlog: Backlog,
     /// How far those of them have come that run in slices, by the number of their frame.
@@ -146,6 +149,7 @@ impl Peer {
             out: Output::default(),
             parser: RequestParser::new(),
             held: Held::default(),
+            relayed: Relayed::default(),
             backlog: Backlog::default(),
             progress: HashMap::new(),
             fetches: HashMap::new(),
@@ -255,6 +259,7 @@ impl Peer {
             refused.answer(sender, id, &self.client.report);
             return Tried::Done;
         }
+        self.client.request.relayed_bytes = self.relayed.begin(header.client, header.flags & FOLLOWS != 0);
         self.client.report.may_be_brief = true;
         self.out.proto = header.proto;
         let begins = !std::mem::replace(&mut self.is_begun, true);
@@ -297,6 +302,7 @@ impl Peer {
             self.answered.push(id);
         }
         self.answered_bytes += self.out.len();
+        self.relayed.add(self.out.len());
         self.is_strained |= self.out.len() >= Output::SHARE_MIN;
         self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
         if self.client.bars_followers() {

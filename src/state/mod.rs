@@ -262,6 +262,11 @@ impl State {
         replicas + buffers.into_iter().filter(|is_used| *is_used).count()
     }
 
+    /// Whether an answer of `bytes` can be recorded for retries. It is joined and kept, and travels like a change.
+    pub(crate) fn has_room_for_record(&self, bytes: usize) -> bool {
+        crate::memory::has_room(bytes * (3 + self.copies_of_a_change()))
+    }
+
     /// The memory for decoding a value that is to be stored.
     pub(crate) fn room_for_payload(&self) -> Room {
         // The value is encoded again as an effect, which is copied to the log and to each replica.

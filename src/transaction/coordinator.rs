@@ -550,7 +550,10 @@ impl<'a> Coordinator<'a> {
                 }
                 Done::Ran { pending, is_error_counted } => {
                     let Reply { mut bytes, nanos: command_nanos } = attempt.reply(pending);
-                    if request.kind == RequestKind::Transaction {
+                    if row.command.may_change() {
+                        // It was known to fit before the commit, and may have the only copy of popped elements.
+                        held_replies.keep(&bytes);
+                    } else if request.kind == RequestKind::Transaction {
                         held_replies.add(row.command, &mut bytes);
                     }
                     self.with_site(|context| {

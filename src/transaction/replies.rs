@@ -66,9 +66,12 @@ impl HeldReplies {
         let total = self.bytes + reply.len();
         let is_small = reply.len() <= MAX_SHORT_BYTES || total <= memory::ALWAYS_ALLOWED;
         // A read can be repeated, but the reply of a pop is the only copy of its elements, so writes get more room.
-        let fits_as_write = || command.may_change() && memory::has_room(2 * total);
+        let room = if is_small { None } else { room() };
+        let fits_as_write = || {
+            command.may_change() && memory::has_room(2 * total) && room.is_none_or(|room| total <= room / 2)
+        };
         let fits_at_both_nodes =
-            || memory::may_copy(total) && room().is_none_or(|room| total <= room / ROOM_DIVISOR);
+            || memory::may_copy(total) && room.is_none_or(|room| total <= room / ROOM_DIVISOR);
         if is_small || fits_as_write() || fits_at_both_nodes() {
             self.bytes = total;
             return true;

@@ -6,7 +6,6 @@ use crate::engine::replay;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Databases};
 use crate::engine::table::facts::Fact;
-use crate::memory;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::completions::Attempt;
@@ -222,9 +221,8 @@ impl<'a> Keys<'a> {
     pub fn record(&mut self, attempt: Attempt, out: &Output) -> bool {
         let (cover, mut is_recorded) = (self.rare.as_ref().and_then(|rare| rare.cover), true);
         let is_one = self.held.len() == 1;
-        // An answer is joined and kept, and travels like a change. Without its record, a retry gets UNKNOWN.
-        let fits = out.len() < Output::SHARE_MIN
-            || memory::has_room(out.len() * (3 + self.state.copies_of_a_change()));
+        // Without its record, a retry gets UNKNOWN.
+        let fits = out.len() < Output::SHARE_MIN || self.state.has_room_for_record(out.len());
         if out.len() > Output::SHARE_MIN
             && fits
             && is_one

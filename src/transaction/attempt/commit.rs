@@ -126,6 +126,11 @@ impl Attempt {
         let mut silent = Vec::new();
         self.phase = Phase::Closed;
         while !nodes.is_empty() {
+            // Large replies arrive before their node votes, so this is the last moment to undo a pop.
+            if !self.can_deliver() {
+                self.phase = Phase::Failed;
+                return Err(Abort::RepliesTooLarge);
+            }
             let answers = self.send_steps(&nodes, End::Vote(ballot)).await;
             let mut result = Ok(());
             for (node, answer) in std::mem::take(&mut nodes).into_iter().zip(answers) {

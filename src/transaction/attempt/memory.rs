@@ -5,10 +5,11 @@
 
 use super::{Attempt, Origin, Way};
 use crate::engine::client::Client;
-use crate::memory::{Account, SMALL_REPLY_BYTES};
+use crate::memory::{ALWAYS_ALLOWED, Account, SMALL_REPLY_BYTES, has_room};
 use crate::process::uptime_ns;
 use crate::state::transaction::{Answer, End, Output};
-use crate::transaction::replies::repeatable_results;
+use crate::transaction::replies::{repeatable_results, reply_bytes};
+use shoal_protocol::resp;
 
 /// The memory of a request, through all its attempts.
 #[derive(Default)]
@@ -16,6 +17,8 @@ pub(in crate::transaction) struct Memory {
     account: Account,
     /// The bytes of the results of the present attempt.
     received: usize,
+    /// The bytes of the answers to earlier requests of its pipeline.
+    ahead: usize,
     /// How many requests of its pipeline follow. Their replies leave with its own, and are taken to be as long.
     later_requests: usize,
     /// Whether its connection holds memory already, which others may be waiting for.
@@ -31,6 +34,7 @@ impl Memory {
         let request = &connection.request;
         Memory {
             later_requests: request.later_requests as usize,
+            ahead: request.relayed_bytes,
             must_go_on: request.account.held() > 0,
             ..Memory::default()
         }
@@ -82,6 +86,16 @@ impl Origin {
 }
 
 impl Attempt {
+    /// Whether there is memory to pass on the replies that have arrived, with the earlier ones of their pipeline.
+    pub(super) fn can_deliver(&self) -> bool {
+        let memory = self.origin.memory.borrow();
+        if memory.received < resp::Output::SHARE_MIN {
+            return true;
+        }
+        let all = memory.ahead + reply_bytes(self.nodes.values().flat_map(|member| member.outputs.values()));
+        all <= ALWAYS_ALLOWED || has_room(2 * all)
+    }
+
     /// Counts the results in the `answer` to a step with this `end`, or replaces it by one that aborts the attempt.
     pub(super) fn charge(&self, answer: Answer, end: End) -> Answer {
         let bytes_of = |output: &Output| match output {
