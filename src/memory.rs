@@ -13,6 +13,7 @@ mod line;
 mod mimalloc;
 mod pledge;
 mod reserve;
+mod upload;
 
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
@@ -31,6 +32,7 @@ pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, room_before, room_for_data,
     room_for_replay, room_for_work, size_reserve, used_leaving,
 };
+pub(crate) use upload::Upload;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;

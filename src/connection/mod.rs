@@ -11,6 +11,7 @@ mod admission;
 mod awaiting;
 mod batch;
 mod blocked;
+mod budget;
 pub(crate) mod cut_off;
 mod early;
 mod ending;
@@ -80,6 +81,7 @@ pub struct Connection {
     session: Option<Box<Session>>,
     /// Input that has not run yet: half a request, or what follows a waiting request.
     input: Vec<u8>,
+    upload: memory::Upload,
     /// Replies that the socket has not taken yet.
     output: Output,
     /// The end of those replies that may be sent, whatever other nodes answer.
@@ -134,6 +136,8 @@ enum Event {
     /// A turn has ended this way.
     Ended(Turn),
     Readable,
+    /// There is input, but no memory for it now.
+    Crowded,
     Writable,
     Mail,
     TimeUp,
@@ -154,6 +158,7 @@ impl Connection {
         Connection {
             worker,
             stream,
+            upload: memory::Upload::of(client.shared.id),
             client,
             codec: Codec::new(protocol),
             session: None,
@@ -247,6 +252,9 @@ impl Connection {
         if !matches!(event, Event::Readable) {
             return Poll::Ready(event);
         }
+        if !connection.upload.may_grow(None) && connection.output.is_empty() && !connection.waits() {
+            return Poll::Ready(Event::Crowded);
+        }
         // Input that is set aside must not shorten the time of the request that waits.
         if connection.waits() {
             connection.client.stopwatch.queued_ns = None;
@@ -276,6 +284,10 @@ impl Connection {
         let mut turn = match event {
             Event::Ended(turn) => turn,
             Event::Readable => unreachable!("input is left to a batch"),
+            Event::Crowded => {
+                Box::pin(self.await_upload()).await;
+                return End::Wait;
+            }
             Event::Writable => self.send_on(),
             Event::Mail => self.deliver(),
             Event::TimeUp => self.give_up_waiting(),
@@ -539,6 +551,7 @@ impl Connection {
     fn account(&mut self) {
         // Its requests have been answered, or wait for something that takes no further memory.
         self.settle_account();
+        self.count_upload();
         let figures = &self.client.shared.figures;
         figures.input.store(self.input.len().saturating_sub(self.codec.parsed()), Ordering::Relaxed);
         figures.input_spare.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
@@ -548,24 +561,6 @@ impl Connection {
         let buffers = memory::taken(self.input.capacity()) + memory::taken(output);
         let bytes = size_of::<Connection>() + size_of::<ClientShared>() + buffers + self.client.memory();
         limits::account(&self.worker.state, self.worker.stats(), &self.client.shared, bytes);
-    }
-
-    /// Leaves only the unsent replies in the account of its requests.
-    #[inline]
-    fn settle_account(&mut self) {
-        let (request, shared) = (&mut self.client.request, &self.client.shared);
-        // Nobody may wait for a connection that cannot be closed.
-        let exempt =
-            client_flag::NO_EVICT | client_flag::FOLLOWER | client_flag::EMBEDDED | client_flag::INTERNAL;
-        if self.output.is_empty() || shared.has_flag(exempt) {
-            request.relayed_bytes = 0;
-            request.account.settle(0);
-        } else {
-            // Of what the output shares, only answers take memory: this node's values are stored anyway.
-            request.relayed_bytes = request.relayed_bytes.min(self.output.len() + self.output.shared_sent());
-            request.account.settle(self.output.memory().max(request.relayed_bytes));
-        }
-        shared.figures.held.store(request.account.held(), Ordering::Relaxed);
     }
 
     /// Sends more output, and continues with what had to wait for that.

@@ -147,7 +147,7 @@ fn cost_of_replies(bytes: usize) -> usize {
     bytes.saturating_mul(2)
 }
 
-fn budget() -> usize {
+pub(super) fn budget() -> usize {
     (room_for_work() / BUDGET_DIVISOR).max(ALWAYS_ALLOWED / 2)
 }
 

@@ -1,0 +1,45 @@
+//! A connection's part in the memory budget: its unsent replies (`memory/account.rs`) and its unfinished input (`memory/upload.rs`).
+
+use super::Connection;
+use crate::process::uptime_ns;
+use crate::state::clients::client_flag;
+use std::sync::atomic::Ordering;
+
+/// How much counts of what a request has only announced: the first step by which its buffer grows.
+const MAX_ANNOUNCED_BYTES: usize = 1 << 20;
+
+impl Connection {
+    /// Leaves only the unsent replies in the account of its requests.
+    #[inline]
+    pub(super) fn settle_account(&mut self) {
+        let (request, shared) = (&mut self.client.request, &self.client.shared);
+        // Nobody may wait for a connection that cannot be closed.
+        let exempt =
+            client_flag::NO_EVICT | client_flag::FOLLOWER | client_flag::EMBEDDED | client_flag::INTERNAL;
+        if self.output.is_empty() || shared.has_flag(exempt) {
+            request.relayed_bytes = 0;
+            request.account.settle(0);
+        } else {
+            // Of what the output shares, only answers take memory: this node's values are stored anyway.
+            request.relayed_bytes = request.relayed_bytes.min(self.output.len() + self.output.shared_sent());
+            request.account.settle(self.output.memory().max(request.relayed_bytes));
+        }
+        shared.figures.held.store(request.account.held(), Ordering::Relaxed);
+    }
+
+    /// Counts the request that is arriving.
+    #[inline]
+    pub(super) fn count_upload(&mut self) {
+        let queued = self.client.multi.as_ref().map_or(0, |multi| multi.bytes);
+        let arrived = self.input.len() + queued;
+        // Input behind a request that waits would not run sooner if it had a turn.
+        let counts = arrived > 0 && !self.waits() && !self.client.is_closing();
+        self.upload.set(if counts { arrived + self.codec.missing().min(MAX_ANNOUNCED_BYTES) } else { 0 });
+    }
+
+    /// Waits until more input may be read, or there is mail.
+    pub(super) async fn await_upload(&self) {
+        let since_ns = Some(uptime_ns());
+        self.worker.await_memory(|| self.client.shared.has_mail() || self.upload.may_grow(since_ns)).await;
+    }
+}
