@@ -13,6 +13,7 @@ mod line;
 mod mimalloc;
 mod pledge;
 mod reserve;
+mod room;
 mod upload;
 
 pub(crate) use self::mimalloc::Heap;
@@ -21,17 +22,16 @@ pub use self::mimalloc::Mimalloc;
 pub(crate) use account::{Account, SMALL_REPLY_BYTES, bytes_in_accounts, is_backed_up, is_beyond_budget};
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
-pub use limit::has_room;
 pub(crate) use limit::{
-    ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, may_copy, refresh_allowed, request_limit,
-    reserve_replies, system_limit,
+    ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, refresh_allowed, reserve_replies, system_limit,
 };
 pub(crate) use line::Verdict;
 pub(crate) use pledge::Pledge;
 pub(crate) use reserve::{
-    SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, room_before, room_for_data,
-    room_for_replay, room_for_work, size_reserve, used_leaving,
+    SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };
+pub use room::has_room;
+pub(crate) use room::{For, fits, may_copy, room};
 pub(crate) use upload::Upload;
 
 use std::alloc::{GlobalAlloc, Layout};

@@ -4,6 +4,7 @@
 use super::Announcer;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
+use crate::memory::{self, For};
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::activity::Activity;
@@ -31,8 +32,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if state.cluster.is_on() {
             let storage = Storage::of(state, state.cluster.disk.free_bytes());
             // A witness is sent no data.
-            let room =
-                if state.config.flag(id::WITNESS) { usize::MAX } else { crate::memory::room_for_work() };
+            let room = if state.config.flag(id::WITNESS) { usize::MAX } else { memory::room(For::Work) };
             let activity = Activity::of(state);
             let map = state.cluster.map();
             state.cluster.syncs.lock().note_absences(&map, state.cluster.now_ns());

@@ -11,7 +11,7 @@ use crate::engine::table::command::{
 };
 use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::spec::{self, KeySpec};
-use crate::memory::Account;
+use crate::memory::{Account, For};
 use crate::state::State;
 use crate::state::pubsub::Kind;
 use crate::state::pubsub::census::Census;
@@ -199,7 +199,7 @@ fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
         cx.state.pubsub.publish(kind, channel, text)
     } else if is_nested(cx.client) {
         // The messages of a script pile up until it has ended, and are copied on their way.
-        if crate::memory::is_short() && text.len() > crate::memory::room_for_work() / 1024 {
+        if crate::memory::is_short() && text.len() > crate::memory::room(For::Work) / 1024 {
             return Err(error::PROCESS_IS_FULL);
         }
         cx.keys.defer(message());

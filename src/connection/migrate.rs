@@ -11,7 +11,7 @@ use crate::config::id;
 use crate::engine::client::Client;
 use crate::engine::client::job::Migration;
 use crate::engine::error::{self, CmdError};
-use crate::memory;
+use crate::memory::{self, For};
 use crate::os::AsyncLocalStream;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;
@@ -35,8 +35,6 @@ const PATIENT_ATTEMPTS: usize = 3;
 const PAUSE_MS: i64 = 20;
 /// How many keys are asked for before their values are read.
 const KEYS_AT_ONCE: usize = 16;
-/// How often a value is in memory on its way: as a reply, as a request, and in a buffer that doubles when it grows.
-const COPIES: usize = 4;
 /// How long an idle connection to another server is kept for further keys.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -175,7 +173,7 @@ impl Own {
             }
             for _ in some {
                 bytes += self.next_bulk_len().await?;
-                if !memory::has_room(COPIES * bytes) {
+                if !memory::fits(For::Message, bytes) {
                     return Err(error::TAKES_TOO_MUCH);
                 }
                 let value = self.0.receive().await.map_err(failed)?;

@@ -8,7 +8,7 @@ use super::{
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::process::uptime_ns;
 use crate::state::clients::client_flag;
 use crate::store::prepared::{Loan, MIN_LENT_BYTES};
@@ -88,7 +88,7 @@ impl Connection {
         let for_arguments = if self.piles_up() { 4 * self.input.len() } else { 3 * self.codec.memory() };
         let needed = more.max(self.codec.missing()) + for_arguments;
         let is_small = self.input.len() + needed <= memory::SMALL_BYTES;
-        (is_small || needed <= memory::room_before(more)) && self.input.try_reserve_exact(more).is_ok()
+        (is_small || memory::fits(For::Work, needed)) && self.input.try_reserve_exact(more).is_ok()
     }
 
     /// Ends a connection whose input does not fit, with an error unless earlier requests are still unanswered.

@@ -4,7 +4,7 @@ use super::error::{self, CmdError};
 use super::table::command::{Command, Cx, flag};
 use super::table::spec::{self, Usage};
 use crate::cluster::metadata::NodeId;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::clients::limits;
 use crate::state::keyspace::partition::Partition;
@@ -104,7 +104,7 @@ impl<'s> Delivery<'s> {
         // This is stricter than the checks on the reply itself, as callers estimate.
         let is_never_cut = all <= memory::ALWAYS_ALLOWED && !memory::cuts_reply(all, all);
         let is_small = bytes <= memory::SMALL_BYTES && is_never_cut;
-        let fits_here = is_small || (all <= memory::request_limit(0) / 2 && memory::has_room(2 * all));
+        let fits_here = is_small || (all <= memory::room(For::Request(0)) / 2 && memory::has_room(2 * all));
         let arrives = fits_here && self.fits_at_its_node(all);
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }

@@ -2,7 +2,7 @@
 
 use crate::config::table::Id;
 use crate::config::{ClientClass, id};
-use crate::memory;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::export::{Feed, Phase, Status};
 
@@ -35,7 +35,7 @@ impl Limits {
                 return Err("it has been away for longer than repl-backlog-ttl".into());
             }
         }
-        if waiting_bytes as usize > memory::request_limit(0) {
+        if waiting_bytes as usize > memory::room(For::Request(0)) {
             return Err("the process has no memory for the changes that wait for a transaction".into());
         }
         let limit = state.config.output_limit(ClientClass::Replica);
@@ -65,7 +65,7 @@ pub(super) fn check_all(state: &State) {
         oldest.end("too many followers are away");
     }
     let held = bytes_of(open());
-    let most = memory::request_limit(held);
+    let most = memory::room(For::Request(held));
     let for_away =
         state.config.size(id::REPL_BACKLOG_SIZE).saturating_mul(AWAY_BACKLOGS).max(memory::ALWAYS_ALLOWED);
     if held <= most && bytes_of(away()) <= for_away {

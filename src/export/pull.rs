@@ -4,7 +4,7 @@
 
 use crate::cluster::link::{CallError, Frame, Sender};
 use crate::cluster::metadata::NodeId;
-use crate::memory::{self, aside};
+use crate::memory::{self, For, aside};
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::export::Positions;
@@ -126,7 +126,7 @@ async fn hand_out(state: &State, feed: u64, question: &Question) -> (Summary, Ve
     }
     let pulled = state.exports.taps.note_pull(feed, question.positions.clone(), state.cluster.now_ns());
     let mut answer = Answer {
-        room: (memory::room_for_work() / ROOM_DIVISOR).clamp(ENTRY_BYTES, BUDGET_BYTES),
+        room: (memory::room(For::Work) / ROOM_DIVISOR).clamp(ENTRY_BYTES, BUDGET_BYTES),
         ..Answer::default()
     };
     for number in (0..=u8::MAX).map(|step| question.first.wrapping_add(step)) {
@@ -190,7 +190,7 @@ impl Answer {
     fn take<'e>(&mut self, number: u8, entries: impl Iterator<Item = (EntryId, &'e [u8])>) -> bool {
         for (id, effects) in entries {
             // An entry is copied twice before it leaves.
-            if self.room == 0 || !memory::has_room(3 * effects.len()) {
+            if self.room == 0 || !memory::fits(For::Message, effects.len()) {
                 return false;
             }
             self.room = self.room.saturating_sub(effects.len() + ENTRY_BYTES);

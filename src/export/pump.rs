@@ -9,6 +9,7 @@ use super::settings::Settings;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::engine::encoding;
+use crate::memory::{self, For};
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::export::{Feed, Positions};
@@ -97,15 +98,14 @@ async fn pull_from(worker: &Rc<Worker>, node: Option<NodeId>, pump: &RefCell<Pum
         let (question, asked_ns) = (pump.borrow().question(first), state.cluster.now_ns());
         let (summary, entries) = pull::ask(worker, node, feed.number, &question).await?;
         // The entries are turned into commands, which are merged, and appended to the feed.
-        if !crate::memory::has_room(3 * entries.len()) {
+        if !memory::fits(For::Message, entries.len()) {
             // The positions have not moved, so the same entries come again.
             drop((entries, turn));
             limits::check_all(state);
             sleep(LOOK_INTERVAL).await;
             continue;
         }
-        let taken =
-            crate::memory::aside(|| pump.borrow_mut().take(state, &question, asked_ns, &summary, &entries));
+        let taken = memory::aside(|| pump.borrow_mut().take(state, &question, asked_ns, &summary, &entries));
         // The merge is of no use after a failure, so no other task may add to the feed.
         taken.inspect_err(|why| feed.end(why))?;
         let is_awaited = feed.wanted_ns.get() > feed.status().as_of_ns;

@@ -9,7 +9,7 @@ use super::standby::Echo;
 use super::writer::{COPIES, Writer};
 use crate::client::shown;
 use crate::engine::parse::is;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::persistence::foreign;
 use crate::persistence::outline::{self, Outline};
 use crate::state::export::standby::{CACHES, INDEX, STALLED, TIME};
@@ -43,7 +43,7 @@ impl Unfinished {
         self.bytes += batch.len();
         self.cost +=
             (1 + COPIES) * batch.len() + COMMAND_BYTES * count("\r\n*") + ARGUMENT_BYTES * count("\r\n$");
-        self.bytes <= memory::SMALL_BYTES || self.cost <= memory::room_before(self.cost)
+        self.bytes <= memory::SMALL_BYTES || memory::fits(For::Work, self.cost)
     }
 }
 

@@ -11,7 +11,8 @@
 
 use super::line::{Line, Verdict};
 use super::reserve::{USED_UP, note_pressure};
-use super::{ALWAYS_ALLOWED, SMALL_BYTES, bytes_aside, room_before, room_for_work};
+use super::room::measure_before;
+use super::{ALWAYS_ALLOWED, For, SMALL_BYTES, bytes_aside, room};
 use crate::process::uptime_ns;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -41,7 +42,8 @@ impl Account {
     #[inline]
     pub(crate) fn of(bytes: usize) -> Option<Account> {
         let mut account = Account::default();
-        (bytes <= SMALL_BYTES || account.book(bytes, room_before(bytes))).then_some(account)
+        measure_before(bytes);
+        (bytes <= SMALL_BYTES || account.book(bytes, room(For::Work))).then_some(account)
     }
 
     /// The same for work that may be left out, and is once the budget is used up.
@@ -63,7 +65,8 @@ impl Account {
 
     /// Books `bytes` for a new request, which has first asked at `since_ns`.
     pub(crate) fn book_in_turn(&mut self, bytes: usize, since_ns: u64) -> Verdict {
-        let room = room_before(bytes);
+        measure_before(bytes);
+        let room = room(For::Work);
         if bytes > room.saturating_add(HELD.load(Relaxed)) {
             return Verdict::Never;
         }
@@ -121,7 +124,7 @@ impl Account {
 
     fn book_within_budget(&mut self, bytes: usize) -> bool {
         let left = budget().checked_sub(HELD.load(Relaxed));
-        left.is_some_and(|left| self.book(bytes, room_for_work().min(bytes.saturating_add(left))))
+        left.is_some_and(|left| self.book(bytes, room(For::Work).min(bytes.saturating_add(left))))
     }
 
     /// Books `bytes`, unless all bookings would then exceed `most`.
@@ -148,7 +151,7 @@ fn cost_of_replies(bytes: usize) -> usize {
 }
 
 pub(super) fn budget() -> usize {
-    (room_for_work() / BUDGET_DIVISOR).max(ALWAYS_ALLOWED / 2)
+    (room(For::Work) / BUDGET_DIVISOR).max(ALWAYS_ALLOWED / 2)
 }
 
 /// Notes whether replies have used up the budget, which also changes with the free memory.

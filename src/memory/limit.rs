@@ -6,7 +6,7 @@
 //! A local string above 4 KB that GET or MGET reads is sent from where it is stored, and does not count as part of the
 //! reply. Once the reserve is gone, a reply of many elements gets only 1 MB.
 
-use super::{SMALL_BYTES, aside, bytes_aside, counted, is_short, room_for_replay, room_for_work, used};
+use super::{For, SMALL_BYTES, aside, bytes_aside, counted, is_short, room, used};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -57,20 +57,10 @@ pub(super) fn spare(held: usize) -> usize {
     allowed().saturating_sub(used().saturating_sub(held))
 }
 
-/// The bytes that a reply or a script may take in all, of which it has `held` so far.
-pub(crate) fn request_limit(held: usize) -> usize {
-    limit(spare(held).saturating_sub(super::reserve::waste()), counted())
-}
-
-fn limit(spare: usize, data: usize) -> usize {
+/// What one request may take of so many `spare` bytes, beside so much `data`.
+pub(super) fn limit(spare: usize, data: usize) -> usize {
     // A buffer that grows is there twice for a moment, and then copied to where it is needed.
     (spare / 3).min(BEYOND_DATA.saturating_add(data.saturating_mul(2))).max(ALWAYS_ALLOWED)
-}
-
-/// Whether a reply of `bytes` may be copied on its way to a script or through another node.
-#[inline]
-pub(crate) fn may_copy(bytes: usize) -> bool {
-    bytes <= ALWAYS_ALLOWED || bytes <= request_limit(bytes) * 2 / 3
 }
 
 /// Whether what is set aside takes more than is left.
@@ -78,23 +68,15 @@ pub(crate) fn is_crowded() -> bool {
     bytes_aside() > spare(0).max(ALWAYS_ALLOWED)
 }
 
-/// Whether so many `bytes` can be allocated. A short request may ask for more than there is, and a failed
-/// allocation would end the process.
-#[inline]
-pub fn has_room(bytes: usize) -> bool {
-    // Callers estimate, and an embedded node has no reserve to cover their errors.
-    bytes <= SMALL_BYTES || bytes <= room_for_work().min(spare(0) / 4 * 3)
-}
-
 /// Whether replies of which so much is `written` may not grow to the `needed` bytes, although these are [`ALWAYS_ALLOWED`].
 #[inline]
 pub(crate) fn cuts_reply(written: usize, needed: usize) -> bool {
     // That may be most of the reserve of a small node. A single element always fits, as a pop has removed it.
-    written > 4 * SMALL_BYTES && is_short() && 2 * needed > room_for_replay()
+    written > 4 * SMALL_BYTES && is_short() && 2 * needed > room(For::Replay)
 }
 
 /// Makes room for `more` bytes in a buffer of replies. If it `may_refuse`, returns false instead of exceeding the
-/// [`request_limit`].
+/// limit of a request.
 pub(crate) fn reserve_replies(buffer: &mut Vec<u8>, more: usize, may_refuse: bool) -> bool {
     let needed = buffer.len().saturating_add(more);
     if needed <= ALWAYS_ALLOWED {
@@ -109,7 +91,7 @@ pub(crate) fn reserve_replies(buffer: &mut Vec<u8>, more: usize, may_refuse: boo
         aside(|| buffer.reserve_exact(capacity - buffer.len()));
         return true;
     }
-    let limit = request_limit(buffer.capacity());
+    let limit = room(For::Request(buffer.capacity()));
     needed <= limit && aside(|| buffer.try_reserve_exact(capacity.min(limit) - buffer.len())).is_ok()
 }
 
@@ -145,10 +127,5 @@ mod tests {
         assert_eq!(limit(60 * GB, 4 * GB), 9 * GB);
         assert_eq!(limit(60 * GB, 40 * GB), 20 * GB);
         assert_eq!(limit(0, 40 * GB), ALWAYS_ALLOWED);
-    }
-
-    #[test]
-    fn a_value_larger_than_the_machine_has_no_room() {
-        assert!(has_room(2 * ALWAYS_ALLOWED) && !has_room(1 << 50));
     }
 }

@@ -15,8 +15,8 @@
 //! Requests above 256 KB are counted before they run, with the copies for log, replicas and monitors. A union counts as if
 //! its sources were disjoint. The slow log, ACL LOG and `stats detail` stop growing at the reserve.
 
-use super::limit::{allowed, spare};
-use super::used;
+use super::limit::allowed;
+use super::{For, room, used};
 use crossbeam::utils::CachePadded;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
@@ -27,7 +27,7 @@ pub(crate) const SMALL_BYTES: usize = 256 << 10;
 const RESERVE_DIVISOR: usize = 8;
 const MAX_RESERVE_BYTES: usize = 1 << 30;
 /// The waste is measured again before work of so many bytes, and once the used memory has changed by as much.
-const MEASURED_BYTES: usize = 4 << 20;
+pub(super) const MEASURED_BYTES: usize = 4 << 20;
 /// The allocator may map this much for the smallest block.
 const SEGMENT_BYTES: usize = 32 << 20;
 /// How often a defragmentation is begun because of the waste, at most, in ns.
@@ -62,7 +62,7 @@ pub(crate) fn size_reserve(maxmemory: usize) {
     SHORT_ABOVE.store(allowed().saturating_sub(reserve.max(waste() + reserve / 2)), Relaxed);
     note_used(used());
     // The waste may be below the threshold of defragmentation, and would then keep a cache from reaching its `maxmemory`.
-    let is_in_the_way = waste() > reserve / 2 && room_for_data() < reserve / 2;
+    let is_in_the_way = waste() > reserve / 2 && room(For::Data) < reserve / 2;
     let now_ns = crate::process::uptime_ns();
     if is_in_the_way && now_ns >= NEXT_PURGE_NS.load(Relaxed) {
         NEXT_PURGE_NS.store(now_ns + PURGE_INTERVAL_NS, Relaxed);
@@ -75,7 +75,7 @@ pub(super) fn waste() -> usize {
     WASTE.load(Relaxed)
 }
 
-fn measure_waste() {
+pub(super) fn measure_waste() {
     let Some(footprint) = super::is_dedicated().then(crate::process::footprint).flatten() else { return };
     let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
     WASTE.store(footprint.resident.max(unmappable).saturating_sub(used()), Relaxed);
@@ -124,7 +124,7 @@ pub(crate) fn is_short() -> bool {
 /// Whether the process has used half of its reserve.
 #[inline]
 pub(crate) fn is_critical() -> bool {
-    is_short() && room_for_work() == 0
+    is_short() && room(For::Work) == 0
 }
 
 /// The used bytes at which so many `quarters` of the reserve are free.
@@ -133,28 +133,9 @@ pub(crate) fn used_leaving(quarters: usize) -> usize {
     SHORT_ABOVE.load(Relaxed).saturating_add(reserve).saturating_sub(reserve / 4 * quarters)
 }
 
-/// The bytes that are left until memory is short.
-pub(crate) fn room_for_data() -> usize {
-    SHORT_ABOVE.load(Relaxed).saturating_sub(used())
-}
-
-/// The bytes that are left until memory is critical.
-pub(crate) fn room_for_work() -> usize {
-    let reserve = RESERVE.load(Relaxed);
-    spare(0).saturating_sub((reserve / 2).max(waste() + reserve / 4))
-}
-
-/// [`room_for_work`], as exact as work of so many `bytes` needs it.
-pub(crate) fn room_before(bytes: usize) -> usize {
-    if bytes > MEASURED_BYTES {
-        measure_waste();
-    }
-    room_for_work()
-}
-
-/// The bytes that are left for changes which another node has already made.
-pub(crate) fn room_for_replay() -> usize {
-    spare(0).saturating_sub((RESERVE.load(Relaxed) / 4).max(waste()))
+/// The size of the reserve, in bytes.
+pub(super) fn reserve() -> usize {
+    RESERVE.load(Relaxed)
 }
 
 /// Makes room for `more` bytes. A large buffer does not double, as the few bytes behind a large value would make it do.

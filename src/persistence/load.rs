@@ -9,6 +9,7 @@ use crate::config::cache::{Caches, MAX_CACHES, POLICIES};
 use crate::config::id;
 use crate::config::table::Id;
 use crate::engine::encoding;
+use crate::memory::{self, For};
 use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::evict::Scope;
@@ -158,7 +159,7 @@ pub(super) fn next_item(
     reader: &mut FileReader<impl BufRead>,
 ) -> Result<Option<Item>, FileError> {
     // Each thread has one batch and two that wait, and a batch may have twice the capacity that it needs.
-    let share = crate::memory::request_limit(0) / (2 * (3 * state.config.workers() + 1));
+    let share = memory::room(For::Request(0)) / (2 * (3 * state.config.workers() + 1));
     reader.decode_beyond(share.max(BUFFER_BYTES), encoding::limits(state));
     reader.next()
 }
@@ -347,7 +348,7 @@ impl Loader<'_> {
         if !allowances.is_empty() {
             self.apply(id::CACHE_ALLOWANCE, &allowance::print(&allowances))?;
         }
-        crate::memory::report();
+        memory::report();
         if Scope::Shared.is_over(state) && Scope::Shared.evicts(state) {
             self.may_evict()?;
             tracing::warn!(
@@ -397,7 +398,7 @@ impl Loader<'_> {
                 std::thread::sleep(Duration::from_micros(delay_us as u64));
             }
         }
-        crate::memory::report();
+        memory::report();
         let load = &mut self.state.snapshots.status().load;
         load.keys += counts.keys;
         load.expired += counts.expired;

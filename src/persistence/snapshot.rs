@@ -8,6 +8,7 @@ use super::settings;
 use crate::command::script::function;
 use crate::config::cache::MAX_CACHES;
 use crate::config::id;
+use crate::memory::{self, For};
 use crate::state::caches::bit;
 use crate::state::export::Dialect;
 use crate::state::keyspace::Held;
@@ -183,7 +184,7 @@ impl<'a> Snapshot<'a> {
         }
         let most = match scope {
             Scope::Copies => {
-                BACKLOG_BYTES.max(crate::memory::used() / BACKLOG_SHARE).min(crate::memory::request_limit(0))
+                BACKLOG_BYTES.max(memory::used() / BACKLOG_SHARE).min(memory::room(For::Request(0)))
             }
             Scope::Served { .. } | Scope::Followed { .. } => usize::MAX,
         };

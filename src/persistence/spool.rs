@@ -1,6 +1,6 @@
 //! A queue of bytes that wait to be sent or applied: the first few megabytes in memory, the rest in files without a name.
 
-use crate::memory;
+use crate::memory::{self, For};
 use crate::os::{self, FileExt};
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -63,7 +63,7 @@ impl Spool {
     /// Appends `bytes` if they belong in memory; returns whether they do.
     pub(super) fn push_to_memory(&mut self, bytes: &[u8]) -> bool {
         let more = bytes.len() as u64;
-        let is_roomy = memory::bytes_aside() < memory::room_for_data() / ROOM_DIVISOR;
+        let is_roomy = memory::bytes_aside() < memory::room(For::Data) / ROOM_DIVISOR;
         let fits = self.len + more <= if is_roomy { MEMORY_BYTES } else { MEMORY_PART_BYTES as u64 };
         match self.parts.back_mut() {
             _ if more == 0 => {}

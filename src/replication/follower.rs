@@ -8,7 +8,7 @@ use super::reconciler::{Position, Question};
 use crate::cluster::metadata::NodeId;
 use crate::engine::replay::Replayer;
 use crate::engine::table;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::state::log::item::Item;
@@ -267,7 +267,7 @@ fn has_memory_for(replication: &Replication, record: Record, effects: &[u8]) -> 
         bytes += replication.staged.texts().map(|(_, text)| text.len()).sum::<usize>();
     }
     let surely_fits = bytes <= memory::SMALL_BYTES && !memory::is_short();
-    surely_fits || bytes <= memory::room_for_replay()
+    surely_fits || bytes <= memory::room(For::Replay)
 }
 
 /// Whether a [wrong](Verdict::Wrong) record is of an epoch or a stream that has ended. That is usual after a stall, and

@@ -9,7 +9,7 @@ use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::table::command::Merge;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::process::uptime_ns;
 use crate::transport::data::NO_ROOM;
 use crate::worker::Worker;
@@ -48,7 +48,7 @@ pub(super) fn first_veto(part: &Part) -> Option<Veto> {
 pub(super) fn veto(part: &Part) -> Option<Veto> {
     match part.target {
         // A write cannot be repeated, so its answer may use most of the reserve.
-        _ if !part.is_repeatable => Some(|bytes| refuse_beyond(bytes, memory::room_for_replay)),
+        _ if !part.is_repeatable => Some(|bytes| refuse_unless(bytes, || memory::fits(For::Replay, bytes))),
         // A question to a node, as for a script's source, is not a client's read.
         Target::Node(_) => None,
         _ => Some(refuse_read),
@@ -86,14 +86,14 @@ impl PendingRequest<'_> {
 }
 
 fn refuse_read(bytes: usize) -> Option<CallError> {
-    // Only half of the room counts, as the answer is copied once more.
-    refuse_beyond(bytes, || memory::room_before(bytes) / 2)
+    // The answer is copied once more.
+    refuse_unless(bytes, || memory::fits(For::Work, 2 * bytes))
 }
 
-fn refuse_beyond(bytes: usize, room: impl FnOnce() -> usize) -> Option<CallError> {
+fn refuse_unless(bytes: usize, fits: impl FnOnce() -> bool) -> Option<CallError> {
     // A node that is full of keys, and not of waiting answers, goes on answering.
     let adds_to_pile = bytes > MAX_SHORT_BYTES && memory::bytes_aside() > memory::ALWAYS_ALLOWED;
-    (adds_to_pile && bytes > room()).then(|| CallError::Refused(NO_ROOM.into()))
+    (adds_to_pile && !fits()).then(|| CallError::Refused(NO_ROOM.into()))
 }
 
 /// Returns `answer` and adds it to the bytes `held` for the batch, or an error if these would be too many.

@@ -13,7 +13,7 @@
 use super::call::Scratch;
 use super::host::{self, Verdict};
 use super::recycled::Recycled;
-use crate::memory::{self, Aside, Growth};
+use crate::memory::{self, Aside, For, Growth};
 use crate::process::uptime_ns;
 use mlua::{Lua, Result, ffi};
 use std::alloc::Layout;
@@ -170,7 +170,7 @@ impl Meter {
         self.used_before.set(self.used.get());
         self.growth.set(Growth::from_now());
         self.looks.set((0, 0));
-        self.limit.set(memory::request_limit(self.used.get()));
+        self.limit.set(memory::room(For::Request(self.used.get())));
         self.plan_collection();
         let result = work();
         self.limit.set(usize::MAX);

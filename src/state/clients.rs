@@ -12,6 +12,7 @@ pub mod waiting;
 
 use super::replication::Waits;
 use crate::cluster::metadata::NodeId;
+use crate::memory::{self, For};
 use crossbeam::atomic::AtomicCell;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -263,9 +264,8 @@ impl ClientShared {
         /// Near the limit of the process, an inbox may still hold so many bytes.
         const MIN_BYTES: usize = 64 << 10;
         let bytes = self.inbox_bytes() + len;
-        let is_large =
-            bytes > crate::memory::ALWAYS_ALLOWED || (bytes > MIN_BYTES && crate::memory::is_short());
-        is_large && bytes > crate::memory::room_for_work() / 2
+        let is_large = bytes > memory::ALWAYS_ALLOWED || (bytes > MIN_BYTES && memory::is_short());
+        is_large && bytes > memory::room(For::Work) / 2
     }
 
     /// Sets or clears flags from [`client_flag`].

@@ -1,6 +1,6 @@
 //! The results of FT.AGGREGATE that clients have yet to read. They stay at the node that has computed them, and end with it.
 
-use crate::memory;
+use crate::memory::{self, For};
 use crate::process::uptime_ns;
 use crate::state::sync::event_count::EventCount;
 use parking_lot::Mutex;
@@ -147,7 +147,7 @@ impl Cursors {
         let cursor = Cursor { index, paging, rows, last: None, ends_ms: now_ms() + paging.idle_ms };
         let mut open = self.open.lock();
         let bytes = open.bytes + cursor.bytes();
-        if bytes > memory::request_limit(bytes) / 2 {
+        if bytes > memory::room(For::Request(bytes)) / 2 {
             return None;
         }
         // Ids are random, so those of other nodes and of earlier processes name nothing here.

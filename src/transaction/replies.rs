@@ -3,7 +3,7 @@
 
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::table::command::Command;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::state::transaction::{Answer, End, Output};
 
 /// Replies up to this length are always kept: they tell the outcome of a change, and an error would save little.
@@ -46,7 +46,7 @@ impl HeldReplies {
 
     /// Whether there is no memory to pass on more.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes > memory::ALWAYS_ALLOWED && !memory::has_room(4 * self.bytes)
+        self.bytes > memory::ALWAYS_ALLOWED && !memory::fits(For::Message, self.bytes)
     }
 
     /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others.

@@ -7,7 +7,7 @@
 
 use super::frame::{self, Frame, HEADER, PART, TooLarge};
 use super::pieces::{Payload, Pieces};
-use crate::memory::aside;
+use crate::memory::{For, aside};
 use bytes::{Buf, BufMut};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -142,7 +142,7 @@ impl Incoming {
 /// Room for the payload of a frame.
 fn allocate(kind: u8, length: usize) -> Result<Vec<u8>, TooLarge> {
     // A refusal ends the link, so a message may use most of the reserve.
-    let most = crate::memory::room_for_replay().max(crate::memory::ALWAYS_ALLOWED).min(frame::limit(kind));
+    let most = crate::memory::room(For::Replay).max(crate::memory::ALWAYS_ALLOWED).min(frame::limit(kind));
     let mut payload = Vec::new();
     if length > most || payload.try_reserve_exact(length).is_err() {
         return Err(TooLarge { kind, length });

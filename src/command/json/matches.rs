@@ -4,7 +4,7 @@ use super::{NO_KEY, current, update};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::table::command::Cx;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::store::types::json::{Budget, Draft, Json, Kind, MAX_DEPTH, Node, Path};
 use shoal_protocol::resp::{Output, parse_u64};
 use smallvec::SmallVec;
@@ -18,7 +18,7 @@ const VISITS_PER_REWRITE: usize = 64;
 
 /// Whether a request may take `bytes`.
 pub(super) fn may_take(bytes: usize) -> bool {
-    bytes <= memory::ALWAYS_ALLOWED || bytes <= memory::request_limit(0)
+    memory::fits(For::Request(0), bytes)
 }
 
 /// For each of `count` keys, how often it is repeated right after. Only those belong in a forecast: other keys add to the budget.

@@ -1,7 +1,7 @@
 //! The memory of the searches that are under way. They run in slices, so any number of them may hold some at the same time.
 
 use crate::engine::error::CmdError;
-use crate::memory;
+use crate::memory::{self, For};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -26,7 +26,7 @@ impl Claim {
         let more = bytes - std::mem::replace(&mut self.0, bytes);
         let before = CLAIMED.fetch_add(more, Relaxed);
         // About half of a claim is for copies that are yet to be made.
-        if before + more <= memory::request_limit(before / 2) / 2 * 3 { Ok(()) } else { Err(CROWDED) }
+        if before + more <= memory::room(For::Request(before / 2)) / 2 * 3 { Ok(()) } else { Err(CROWDED) }
     }
 }
 

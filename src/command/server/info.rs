@@ -19,6 +19,7 @@ use crate::engine::parse::is;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
+use crate::memory::For;
 use crate::process::{self, CpuOf};
 use crate::script::{REDIS_VERSION, VALKEY_VERSION};
 use crate::state::acl::log::Reason;
@@ -296,7 +297,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     bytes(text, "maxmemory", config.size(id::MAXMEMORY));
     line(text, "maxmemory_policy", config.choice(id::MAXMEMORY_POLICY));
     bytes(text, "memory_limit", crate::memory::system_limit());
-    bytes(text, "request_memory_limit", crate::memory::request_limit(0));
+    bytes(text, "request_memory_limit", crate::memory::room(For::Request(0)));
     line(text, "request_memory_used", crate::memory::bytes_in_accounts());
     line(text, "request_memory_waits", cx.state.clients.memory_waits.count.load(Ordering::Relaxed));
     line(text, "allocator_frag_ratio", format_args!("{:.2}", active.over_used.0));

@@ -9,7 +9,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::{Command, Group, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::{place, reply};
-use crate::memory::{self, SMALL_BYTES, SMALL_REPLY_BYTES, Verdict};
+use crate::memory::{self, For, SMALL_BYTES, SMALL_REPLY_BYTES, Verdict};
 use crate::process::uptime_ns;
 use crate::state::State;
 use crate::state::clients::limits;
@@ -108,7 +108,7 @@ fn try_admit(
         return Err(error::TAKES_TOO_MUCH.into());
     }
     if !is_own {
-        return if cost <= memory::room_before(cost) { Ok(true) } else { Err(error::TAKES_TOO_MUCH.into()) };
+        return if memory::fits(For::Work, cost) { Ok(true) } else { Err(error::TAKES_TOO_MUCH.into()) };
     }
     match context.client.request.account.book_in_turn(cost, since_ns()) {
         Verdict::Admitted => Ok(true),

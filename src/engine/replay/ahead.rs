@@ -4,7 +4,7 @@
 //! an effect with the same bytes then takes it. One that finds no offer decodes its value itself, so nothing depends on this.
 
 use crate::engine::encoding;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::replication::effect::{self, Effect, Effects, Put};
 use crate::state::sync::elsewhere::{self, Turn};
@@ -53,7 +53,7 @@ async fn decode_in(turn: Option<Turn>, state: &Arc<State>, effects: Bytes) -> Op
     let values: Vec<Bytes> =
         large_values(&effects, true).into_iter().map(|value| effects.slice_ref(value)).collect();
     let needed = ROOM_IN_COPIES * effects.len();
-    if values.is_empty() || needed > memory::room_before(needed) {
+    if values.is_empty() || !memory::fits(For::Work, needed) {
         return None;
     }
     let limits = encoding::limits(state);

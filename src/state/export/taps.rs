@@ -1,6 +1,7 @@
 //! The feeds that pull entries from this node, and so how long its partitions keep their tails.
 
 use crate::config::ClientClass;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PARTITIONS;
@@ -92,7 +93,7 @@ impl Taps {
         });
         self.is_on.store(is_left, Ordering::Relaxed);
         let most = state.config.output_limit(ClientClass::Replica).hard_bytes;
-        if (most > 0 && bytes > most) || bytes > crate::memory::request_limit(bytes as usize) as u64 {
+        if (most > 0 && bytes > most) || bytes > memory::room(For::Request(bytes as usize)) as u64 {
             tracing::warn!(
                 "{bytes} bytes of changes wait for the node of a follower, which is more than the client-output-buffer-limit \
                  of replicas or the free memory allows: they are dropped"

@@ -6,6 +6,7 @@
 
 use super::events::is_silent;
 use crate::config::{id, notify};
+use crate::memory::{self, For};
 use crate::state::State;
 use base64::prelude::{BASE64_STANDARD, Engine};
 
@@ -50,7 +51,7 @@ impl ChangedFields {
     #[cold]
     fn add_name(&mut self, field: &[u8]) {
         let Some(names) = &mut self.names else { return };
-        if !crate::memory::has_room(COPIES * (names.len() + field.len())) {
+        if !memory::fits(For::Message, names.len() + field.len()) {
             self.names = None;
             return;
         }
@@ -88,7 +89,7 @@ pub(super) fn publish(
     let kinds = wanted.count_ones() as usize;
     let messages = kinds + if is_per_field { names.split(SEPARATOR).count() } else { 0 };
     let bytes = COPIES * (messages * (key.len() + MESSAGE_BYTES) + kinds * names.len());
-    if !crate::memory::has_room(bytes) || !state.fits_at_other_nodes(bytes) {
+    if !memory::has_room(bytes) || !state.fits_at_other_nodes(bytes) {
         return;
     }
 

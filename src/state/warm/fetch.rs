@@ -2,7 +2,7 @@
 
 use super::notes::Notes;
 use super::{Refusal, ServerId};
-use crate::memory::{self, SMALL_BYTES};
+use crate::memory::{self, For, SMALL_BYTES};
 use crate::state::State;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::sync::event_count::EventCount;
@@ -110,7 +110,7 @@ impl Fetch {
         // A request stores its values at once, and they become effects. As much again stays free for replies.
         let needed = all * if state.writes_effects() { 2 + state.copies_of_a_change() } else { 1 };
         // Measuring takes too long to do it for each small value.
-        let fits = before / SMALL_BYTES == all / SMALL_BYTES || needed <= memory::room_before(needed);
+        let fits = before / SMALL_BYTES == all / SMALL_BYTES || memory::fits(For::Work, needed);
         *self.claim.lock() = fits.then_some(claim);
         fits
     }

@@ -4,7 +4,7 @@
 //! first, as for a snapshot ([`Db::preserve`]).
 
 use super::Db;
-use crate::memory::{self, aside};
+use crate::memory::{self, For, aside};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb::Dump;
 use crate::store::table::Table;
@@ -76,7 +76,7 @@ impl Dumping {
             is_last
         });
         // Any number of dumps may be under way, so even what a request may always take must be free.
-        let is_too_large = || self.bytes > memory::request_limit(self.bytes) || memory::is_critical();
+        let is_too_large = || self.bytes > memory::room(For::Request(self.bytes)) || memory::is_critical();
         if self.bytes > memory::SMALL_BYTES && is_too_large() {
             self.parts = None;
         }

@@ -8,12 +8,9 @@ use crate::engine::keys::{Lacking, Needed};
 use crate::engine::table;
 use crate::engine::table::command::{Group, flag};
 use crate::engine::table::spec::Usage;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::store::partial::{Extent, Part};
 use hashbrown::{HashMap, HashSet};
-
-/// How many copies of a part exist at once: it is kept, put into a message, encoded and decoded.
-const COPIES_OF_A_PART: usize = 4;
 
 pub(super) struct Operands<'a> {
     request: Request<'a>,
@@ -105,7 +102,7 @@ impl<'a> Operands<'a> {
         // Position 0 stands for the keys that the request does not name.
         let unnamed = if keys.is_empty() { Part::of(Extent::Whole) } else { self.part_at(0) };
         let bytes = keys.len() * unnamed.memory() + parts.values().map(Part::memory).sum::<usize>();
-        if !memory::has_room(COPIES_OF_A_PART * bytes) {
+        if !memory::fits(For::Message, bytes) {
             return Err(Abort::NoMemory);
         }
         for (key, part) in parts {

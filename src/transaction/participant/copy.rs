@@ -2,7 +2,7 @@
 
 use crate::command::stream::read::{entries_read, part_read};
 use crate::engine::table;
-use crate::memory::Account;
+use crate::memory::{Account, For};
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
@@ -69,7 +69,7 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Op
         return Some(Account::default());
     }
     let for_many = read_bytes.saturating_mul(MANY_READERS);
-    let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room_for_work();
+    let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room(For::Work);
     // A delegated transaction has its keys to itself during its turn.
     let is_delegated = step.age == crate::transaction::delegate::AGE;
     if read_bytes > crate::memory::SMALL_BYTES && !is_delegated && !fits_many() {

@@ -3,7 +3,7 @@
 use super::Response;
 use super::lock::MAX_REPORTED_KEYS;
 use super::step::Deferred;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
@@ -124,12 +124,8 @@ pub(super) fn has_room(state: &State, id: TransactionId, held: &Held) -> bool {
     let as_replica = if state.cluster.local_map().copies > 1 { 2 } else { 0 };
     let needed = bytes * (state.copies_of_a_change() + as_replica);
     // A script that deletes many keys has to get through at a full node.
-    let room = if needed <= memory::ALWAYS_ALLOWED {
-        memory::room_for_replay()
-    } else {
-        memory::room_before(needed)
-    };
-    needed <= room && state.fits_at_other_nodes(bytes)
+    let purpose = if needed <= memory::ALWAYS_ALLOWED { For::Replay } else { For::Work };
+    memory::fits(purpose, needed) && state.fits_at_other_nodes(bytes)
 }
 
 /// What the partition with this `number` is to tell when it commits the transaction of `step`.

@@ -6,6 +6,7 @@
 use super::scope::{Scope, beside_quotas, node_bytes};
 use crate::config::cache::MAX_CACHES;
 use crate::config::id;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::caches::members;
 use crate::state::snapshots::has_rules;
@@ -113,7 +114,7 @@ pub(super) fn give_way_to(state: &State, scope: Scope, excess: usize) -> bool {
 
 /// Whether copies that are behind have to be dropped for their memory.
 pub(crate) fn must_drop_kept(state: &State) -> bool {
-    crate::memory::is_short()
+    memory::is_short()
         || Scope::all(state).any(|scope| scope.excess(state) > scope.limit(state) / KEPT_DIVISOR)
 }
 
@@ -145,7 +146,7 @@ impl Fill {
         };
         let (max, quotas) = (state.config.size(id::MAXMEMORY), state.caches.limited());
         // Whoever sets only quotas relies on them to keep the node within its machine.
-        let limit = if max == 0 && quotas != 0 { crate::memory::system_limit() / 4 * 3 } else { max };
+        let limit = if max == 0 && quotas != 0 { memory::system_limit() / 4 * 3 } else { max };
         let node = (limit != 0).then(|| fill(limit, bytes, &state.eviction.evictable));
         let shared = (max != 0 && quotas != 0).then(|| {
             let used = bytes.saturating_sub(members(quotas).map(|db| state.usage.of(db)).sum());
@@ -164,8 +165,8 @@ impl Fill {
 /// The bytes that copies with this `claim` may take; the greatest number if there is no limit.
 pub(crate) fn room(state: &State, claim: Claim) -> u64 {
     let configured = room_by_settings(state, claim);
-    match crate::memory::room_for_data() as u64 {
-        in_process if in_process < AMPLE_BYTES && crate::memory::is_dedicated() => configured.min(in_process),
+    match memory::room(For::Data) as u64 {
+        in_process if in_process < AMPLE_BYTES && memory::is_dedicated() => configured.min(in_process),
         _ => configured,
     }
 }

@@ -4,7 +4,7 @@
 //! encodes only that value, no faster than the parts are taken. A write to the value encodes the rest ahead, if there is room.
 
 use super::{Db, STEP_BYTES};
-use crate::memory::{self, aside};
+use crate::memory::{self, For, aside};
 use crate::store::entry::ValueRef;
 use crate::store::extra::{Extra, ExtraCounts};
 use crate::store::long::Long;
@@ -263,7 +263,7 @@ impl Outbox {
         let bytes = queue.large_bytes;
         let has_room = if can_wait {
             // The write itself would be refused if this made memory short.
-            bytes <= memory::request_limit(bytes).min(memory::room_for_data()).max(memory::SMALL_BYTES)
+            bytes <= memory::room(For::Request(bytes)).min(memory::room(For::Data)).max(memory::SMALL_BYTES)
         } else {
             memory::has_room(bytes / 2)
         };

@@ -4,6 +4,7 @@ use super::batch::{Batch, Frame, Key, no_memory};
 use super::indexes::{self, SavedIndex};
 use super::input::Input;
 use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
+use crate::memory::{self, For};
 use crate::store::rdb::{Leniency, Reader, kind, modules};
 use crate::store::types::Limits;
 use crate::store::value::TYPE_NAMES;
@@ -92,7 +93,7 @@ impl<R: BufRead> FileReader<R> {
     /// [`FileReader::next`], which fails at a value that the free memory cannot hold in its encoded form, with so many `copies`.
     pub(crate) fn next_that_fits(&mut self, copies: usize) -> Result<Option<Item>, FileError> {
         // The batch doubles as it grows, and its old buffer is there meanwhile.
-        self.max_batched_bytes = (crate::memory::room_for_work() / (3 + copies)).max(BATCH_BYTES);
+        self.max_batched_bytes = (memory::room(For::Work) / (3 + copies)).max(BATCH_BYTES);
         self.next()
     }
 

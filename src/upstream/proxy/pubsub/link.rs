@@ -8,6 +8,7 @@ use crate::client::dialer::Dialer;
 use crate::client::{Client, ClientError, timed_out};
 use crate::command::pubsub::words;
 use crate::engine::client::subscriptions::Topic;
+use crate::memory::{self, For};
 use crate::state::pubsub::Kind;
 use crate::upstream::Dialect;
 use crate::upstream::discovery::items;
@@ -230,7 +231,7 @@ impl Link {
         self.phase.set(Phase::Listening);
         // A new connection loses messages, so a busy server gets more time than for a request.
         client.timeout += HEARTBEAT * 2;
-        client.max_reply_bytes = MAX_MESSAGE_BYTES.min(crate::memory::request_limit(0));
+        client.max_reply_bytes = MAX_MESSAGE_BYTES.min(memory::room(For::Request(0)));
         let (mut heard, mut beaten) = (Instant::now(), Instant::now());
         loop {
             if beaten.elapsed() >= HEARTBEAT {
