@@ -2,6 +2,7 @@
 
 mod campaign;
 mod clients;
+mod crowds;
 mod followers;
 mod process;
 mod replies;

@@ -2,6 +2,7 @@
 //! must start again from its log. CONTRIBUTING.md lists the variables.
 
 use super::capped_cluster;
+use super::crowds::{ask_and_stall, ask_at_once};
 use super::requests::{self, Known, Requests, Words, words};
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::{eventually_within, text};
@@ -101,6 +102,7 @@ impl Campaign<'_> {
                 8..10 => self.fill(),
                 10..13 => self.use_memcached(),
                 13 => self.wake_readers(),
+                14 => self.send_crowd(),
                 _ => {
                     let at = self.requests.rng.usize(..commands.len());
                     self.use_command(&commands[at]);
@@ -136,6 +138,41 @@ impl Campaign<'_> {
         let _readers = Vec::from_iter(self.nodes.iter().cycle().take(300).map(wait));
         let entry = [words("XADD news MAXLEN 1 * text"), vec![self.requests.blob()]].concat();
         self.send(&[entry], true);
+    }
+
+    /// Has hundreds of clients send the same requests at once, on values of a drawn size. Some of them never read.
+    fn send_crowd(&mut self) {
+        let bytes = 10_000 << self.requests.rng.u8(..6);
+        let value = self.requests.noise(bytes);
+        let each = |line: &str| Vec::from_iter((0..12).map(|n| words(&line.replace('#', &n.to_string()))));
+        let with_value = |line: &str| {
+            Vec::from_iter(each(line).into_iter().map(|head| [head, vec![value.clone()]].concat()))
+        };
+        self.send(&[with_value("SET page#"), with_value("HSET pages #")].concat(), true);
+        let names = String::from_iter((0..12).map(|n| format!(" page{n}")));
+        let mut requests = match self.requests.rng.u8(..7) {
+            0 => each("GET page#"),
+            1 => with_value("SET page#"),
+            2 => [vec![words("INCR visits")], each("GETEX page# EX 9000")].concat(),
+            3 => vec![words(&format!("MGET{names}"))],
+            4 => vec![words(&format!("EVAL return(redis.call('MGET',unpack(KEYS))) 12{names}"))],
+            5 => [with_value("RPUSH queue#"), each("LPOP queue#")].concat(),
+            _ => vec![words("HGETALL pages")],
+        };
+        let (count, is_atomic) = (self.requests.rng.usize(200..400), self.requests.rng.bool());
+        let name = requests[0][0].escape_ascii();
+        self.story.push(format!("{count} clients: {name} on values of {bytes} bytes, in MULTI: {is_atomic}"));
+        self.sent.store(self.story.len(), Relaxed);
+        if is_atomic {
+            requests = [vec![words("MULTI")], requests, vec![words("EXEC")]].concat();
+        }
+        let request = Vec::from_iter(requests.iter().map(|words| encode(words))).concat();
+        let addr = self.nodes[self.requests.rng.usize(..self.nodes.len())].resp_addr();
+        let stalled = ask_and_stall(addr, &request, count / 8);
+        for outcome in ask_at_once(addr, &request, count - stalled.len()) {
+            let is_late = outcome.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
+            assert!(!is_late, "a request of a crowd has no reply");
+        }
     }
 
     /// Sends a command alone, in a pipeline, a transaction or a script, or from many clients that do not read.
@@ -279,7 +316,7 @@ pub(super) fn peak_mb(node: &Server) -> Option<u64> {
     Some(kb("VmHWM:")?.saturating_sub(PROGRAM_KB.load(Relaxed)) >> 10)
 }
 
-fn assert_sound(node: &Server) {
+pub(super) fn assert_sound(node: &Server) {
     // A panic in a command ends only its connection.
     let log = std::fs::read_to_string(node.dir().join("log")).unwrap_or_default();
     if let Some(at) = log.find("panicked at").or_else(|| log.find("memory allocation of")) {
