@@ -280,6 +280,9 @@ impl Batch<'_> {
                 };
                 numbers.note_answer(&answer);
                 self.note_answer(request, place, answer);
+                if std::mem::take(&mut self.client.request.has_dropped_answer) {
+                    super::size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
+                }
                 if came_alone && !sent.is_empty() {
                     let began = Instant::now();
                     Box::pin(resender.send_requests(self.worker, self.client, sent, &mut asked, done)).await;

@@ -109,6 +109,7 @@ fn ask_all(
     let mut numbers = Numbers::new(worker, count);
     let links = worker.links.borrow();
     let mut followed = run::followed(&worker.state, requests);
+    let may_repeat = size::may_repeat(&worker.state, requests);
     // The target nodes so far, each with its link. The link becomes `None` once a part is not sent, as later requests must not
     // overtake that part.
     let mut nodes: SmallVec<[(NodeId, Option<&Sender>); 4]> = SmallVec::new();
@@ -130,7 +131,7 @@ fn ask_all(
             let sent = match *link {
                 Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
                     let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                    let veto = size::first_veto(part);
+                    let veto = size::first_veto(part, count, may_repeat);
                     send(worker, sender, request, part, run, known.is_some(), veto).ok()
                 }
                 _ => None,

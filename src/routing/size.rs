@@ -3,14 +3,17 @@
 //! The size of an answer shows only when it arrives, and a link cannot wait. So an answer beyond the budget is dropped as if it were
 //! lost. Its request waits for memory and is retried: a read runs again, and a write gets its answer from its record.
 
-use super::PendingRequest;
+use super::{Asked, PendingRequest};
 use crate::cluster::link::{CallError, LinkError, Veto};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::table::command::Merge;
+use crate::engine::table::footprint::part_changes;
 use crate::memory::{self, For};
 use crate::process::uptime_ns;
+use crate::state::State;
+use crate::state::caches::bit;
 use crate::transport::data::NO_ROOM;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
@@ -31,16 +34,50 @@ fn is_memcached(request: &Forwarded) -> bool {
     request.parts.first().is_some_and(|part| part.form == Form::Memcached)
 }
 
-/// The check on the answer to a part that is sent for the first time.
+/// Whether the reads among `requests` that are sent together could be repeated. A cache without replicas neither records
+/// them nor holds later changes back.
 #[inline]
-pub(super) fn first_veto(part: &Part) -> Option<Veto> {
+pub(super) fn may_repeat(state: &State, requests: &[Forwarded]) -> bool {
+    let unreplicated = state.caches.unreplicated();
+    unreplicated == 0
+        || requests.iter().all(|request| unreplicated & bit(request.caller.db) == 0)
+        || !requests.iter().skip(1).flat_map(|request| &request.parts).any(part_changes)
+}
+
+/// Gives up the answers to the `later` reads, whose parts were `asked` behind one that has run again. They may be older than its answer.
+#[cold]
+pub(super) fn repeat_later_reads(state: &State, later: &[Forwarded], asked: &mut [Option<Asked>]) {
+    if !may_repeat(state, later) {
+        return;
+    }
+    let parts = later.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
+    for ((request, part), asked) in parts.zip(asked) {
+        let Some(asked) = asked else { continue };
+        let is_read = part.is_repeatable && matches!(part.target, Target::Partition(_));
+        if is_read && !asked.run.attempt.is_followed && !request.begins_watch() {
+            asked.reply = asked.reply.failed(CallError::Unknown(Arc::new(LinkError::Lost)));
+        }
+    }
+}
+
+/// The check on the answer to a part that is sent for the first time, as one of `count`.
+#[inline]
+pub(super) fn first_veto(part: &Part, count: usize, may_repeat: bool) -> Option<Veto> {
     match part.target {
-        Target::Partition(_) if part.is_repeatable => {
+        Target::Partition(_) if may_repeat && part.is_repeatable => {
             Some(|bytes| put_off(bytes).or_else(|| refuse_read(bytes)))
         }
-        Target::Partition(_) if part.is_recorded => Some(put_off),
-        _ => veto(part),
+        // No record has the whole answer of several partitions.
+        Target::Partition(_) if may_repeat && part.is_recorded && part.places.len() <= 1 => Some(put_off),
+        _ if count > 1 => veto(part),
+        _ => lone_veto(part),
     }
+}
+
+/// [`veto`] for an answer that waits for no other. That of a write may have the only copy of a popped element.
+#[inline]
+pub(super) fn lone_veto(part: &Part) -> Option<Veto> {
+    if part.is_repeatable { veto(part) } else { None }
 }
 
 /// The check that fails a request if this node has no memory at all for its answer.

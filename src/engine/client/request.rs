@@ -43,6 +43,8 @@ pub struct InFlight {
     pub(crate) relayed_bytes: usize,
     /// While a forwarded request is awaited, how many of its batch follow it.
     pub(crate) later_requests: u32,
+    /// Whether that request has been sent again for lack of memory.
+    pub(crate) has_dropped_answer: bool,
     /// When it has first and last found no memory.
     pub(crate) memory_wait_ns: Option<std::ops::Range<u64>>,
     /// Whether an import has been refused memory. It learns that at the end of its batch, so the rest must not wait as well.

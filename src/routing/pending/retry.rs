@@ -106,7 +106,6 @@ impl PendingRequest<'_> {
                             Vec::new()
                         };
                         match Box::pin(run_here(worker, self.client, self.request, part, run)).await {
-                            Ok(answer) if !part.is_repeatable => return answer,
                             Ok(answer)
                                 if may_wait
                                     && size::must_wait(answer.len())
@@ -119,7 +118,7 @@ impl PendingRequest<'_> {
                                 may_wait = false;
                                 continue;
                             }
-                            Ok(answer) => match size::veto(part).and_then(|veto| veto(answer.len())) {
+                            Ok(answer) => match size::lone_veto(part).and_then(|veto| veto(answer.len())) {
                                 Some(error) => Err(error),
                                 None => return answer,
                             },
@@ -140,6 +139,7 @@ impl PendingRequest<'_> {
                 self.client.watching.changed.store(true, Ordering::Relaxed);
             }
             if let Some(bytes) = size::dropped_bytes(&error) {
+                self.client.request.has_dropped_answer = true;
                 Box::pin(self.await_memory(bytes)).await;
             }
             let refusal = Refusal::of(&error);
@@ -217,9 +217,9 @@ impl PendingRequest<'_> {
         let asked = if large::is_large(part) {
             debug_assert!(self.request.required().is_none(), "watches do not travel this way");
             let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
-            Asked::new(&sender, reply.with_veto(size::veto(part)), run)
+            Asked::new(&sender, reply.with_veto(size::lone_veto(part)), run)
         } else {
-            send(self.worker, &sender, self.request, part, run, false, size::veto(part))?
+            send(self.worker, &sender, self.request, part, run, false, size::lone_veto(part))?
         };
         let answer = asked.answer(self.worker, part, &mut self.client.report).await;
         self.lone_answers += usize::from(answer.is_ok());
