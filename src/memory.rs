@@ -19,7 +19,9 @@ mod upload;
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
-pub(crate) use account::{Account, SMALL_REPLY_BYTES, bytes_in_accounts, is_backed_up, is_beyond_budget};
+pub(crate) use account::{
+    Account, SMALL_REPLY_BYTES, bytes_in_accounts, guess_replies, is_backed_up, is_beyond_budget,
+};
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
 pub(crate) use limit::{

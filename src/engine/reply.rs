@@ -1,7 +1,7 @@
 //! Replies shared by commands on several types.
 
 use super::error::{self, CmdError};
-use super::table::command::{Command, Cx, flag};
+use super::table::command::{Command, Cx, Group, flag};
 use super::table::spec::{self, Usage};
 use crate::cluster::metadata::NodeId;
 use crate::memory::{self, For};
@@ -48,6 +48,15 @@ pub(crate) fn estimate(command: &Command, args: Args, partition: &Partition, db:
     let count = args.get(2).filter(|_| super::place::pops(command)).and_then(crate::text::number::parse_i64);
     let elements = count.map_or(0, |count| count.unsigned_abs() as usize).max(args.len() - 1);
     entry.weight() / object.len().max(1) * elements.min(object.len())
+}
+
+/// Whether [`estimate`] is likely to be close. It is far too high for a page of a ranking, or a bit of a bitmap.
+pub(crate) fn is_foreseeable(command: &Command, args: Args) -> bool {
+    let is_whole = args.len() == 2 || matches!((args.get(2), args.get(3)), (Some(b"0"), Some(b"-1")));
+    match command.group {
+        Group::Bitmap | Group::Bloom => false,
+        _ => is_whole || command.flags.has(flag::FAST),
+    }
 }
 
 /// Runs the command of `cx`. A reply for which there is no memory becomes an error.

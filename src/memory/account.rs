@@ -145,6 +145,13 @@ impl Drop for Account {
     }
 }
 
+/// About the length of `count` replies, of which the first has so many `bytes`.
+pub(crate) fn guess_replies(bytes: usize, count: usize) -> usize {
+    /// One long reply in a pipeline of short ones must not use up the budget of a large node.
+    const MAX_GUESSED_BYTES: usize = 32 << 20;
+    bytes.saturating_mul(count).min(bytes.saturating_add(MAX_GUESSED_BYTES))
+}
+
 /// Replies arrive in pieces, which are then joined.
 fn cost_of_replies(bytes: usize) -> usize {
     bytes.saturating_mul(2)

@@ -112,8 +112,8 @@ impl PendingRequest<'_> {
     /// batches would fill the memory.
     pub(super) async fn await_memory(&mut self, bytes: usize) {
         let (request, shared) = (&mut self.client.request, &self.client.shared);
-        let bytes =
-            bytes.saturating_mul(self.request.parts.len().max(1) * (1 + request.later_requests as usize));
+        let count = self.request.parts.len().max(1) * (1 + request.later_requests as usize);
+        let bytes = memory::guess_replies(bytes, count);
         let (began, since_ns) = (Instant::now(), uptime_ns());
         self.worker
             .await_memory(|| shared.has_given_up() || request.account.expect_in_turn(bytes, since_ns))

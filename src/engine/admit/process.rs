@@ -128,7 +128,7 @@ fn may_reply_much(context: &RequestContext, command: &Command, args: Args) -> bo
                 None => SMALL_BYTES,
             };
         });
-        bytes > SMALL_REPLY_BYTES || place::distributed::runs_script(command)
+        bytes > SMALL_REPLY_BYTES
     };
     !client.is_queueing(command) && commands(client, command, args).any(is_much)
 }

@@ -5,7 +5,7 @@
 
 use super::{Attempt, Origin, Way};
 use crate::engine::client::Client;
-use crate::memory::{ALWAYS_ALLOWED, Account, SMALL_REPLY_BYTES, has_room};
+use crate::memory::{ALWAYS_ALLOWED, Account, SMALL_REPLY_BYTES, guess_replies, has_room};
 use crate::process::uptime_ns;
 use crate::state::transaction::{Answer, End, Output};
 use crate::transaction::replies::{repeatable_results, reply_bytes};
@@ -55,7 +55,7 @@ impl Memory {
     }
 
     fn expected(&self) -> usize {
-        self.received.saturating_mul(1 + self.later_requests)
+        guess_replies(self.received, 1 + self.later_requests)
     }
 
     /// Leaves the memory to the `connection`, which keeps the reply until it is sent.

@@ -80,6 +80,9 @@ fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred)
         for call in deferred.get(number).into_iter().flatten() {
             let args = call.args.as_args();
             let Ok(row) = table::find(args) else { continue };
+            if !reply::is_foreseeable(row.command, args) {
+                continue;
+            }
             reply::visit_returned_keys(row.command, args, |key| {
                 bytes += reply::estimate(row.command, args, partition, call.db, key);
             });
