@@ -43,12 +43,12 @@ impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
     pub(super) async fn await_nodes(&mut self) -> Turn {
         self.was_parked = false;
+        self.client.shared.figures.held.store(0, Ordering::Relaxed);
         self.client.stopwatch.has_waited = true;
         let blocks = self.client.pipeline.longest_wait().map(|timeout| (uptime_ns(), timeout));
         // Other clients must not wait for memory or admission as long as this one waits for a key.
         if blocks.is_some() {
             self.client.request.account.settle(0);
-            self.client.shared.figures.held.store(0, Ordering::Relaxed);
             self.return_ticket();
         }
         // Nor for as long as it waits for an upstream server, or for a node that is down.

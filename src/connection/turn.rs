@@ -272,6 +272,8 @@ impl Connection {
                 let request = &mut self.client.request;
                 request.account.hold(self.output.memory().min(self.output.len()).max(request.relayed_bytes));
             }
+            // Nothing is sent meanwhile, so the client must not be taken for one that does not read.
+            self.client.shared.figures.held.store(0, Ordering::Relaxed);
             self.after = turn;
             return Turn::AwaitNodes;
         }
