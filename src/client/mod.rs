@@ -19,7 +19,7 @@ pub(crate) mod topology;
 
 pub(crate) use endpoint::{Address, Endpoint, Url};
 
-use crate::memory::{self, For};
+use crate::memory;
 use crate::tls::ServerName;
 use crate::transport::outgoing;
 use bytes::{Buf, BytesMut};
@@ -194,7 +194,7 @@ impl Client {
                 return Err(ClientError::Garbled(format!("a reply of over {} bytes", self.max_reply_bytes)));
             }
             // The buffer may double, and the reply is decoded beside it.
-            if !memory::fits(For::Message, self.input.len()) {
+            if !memory::has_room(3 * self.input.len()) {
                 let why = format!("the process has no memory for a reply of over {} bytes", self.input.len());
                 return Err(ClientError::Read(std::io::Error::new(std::io::ErrorKind::OutOfMemory, why)));
             }

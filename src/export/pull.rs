@@ -190,7 +190,7 @@ impl Answer {
     fn take<'e>(&mut self, number: u8, entries: impl Iterator<Item = (EntryId, &'e [u8])>) -> bool {
         for (id, effects) in entries {
             // An entry is copied twice before it leaves.
-            if self.room == 0 || !memory::fits(For::Message, effects.len()) {
+            if self.room == 0 || !memory::has_room(3 * effects.len()) {
                 return false;
             }
             self.room = self.room.saturating_sub(effects.len() + ENTRY_BYTES);

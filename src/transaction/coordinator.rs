@@ -550,7 +550,7 @@ impl<'a> Coordinator<'a> {
                 }
                 Done::Ran { pending, is_error_counted } => {
                     let Reply { mut bytes, nanos: command_nanos } = attempt.reply(pending);
-                    if row.command.may_change() {
+                    if row.command.may_change() && attempt.way == Way::Locking {
                         // It was known to fit before the commit, and may have the only copy of popped elements.
                         held_replies.keep(&bytes);
                     } else if request.kind == RequestKind::Transaction {
