@@ -4,29 +4,37 @@
 //! memory really taken, including rounding to size classes. Each thread counts separately and adds to the
 //! common sum in steps, so the count costs no contention and is exact to [`STEP`] bytes per thread, plus the [slack](set_slack) of a worker.
 
+mod account;
 mod aside;
 mod doubling;
 mod limit;
+mod line;
 #[cfg_attr(not(feature = "mimalloc"), path = "memory/absent.rs")]
 mod mimalloc;
 mod pledge;
 mod reserve;
+mod room;
+mod upload;
 
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
+pub(crate) use account::{
+    Account, SMALL_REPLY_BYTES, bytes_in_accounts, guess_replies, is_backed_up, is_beyond_budget,
+};
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
-pub use limit::has_room;
 pub(crate) use limit::{
-    ALWAYS_ALLOWED, Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies,
-    system_limit,
+    ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, refresh_allowed, reserve_replies, system_limit,
 };
+pub(crate) use line::Verdict;
 pub(crate) use pledge::Pledge;
 pub(crate) use reserve::{
-    Grant, SMALL_BYTES, extend_capacity, is_critical, is_short, room_before, room_for_data, room_for_replay,
-    room_for_work, size_reserve, used_leaving,
+    SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };
+pub use room::has_room;
+pub(crate) use room::{For, fits, may_copy, room};
+pub(crate) use upload::Upload;
 
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;

@@ -15,6 +15,7 @@ use crate::engine::record;
 use crate::engine::settle::Conditions;
 use crate::engine::settle::unconfirmed::{Answered, Revised};
 use crate::engine::table::command::Merge;
+use crate::memory::{self, For};
 use crate::process::uptime_ns;
 use crate::routing;
 use crate::state::cluster::unknown::Cause;
@@ -46,11 +47,12 @@ impl Connection {
     /// future, so all that it awaits is boxed.
     pub(super) async fn await_nodes(&mut self) -> Turn {
         self.was_parked = false;
+        self.client.shared.figures.held.store(0, Ordering::Relaxed);
         self.client.stopwatch.has_waited = true;
         let blocks = self.client.pipeline.longest_wait().map(|timeout| (uptime_ns(), timeout));
         // Other clients must not wait for memory or admission as long as this one waits for a key.
         if blocks.is_some() {
-            self.client.request.grant = Default::default();
+            self.client.request.account.settle(0);
             self.return_ticket();
         }
         // Nor for as long as it waits for an upstream server, or for a node that is down.
@@ -335,7 +337,7 @@ pub(super) async fn until_closed(
 ) {
     while may_go_on(input) {
         // The input grows, and is parsed at once later.
-        if input.len() > crate::memory::SMALL_BYTES.max(crate::memory::room_for_work() / 4) {
+        if input.len() > memory::SMALL_BYTES && !memory::fits(For::Message, input.len()) {
             return;
         }
         let start = input.len();

@@ -11,6 +11,7 @@ mod admission;
 mod awaiting;
 mod batch;
 mod blocked;
+mod budget;
 pub(crate) mod cut_off;
 mod early;
 mod ending;
@@ -82,6 +83,7 @@ pub struct Connection {
     session: Option<Box<Session>>,
     /// Input that has not run yet: half a request, or what follows a waiting request.
     input: Vec<u8>,
+    upload: memory::Upload,
     /// Replies that the socket has not taken yet.
     output: Output,
     /// The end of those replies that may be sent, whatever other nodes answer.
@@ -141,6 +143,8 @@ enum Event {
     /// A turn has ended this way.
     Ended(Turn),
     Readable,
+    /// There is input, but no memory for it now.
+    Crowded,
     Writable,
     Mail,
     TimeUp,
@@ -163,6 +167,7 @@ impl Connection {
         Connection {
             worker,
             stream,
+            upload: memory::Upload::of(client.shared.id),
             client,
             codec: Codec::new(protocol),
             session: None,
@@ -270,6 +275,9 @@ impl Connection {
         if !matches!(event, Event::Readable) {
             return Poll::Ready(event);
         }
+        if !connection.upload.may_grow(None) && connection.output.is_empty() && !connection.waits() {
+            return Poll::Ready(Event::Crowded);
+        }
         // Input that is set aside must not shorten the time of the request that waits.
         if connection.waits() {
             connection.client.stopwatch.queued_ns = None;
@@ -299,6 +307,10 @@ impl Connection {
         let mut turn = match event {
             Event::Ended(turn) => turn,
             Event::Readable => unreachable!("input is left to a batch"),
+            Event::Crowded => {
+                Box::pin(self.await_upload()).await;
+                return End::Wait;
+            }
             Event::Writable => self.send_on(),
             Event::Mail => self.deliver(),
             Event::TimeUp => self.give_up_waiting(),
@@ -566,7 +578,8 @@ impl Connection {
     /// Publishes the connection's figures and accounts for its memory.
     fn account(&mut self) {
         // Its requests have been answered, or wait for something that takes no further memory.
-        self.client.request.grant = memory::Grant::default();
+        self.settle_account();
+        self.count_upload();
         let figures = &self.client.shared.figures;
         figures.input.store(self.input.len().saturating_sub(self.codec.parsed()), Ordering::Relaxed);
         figures.input_spare.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
@@ -589,6 +602,8 @@ impl Connection {
             figures.over_soft_limit_since_ms.store(0, Ordering::Relaxed);
             if self.output.free_above(MAX_IDLE_BUFFER_BYTES) {
                 self.account();
+            } else {
+                self.settle_account();
             }
         }
         if turn == Turn::Done && self.behind == Behind::Output && self.output.is_empty() {

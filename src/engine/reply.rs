@@ -1,11 +1,15 @@
 //! Replies shared by commands on several types.
 
 use super::error::{self, CmdError};
-use super::table::command::Cx;
+use super::table::command::{Command, Cx, Group, flag};
+use super::table::spec::{self, Usage};
 use crate::cluster::metadata::NodeId;
-use crate::memory;
+use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::clients::limits;
+use crate::state::keyspace::partition::Partition;
+use crate::store::entry::ValueRef;
+use crate::store::hasher::hash;
 use crate::store::types::listpack::Element;
 use shoal_protocol::resp::{Args, Output};
 
@@ -22,6 +26,37 @@ pub fn element(out: &mut Output, element: Element<'_>) {
 pub(crate) fn bytes_of(element: Element<'_>) -> usize {
     const FRAME_BYTES: usize = 12;
     FRAME_BYTES + element.as_bytes(&mut itoa::Buffer::new()).len()
+}
+
+/// Visits the keys of a request whose values may be part of its reply.
+pub(crate) fn visit_returned_keys(command: &Command, args: Args, mut visit: impl FnMut(&[u8])) {
+    spec::visit(command, args, &mut |at, usage| {
+        if let Some(key) = args.get(at).filter(|_| usage.contains(&Usage::Access)) {
+            visit(key);
+        }
+    });
+}
+
+/// About the most bytes that a request returns of such a `key`.
+pub(crate) fn estimate(command: &Command, args: Args, partition: &Partition, db: usize, key: &[u8]) -> usize {
+    let Some(entry) = partition.dbs.get(db).and_then(|table| table.find(hash(key), key)) else { return 0 };
+    let ValueRef::Object(object) = entry.value() else { return entry.weight() };
+    if !command.flags.has(flag::FAST) {
+        return entry.weight();
+    }
+    // A fast command returns an element for each argument, or as many as a pop asks for.
+    let count = args.get(2).filter(|_| super::place::pops(command)).and_then(crate::text::number::parse_i64);
+    let elements = count.map_or(0, |count| count.unsigned_abs() as usize).max(args.len() - 1);
+    entry.weight() / object.len().max(1) * elements.min(object.len())
+}
+
+/// Whether [`estimate`] is likely to be close. It is far too high for a page of a ranking, or a bit of a bitmap.
+pub(crate) fn is_foreseeable(command: &Command, args: Args) -> bool {
+    let is_whole = args.len() == 2 || matches!((args.get(2), args.get(3)), (Some(b"0"), Some(b"-1")));
+    match command.group {
+        Group::Bitmap | Group::Bloom => false,
+        _ => is_whole || command.flags.has(flag::FAST),
+    }
 }
 
 /// Runs the command of `cx`. A reply for which there is no memory becomes an error.
@@ -49,6 +84,8 @@ pub(crate) struct Delivery<'s> {
     /// The client's node; 0 for this one.
     node: NodeId,
     is_copied: bool,
+    /// The bytes of this node's earlier answers that the client's node keeps until it has this one.
+    ahead: usize,
     /// Whether the command has already run elsewhere, so that nobody wants the reply.
     is_settled: bool,
 }
@@ -60,6 +97,7 @@ impl<'s> Delivery<'s> {
             state: cx.state,
             node: cx.client.author.node,
             is_copied: is_copied(cx),
+            ahead: cx.client.request.relayed_bytes,
             is_settled: cx.keys.grants().is_settled() || cx.keys.is_importing(),
         }
     }
@@ -73,10 +111,10 @@ impl<'s> Delivery<'s> {
     pub(crate) fn check_behind(self, written: usize, bytes: usize) -> Result<(), CmdError> {
         let all = written + bytes;
         // This is stricter than the checks on the reply itself, as callers estimate.
-        let arrives = bytes <= memory::SMALL_BYTES
-            || (all <= memory::request_limit(0) / 2
-                && memory::has_room(2 * all)
-                && self.fits_at_its_node(all));
+        let is_never_cut = all <= memory::ALWAYS_ALLOWED && !memory::cuts_reply(all, all);
+        let is_small = bytes <= memory::SMALL_BYTES && is_never_cut;
+        let fits_here = is_small || (all <= memory::room(For::Request(0)) / 2 && memory::has_room(2 * all));
+        let arrives = fits_here && self.fits_at_its_node(all);
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 
@@ -90,9 +128,17 @@ impl<'s> Delivery<'s> {
 
     /// Whether the client's node could receive and pass on so many `bytes`, as far as it has told.
     fn fits_at_its_node(self, bytes: usize) -> bool {
+        if self.node == 0 || bytes < Output::SHARE_MIN {
+            return true;
+        }
         let cluster = &self.state.cluster;
-        bytes <= memory::ALWAYS_ALLOWED
-            || cluster.loads.room_of(self.node, cluster.now_ns()).is_none_or(|room| bytes <= room / 2)
+        // Each node may have answered as much of the pipeline.
+        let nodes = if self.ahead > 0 { cluster.local_map().serving_nodes().count() } else { 0 };
+        let all = bytes + nodes * self.ahead;
+        let fits = all <= memory::ALWAYS_ALLOWED
+            || cluster.loads.room_of(self.node, cluster.now_ns()).is_none_or(|room| all <= room / 2);
+        // If that node's budget is used up, it drops the answer, and asks for its record later.
+        fits && self.state.has_room_for_record(bytes)
     }
 }
 

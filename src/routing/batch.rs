@@ -346,6 +346,9 @@ impl<'a> Batch<'a> {
                 };
                 numbers.note_answer(&answer);
                 self.note_answer(request, place, answer);
+                if std::mem::take(&mut self.client.request.has_dropped_answer) {
+                    super::size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
+                }
                 if came_alone && !sent.is_empty() {
                     let began = Instant::now();
                     Box::pin(resender.send_requests(self.worker, self.client, sent, &mut asked, done)).await;
@@ -374,6 +377,7 @@ impl<'a> Batch<'a> {
         if has_signal {
             Box::pin(self.await_local_changes()).await;
         }
+        self.client.request.later_requests = (self.answered.answers.len() - 1 - place) as u32;
         // If this request was not sent, no later request was sent to its node either.
         let later = if number.is_some() { later } else { &[] };
         let mut pending =
@@ -383,6 +387,7 @@ impl<'a> Batch<'a> {
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
         let came_alone = pending.lone_answers > 0;
+        self.client.request.later_requests = 0;
         (self.conclude(request, place, course, answer), came_alone)
     }
 

@@ -1,16 +1,25 @@
-//! Keeps the answers of other nodes within the memory that a request may take. Each node limits its own answer, but
-//! many answers add up.
+//! Keeps the answers of other nodes within the memory budget (`memory/account.rs`).
+//!
+//! The size of an answer shows only when it arrives, and a link cannot wait. So an answer beyond the budget is dropped as if it were
+//! lost. Its request waits for memory and is retried: a read runs again, and a write gets its answer from its record.
 
-use crate::cluster::link::{CallError, Veto};
+use super::{Asked, PendingRequest};
+use crate::cluster::link::{CallError, LinkError, Veto};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::table::command::Merge;
-use crate::memory;
+use crate::engine::table::footprint::part_changes;
+use crate::memory::{self, For};
+use crate::process::uptime_ns;
+use crate::state::State;
+use crate::state::caches::bit;
 use crate::transport::data::NO_ROOM;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Instant;
 
 /// Answers up to this length are always kept: they may tell the outcome of a change.
 const MAX_SHORT_BYTES: usize = 4096;
@@ -25,27 +34,103 @@ fn is_memcached(request: &Forwarded) -> bool {
     request.parts.first().is_some_and(|part| part.form == Form::Memcached)
 }
 
-/// The check that drops the answer to a read if this node has no memory for it. While one node is slow, the answers of the
-/// others pile up for all clients, although each is within its request's limit.
+/// Whether the reads among `requests` that are sent together could be repeated. A cache without replicas neither records
+/// them nor holds later changes back.
+#[inline]
+pub(super) fn may_repeat(state: &State, requests: &[Forwarded]) -> bool {
+    let unreplicated = state.caches.unreplicated();
+    unreplicated == 0
+        || requests.iter().all(|request| unreplicated & bit(request.caller.db) == 0)
+        || !requests.iter().skip(1).flat_map(|request| &request.parts).any(part_changes)
+}
+
+/// Gives up the answers to the `later` reads, whose parts were `asked` behind one that has run again. They may be older than its answer.
+#[cold]
+pub(super) fn repeat_later_reads(state: &State, later: &[Forwarded], asked: &mut [Option<Asked>]) {
+    if !may_repeat(state, later) {
+        return;
+    }
+    let parts = later.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
+    for ((request, part), asked) in parts.zip(asked) {
+        let Some(asked) = asked else { continue };
+        let is_read = part.is_repeatable && matches!(part.target, Target::Partition(_));
+        if is_read && !asked.run.attempt.is_followed && !request.begins_watch() {
+            asked.reply = asked.reply.failed(CallError::Unknown(Arc::new(LinkError::Lost)));
+        }
+    }
+}
+
+/// The check on the answer to a part that is sent for the first time, as one of `count`.
+#[inline]
+pub(super) fn first_veto(part: &Part, count: usize, may_repeat: bool) -> Option<Veto> {
+    match part.target {
+        Target::Partition(_) if may_repeat && part.is_repeatable => {
+            Some(|bytes| put_off(bytes).or_else(|| refuse_read(bytes)))
+        }
+        // No record has the whole answer of several partitions.
+        Target::Partition(_) if may_repeat && part.is_recorded && part.places.len() <= 1 => Some(put_off),
+        _ if count > 1 => veto(part),
+        _ => lone_veto(part),
+    }
+}
+
+/// [`veto`] for an answer that waits for no other. That of a write may have the only copy of a popped element.
+#[inline]
+pub(super) fn lone_veto(part: &Part) -> Option<Veto> {
+    if part.is_repeatable { veto(part) } else { None }
+}
+
+/// The check that fails a request if this node has no memory at all for its answer.
 #[inline]
 pub(super) fn veto(part: &Part) -> Option<Veto> {
-    // A question to a node, as for a script's source, is not a client's read.
-    let is_read = part.is_repeatable && !matches!(part.target, Target::Node(_));
-    // Only half of the room counts, as the answer is copied once more.
-    is_read.then_some(|bytes| refuse_beyond(bytes, || memory::room_before(bytes) / 2))
+    match part.target {
+        // A write cannot be repeated, so its answer may use most of the reserve.
+        _ if !part.is_repeatable => Some(|bytes| refuse_unless(bytes, || memory::fits(For::Replay, bytes))),
+        // A question to a node, as for a script's source, is not a client's read.
+        Target::Node(_) => None,
+        _ => Some(refuse_read),
+    }
 }
 
-/// [`veto`] for a part whose answer will wait for those of others. The answer to a write may have the only copy of a popped
-/// element, so it is dropped only if the node would otherwise run out of memory.
-#[inline]
-pub(super) fn veto_in_batch(part: &Part) -> Option<Veto> {
-    if part.is_repeatable { veto(part) } else { Some(|bytes| refuse_beyond(bytes, memory::room_for_replay)) }
+/// Whether an answer of so many `bytes` is dropped for now, unless its request has been admitted.
+pub(super) fn must_wait(bytes: usize) -> bool {
+    bytes > MAX_SHORT_BYTES && memory::is_beyond_budget(bytes)
 }
 
-fn refuse_beyond(bytes: usize, room: impl FnOnce() -> usize) -> Option<CallError> {
+fn put_off(bytes: usize) -> Option<CallError> {
+    must_wait(bytes).then(|| CallError::Unknown(Arc::new(LinkError::Dropped(bytes))))
+}
+
+/// The length of the answer, if this `error` stands for one that has to wait.
+pub(super) fn dropped_bytes(error: &CallError) -> Option<usize> {
+    let CallError::Unknown(why) = error else { return None };
+    if let LinkError::Dropped(bytes) = **why { Some(bytes) } else { None }
+}
+
+impl PendingRequest<'_> {
+    /// Waits until there is memory for an answer of `bytes`, and for the rest of its batch. If each part waited by itself, half-answered
+    /// batches would fill the memory.
+    pub(super) async fn await_memory(&mut self, bytes: usize) {
+        let (request, shared) = (&mut self.client.request, &self.client.shared);
+        let count = self.request.parts.len().max(1) * (1 + request.later_requests as usize);
+        let bytes = memory::guess_replies(bytes, count);
+        let (began, since_ns) = (Instant::now(), uptime_ns());
+        self.worker
+            .await_memory(|| shared.has_given_up() || request.account.expect_in_turn(bytes, since_ns))
+            .await;
+        self.until += began.elapsed();
+    }
+}
+
+fn refuse_read(bytes: usize) -> Option<CallError> {
+    // The answer is copied once more.
+    refuse_unless(bytes, || memory::fits(For::Work, 2 * bytes))
+}
+
+fn refuse_unless(bytes: usize, fits: impl FnOnce() -> bool) -> Option<CallError> {
     // A node that is full of keys, and not of waiting answers, goes on answering.
     let adds_to_pile = bytes > MAX_SHORT_BYTES && memory::bytes_aside() > memory::ALWAYS_ALLOWED;
-    (adds_to_pile && bytes > room()).then(|| CallError::Refused(NO_ROOM.into()))
+    (adds_to_pile && !fits()).then(|| CallError::Refused(NO_ROOM.into()))
 }
 
 /// Returns `answer` and adds it to the bytes `held` for the batch, or an error if these would be too many.
@@ -63,6 +148,9 @@ pub(super) fn keep(
     let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));
     if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) {
         *held += answer.len();
+        if answer.len() > MAX_SHORT_BYTES {
+            client.request.relayed_bytes += answer.len();
+        }
         return answer;
     }
     // An error has no place among the items of one reply, or in the binary protocol.

@@ -12,6 +12,7 @@ pub mod waiting;
 
 use super::replication::Waits;
 use crate::cluster::metadata::NodeId;
+use crate::memory::{self, For};
 use crossbeam::atomic::AtomicCell;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -161,6 +162,8 @@ pub struct Figures {
     pub output: AtomicUsize,
     /// The total memory that the connection uses.
     pub memory: AtomicUsize,
+    /// What its unsent replies take of the budget of requests.
+    pub(crate) held: AtomicUsize,
     /// Since when its unsent replies exceed the soft limit, as Unix time in ms; 0 if they do not.
     pub over_soft_limit_since_ms: AtomicI64,
     /// The number of bytes read.
@@ -261,9 +264,8 @@ impl ClientShared {
         /// Near the limit of the process, an inbox may still hold so many bytes.
         const MIN_BYTES: usize = 64 << 10;
         let bytes = self.inbox_bytes() + len;
-        let is_large =
-            bytes > crate::memory::ALWAYS_ALLOWED || (bytes > MIN_BYTES && crate::memory::is_short());
-        is_large && bytes > crate::memory::room_for_work() / 2
+        let is_large = bytes > memory::ALWAYS_ALLOWED || (bytes > MIN_BYTES && memory::is_short());
+        is_large && bytes > memory::room(For::Work) / 2
     }
 
     /// Sets or clears flags from [`client_flag`].
@@ -405,6 +407,7 @@ pub(crate) fn first_id(node: NodeId) -> u64 {
 /// All connections, by id.
 #[derive(Default)]
 pub struct Clients {
+    pub(crate) memory_waits: limits::MemoryWaits,
     pub(crate) freezes: Mutex<super::cluster::cut_off::Freezes>,
     /// The number of connections that wait for a key.
     pub blocked: AtomicUsize,

@@ -6,7 +6,7 @@ mod freeze;
 mod watches;
 mod way;
 
-use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Postponed, Reply, Request, Way};
+use super::attempt::{Abort, Attempt, Committed, Memory, Origin, Pending, Postponed, Reply, Request, Way};
 use super::foresight::Foresight;
 use super::plan::Plan;
 use super::replies::HeldReplies;
@@ -123,6 +123,7 @@ impl<'a> Coordinator<'a> {
                 tracker: requester.tracker.clone(),
                 caches,
                 changes: Default::default(),
+                memory: Memory::of(connection).into(),
             }),
             connection,
             requester,
@@ -205,7 +206,9 @@ impl<'a> Coordinator<'a> {
                 release.await;
             }
             let has_shared_rounds = attempt.has_shared_rounds;
+            let was_ordered = attempt.way == Way::Ordered;
             drop(attempt);
+            let has_awaited_memory = self.origin.renew_memory(|| self.client.shared.has_given_up()).await;
             match abort {
                 Abort::Conflict => {
                     cluster.coordinated.conflicts.add(1);
@@ -218,6 +221,9 @@ impl<'a> Coordinator<'a> {
                     out.null_array();
                     return self.conclude(request, out.take_bytes(), 0);
                 }
+                // Only an attempt under locks can give its results up.
+                Abort::Paused if was_ordered => self.may_order = false,
+                Abort::Paused if has_awaited_memory => {}
                 Abort::Paused => net.sleep(PAUSED_DELAY).await,
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
@@ -331,6 +337,7 @@ impl<'a> Coordinator<'a> {
     /// Publishes and counts what `attempt` has done.
     fn note_committed(&mut self, attempt: &mut Attempt, request: &Distributed) {
         attempt.release_messages(self.connection);
+        self.origin.memory.borrow_mut().hand_over(self.connection);
         let state = attempt.state();
         let stats = attempt.net().worker().stats();
         attempt.used.report(state);
@@ -543,7 +550,10 @@ impl<'a> Coordinator<'a> {
                 }
                 Done::Ran { pending, is_error_counted } => {
                     let Reply { mut bytes, nanos: command_nanos } = attempt.reply(pending);
-                    if request.kind == RequestKind::Transaction {
+                    if row.command.may_change() && attempt.way == Way::Locking {
+                        // It was known to fit before the commit, and may have the only copy of popped elements.
+                        held_replies.keep(&bytes);
+                    } else if request.kind == RequestKind::Transaction {
                         held_replies.add(row.command, &mut bytes);
                     }
                     self.with_site(|context| {

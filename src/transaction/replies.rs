@@ -3,13 +3,32 @@
 
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::table::command::Command;
-use crate::memory;
+use crate::memory::{self, For};
+use crate::state::transaction::{Answer, End, Output};
 
 /// Replies up to this length are always kept: they tell the outcome of a change, and an error would save little.
 const MAX_SHORT_BYTES: usize = 256;
 /// The replies of one node may take the coordinator's free memory divided by this. The coordinator copies them, and
 /// gets those of other nodes too.
 const ROOM_DIVISOR: usize = 6;
+
+/// The results in the `answer` to a step with this `end`, if they may be dropped: its node has not voted, so another attempt gets
+/// them again.
+pub(crate) fn repeatable_results(answer: &Answer, end: End) -> &[Output] {
+    match answer {
+        Answer::Stepped(stepped) => &stepped.outputs,
+        Answer::Concluded(stepped) if end == End::Release => &stepped.outputs,
+        _ => &[],
+    }
+}
+
+/// The bytes of the replies among these `results`.
+pub(crate) fn reply_bytes<'o>(results: impl IntoIterator<Item = &'o Output>) -> usize {
+    results
+        .into_iter()
+        .map(|output| if let Output::Reply { bytes, .. } = output { bytes.len() } else { 0 })
+        .sum()
+}
 
 /// Counts the replies that are in memory at the same time.
 #[derive(Default)]
@@ -27,7 +46,7 @@ impl HeldReplies {
 
     /// Whether there is no memory to pass on more.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes > memory::ALWAYS_ALLOWED && !memory::has_room(4 * self.bytes)
+        self.bytes > memory::ALWAYS_ALLOWED && !memory::fits(For::Message, self.bytes)
     }
 
     /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others.
@@ -47,9 +66,12 @@ impl HeldReplies {
         let total = self.bytes + reply.len();
         let is_small = reply.len() <= MAX_SHORT_BYTES || total <= memory::ALWAYS_ALLOWED;
         // A read can be repeated, but the reply of a pop is the only copy of its elements, so writes get more room.
-        let fits_as_write = || command.may_change() && memory::has_room(2 * total);
+        let room = if is_small { None } else { room() };
+        let fits_as_write = || {
+            command.may_change() && memory::has_room(2 * total) && room.is_none_or(|room| total <= room / 2)
+        };
         let fits_at_both_nodes =
-            || memory::may_copy(total) && room().is_none_or(|room| total <= room / ROOM_DIVISOR);
+            || memory::may_copy(total) && room.is_none_or(|room| total <= room / ROOM_DIVISOR);
         if is_small || fits_as_write() || fits_at_both_nodes() {
             self.bytes = total;
             return true;

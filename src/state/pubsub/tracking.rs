@@ -29,7 +29,7 @@ pub(crate) use tracker::{Redirect, push_invalidation};
 
 use super::notice::Change;
 use crate::cluster::metadata::NodeId;
-use crate::memory::Grant;
+use crate::memory::Account;
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
 use crossbeam::utils::CachePadded;
 use parking_lot::{Mutex, RwLock};
@@ -212,7 +212,7 @@ impl Tracking {
 
     /// Records that `reader` has read `key`.
     pub fn remember(&self, partition: &mut Partition, key: &[u8], reader: Reader) {
-        let memory = Grant::of(partition.tracked.growth());
+        let memory = Account::of(partition.tracked.growth());
         if memory.is_none() {
             self.forget_all(partition);
         }
