@@ -33,7 +33,7 @@ pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };
 pub use room::has_room;
-pub(crate) use room::{For, fits, may_copy, room};
+pub(crate) use room::{Copies, For, fits, may_copy, room};
 pub(crate) use upload::Upload;
 
 use crossbeam::utils::CachePadded;

@@ -22,6 +22,8 @@
 //! record instead of the last part, and entries come between the parts. A replica applies both like parts.
 //! It is sent no stale values with tags (`state/replication/catch_up/sending.rs`).
 
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::notice::Item;
 use crate::state::replication::catch_up::{self, Cause, Query};
@@ -67,6 +69,13 @@ fn recorded(
         Found::Unknown if is_alone => Answer::Forgotten,
         Found::Unknown | Found::Nothing => Answer::Aborted,
     }
+}
+
+/// Whether the coordinator at `node` would try an ordered transaction again and again, instead of under locks, if it were refused.
+pub(crate) fn insists_on_ordering(state: &State, node: NodeId) -> bool {
+    let (loads, now_ns) = (&state.cluster.loads, state.cluster.now_ns());
+    // 0.3.0 reports no catch-ups.
+    loads.of(node, now_ns).is_some() && loads.progress_of(node, now_ns).is_none()
 }
 
 /// Encodes numbered `items`. The databases of their changes follow the last one, where 0.3.0 stops reading.

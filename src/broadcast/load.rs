@@ -63,7 +63,7 @@ pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
     if let Ok(((load, storage, activity, room, error_codes), rest)) = postcard::take_from_bytes(payload) {
         let activity = Activity { error_codes, ..activity };
         // The reports of 0.3.0 end here.
-        let progress = postcard::from_bytes(rest).unwrap_or_default();
+        let progress = postcard::from_bytes(rest).ok();
         let report = Report { load, storage, activity, room, progress };
         state.cluster.loads.learn(node, report, state.cluster.now_ns());
     }

@@ -19,7 +19,7 @@ pub(crate) mod topology;
 
 pub(crate) use endpoint::{Address, Endpoint, Url};
 
-use crate::memory;
+use crate::memory::{self, Copies};
 use crate::tls::ServerName;
 use crate::transport::outgoing;
 use bytes::{Buf, BytesMut};
@@ -193,8 +193,7 @@ impl Client {
             if self.input.len() > self.max_reply_bytes {
                 return Err(ClientError::Garbled(format!("a reply of over {} bytes", self.max_reply_bytes)));
             }
-            // The buffer may double, and the reply is decoded beside it.
-            if !memory::has_room(3 * self.input.len()) {
+            if !memory::fits(Copies::Buffered, self.input.len()) {
                 let why = format!("the process has no memory for a reply of over {} bytes", self.input.len());
                 return Err(ClientError::Read(std::io::Error::new(std::io::ErrorKind::OutOfMemory, why)));
             }

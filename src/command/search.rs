@@ -4,7 +4,6 @@
 //! its partitions (`search/share.rs`), and the client's node *concludes*: it makes the reply, or changes the definitions.
 
 mod aggregate;
-mod claim;
 mod define;
 mod find;
 mod hit;

@@ -15,7 +15,7 @@ use crate::engine::record;
 use crate::engine::settle::Conditions;
 use crate::engine::settle::unconfirmed::{Answered, Revised};
 use crate::engine::table::command::Merge;
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::process::uptime_ns;
 use crate::routing;
 use crate::state::cluster::unknown::Cause;
@@ -337,7 +337,7 @@ pub(super) async fn until_closed(
 ) {
     while may_go_on(input) {
         // The input grows, and is parsed at once later.
-        if input.len() > memory::SMALL_BYTES && !memory::fits(For::Message, input.len()) {
+        if input.len() > memory::SMALL_BYTES && !memory::fits(Copies::Message, input.len()) {
             return;
         }
         let start = input.len();

@@ -11,7 +11,7 @@ use crate::config::id;
 use crate::engine::client::Client;
 use crate::engine::client::job::Migration;
 use crate::engine::error::{self, CmdError};
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::os::AsyncLocalStream;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;
@@ -173,7 +173,7 @@ impl Own {
             }
             for _ in some {
                 bytes += self.next_bulk_len().await?;
-                if !memory::fits(For::Message, bytes) {
+                if !memory::fits(Copies::Message, bytes) {
                     return Err(error::TAKES_TOO_MUCH);
                 }
                 let value = self.0.receive().await.map_err(failed)?;

@@ -8,10 +8,8 @@ use super::socket::Stream;
 use super::{Batches, Connection, pipe};
 use crate::engine::client::Client;
 use crate::engine::client::screening::Screening;
-
 use crate::state::cluster::gathering::{Address, Doubt};
 use crate::state::{State, unix_ms};
-
 use crate::worker::codec::{Codec, Protocol, Turn};
 use shoal_protocol::resp::Output;
 use std::mem::{replace, take};
@@ -74,6 +72,7 @@ impl Traveller {
         (connection.codec, connection.input, connection.output) = (self.codec, self.input, self.output);
         (connection.next, connection.whereabouts) = (self.next, self.whereabouts);
         connection.has_begun = true;
+        connection.count_upload();
         if connection.next.is_some() {
             connection.try_enter(&batches.admission, &[], connection.input.len());
         }

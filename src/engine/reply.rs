@@ -4,7 +4,7 @@ use super::error::{self, CmdError};
 use super::table::command::{Command, Cx, Group, flag};
 use super::table::spec::{self, Usage};
 use crate::cluster::metadata::NodeId;
-use crate::memory::{self, For};
+use crate::memory::{self, Copies, For};
 use crate::state::State;
 use crate::state::clients::limits;
 use crate::state::keyspace::partition::Partition;
@@ -113,7 +113,7 @@ impl<'s> Delivery<'s> {
         // This is stricter than the checks on the reply itself, as callers estimate.
         let is_never_cut = all <= memory::ALWAYS_ALLOWED && !memory::cuts_reply(all, all);
         let is_small = bytes <= memory::SMALL_BYTES && is_never_cut;
-        let fits_here = is_small || (all <= memory::room(For::Request(0)) / 2 && memory::has_room(2 * all));
+        let fits_here = is_small || (memory::fits(For::Results(0), all) && memory::fits(Copies::Reply, all));
         let arrives = fits_here && self.fits_at_its_node(all);
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
@@ -135,8 +135,7 @@ impl<'s> Delivery<'s> {
         // Each node may have answered as much of the pipeline.
         let nodes = if self.ahead > 0 { cluster.local_map().serving_nodes().count() } else { 0 };
         let all = bytes + nodes * self.ahead;
-        let fits = all <= memory::ALWAYS_ALLOWED
-            || cluster.loads.room_of(self.node, cluster.now_ns()).is_none_or(|room| all <= room / 2);
+        let fits = all <= memory::ALWAYS_ALLOWED || self.state.fits_at(self.node, Copies::Reply, all);
         // If that node's budget is used up, it drops the answer, and asks for its record later.
         fits && self.state.has_room_for_record(bytes)
     }

@@ -4,7 +4,7 @@
 
 use crate::cluster::link::{CallError, Frame, Sender};
 use crate::cluster::metadata::NodeId;
-use crate::memory::{self, For, aside};
+use crate::memory::{self, Copies, For, aside};
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::export::Positions;
@@ -189,8 +189,7 @@ impl Answer {
     /// Adds `entries` of a partition; false unless all fit.
     fn take<'e>(&mut self, number: u8, entries: impl Iterator<Item = (EntryId, &'e [u8])>) -> bool {
         for (id, effects) in entries {
-            // An entry is copied twice before it leaves.
-            if self.room == 0 || !memory::has_room(3 * effects.len()) {
+            if self.room == 0 || !memory::fits(Copies::Buffered, effects.len()) {
                 return false;
             }
             self.room = self.room.saturating_sub(effects.len() + ENTRY_BYTES);

@@ -9,7 +9,7 @@ use super::settings::Settings;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::engine::encoding;
-use crate::memory;
+use crate::memory::{self, Copies};
 use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::export::{Feed, Positions};
@@ -98,7 +98,7 @@ async fn pull_from(worker: &Rc<Worker>, node: Option<NodeId>, pump: &RefCell<Pum
         let (question, asked_ns) = (pump.borrow().question(first), state.cluster.now_ns());
         let (summary, entries) = pull::ask(worker, node, feed.number, &question).await?;
         // The entries are turned into commands, which are merged, and appended to the feed.
-        if !memory::has_room(3 * entries.len()) {
+        if !memory::fits(Copies::Buffered, entries.len()) {
             // The positions have not moved, so the same entries come again.
             drop((entries, turn));
             limits::check_all(state);

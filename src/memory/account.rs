@@ -12,7 +12,7 @@
 use super::line::{Line, Verdict};
 use super::reserve::{USED_UP, note_pressure};
 use super::room::measure_before;
-use super::{ALWAYS_ALLOWED, For, SMALL_BYTES, bytes_aside, room};
+use super::{ALWAYS_ALLOWED, Copies, For, SMALL_BYTES, bytes_aside, room};
 use crate::process::uptime_ns;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -63,6 +63,13 @@ impl Account {
         Some(account)
     }
 
+    /// Raises its booking to `bytes`, for work that runs in slices beside any number of others; false if these are not free.
+    pub(crate) fn raise_to(&mut self, bytes: usize) -> bool {
+        // About half of such a booking has been allocated already.
+        let most = || room(For::Request(BOOKED.load(Relaxed) / 2)) / 2 * 3;
+        bytes <= self.booked.max(SMALL_REPLY_BYTES / 2) || self.book(bytes - self.booked, most())
+    }
+
     /// Books `bytes` for a new request, which has first asked at `since_ns`.
     pub(crate) fn book_in_turn(&mut self, bytes: usize, since_ns: u64) -> Verdict {
         measure_before(bytes);
@@ -87,7 +94,7 @@ impl Account {
 
     /// The same for a request that is running, and whose replies grow. If this fails, it has to give them up.
     pub(crate) fn try_expect(&mut self, bytes: usize) -> bool {
-        let is_covered = self.held >= cost_of_replies(bytes).min(budget());
+        let is_covered = self.held >= Copies::Reply.of(bytes).min(budget());
         let may_grow = is_covered || HELD.load(Relaxed).saturating_sub(self.held) <= budget();
         may_grow && self.expect_in_turn(bytes, uptime_ns())
     }
@@ -95,7 +102,7 @@ impl Account {
     /// Holds the memory for replies of about `bytes`, whatever others have.
     pub(crate) fn expect(&mut self, bytes: usize) {
         // An estimate may be far too high. A little more than the budget is enough to run alone.
-        self.hold(cost_of_replies(bytes).min(budget() / 4 * 5).max(self.held));
+        self.hold(Copies::Reply.of(bytes).min(budget() / 4 * 5).max(self.held));
     }
 
     /// Sets the bytes that it holds.
@@ -150,11 +157,6 @@ pub(crate) fn guess_replies(bytes: usize, count: usize) -> usize {
     /// One long reply in a pipeline of short ones must not use up the budget of a large node.
     const MAX_GUESSED_BYTES: usize = 32 << 20;
     bytes.saturating_mul(count).min(bytes.saturating_add(MAX_GUESSED_BYTES))
-}
-
-/// Replies arrive in pieces, which are then joined.
-fn cost_of_replies(bytes: usize) -> usize {
-    bytes.saturating_mul(2)
 }
 
 pub(super) fn budget() -> usize {

@@ -6,8 +6,35 @@ use super::limit::{ALWAYS_ALLOWED, limit, spare};
 use super::reserve::{MEASURED_BYTES, SMALL_BYTES, measure_waste, reserve, used_leaving, waste};
 use super::{counted, used};
 
-/// How often a message may be in memory at once: as it is made, encoded, in a buffer that grows, and decoded.
-const MESSAGE_COPIES: usize = 4;
+/// How often the bytes of something are in memory at once. Callers name what they have, and do not count its copies.
+#[derive(Clone, Copy)]
+pub(crate) enum Copies {
+    /// It arrives in pieces, which are joined.
+    Reply = 2,
+    /// It is put into a buffer that doubles, and the old buffer is there meanwhile.
+    Buffered = 3,
+    /// It is made, encoded, put into a buffer that grows, and decoded.
+    Message = 4,
+    /// The replies of one node to a transaction. Other nodes send as much.
+    Share = 6,
+    /// Any number of clients may ask for it at once, and none of them could wait.
+    Crowd = 256,
+}
+
+impl Copies {
+    /// The memory for all copies of so many `bytes`.
+    #[inline]
+    pub(crate) fn of(self, bytes: usize) -> usize {
+        bytes.saturating_mul(self as usize)
+    }
+}
+
+impl From<Copies> for For {
+    #[inline]
+    fn from(copies: Copies) -> For {
+        For::Copied(copies)
+    }
+}
 
 /// What memory is wanted for.
 #[derive(Clone, Copy)]
@@ -18,12 +45,14 @@ pub(crate) enum For {
     Work,
     /// What another node has done already, so that it cannot be refused. It leaves a quarter of the reserve.
     Replay,
-    /// Bytes that are copied on their way to another node, a client or a file. Callers do not count these copies.
-    Message,
+    /// Bytes that are copied on their way to another node, a client or a file.
+    Copied(Copies),
     /// All that one reply or script takes, of which it has so much already.
     Request(usize),
     /// The same for a reply that is copied to a script or through another node.
     Relay(usize),
+    /// The same for results that are kept beside their reply.
+    Results(usize),
 }
 
 /// The most bytes that there are for this `purpose` now.
@@ -32,17 +61,19 @@ pub(crate) fn room(purpose: For) -> usize {
         For::Data => used_leaving(4).saturating_sub(used()),
         For::Work => spare(0).saturating_sub((reserve() / 2).max(waste() + reserve() / 4)),
         For::Replay => spare(0).saturating_sub((reserve() / 4).max(waste())),
-        For::Message => room_for_estimate().max(SMALL_BYTES) / MESSAGE_COPIES,
+        For::Copied(copies) => room_for_estimate().max(SMALL_BYTES) / copies as usize,
         For::Request(held) => limit(spare(held).saturating_sub(waste()), counted()),
         For::Relay(held) => (room(For::Request(held)) / 3 * 2).max(ALWAYS_ALLOWED),
+        For::Results(held) => room(For::Request(held)) / 2,
     }
 }
 
 /// Whether there is [`room`] for `bytes`. For a few, that reads none of the counts that other workers write.
 #[inline]
-pub(crate) fn fits(purpose: For, bytes: usize) -> bool {
+pub(crate) fn fits(purpose: impl Into<For>, bytes: usize) -> bool {
+    let purpose = purpose.into();
     match purpose {
-        For::Message if bytes <= SMALL_BYTES / MESSAGE_COPIES => return true,
+        For::Copied(copies) if copies.of(bytes) <= SMALL_BYTES => return true,
         For::Request(_) | For::Relay(_) if bytes <= ALWAYS_ALLOWED => return true,
         For::Work => measure_before(bytes),
         _ => {}

@@ -52,6 +52,10 @@ pub fn unconfirmed_for(_: &TcpStream) -> Duration {
     Duration::ZERO
 }
 
+pub fn last_sent(_: usize) -> Option<Duration> {
+    None
+}
+
 pub fn round_trip(_: &TcpStream) -> Duration {
     Duration::ZERO
 }

@@ -82,8 +82,6 @@ impl<'a> PendingRequest<'a> {
     pub(super) async fn resolve_parts(&mut self, asked: &mut [Option<Asked>]) -> Vec<u8> {
         let request = self.request;
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
-            // Others must not wait for memory as long as this request waits for a key.
-            self.client.request.account.settle(0);
             return Box::pin(self.block(part)).await;
         }
         let mut answers = self.resolve_all(&request.parts, asked, None).await;

@@ -8,9 +8,10 @@ use crate::cluster::link::{CallError, LinkError, Veto};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
-use crate::engine::table::command::Merge;
+use crate::engine::place::pops;
 use crate::engine::table::footprint::part_changes;
-use crate::memory::{self, For};
+use crate::engine::table::{self, command::Merge};
+use crate::memory::{self, Copies, For};
 use crate::process::uptime_ns;
 use crate::state::State;
 use crate::state::caches::bit;
@@ -67,11 +68,15 @@ pub(super) fn first_veto(part: &Part, count: usize, may_repeat: bool) -> Option<
         Target::Partition(_) if may_repeat && part.is_repeatable => {
             Some(|bytes| put_off(bytes).or_else(|| refuse_read(bytes)))
         }
-        // No record has the whole answer of several partitions.
-        Target::Partition(_) if may_repeat && part.is_recorded && part.places.len() <= 1 => Some(put_off),
+        _ if may_repeat && has_record(part) => Some(put_off),
         _ if count > 1 => veto(part),
         _ => lone_veto(part),
     }
+}
+
+/// Whether a retry of `part` gets its answer. No record has the whole answer of several partitions.
+fn has_record(part: &Part) -> bool {
+    matches!(part.target, Target::Partition(_)) && part.is_recorded && part.places.len() <= 1
 }
 
 /// [`veto`] for an answer that waits for no other. That of a write may have the only copy of a popped element.
@@ -84,8 +89,11 @@ pub(super) fn lone_veto(part: &Part) -> Option<Veto> {
 #[inline]
 pub(super) fn veto(part: &Part) -> Option<Veto> {
     match part.target {
-        // A write cannot be repeated, so its answer may use most of the reserve.
-        _ if !part.is_repeatable => Some(|bytes| refuse_unless(bytes, || memory::fits(For::Replay, bytes))),
+        // A write cannot be repeated, so its answer may use most of the reserve. Beyond that, its record keeps it.
+        _ if !part.is_repeatable && has_record(part) => {
+            Some(|bytes| refuse_write(bytes).map(|_| dropped(bytes)))
+        }
+        _ if !part.is_repeatable => Some(refuse_write),
         // A question to a node, as for a script's source, is not a client's read.
         Target::Node(_) => None,
         _ => Some(refuse_read),
@@ -98,7 +106,11 @@ pub(super) fn must_wait(bytes: usize) -> bool {
 }
 
 fn put_off(bytes: usize) -> Option<CallError> {
-    must_wait(bytes).then(|| CallError::Unknown(Arc::new(LinkError::Dropped(bytes))))
+    must_wait(bytes).then(|| dropped(bytes))
+}
+
+fn dropped(bytes: usize) -> CallError {
+    CallError::Unknown(Arc::new(LinkError::Dropped(bytes)))
 }
 
 /// The length of the answer, if this `error` stands for one that has to wait.
@@ -123,8 +135,11 @@ impl PendingRequest<'_> {
 }
 
 fn refuse_read(bytes: usize) -> Option<CallError> {
-    // The answer is copied once more.
-    refuse_unless(bytes, || memory::fits(For::Work, 2 * bytes))
+    refuse_unless(bytes, || memory::fits(For::Work, Copies::Reply.of(bytes)))
+}
+
+fn refuse_write(bytes: usize) -> Option<CallError> {
+    refuse_unless(bytes, || memory::fits(For::Replay, bytes))
 }
 
 fn refuse_unless(bytes: usize, fits: impl FnOnce() -> bool) -> Option<CallError> {
@@ -142,11 +157,19 @@ pub(super) fn keep(
     answer: Bytes,
     held: &mut usize,
 ) -> Bytes {
-    // A write gets more room: a read can be repeated, but a popped element exists only in this answer.
+    // A popped element exists only in this answer, and its node has checked that it fits beside the earlier ones.
+    let has_popped = || {
+        request
+            .parts
+            .iter()
+            .flat_map(|part| part.requests.iter())
+            .all(|args| table::find(args.as_args()).is_ok_and(|row| pops(row.command)))
+    };
+    // Other writes get more room than reads, which can be repeated.
     let is_distributed = request.parts.is_empty();
     let may_write = || is_distributed || request.parts.iter().any(|part| !part.is_repeatable);
     let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));
-    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) {
+    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) || (!is_distributed && has_popped()) {
         *held += answer.len();
         if answer.len() > MAX_SHORT_BYTES {
             client.request.relayed_bytes += answer.len();

@@ -12,7 +12,7 @@ pub mod waiting;
 
 use super::replication::Waits;
 use crate::cluster::metadata::NodeId;
-use crate::memory::{self, For};
+use crate::memory::{self, Copies, For};
 use crossbeam::atomic::AtomicCell;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -265,7 +265,7 @@ impl ClientShared {
         const MIN_BYTES: usize = 64 << 10;
         let bytes = self.inbox_bytes() + len;
         let is_large = bytes > memory::ALWAYS_ALLOWED || (bytes > MIN_BYTES && memory::is_short());
-        is_large && bytes > memory::room(For::Work) / 2
+        is_large && Copies::Reply.of(bytes) > memory::room(For::Work)
     }
 
     /// Sets or clears flags from [`client_flag`].

@@ -147,7 +147,7 @@ impl Cursors {
         let cursor = Cursor { index, paging, rows, last: None, ends_ms: now_ms() + paging.idle_ms };
         let mut open = self.open.lock();
         let bytes = open.bytes + cursor.bytes();
-        if bytes > memory::room(For::Request(bytes)) / 2 {
+        if bytes > memory::room(For::Results(bytes)) {
             return None;
         }
         // Ids are random, so those of other nodes and of earlier processes name nothing here.

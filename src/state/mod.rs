@@ -20,6 +20,7 @@ pub mod pubsub;
 pub(crate) mod readiness;
 pub(crate) mod regions;
 pub mod replication;
+mod room;
 pub(crate) mod saved;
 pub mod scripts;
 pub(crate) mod search;
@@ -36,7 +37,6 @@ use crate::config::features::Features;
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
 use crate::state::sync::event_count::EventCount;
-use crate::store::rdb::Room;
 
 use memcache::logins;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -250,38 +250,6 @@ impl State {
     #[inline(always)]
     pub(crate) fn writes_effects(&self) -> bool {
         self.cluster.is_on() | self.log.is_on() | self.exports.taps.is_on()
-    }
-
-    /// How often a change is copied on its way to the replicas, the log and followers, with its effect.
-    pub(crate) fn copies_of_a_change(&self) -> usize {
-        let replicas =
-            if self.cluster.is_on() { self.cluster.local_map().copies.saturating_sub(1) } else { 0 };
-        let buffers = [self.writes_effects(), self.log.is_on(), self.exports.taps.is_on()];
-        replicas + buffers.into_iter().filter(|is_used| *is_used).count()
-    }
-
-    /// Whether an answer of `bytes` can be recorded for retries. It is joined and kept, and travels like a change.
-    pub(crate) fn has_room_for_record(&self, bytes: usize) -> bool {
-        crate::memory::has_room(bytes * (3 + self.copies_of_a_change()))
-    }
-
-    /// The memory for decoding a value that is to be stored.
-    pub(crate) fn room_for_payload(&self) -> Room {
-        // The value is encoded again as an effect, which is copied to the log and to each replica.
-        Room::with_copies(if self.writes_effects() { 1 + self.copies_of_a_change() } else { 0 })
-    }
-
-    /// Whether any other node could receive, store and log so many `bytes`, as far as they have told.
-    pub(crate) fn fits_at_other_nodes(&self, bytes: usize) -> bool {
-        bytes <= crate::memory::ALWAYS_ALLOWED / 4
-            || bytes <= self.cluster.loads.least_room(self.cluster.now_ns(), false) / 3
-    }
-
-    /// Whether any other node could run a command that allocates so many `bytes`. It cannot tell that from the short entry, and
-    /// so cannot refuse it.
-    pub(crate) fn replays_at_other_nodes(&self, bytes: usize) -> bool {
-        bytes <= crate::memory::ALWAYS_ALLOWED / 2
-            || bytes <= self.cluster.loads.least_room(self.cluster.now_ns(), true) / 3 * 2
     }
 
     /// Whether replies may wait for something that can fail: for replicas, or for a sync of the log.

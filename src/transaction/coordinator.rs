@@ -18,6 +18,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Routed;
 use crate::engine::place::distributed::{Distributed, RequestKind, concerns_connection, runs_script};
+use crate::engine::place::pops;
 use crate::engine::place::rounds;
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, Cost};
@@ -550,7 +551,7 @@ impl<'a> Coordinator<'a> {
                 }
                 Done::Ran { pending, is_error_counted } => {
                     let Reply { mut bytes, nanos: command_nanos } = attempt.reply(pending);
-                    if row.command.may_change() && attempt.way == Way::Locking {
+                    if pops(row.command) || (row.command.may_change() && attempt.way == Way::Locking) {
                         // It was known to fit before the commit, and may have the only copy of popped elements.
                         held_replies.keep(&bytes);
                     } else if request.kind == RequestKind::Transaction {

@@ -3,14 +3,11 @@
 
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::table::command::Command;
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::state::transaction::{Answer, End, Output};
 
 /// Replies up to this length are always kept: they tell the outcome of a change, and an error would save little.
 const MAX_SHORT_BYTES: usize = 256;
-/// The replies of one node may take the coordinator's free memory divided by this. The coordinator copies them, and
-/// gets those of other nodes too.
-const ROOM_DIVISOR: usize = 6;
 
 /// The results in the `answer` to a step with this `end`, if they may be dropped: its node has not voted, so another attempt gets
 /// them again.
@@ -46,32 +43,28 @@ impl HeldReplies {
 
     /// Whether there is no memory to pass on more.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes > memory::ALWAYS_ALLOWED && !memory::fits(For::Message, self.bytes)
+        self.bytes > memory::ALWAYS_ALLOWED && !memory::fits(Copies::Message, self.bytes)
     }
 
     /// Counts the `reply` of `command`, or replaces it by an error if there is no memory to pass it on with the others.
     /// False if that loses the reply of a write, which should then be undone.
     pub(super) fn add(&mut self, command: &Command, reply: &mut Vec<u8>) -> bool {
-        self.add_for(command, reply, || None)
+        self.add_for(command, reply, |_, _| true)
     }
 
-    /// [`HeldReplies::add`] for replies that go to another node. `room` returns that node's free memory, if it is
-    /// known.
+    /// [`HeldReplies::add`] for replies that go to another node. They are kept only if their sum `fits_there`.
     pub(super) fn add_for(
         &mut self,
         command: &Command,
         reply: &mut Vec<u8>,
-        room: impl FnOnce() -> Option<usize>,
+        fits_there: impl Fn(Copies, usize) -> bool,
     ) -> bool {
         let total = self.bytes + reply.len();
         let is_small = reply.len() <= MAX_SHORT_BYTES || total <= memory::ALWAYS_ALLOWED;
         // A read can be repeated, but the reply of a pop is the only copy of its elements, so writes get more room.
-        let room = if is_small { None } else { room() };
-        let fits_as_write = || {
-            command.may_change() && memory::has_room(2 * total) && room.is_none_or(|room| total <= room / 2)
-        };
-        let fits_at_both_nodes =
-            || memory::may_copy(total) && room.is_none_or(|room| total <= room / ROOM_DIVISOR);
+        let fits_as_write =
+            || command.may_change() && memory::fits(Copies::Reply, total) && fits_there(Copies::Reply, total);
+        let fits_at_both_nodes = || memory::may_copy(total) && fits_there(Copies::Share, total);
         if is_small || fits_as_write() || fits_at_both_nodes() {
             self.bytes = total;
             return true;

@@ -62,14 +62,10 @@ fn all_nodes_forget_the_readers_that_have_gone_and_no_others() {
     let mut staying = reader(&nodes[0], &kept.join(" "));
     let items = total(nodes, "tracking_total_items");
     let keys = names("key:", 1500) + &kept.join(" ");
-    let endings: [&[&str]; 4] =
-        [&["QUIT"], &["RESET"], &["CLIENT TRACKING OFF"], &["CLIENT TRACKING OFF", "CLIENT TRACKING ON"]];
-    for (ending, node) in endings.into_iter().zip(nodes.iter().cycle()) {
+    for (ending, node) in ["QUIT", "RESET", "CLIENT TRACKING OFF"].into_iter().zip(nodes) {
         let mut leaving = reader(node, &keys);
         assert!(total(nodes, "tracking_total_items") > items + 1500);
-        for line in ending {
-            ask(&mut leaving, line);
-        }
+        ask(&mut leaving, ending);
         eventually(&format!("{ending:?} leaves no items"), || total(nodes, "tracking_total_items") == items);
     }
     assert_eq!(text(&ask(&mut staying, "PING")), "PONG");

@@ -16,7 +16,7 @@ const ROUNDS: usize = 2;
 const MAX_MEAN_RETRIES: usize = 10;
 
 fn figure(client: &mut Client, name: &str) -> usize {
-    let info = text(&client.line("INFO everything").expect("a reply"));
+    let info = text(&client.line("INFO everything requests").expect("a reply"));
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("a number")
 }
 

@@ -6,7 +6,7 @@
 use super::{MEMCACHED_VERSION, Progress, dump};
 use crate::config::id;
 use crate::engine::context::{Flow, RequestContext};
-use crate::memory;
+use crate::memory::{self, Copies};
 use crate::process::{self, CpuOf};
 use crate::state::State;
 use crate::state::clients::client_flag;
@@ -416,8 +416,8 @@ fn detail(context: &mut RequestContext, form: Form, word: Option<&[u8]>) {
         Some(b"off") => prefixes.switch(false),
         Some(b"dump") => {
             let bytes = prefixes.bytes(DETAIL_LINE_BYTES);
-            // For the sorted copy, the text and the reply.
-            let grant = if memory::may_copy(bytes) { memory::Account::of(3 * bytes) } else { None };
+            let grant =
+                if memory::may_copy(bytes) { memory::Account::of(Copies::Buffered.of(bytes)) } else { None };
             let Some(_grant) = grant else { return form.refuse_for_memory(context.out) };
             let mut text = Vec::with_capacity(bytes);
             for (prefix, counts) in prefixes.all() {

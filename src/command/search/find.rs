@@ -9,7 +9,7 @@ use super::scan::Scan;
 use super::share::{self, Place, Work};
 use crate::engine::error::{CmdError, REPLY_TOO_LARGE};
 use crate::engine::run::walk::{Request, Walk};
-use crate::memory;
+use crate::memory::{self, Copies};
 use crate::store::budget::Budget;
 use crate::store::index::census::{Census, Statistics};
 use serde::{Deserialize, Serialize};
@@ -139,6 +139,6 @@ impl Best {
             self.take_worst();
         }
         self.aside.set(self.bytes);
-        if memory::may_copy(2 * self.bytes) { Ok(()) } else { Err(REPLY_TOO_LARGE) }
+        if memory::may_copy(Copies::Reply.of(self.bytes)) { Ok(()) } else { Err(REPLY_TOO_LARGE) }
     }
 }

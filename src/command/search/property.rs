@@ -2,7 +2,7 @@
 
 use super::selection::Selection;
 use crate::engine::error::{CmdError, REPLY_TOO_LARGE};
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::store::budget::Budget;
 use crate::store::db::Db;
 use crate::store::index::document::{Content, Selected};
@@ -220,7 +220,7 @@ impl<'a> Match<'a> {
 
 /// Checks that so many `bytes` may become a part of a hit, which is copied again.
 pub(super) fn check_copy(bytes: usize) -> Result<(), CmdError> {
-    let fits = memory::may_copy(2 * bytes) && memory::fits(For::Message, bytes);
+    let fits = memory::may_copy(Copies::Reply.of(bytes)) && memory::fits(Copies::Message, bytes);
     if fits { Ok(()) } else { Err(REPLY_TOO_LARGE) }
 }
 

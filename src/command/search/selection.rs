@@ -1,8 +1,8 @@
 //! What FT.SEARCH and FT.AGGREGATE have in common: a query, the options that it depends on, and the memory that the request claims.
 
-use super::claim::Claim;
 use crate::config::id;
 use crate::engine::error::CmdError;
+use crate::memory::Account;
 use crate::state::State;
 use crate::store::index::language::Language;
 use crate::store::index::query::{self, Context, Query};
@@ -11,6 +11,9 @@ use crate::store::index::terms::is_letter;
 use crate::store::index::words::{Words, keyword, number, shown, unsupported};
 use crate::store::types::json::Path;
 use shoal_protocol::resp::Args;
+
+const CROWDED: CmdError =
+    CmdError::new("OOM this search and those that are under way need more memory than searches may take");
 
 /// Shoal's only scorer. Those that Redis has besides are accepted where no score is needed.
 pub(super) const SCORER: &str = "BM25STD";
@@ -29,13 +32,13 @@ pub(super) struct Selection {
     /// About the memory of the request itself.
     bytes: usize,
     /// Covers these bytes and those of the results.
-    claim: Claim,
+    account: Account,
 }
 
 impl Selection {
     /// Checks that its results may take so many `bytes`.
     pub(super) fn claim(&mut self, bytes: usize) -> Result<(), CmdError> {
-        self.claim.raise_to(self.bytes + bytes)
+        self.account.raise_to(self.bytes + bytes).then_some(()).ok_or(CROWDED)
     }
 
     /// Checks that the request itself may take so many more `bytes`.
@@ -70,15 +73,15 @@ pub(super) struct Common<'a> {
     default_dialect: u8,
     timeout_ms: Option<u64>,
     bytes: usize,
-    claim: Claim,
+    account: Account,
 }
 
 impl<'a> Common<'a> {
     /// Claims the memory for parsing a request.
     pub(super) fn begin(defaults: Defaults, args: Args<'a>) -> Result<Common<'a>, CmdError> {
         let bytes = parsed_bytes(args);
-        let mut claim = Claim::default();
-        claim.raise_to(bytes)?;
+        let mut account = Account::default();
+        account.raise_to(bytes).then_some(()).ok_or(CROWDED)?;
         Ok(Common {
             context: Context::default(),
             scorer: SCORER,
@@ -86,7 +89,7 @@ impl<'a> Common<'a> {
             default_dialect: defaults.dialect,
             timeout_ms: defaults.timeout_ms,
             bytes,
-            claim,
+            account,
         })
     }
 
@@ -123,7 +126,7 @@ impl<'a> Common<'a> {
             gives_arrays: self.context.dialect >= 3,
             timeout_ms: self.timeout_ms,
             bytes: self.bytes,
-            claim: self.claim,
+            account: self.account,
         })
     }
 

@@ -23,7 +23,7 @@ use crate::engine::record::{self, Cost};
 use crate::engine::table::command::{Cx, Group, flag};
 use crate::engine::table::{self, needs};
 use crate::engine::{parse, run};
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::state::State;
 use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
@@ -371,7 +371,7 @@ pub(crate) fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms
 fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut usize) -> Vec<DbKey> {
     // All readers of a stream get the same entry, and no reply leaves before the last is made. Those for which there is no
     // memory ask again by themselves, so that each reply can leave at once.
-    if *mailed > MAX_MAILED_BYTES || !memory::fits(For::Message, *mailed) {
+    if *mailed > MAX_MAILED_BYTES || !memory::fits(Copies::Message, *mailed) {
         waiter.wait_on();
         waiter.send_on();
         return Vec::new();

@@ -32,7 +32,7 @@ pub fn set_delivery_timeout(stream: &TcpStream, timeout: Duration) -> io::Result
 
 /// For how long the peer's machine has confirmed nothing, although it was sent something; zero if nothing is unconfirmed.
 pub fn unconfirmed_for(stream: &TcpStream) -> Duration {
-    let info = tcp_info(stream);
+    let info = tcp_info(stream.as_raw_fd());
     // While this machine has no way to the peer, data stay here although the peer has room for them. If it has no
     // room, probes ask whether that is still so.
     let is_held_back = info.tcpi_notsent_bytes > 0 && info.tcpi_snd_wnd >= info.tcpi_snd_mss;
@@ -40,25 +40,25 @@ pub fn unconfirmed_for(stream: &TcpStream) -> Duration {
     Duration::from_millis(if is_unconfirmed { info.tcpi_last_ack_recv.into() } else { 0 })
 }
 
+/// How long ago the kernel has last sent data on the socket `fd`; `None` unless that is one of TCP.
+pub fn last_sent(fd: usize) -> Option<Duration> {
+    let info = tcp_info(fd.try_into().ok()?);
+    (info.tcpi_state != 0).then(|| Duration::from_millis(info.tcpi_last_data_sent.into()))
+}
+
 /// The shortest recent round trip.
 pub fn round_trip(stream: &TcpStream) -> Duration {
-    Duration::from_micros(tcp_info(stream).tcpi_min_rtt.into())
+    Duration::from_micros(tcp_info(stream.as_raw_fd()).tcpi_min_rtt.into())
 }
 
 /// What the kernel knows of the connection; zeros where it does not tell.
-fn tcp_info(stream: &TcpStream) -> libc::tcp_info {
+fn tcp_info(fd: i32) -> libc::tcp_info {
     // SAFETY: zeros are valid for this structure of integers.
     let mut info: libc::tcp_info = unsafe { mem::zeroed() };
     let mut length = mem::size_of_val(&info) as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes to `info`.
     unsafe {
-        libc::getsockopt(
-            stream.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            (&raw mut info).cast(),
-            &raw mut length,
-        )
+        libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length)
     };
     info
 }

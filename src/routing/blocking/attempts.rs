@@ -34,6 +34,8 @@ pub(super) struct Attempts<'a, 'p> {
 impl PendingRequest<'_> {
     /// Runs the blocking request in `part` until it ends, and returns its reply.
     pub(in crate::routing) async fn block(&mut self, part: &Part) -> Vec<u8> {
+        // Others must not wait for memory as long as this request waits for a key.
+        self.client.request.account.settle(0);
         let args = part.requests[0].as_args();
         let db = self.request.caller.db;
         let row = table::find(args).expect("it has been placed");
@@ -69,6 +71,8 @@ impl PendingRequest<'_> {
     /// Ends an attempt instead of retrying it, as its client has stopped waiting. If it has run, this returns its recorded
     /// answer.
     pub(in crate::routing) async fn withdraw(&mut self, part: &Part, run: Run) -> Vec<u8> {
+        // Others must not wait for memory as long as this request waits for a key.
+        self.client.request.account.settle(0);
         let args = part.requests[0].as_args();
         let first_key =
             table::find(args).ok().and_then(|row| shape::of(row.command, args)?.1.into_iter().next());

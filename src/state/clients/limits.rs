@@ -7,6 +7,7 @@
 use super::{ClientShared, Figures, client_flag};
 use crate::config::{ClientClass, id};
 use crate::ordered::ColdSort;
+use crate::process::last_sent;
 use crate::state::stats::WorkerStats;
 use crate::state::{State, unix_ms};
 use std::sync::atomic::Ordering::Relaxed;
@@ -98,7 +99,9 @@ pub(crate) fn close_stalled(state: &State, stats: &WorkerStats) {
     }
     for client in state.clients.all() {
         let bytes = client.figures.held.load(Relaxed);
-        if bytes > 0 && now_ms - client.active_ms.load(Relaxed) > STALLED_MS {
+        // A slow reader takes seconds to empty the kernel's buffer, and the node writes nothing meanwhile.
+        let reads_slowly = || last_sent(client.fd()).is_some_and(|ago| ago.as_millis() as i64 <= STALLED_MS);
+        if bytes > 0 && now_ms - client.active_ms.load(Relaxed) > STALLED_MS && !reads_slowly() {
             stats.evicted_clients.add(1);
             tracing::warn!(
                 "evicting client {} ({}): requests wait for memory, and it does not read {bytes} bytes of replies",

@@ -6,7 +6,7 @@
 
 use super::events::is_silent;
 use crate::config::{id, notify};
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::state::State;
 use base64::prelude::{BASE64_STANDARD, Engine};
 
@@ -51,7 +51,7 @@ impl ChangedFields {
     #[cold]
     fn add_name(&mut self, field: &[u8]) {
         let Some(names) = &mut self.names else { return };
-        if !memory::fits(For::Message, names.len() + field.len()) {
+        if !memory::fits(Copies::Message, names.len() + field.len()) {
             self.names = None;
             return;
         }

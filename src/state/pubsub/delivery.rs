@@ -6,7 +6,7 @@
 use super::notice::{Cause, Item, Message, Notice, Publisher, Step};
 use super::order::{Deliver, Order};
 use crate::cluster::metadata::NodeId;
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::state::State;
 use crate::state::clients::{ClientShared, Mail, client_flag};
 use crate::state::keyspace::events::key_in_text;
@@ -64,7 +64,7 @@ impl State {
         let mut order = self.audience.order.lock();
         work(&mut order, &mut |message| self.deliver(message));
         // Other nodes go on sending while a release is late.
-        if order.bytes() > memory::ALWAYS_ALLOWED && !memory::fits(For::Message, order.bytes()) {
+        if order.bytes() > memory::ALWAYS_ALLOWED && !memory::fits(Copies::Message, order.bytes()) {
             self.close_subscribers_of(&mut order);
         }
         self.audience.is_holding.store(!order.is_empty(), Ordering::Release);

@@ -68,17 +68,17 @@ pub const NOBODY: Author = Author { node: 0, client: 0 };
 /// A reader of keys: a connection of this node, or the connections of another node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Reader {
-    /// A connection, by its id, and a number that changes when it turns tracking off and on again.
-    Client(u64, u32),
+    /// A connection, by its id.
+    Client(u64),
     /// Another node, and the database in which it has read, if that is known.
     Node(NodeId, Option<u32>),
 }
 
 impl Reader {
-    /// The connection or node alone, whenever and wherever it has read.
+    /// The connection or node alone, wherever it has read.
     fn owner(self) -> Reader {
         match self {
-            Reader::Client(id, _) => Reader::Client(id, 0),
+            Reader::Client(_) => self,
             Reader::Node(node, _) => Reader::Node(node, None),
         }
     }
@@ -166,7 +166,7 @@ impl Tracking {
             return None;
         }
         let all = self.all.read();
-        [false, true].into_iter().find_map(|broadcasts| all.get(Reader::Client(id, 0), broadcasts).cloned())
+        [false, true].into_iter().find_map(|broadcasts| all.get(Reader::Client(id), broadcasts).cloned())
     }
 
     /// Starts a tracker, replacing the reader's previous one of the same kind.

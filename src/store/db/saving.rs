@@ -16,7 +16,7 @@ mod outbox;
 pub(crate) use outbox::Outbox;
 
 use super::{Db, is_stale};
-use crate::memory::{self, aside};
+use crate::memory::{self, Copies, aside};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::extra::Extra;
 use crate::store::hasher::hash;
@@ -281,7 +281,7 @@ impl Saving {
         }
         // The groups of a stream are encoded in one piece, which is copied twice.
         if let ValueRef::Object(Object::Stream(stream)) = entry.value()
-            && !memory::has_room(3 * stream.bytes_of_groups())
+            && !memory::fits(Copies::Buffered, stream.bytes_of_groups())
         {
             return outbox.give_up();
         }

@@ -16,7 +16,7 @@ use crate::engine::run::ahead::moving::Move;
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::Usage;
 use crate::engine::table::uses::read_mode;
-use crate::memory::{self, Account, For};
+use crate::memory::{self, Account, Copies};
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
@@ -251,7 +251,7 @@ impl Attempt {
         let options: usize = reads.iter().flat_map(BTreeMap::values).flatten().map(|word| word.len()).sum();
         let patterns: usize =
             needed.patterns.iter().map(|pattern| pattern.len() + size_of::<Vec<u8>>()).sum();
-        if !memory::fits(For::Message, options + PARTITIONS * patterns) {
+        if !memory::fits(Copies::Message, options + PARTITIONS * patterns) {
             return Err(Abort::NoMemory);
         }
         let (by_partition, locks) = self.wanted(request, operands);

@@ -5,7 +5,7 @@
 
 use super::{Attempt, Origin, Way};
 use crate::engine::client::Client;
-use crate::memory::{ALWAYS_ALLOWED, Account, SMALL_REPLY_BYTES, guess_replies, has_room};
+use crate::memory::{ALWAYS_ALLOWED, Account, Copies, SMALL_REPLY_BYTES, fits, guess_replies};
 use crate::process::uptime_ns;
 use crate::state::transaction::{Answer, End, Output};
 use crate::transaction::replies::{repeatable_results, reply_bytes};
@@ -93,7 +93,7 @@ impl Attempt {
             return true;
         }
         let all = memory.ahead + reply_bytes(self.nodes.values().flat_map(|member| member.outputs.values()));
-        all <= ALWAYS_ALLOWED || has_room(2 * all)
+        all <= ALWAYS_ALLOWED || fits(Copies::Reply, all)
     }
 
     /// Counts the results in the `answer` to a step with this `end`, or replaces it by one that aborts the attempt.

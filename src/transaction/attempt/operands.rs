@@ -8,7 +8,7 @@ use crate::engine::keys::{Lacking, Needed};
 use crate::engine::table;
 use crate::engine::table::command::{Group, flag};
 use crate::engine::table::spec::Usage;
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::store::partial::{Extent, Part};
 use hashbrown::{HashMap, HashSet};
 
@@ -102,7 +102,7 @@ impl<'a> Operands<'a> {
         // Position 0 stands for the keys that the request does not name.
         let unnamed = if keys.is_empty() { Part::of(Extent::Whole) } else { self.part_at(0) };
         let bytes = keys.len() * unnamed.memory() + parts.values().map(Part::memory).sum::<usize>();
-        if !memory::fits(For::Message, bytes) {
+        if !memory::fits(Copies::Message, bytes) {
             return Err(Abort::NoMemory);
         }
         for (key, part) in parts {

@@ -2,7 +2,7 @@
 
 use crate::command::stream::read::{entries_read, part_read};
 use crate::engine::table;
-use crate::memory::{Account, For};
+use crate::memory::{self, Account, For};
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
@@ -18,9 +18,6 @@ use crate::store::value::{Object, Stored};
 use crate::text::glob::Glob;
 use crate::transaction::Net;
 use shoal_protocol::resp::OwnedArgs;
-
-/// How many transactions may be reading the same keys.
-pub(super) const MANY_READERS: usize = 256;
 
 /// Estimates the bytes of the values that `step` would copy now.
 pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
@@ -43,7 +40,7 @@ pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
 
 /// Whether the values that `step` copies have grown well beyond the `read_bytes` for which memory was reserved.
 pub(super) async fn has_outgrown(net: &Net, step: &Step, read_bytes: usize) -> bool {
-    weigh(net, step).await > read_bytes + read_bytes / 4 + crate::memory::SMALL_BYTES
+    weigh(net, step).await > read_bytes + read_bytes / 4 + memory::SMALL_BYTES
 }
 
 /// Reserves memory for the `read_bytes` that `step` copies, and for what it stores; `None` if this node or the
@@ -52,8 +49,6 @@ pub(super) async fn has_outgrown(net: &Net, step: &Step, read_bytes: usize) -> b
 /// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if there is no memory for many
 /// readers at once, the step's locks on those keys become write locks.
 pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Option<Account> {
-    /// A value is encoded, made an effect, put into a message and decoded. A change is also prepared.
-    const COPIES: usize = 4;
     let mut written_bytes = 0;
     for work in &step.work {
         match work {
@@ -65,14 +60,14 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Op
             _ => {}
         }
     }
-    if read_bytes + written_bytes <= crate::memory::SMALL_BYTES {
+    if read_bytes + written_bytes <= memory::SMALL_BYTES {
         return Some(Account::default());
     }
-    let for_many = read_bytes.saturating_mul(MANY_READERS);
-    let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= crate::memory::room(For::Work);
+    let for_many = memory::Copies::Crowd.of(read_bytes);
+    let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= memory::room(For::Work);
     // A delegated transaction has its keys to itself during its turn.
     let is_delegated = step.age == crate::transaction::delegate::AGE;
-    if read_bytes > crate::memory::SMALL_BYTES && !is_delegated && !fits_many() {
+    if read_bytes > memory::SMALL_BYTES && !is_delegated && !fits_many() {
         for work in &step.work {
             if let Work::Copy { wanted, .. } = work {
                 for key in &wanted.keys {
@@ -81,8 +76,9 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Op
             }
         }
     }
-    let grant =
-        Account::of((read_bytes + written_bytes) * COPIES + written_bytes * state.copies_of_a_change())?;
+    let grant = Account::of(
+        memory::Copies::Message.of(read_bytes + written_bytes) + written_bytes * state.copies_of_a_change(),
+    )?;
     // The coordinator needs a margin, as it gets the values of other nodes too.
     if state.fits_at_other_nodes(2 * read_bytes) { Some(grant) } else { None }
 }

@@ -6,7 +6,7 @@ use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::{reply, table};
-use crate::memory::{self, Account};
+use crate::memory::{self, Account, Copies};
 use crate::state::clients::limits;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
@@ -16,6 +16,7 @@ use crate::state::transaction::{Answer, Call, End, Step, TransactionId, Work};
 use crate::state::{State, unix_ms};
 use crate::transaction::Net;
 use crate::transaction::replies::reply_bytes;
+use crate::upgrade;
 use crate::worker::Worker;
 use std::collections::BTreeMap;
 
@@ -88,10 +89,9 @@ fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred)
             });
         }
     }
-    let for_many = bytes.saturating_mul(copy::MANY_READERS);
-    let fits_there =
-        || state.cluster.loads.room_of(id.node, state.cluster.now_ns()).is_none_or(|room| for_many <= room);
-    bytes <= memory::SMALL_REPLY_BYTES || (memory::has_room(for_many) && fits_there())
+    bytes <= memory::SMALL_REPLY_BYTES
+        || (memory::fits(Copies::Crowd, bytes) && state.fits_at(id.node, Copies::Crowd, bytes))
+        || upgrade::insists_on_ordering(state, id.node)
 }
 
 /// Takes the locks of `step` and does its work, except for the deferred commands. Memory has been reserved to copy

@@ -222,10 +222,10 @@ impl Runner {
         }
         let mut bytes = self.out.take_bytes();
         self.out.clear();
-        let room = || state.cluster.loads.room_of(self.id.node, state.cluster.now_ns());
+        let fits_there = |copies, bytes| state.fits_at(self.id.node, copies, bytes);
         if is_committed && pops(row.command) {
             self.replies.keep(&bytes);
-        } else if !self.replies.add_for(row.command, &mut bytes, room) && !is_committed {
+        } else if !self.replies.add_for(row.command, &mut bytes, fits_there) && !is_committed {
             return Err(Answer::RepliesTooLarge);
         }
         let lacks_memory = lacks_undo || self.replies.has_dropped;

@@ -123,6 +123,9 @@ impl<'a> Nodes<'a> {
     pub fn suffer<W: Workload>(&mut self, fault: Fault, victim: usize, run: &Run<W>, rng: &mut Rng) {
         let timeline = &run.stage.timeline;
         W::before_fault(&run.stage, &self.cluster);
+        // With so many clients, connections gather on one worker during the fault, and spread again after it.
+        let crowded = self.cluster.nodes.iter().filter(|_| rng.bool());
+        let _idle = Vec::from_iter(crowded.map(|node| [(); 9].map(|()| node.connect())));
         timeline.begin(fault, victim);
         self.cause(fault, victim, run, rng);
         if fault != Fault::Lose {
@@ -272,7 +275,7 @@ impl<'a> Nodes<'a> {
                 Links::Bridged(bridge) => network::command(bridge, node, campaign_binary()),
                 Links::Direct | Links::Distant => Command::new(campaign_binary()),
             };
-            command.args(["--workers", "2", "--cluster-lease-time", &lease_ms().to_string()]);
+            command.args(["--workers", "4", "--cluster-lease-time", &lease_ms().to_string()]);
             // Some faults end before the rebuild begins, some during it, and some after it.
             command.args(["--cluster-rebuild-delay", "1", "--enable-debug-command", "yes"]);
             place.tell(command.args(self.setup.directives));

@@ -6,7 +6,7 @@ use crate::engine::parse::is;
 use crate::engine::table::command::flag;
 use crate::engine::table::command::{Command, Group};
 use crate::engine::table::facts::Edit;
-use crate::memory::{self, For};
+use crate::memory::{self, Copies};
 use crate::state::State;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::bloom::Bloom;
@@ -228,7 +228,7 @@ fn of_zset(command: &Command, args: Args, zset: &ZSet) -> Option<Part> {
     // If the members may not fit, the whole value is asked for, which can be refused.
     let if_few = |ranks: Range<usize>| {
         let bytes = ranks.len() * (zset.weight() / zset.len().max(1));
-        memory::fits(For::Message, bytes).then_some(ranks)
+        memory::fits(Copies::Message, bytes).then_some(ranks)
     };
     Some(match command.edit {
         Edit::Members => Part::of_zset(zset, args.iter().skip(2)),

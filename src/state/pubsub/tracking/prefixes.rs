@@ -79,11 +79,11 @@ mod tests {
             let mut after = Vec::from_iter((0..rng.usize(..5)).map(|_| word(&mut rng)));
             after.sort();
             after.dedup();
-            index.replace(Reader::Client(id as u64, 0), &model[id], &after);
+            index.replace(Reader::Client(id as u64), &model[id], &after);
             model[id] = after;
             let key = word(&mut rng);
             for (prefixes, id) in model.iter().zip(0..) {
-                let found = index.listeners(&key).filter(|owner| *owner == Reader::Client(id, 0)).count();
+                let found = index.listeners(&key).filter(|owner| *owner == Reader::Client(id)).count();
                 assert_eq!(found, prefixes.iter().filter(|prefix| key.starts_with(prefix)).count());
             }
             assert!(index.0.values().all(|owners| !owners.is_empty()));
@@ -95,7 +95,7 @@ mod tests {
     fn a_key_meets_few_of_many_prefixes() {
         let mut index = Prefixes::default();
         for id in 0..5000 {
-            index.replace(Reader::Client(id, 0), &[], &[format!("tenant:{id}:").into_bytes().into()]);
+            index.replace(Reader::Client(id), &[], &[format!("tenant:{id}:").into_bytes().into()]);
         }
         for (key, listeners) in [("session:1", 0), ("user:1", 0), ("tenant:77777:a", 0), ("tenant:777:a", 1)]
         {

@@ -4,14 +4,12 @@ use super::prefixes::Prefixes;
 use super::{Mode, Reader, Tracker};
 use hashbrown::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 #[derive(Default)]
 pub(super) struct Registry {
     /// By owner and by whether they broadcast: another node may have one of either kind.
     trackers: HashMap<(Reader, bool), Arc<Tracker>>,
     prefixes: Prefixes,
-    last_period: u32,
 }
 
 impl Registry {
@@ -27,27 +25,20 @@ impl Registry {
         self.trackers.get(&(owner, broadcasts))
     }
 
-    /// The tracker that reports the keys of `reader`; `None` if that has gone, or has turned tracking off since.
+    /// The tracker that reports the keys of `reader`; `None` if that has gone, or has tracking off.
     pub(super) fn tracker_of(&self, reader: Reader) -> Option<&Arc<Tracker>> {
-        let tracker = self.get(reader.owner(), false)?;
-        match reader {
-            Reader::Client(_, period) if period != tracker.period.load(Relaxed) => None,
-            _ => Some(tracker),
-        }
+        self.get(reader.owner(), false)
     }
 
     /// Adds a `tracker`. Returns the one that it replaces, whose keys it takes over.
     pub(super) fn insert(&mut self, tracker: &Arc<Tracker>) -> Option<Arc<Tracker>> {
         let owner = tracker.reader().owner();
         let before = self.trackers.insert((owner, tracker.mode == Mode::Broadcast), Arc::clone(tracker));
-        if let Some(before) = &before {
-            tracker.period.store(before.period.load(Relaxed), Relaxed);
-            self.prefixes.replace(owner, &before.prefixes, &tracker.prefixes);
-        } else {
-            self.last_period = self.last_period.wrapping_add(1);
-            tracker.period.store(self.last_period, Relaxed);
-            self.prefixes.replace(owner, &[], &tracker.prefixes);
-        }
+        self.prefixes.replace(
+            owner,
+            before.as_ref().map_or(&[], |before| &before.prefixes),
+            &tracker.prefixes,
+        );
         before
     }
 

@@ -58,6 +58,7 @@ fn new_options_keep_the_keys_of_a_reader_but_a_stop_does_not() {
     read(&state, &stopped, "key", 10);
     assert_eq!(counts_after(&state, 10), (10, 13));
     state.tracking.stop(&stopped);
+    assert_eq!(counts_after(&state, 10), (3, 3));
     start(&state, 1);
     read(&state, &start(&state, 2), "key", 1);
     assert_eq!(counts_after(&state, 10), (3, 4));

@@ -10,7 +10,7 @@ use crate::state::pubsub::outbox::{Arrivals, Outbox};
 use parking_lot::Mutex;
 use shoal_protocol::resp::{Output, Proto};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The channel on which RESP2 connections receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -65,8 +65,6 @@ pub struct Tracker {
     pub broken: AtomicBool,
     /// The changes that a broadcast tracker has yet to report.
     pub(super) pending: Mutex<Vec<Change>>,
-    /// Tells its reads from those that its connection made before it turned tracking off. Set when it starts.
-    pub(super) period: AtomicU32,
 }
 
 impl Tracker {
@@ -87,7 +85,6 @@ impl Tracker {
             prefixes,
             broken: AtomicBool::new(false),
             pending: Mutex::default(),
-            period: AtomicU32::new(0),
         })
     }
 
@@ -110,7 +107,6 @@ impl Tracker {
             prefixes,
             broken: AtomicBool::new(false),
             pending: Mutex::default(),
-            period: AtomicU32::new(0),
         })
     }
 
@@ -124,11 +120,10 @@ impl Tracker {
 
     /// The reader whose keys this tracker reports.
     pub fn reader(&self) -> Reader {
-        let period = self.period.load(Ordering::Relaxed);
         match &self.owner {
-            Owner::Client(client, _) => Reader::Client(client.id, period),
+            Owner::Client(client, _) => Reader::Client(client.id),
             Owner::Node(outbox) => Reader::Node(outbox.node, None),
-            Owner::Program(id, _) => Reader::Client(*id, period),
+            Owner::Program(id, _) => Reader::Client(*id),
         }
     }
 
