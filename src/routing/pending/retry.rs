@@ -166,7 +166,8 @@ impl PendingRequest<'_> {
                 }
                 self.note_failure(Failure::Unserved);
                 // A client that this node has let go may still listen.
-                if self.is_given_up(part) && cluster.has_lease() && self.client.shared.has_hung_up() {
+                let has_left = || !self.client.shared.is_closed() && self.client.shared.has_hung_up();
+                if self.is_given_up(part) && cluster.has_lease() && has_left() {
                     return self.fail(part, ABANDONED);
                 }
                 return self.fail(part, &unserved_error(worker, &part.target.partitions()));
