@@ -188,8 +188,8 @@ fn needs_confirmation(context: &RequestContext) -> bool {
 fn is_full(context: &RequestContext) -> bool {
     // Changes take memory until the replicas and the log have them, and replies until they are sent.
     let holds_memory = crate::memory::is_pressed()
-        && (!context.client.conditions.waits.is_empty()
-            || context.out.len() > crate::memory::SMALL_REPLY_BYTES);
+        && (context.out.len() > crate::memory::SMALL_REPLY_BYTES
+            || crate::memory::is_short() && !context.client.conditions.waits.is_empty());
     (context.out.len() >= MAX_OUTPUT_BYTES || holds_memory) && !context.client.is_peer()
 }
 

@@ -41,21 +41,38 @@ pub(crate) fn visit_returned_keys(command: &Command, args: Args, mut visit: impl
 pub(crate) fn estimate(command: &Command, args: Args, partition: &Partition, db: usize, key: &[u8]) -> usize {
     let Some(entry) = partition.dbs.get(db).and_then(|table| table.find(hash(key), key)) else { return 0 };
     let ValueRef::Object(object) = entry.value() else { return entry.weight() };
-    if !command.flags.has(flag::FAST) {
-        return entry.weight();
-    }
-    // A fast command returns an element for each argument, or as many as a pop asks for.
-    let count = args.get(2).filter(|_| super::place::pops(command)).and_then(crate::text::number::parse_i64);
-    let elements = count.map_or(0, |count| count.unsigned_abs() as usize).max(args.len() - 1);
-    entry.weight() / object.len().max(1) * elements.min(object.len())
+    let elements = most_elements(command, args).filter(|most| *most < object.len());
+    elements.map_or(entry.weight(), |most| entry.weight() / object.len() * most)
 }
 
-/// Whether [`estimate`] is likely to be close. It is far too high for a page of a ranking, or a bit of a bitmap.
+/// How many elements of a collection a request returns at most, if its arguments tell.
+fn most_elements(command: &Command, args: Args) -> Option<usize> {
+    let number = |at| args.get(at).and_then(crate::text::number::parse_i64);
+    if command.flags.has(flag::FAST) {
+        // An element for each argument, or as many as a pop asks for.
+        let count = number(2).filter(|_| super::place::pops(command));
+        return Some(count.map_or(0, |count| count.unsigned_abs() as usize).max(args.len() - 1));
+    }
+    match (command.group, number(2), number(3)) {
+        // Scores are taken for ranks, which is as good a guess as any.
+        (Group::List | Group::SortedSet, Some(first), Some(last)) if (first < 0) == (last < 0) => {
+            Some((first.abs_diff(last) as usize).saturating_add(1))
+        }
+        _ => None,
+    }
+}
+
+/// Whether [`estimate`] is likely to be close. It is far too high for a step of a scan, or a bit of a bitmap.
 pub(crate) fn is_foreseeable(command: &Command, args: Args) -> bool {
     let is_whole = args.len() == 2 || matches!((args.get(2), args.get(3)), (Some(b"0"), Some(b"-1")));
     match command.group {
         Group::Bitmap | Group::Bloom => false,
-        _ => is_whole || command.flags.has(flag::FAST),
+        // What may follow a range, such as LIMIT, can make it far shorter.
+        _ => {
+            is_whole
+                || command.flags.has(flag::FAST)
+                || (args.len() <= 5 && most_elements(command, args).is_some())
+        }
     }
 }
 
@@ -86,6 +103,8 @@ pub(crate) struct Delivery<'s> {
     is_copied: bool,
     /// The bytes of this node's earlier answers that the client's node keeps until it has this one.
     ahead: usize,
+    /// The bytes of the records that the one of this answer would join.
+    recorded: usize,
     /// Whether the command has already run elsewhere, so that nobody wants the reply.
     is_settled: bool,
 }
@@ -98,6 +117,7 @@ impl<'s> Delivery<'s> {
             node: cx.client.author.node,
             is_copied: is_copied(cx),
             ahead: cx.client.request.relayed_bytes,
+            recorded: if cx.client.author.node == 0 { 0 } else { cx.keys.recorded_bytes() },
             is_settled: cx.keys.grants().is_settled() || cx.keys.is_importing(),
         }
     }
@@ -137,7 +157,7 @@ impl<'s> Delivery<'s> {
         let all = bytes + nodes * self.ahead;
         let fits = all <= memory::ALWAYS_ALLOWED || self.state.fits_at(self.node, Copies::Reply, all);
         // If that node's budget is used up, it drops the answer, and asks for its record later.
-        fits && self.state.has_room_for_record(bytes)
+        fits && self.state.has_room_for_record(bytes, Copies::Reply.of(self.recorded))
     }
 }
 

@@ -25,6 +25,8 @@ const BUDGET_DIVISOR: usize = 4;
 /// The sums of all accounts.
 static BOOKED: AtomicUsize = AtomicUsize::new(0);
 static HELD: AtomicUsize = AtomicUsize::new(0);
+/// What was held when a line was stuck, as by a slow reader. Others then run one at a time, instead of waiting for it.
+static TOLERATED: AtomicUsize = AtomicUsize::new(0);
 /// The requests that wait to book, and those that wait to hold.
 static TO_BOOK: Line = Line::new();
 static TO_HOLD: Line = Line::new();
@@ -77,14 +79,20 @@ impl Account {
         if bytes > room.saturating_add(HELD.load(Relaxed)) {
             return Verdict::Never;
         }
-        let book = |is_stuck| if is_stuck { self.book(bytes, room) } else { self.book_within_budget(bytes) };
+        let book = |is_stuck| {
+            tolerate_if(is_stuck);
+            if is_stuck { self.book(bytes, room) } else { self.book_within_budget(bytes) }
+        };
         TO_BOOK.ask(since_ns, uptime_ns(), book)
     }
 
     /// Holds the memory for replies of about `bytes`; false if the request, which has first asked at `since_ns`, has to wait.
     /// Whether the replies fit at all shows when they are written.
     pub(crate) fn expect_in_turn(&mut self, bytes: usize, since_ns: u64) -> bool {
-        let may_begin = |is_stuck| is_stuck || HELD.load(Relaxed) <= budget();
+        let may_begin = |is_stuck| {
+            tolerate_if(is_stuck);
+            HELD.load(Relaxed) <= most_held()
+        };
         let is_admitted = self.held > 0 || TO_HOLD.ask(since_ns, uptime_ns(), may_begin) == Verdict::Admitted;
         if is_admitted {
             self.expect(bytes);
@@ -95,7 +103,7 @@ impl Account {
     /// The same for a request that is running, and whose replies grow. If this fails, it has to give them up.
     pub(crate) fn try_expect(&mut self, bytes: usize) -> bool {
         let is_covered = self.held >= Copies::Reply.of(bytes).min(budget());
-        let may_grow = is_covered || HELD.load(Relaxed).saturating_sub(self.held) <= budget();
+        let may_grow = is_covered || HELD.load(Relaxed).saturating_sub(self.held) <= most_held();
         may_grow && self.expect_in_turn(bytes, uptime_ns())
     }
 
@@ -130,7 +138,7 @@ impl Account {
     }
 
     fn book_within_budget(&mut self, bytes: usize) -> bool {
-        let left = budget().checked_sub(HELD.load(Relaxed));
+        let left = most_held().checked_sub(HELD.load(Relaxed));
         left.is_some_and(|left| self.book(bytes, room(For::Work).min(bytes.saturating_add(left))))
     }
 
@@ -163,10 +171,25 @@ pub(super) fn budget() -> usize {
     (room(For::Work) / BUDGET_DIVISOR).max(ALWAYS_ALLOWED / 2)
 }
 
+/// How much may be held when a further request begins.
+fn most_held() -> usize {
+    budget().max(TOLERATED.load(Relaxed))
+}
+
+fn tolerate_if(is_stuck: bool) {
+    if is_stuck {
+        TOLERATED.store(HELD.load(Relaxed), Relaxed);
+    }
+}
+
 /// Notes whether replies have used up the budget, which also changes with the free memory.
 #[inline(never)]
 pub(super) fn review() {
-    note_pressure(USED_UP, HELD.load(Relaxed) > budget());
+    let held = HELD.load(Relaxed);
+    if held < TOLERATED.load(Relaxed) {
+        TOLERATED.store(held, Relaxed);
+    }
+    note_pressure(USED_UP, held > budget());
 }
 
 /// Whether a link's queue of so many `unsent` bytes must shrink before more is added. No account covers it, but it drains

@@ -52,7 +52,7 @@ pub fn unconfirmed_for(_: &TcpStream) -> Duration {
     Duration::ZERO
 }
 
-pub fn last_sent(_: usize) -> Option<Duration> {
+pub fn unread_for(_: usize) -> Option<Duration> {
     None
 }
 

@@ -502,9 +502,11 @@ fn conclude(
         return Tried::Done;
     }
     let (sender, worker) = (sender.clone(), Rc::clone(worker));
+    let counted = held.count(reply.0.len());
     spawn_local(async move {
         let agreed = asked.is_empty() || Box::pin(settings::agreed(&worker, asked)).await;
         let arrived = agreed && held::are_confirmed(&worker, &mut waits).await;
+        drop(counted);
         if arrived { sender.reply_from(id, reply) } else { sender.lose(id) }
     });
     Tried::Done

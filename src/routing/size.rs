@@ -9,7 +9,7 @@ use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::pops;
-use crate::engine::table::footprint::part_changes;
+use crate::engine::table::footprint::{part_changes, part_only_reads};
 use crate::engine::table::{self, command::Merge};
 use crate::memory::{self, Copies, For};
 use crate::process::uptime_ns;
@@ -54,7 +54,7 @@ pub(super) fn repeat_later_reads(state: &State, later: &[Forwarded], asked: &mut
     let parts = later.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
     for ((request, part), asked) in parts.zip(asked) {
         let Some(asked) = asked else { continue };
-        let is_read = part.is_repeatable && matches!(part.target, Target::Partition(_));
+        let is_read = part_only_reads(part) && matches!(part.target, Target::Partition(_));
         if is_read && !asked.run.attempt.is_followed && !request.begins_watch() {
             asked.reply = asked.reply.failed(CallError::Unknown(Arc::new(LinkError::Lost)));
         }
@@ -65,12 +65,17 @@ pub(super) fn repeat_later_reads(state: &State, later: &[Forwarded], asked: &mut
 #[inline]
 pub(super) fn first_veto(part: &Part, count: usize, may_repeat: bool) -> Option<Veto> {
     match part.target {
+        // A lone answer does not wait in a link, so only the accounts matter.
+        Target::Partition(_) if count == 1 && part.is_repeatable => Some(|bytes| {
+            let must_wait = bytes > memory::SMALL_REPLY_BYTES && memory::is_used_up();
+            if must_wait { Some(dropped(bytes)) } else { refuse_read(bytes) }
+        }),
+        _ if count == 1 => lone_veto(part),
         Target::Partition(_) if may_repeat && part.is_repeatable => {
             Some(|bytes| put_off(bytes).or_else(|| refuse_read(bytes)))
         }
         _ if may_repeat && has_record(part) => Some(put_off),
-        _ if count > 1 => veto(part),
-        _ => lone_veto(part),
+        _ => veto(part),
     }
 }
 
@@ -124,6 +129,10 @@ impl PendingRequest<'_> {
     /// batches would fill the memory.
     pub(super) async fn await_memory(&mut self, bytes: usize) {
         let (request, shared) = (&mut self.client.request, &self.client.shared);
+        // Having been admitted for less is no right to more.
+        if request.account.held() < bytes {
+            request.account.hold(0);
+        }
         let count = self.request.parts.len().max(1) * (1 + request.later_requests as usize);
         let bytes = memory::guess_replies(bytes, count);
         let (began, since_ns) = (Instant::now(), uptime_ns());

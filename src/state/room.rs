@@ -11,6 +11,12 @@ impl State {
         self.cluster.loads.room_of(node, self.cluster.now_ns()).is_none_or(|room| copies.of(bytes) <= room)
     }
 
+    /// Whether any number of clients at `node` could get a reply of `bytes` at once. Those of ordered transactions cannot wait.
+    pub(crate) fn fits_for_a_crowd(&self, node: NodeId, bytes: usize) -> bool {
+        bytes <= memory::SMALL_REPLY_BYTES
+            || (memory::fits(Copies::Crowd, bytes) && self.fits_at(node, Copies::Crowd, bytes))
+    }
+
     /// How often a change is copied on its way to the replicas, the log and followers, with its effect.
     pub(crate) fn copies_of_a_change(&self) -> usize {
         let replicas =
@@ -19,9 +25,10 @@ impl State {
         replicas + buffers.into_iter().filter(|is_used| *is_used).count()
     }
 
-    /// Whether an answer of `bytes` can be recorded for retries. It is joined and kept, and travels like a change.
-    pub(crate) fn has_room_for_record(&self, bytes: usize) -> bool {
-        memory::has_room(bytes * (3 + self.copies_of_a_change()))
+    /// Whether an answer of `bytes` can be recorded for retries. It is joined and kept, and travels like a change. The buffer with the
+    /// `earlier` bytes of records may have to grow for it.
+    pub(crate) fn has_room_for_record(&self, bytes: usize, earlier: usize) -> bool {
+        memory::has_room(bytes * (3 + self.copies_of_a_change()) + earlier + earlier / 4)
     }
 
     /// The memory for decoding a value that is to be stored.

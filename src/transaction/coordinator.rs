@@ -209,7 +209,7 @@ impl<'a> Coordinator<'a> {
             let has_shared_rounds = attempt.has_shared_rounds;
             let was_ordered = attempt.way == Way::Ordered;
             drop(attempt);
-            let has_awaited_memory = self.origin.renew_memory(|| self.client.shared.has_given_up()).await;
+            let has_awaited_memory = self.origin.renew_memory(self.connection).await;
             match abort {
                 Abort::Conflict => {
                     cluster.coordinated.conflicts.add(1);
@@ -225,7 +225,10 @@ impl<'a> Coordinator<'a> {
                 // Only an attempt under locks can give its results up.
                 Abort::Paused if was_ordered => self.may_order = false,
                 Abort::Paused if has_awaited_memory => {}
-                Abort::Paused => net.sleep(PAUSED_DELAY).await,
+                Abort::Paused => {
+                    self.origin.memory.borrow_mut().release(self.connection);
+                    net.sleep(PAUSED_DELAY).await;
+                }
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
                 Abort::Unforeseen => self.foresight.expect_less(),

@@ -122,7 +122,9 @@ async fn execute(attempt: &mut Attempt, delegation: Delegation) -> Result<Record
     report.begin(if reports_commands { Detail::Commands } else { Detail::Figures });
     let waiting = has_waited.map_or(Waiting::Denied, |waited| Waiting::Noted { waited });
     let mut ran = run_call(attempt, call, waiting, report).await?;
-    if attempt.would_wait.is_some() {
+    if attempt.would_wait.is_some()
+        || !attempt.state().fits_for_a_crowd(attempt.id.node, ran.reply.bytes.len())
+    {
         return Err(Abort::Unplanned);
     }
     let changes = attempt.take_mirrored(PartitionSet::ALL)?;

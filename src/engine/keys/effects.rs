@@ -215,6 +215,12 @@ impl<'a> Keys<'a> {
         }
     }
 
+    /// The most bytes of records that one of its partitions has.
+    pub(crate) fn recorded_bytes(&self) -> usize {
+        let all = self.held.iter().filter_map(|(_, partition)| partition.replication.as_ref());
+        all.map(|replication| replication.completions.buffered_bytes()).max().unwrap_or(0)
+    }
+
     /// Records the answer to a request of another node's client, all of `out`, with what the request has changed. One
     /// that has changed nothing can run again, unless it [is followed](Attempt::is_followed). False if it is,
     /// and its answer is too long for a record.
@@ -222,7 +228,8 @@ impl<'a> Keys<'a> {
         let (cover, mut is_recorded) = (self.rare.as_ref().and_then(|rare| rare.cover), true);
         let is_one = self.held.len() == 1;
         // Without its record, a retry gets UNKNOWN.
-        let fits = out.len() < Output::SHARE_MIN || self.state.has_room_for_record(out.len());
+        let fits =
+            out.len() < Output::SHARE_MIN || self.state.has_room_for_record(out.len(), self.recorded_bytes());
         if out.len() > Output::SHARE_MIN
             && fits
             && is_one

@@ -40,10 +40,12 @@ pub fn unconfirmed_for(stream: &TcpStream) -> Duration {
     Duration::from_millis(if is_unconfirmed { info.tcpi_last_ack_recv.into() } else { 0 })
 }
 
-/// How long ago the kernel has last sent data on the socket `fd`; `None` unless that is one of TCP.
-pub fn last_sent(fd: usize) -> Option<Duration> {
+/// For how long the peer of the socket `fd` has taken nothing of what waits for it; `None` unless that is one of TCP.
+pub fn unread_for(fd: usize) -> Option<Duration> {
     let info = tcp_info(fd.try_into().ok()?);
-    (info.tcpi_state != 0).then(|| Duration::from_millis(info.tcpi_last_data_sent.into()))
+    let is_queued = info.tcpi_notsent_bytes > 0 || info.tcpi_unacked > 0;
+    let millis = if is_queued { info.tcpi_last_data_sent } else { 0 };
+    (info.tcpi_state != 0).then(|| Duration::from_millis(millis.into()))
 }
 
 /// The shortest recent round trip.

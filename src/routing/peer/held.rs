@@ -20,6 +20,18 @@ pub(super) struct Held {
     bytes: Arc<AtomicUsize>,
 }
 
+/// A part of [`Held::bytes`].
+pub(super) struct Counted {
+    sum: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.sum.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
 /// Answers that leave together.
 #[derive(Default)]
 struct Group {
@@ -51,6 +63,12 @@ impl Held {
         group.ends.push((id, group.bytes.len()));
     }
 
+    /// Counts so many `bytes` of answers until the result is dropped.
+    pub(super) fn count(&self, bytes: usize) -> Counted {
+        self.bytes.fetch_add(bytes, Relaxed);
+        Counted { sum: Arc::clone(&self.bytes), bytes }
+    }
+
     /// The bytes of all answers that wait.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Relaxed) + self.groups.iter().map(|group| group.bytes.len()).sum::<usize>()
@@ -58,17 +76,18 @@ impl Held {
 
     /// Has all answers sent once they may leave.
     pub(super) fn end(&mut self, worker: &Rc<Worker>, sender: &Sender) {
-        for group in self.groups.drain(..) {
-            self.bytes.fetch_add(group.bytes.len(), Relaxed);
-            worker.tasks.spawn(group.send(Rc::clone(worker), sender.clone(), Arc::clone(&self.bytes)));
+        while !self.groups.is_empty() {
+            let group = self.groups.remove(0);
+            let counted = self.count(group.bytes.len());
+            worker.tasks.spawn(group.send(Rc::clone(worker), sender.clone(), counted));
         }
     }
 }
 
 impl Group {
-    async fn send(mut self, worker: Rc<Worker>, sender: Sender, held_bytes: Arc<AtomicUsize>) {
+    async fn send(mut self, worker: Rc<Worker>, sender: Sender, counted: Counted) {
         let (is_confirmed, mut start) = (are_confirmed(&worker, &mut self.waits).await, 0);
-        held_bytes.fetch_sub(self.bytes.len(), Relaxed);
+        drop(counted);
         for (id, end) in self.ends {
             let answer = &self.bytes[std::mem::replace(&mut start, end)..end];
             if is_confirmed { sender.reply_in_burst(id, answer) } else { sender.lose(id) }

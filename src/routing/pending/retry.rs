@@ -109,7 +109,7 @@ impl PendingRequest<'_> {
                             Ok(answer)
                                 if may_wait
                                     && size::must_wait(answer.len())
-                                    && self.client.request.account.held() == 0
+                                    && self.client.request.account.held() < answer.len()
                                     && !part.is_attempt() =>
                             {
                                 let bytes = answer.len();

@@ -7,7 +7,7 @@
 use super::{ClientShared, Figures, client_flag};
 use crate::config::{ClientClass, id};
 use crate::ordered::ColdSort;
-use crate::process::last_sent;
+use crate::process::unread_for;
 use crate::state::stats::WorkerStats;
 use crate::state::{State, unix_ms};
 use std::sync::atomic::Ordering::Relaxed;
@@ -100,8 +100,8 @@ pub(crate) fn close_stalled(state: &State, stats: &WorkerStats) {
     for client in state.clients.all() {
         let bytes = client.figures.held.load(Relaxed);
         // A slow reader takes seconds to empty the kernel's buffer, and the node writes nothing meanwhile.
-        let reads_slowly = || last_sent(client.fd()).is_some_and(|ago| ago.as_millis() as i64 <= STALLED_MS);
-        if bytes > 0 && now_ms - client.active_ms.load(Relaxed) > STALLED_MS && !reads_slowly() {
+        let idle_ms = now_ms - client.active_ms.load(Relaxed);
+        if bytes > 0 && unread_for(client.fd()).map_or(idle_ms, |time| time.as_millis() as i64) > STALLED_MS {
             stats.evicted_clients.add(1);
             tracing::warn!(
                 "evicting client {} ({}): requests wait for memory, and it does not read {bytes} bytes of replies",

@@ -173,6 +173,11 @@ impl Completions {
         self.quoted.insert(request, answer);
     }
 
+    /// The bytes of the buffer to which records are added.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.records.bytes.len()
+    }
+
     /// Removes all records, as the copy they belong to is replaced.
     pub fn restart(&mut self, now_ns: u64) {
         *self = Completions { rotated_ns: now_ns, foreign_since_ns: [now_ns; 2], ..Completions::default() };

@@ -21,8 +21,8 @@ pub(in crate::transaction) struct Memory {
     ahead: usize,
     /// How many requests of its pipeline follow. Their replies leave with its own, and are taken to be as long.
     later_requests: usize,
-    /// Whether its connection holds memory already, which others may be waiting for.
-    must_go_on: bool,
+    /// What its connection holds already. Results up to this size do not wait again.
+    covered: usize,
     /// Whether the present attempt has dropped results.
     has_dropped: bool,
     /// When the request first had to wait.
@@ -35,7 +35,7 @@ impl Memory {
         Memory {
             later_requests: request.later_requests as usize,
             ahead: request.relayed_bytes,
-            must_go_on: request.account.held() > 0,
+            covered: request.account.held(),
             ..Memory::default()
         }
     }
@@ -46,7 +46,7 @@ impl Memory {
         if bytes == 0 || self.received <= SMALL_REPLY_BYTES {
             return true;
         }
-        if self.must_go_on {
+        if self.received <= self.covered {
             self.account.expect(self.received);
         } else if !self.has_dropped {
             self.has_dropped = !self.account.try_expect(self.expected());
@@ -56,6 +56,13 @@ impl Memory {
 
     fn expected(&self) -> usize {
         guess_replies(self.received, 1 + self.later_requests)
+    }
+
+    /// Gives back all that it and its `connection` hold, before it waits for others that may be waiting for this.
+    pub(in crate::transaction) fn release(&mut self, connection: &mut Client) {
+        connection.request.account.hold(0);
+        self.account.hold(0);
+        self.covered = 0;
     }
 
     /// Leaves the memory to the `connection`, which keeps the reply until it is sent.
@@ -68,15 +75,16 @@ impl Memory {
 
 impl Origin {
     /// Forgets the results of an aborted attempt. If it has dropped some, waits for memory for the next, and returns true.
-    pub(in crate::transaction) async fn renew_memory(&self, is_gone: impl Fn() -> bool) -> bool {
+    pub(in crate::transaction) async fn renew_memory(&self, connection: &mut Client) -> bool {
         let mut memory = self.memory.take();
         let has_dropped = std::mem::take(&mut memory.has_dropped);
         if has_dropped {
             // The attempt may have seen only a part of its results.
             let bytes = memory.expected().saturating_mul(2);
             let since_ns = *memory.since_ns.get_or_insert_with(uptime_ns);
-            memory.account.hold(0);
-            let is_over = || is_gone() || memory.account.expect_in_turn(bytes, since_ns);
+            memory.release(connection);
+            let is_over =
+                || connection.shared.has_given_up() || memory.account.expect_in_turn(bytes, since_ns);
             Box::pin(self.net.worker().await_memory(is_over)).await;
         }
         memory.received = 0;

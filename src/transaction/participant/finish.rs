@@ -278,7 +278,7 @@ impl<'n> Response<'n> {
             announcing.tell(state, id, partition);
         }
         // Results that do not fit are not stored. A coordinator that misses the answer then reports an unknown outcome.
-        let fits = bytes <= crate::memory::SMALL_BYTES || state.has_room_for_record(bytes);
+        let fits = bytes <= crate::memory::SMALL_BYTES || state.has_room_for_record(bytes, 0);
         let results = if fits { record.results.clone() } else { Vec::new() };
         let kept = Record { results, changes: record.changes.clone(), ..*record };
         let decision = Decision { partitions, record: Some(kept), since_ns };

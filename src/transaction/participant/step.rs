@@ -6,7 +6,7 @@ use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::{reply, table};
-use crate::memory::{self, Account, Copies};
+use crate::memory::{self, Account};
 use crate::state::clients::limits;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
@@ -89,9 +89,7 @@ fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred)
             });
         }
     }
-    bytes <= memory::SMALL_REPLY_BYTES
-        || (memory::fits(Copies::Crowd, bytes) && state.fits_at(id.node, Copies::Crowd, bytes))
-        || upgrade::insists_on_ordering(state, id.node)
+    state.fits_for_a_crowd(id.node, bytes) || upgrade::insists_on_ordering(state, id.node)
 }
 
 /// Takes the locks of `step` and does its work, except for the deferred commands. Memory has been reserved to copy

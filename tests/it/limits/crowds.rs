@@ -108,6 +108,9 @@ fn a_pipeline_of_pops_through_a_small_node_loses_nothing() {
     eventually("the small node has told its memory", || {
         text(&producer.line("CLUSTER STATUS").unwrap()).lines().any(has_figures)
     });
+    // After short answers, a node forwards long pipelines in one piece.
+    consumer.send_raw(&encode(&["LLEN", &key]).repeat(1000)).unwrap();
+    (0..1000).for_each(|_| assert_eq!(consumer.recv().unwrap(), Value::Int(JOBS as i64)));
     consumer.send_raw(&encode(&["LPOP", &key]).repeat(JOBS)).unwrap();
     let mut refused = 0;
     for _ in 0..JOBS {
@@ -117,7 +120,7 @@ fn a_pipeline_of_pops_through_a_small_node_loses_nothing() {
             refused += 1;
         }
     }
-    assert!(refused < JOBS);
+    assert!((1..JOBS).contains(&refused), "{refused} pops were refused");
     assert_eq!(producer.call(&["LLEN", &key]).unwrap(), Value::Int(refused as i64));
 }
 
@@ -135,6 +138,10 @@ mod long {
                 format!("MULTI\r\nINCR busy\r\n{gets}EXEC\r\n"),
                 format!("EVAL \"{script}\" {PAGES}{names}\r\n"),
                 format!("MGET{names}\r\n"),
+                format!("GETRANGE page:0 0 70000\r\nMULTI\r\n{gets}EXEC\r\n"),
+                "MULTI\r\nINCR busy\r\nLRANGE list 0 99\r\nEXEC\r\n".into(),
+                "EVAL \"redis.call('INCR', KEYS[1]) return redis.call('HVALS', KEYS[2])\" 2 busy hash\r\n"
+                    .into(),
                 for_pages("SET # new NX GET\r\n"),
                 gets.clone(),
             ] {
