@@ -92,6 +92,8 @@ impl PendingRequest<'_> {
             if asked.is_none() && run.attempt.before == 0 {
                 run.version = seen;
             }
+            // Nothing follows a part that leaves alone. The later requests were refused with it, or do not change what it reads.
+            let later = if asked.is_some() { self.later } else { &[] };
             let answer = match asked.take() {
                 Some(asked) => asked.answer(worker, part, &mut self.client.report).await,
                 None if self.is_given_up(part) => Err(CallError::Full),
@@ -142,7 +144,7 @@ impl PendingRequest<'_> {
                 return self.fail(part, &REPLY_TOO_LARGE.to_reply());
             }
             has_not_run = refusal == Some(Refusal::Misrouted);
-            match recovery(&worker.state, self.request, part, self.later, run, &error) {
+            match recovery(&worker.state, self.request, part, later, run, &error) {
                 Recovery::Again => {}
                 Recovery::Now => continue,
                 Recovery::Each => return Box::pin(self.resolve_each(part)).await,
