@@ -118,6 +118,11 @@ pub trait Handler {
         false
     }
 
+    /// Whether another process has taken the place of the `peer`, so that its silence is not worth waiting out.
+    fn is_replaced(&self, _peer: &Peer) -> bool {
+        false
+    }
+
     /// Ends a batch, before anything is written.
     fn end(&mut self, _sender: &Sender) {}
 }
@@ -519,9 +524,9 @@ impl Link {
             let lives = self.heard || (self.wrote && self.clogged());
             self.quiet = if lives { Duration::ZERO } else { self.quiet + limits.ping };
             let unconfirmed = if lives { Duration::ZERO } else { self.stream.unconfirmed_for() };
-            let is_cut = self.cut.look(unconfirmed, Instant::now()) && self.quiet >= cut::TIMEOUT;
+            let is_cut = self.cut.look(unconfirmed, Instant::now());
             if self.quiet.checked_sub(limits.silence).is_some_and(|overdue| !handler.excuses(overdue))
-                || is_cut
+                || (self.quiet >= cut::TIMEOUT && (is_cut || handler.is_replaced(self.peer())))
             {
                 return Poll::Ready(());
             }

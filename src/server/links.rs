@@ -4,7 +4,7 @@
 
 use super::jobs::{Job, Jobs};
 use crate::broadcast::{awaited, aware, load, monitor, settings, subscriptions, survey};
-use crate::cluster::link::{Bundle, Frame, Handler, Link, Sender};
+use crate::cluster::link::{self, Bundle, Frame, Handler, Link, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
 use crate::replication::receiver::Applier;
@@ -138,6 +138,11 @@ impl Handler for Receiver {
     fn excuses(&self, overdue: Duration) -> bool {
         let cluster = &self.worker.state.cluster;
         overdue < busy::PATIENCE && cluster.is_busy(self.node, cluster.now_ns())
+    }
+
+    fn is_replaced(&self, peer: &link::Peer) -> bool {
+        let map = self.worker.state.cluster.map();
+        map.members.get(&peer.node).is_some_and(|member| member.incarnation != peer.incarnation)
     }
 
     fn end(&mut self, sender: &Sender) {

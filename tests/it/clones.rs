@@ -57,6 +57,8 @@ mod long {
         eventually("it has moved", || {
             moved.sees_at_rest(3) && (0..20).any(|n| serves(moved.server(), &n.to_string()))
         });
+        // The others kept their links to the old process for ten seconds, and sent the copies there again and again.
+        assert!(cluster.logs().matches("no longer acknowledges").count() <= 4, "{}", cluster.logs());
         signal(&cluster.nodes[2], "CONT");
         assert!(!cluster.nodes[2].wait(Duration::from_secs(30)).expect("it ends").success());
         assert_eq!(says(&mut client, "INCR k"), ":1");
