@@ -8,6 +8,7 @@ use super::socket::Stream;
 use super::{Batches, Connection, pipe};
 use crate::engine::client::Client;
 use crate::engine::client::screening::Screening;
+use crate::memory::Upload;
 use crate::state::cluster::gathering::{Address, Doubt};
 use crate::state::{State, unix_ms};
 use crate::worker::codec::{Codec, Protocol, Turn};
@@ -41,6 +42,7 @@ pub(crate) struct Traveller {
     client: Client,
     codec: Codec,
     input: Vec<u8>,
+    upload: Upload,
     output: Output,
     next: Option<Turn>,
     whereabouts: Whereabouts,
@@ -72,7 +74,7 @@ impl Traveller {
         (connection.codec, connection.input, connection.output) = (self.codec, self.input, self.output);
         (connection.next, connection.whereabouts) = (self.next, self.whereabouts);
         connection.has_begun = true;
-        connection.count_upload();
+        connection.upload = self.upload;
         if connection.next.is_some() {
             connection.try_enter(&batches.admission, &[], connection.input.len());
         }
@@ -160,6 +162,7 @@ impl Connection {
             client: replace(&mut self.client, stand_in),
             codec: replace(&mut self.codec, Codec::new(Protocol::Resp)),
             input: take(&mut self.input),
+            upload: replace(&mut self.upload, Upload::of(0)),
             output: take(&mut self.output),
             next: self.next.take(),
             whereabouts: replace(

@@ -28,7 +28,7 @@ static HELD: AtomicUsize = AtomicUsize::new(0);
 /// What was held when a line was stuck, as by a slow reader. Others then run one at a time, instead of waiting for it.
 static TOLERATED: AtomicUsize = AtomicUsize::new(0);
 /// The requests that wait to book, and those that wait to hold.
-static TO_BOOK: Line = Line::new();
+pub(super) static TO_BOOK: Line = Line::new();
 static TO_HOLD: Line = Line::new();
 
 /// The memory of a request or of other work, which counts until this is dropped.
@@ -48,7 +48,18 @@ impl Account {
         (bytes <= SMALL_BYTES || account.book(bytes, room(For::Work))).then_some(account)
     }
 
-    /// The same for work that may be left out, and is once the budget is used up.
+    /// The same for work that can be undone and tried again. The error tells whether that would help.
+    pub(crate) fn or_later(bytes: usize) -> Result<Account, Verdict> {
+        Account::of(bytes)
+            .ok_or_else(|| if bytes <= room(For::Work) / 2 { Verdict::Wait } else { Verdict::Never })
+    }
+
+    /// Gives back what could keep its own request from getting memory [later](Account::or_later).
+    pub(crate) fn make_way(&mut self) {
+        if self.booked > budget() { self.settle(0) } else { self.hold(0) }
+    }
+
+    /// [`Account::of`] for work that may be left out, and is once the budget is used up.
     pub(crate) fn within_budget(bytes: usize) -> Option<Account> {
         let mut account = Account::default();
         account.book_within_budget(bytes).then_some(account)

@@ -41,6 +41,10 @@ impl Line {
         Line(Mutex::new(Times { admitted_ns: 0, oldest: None }))
     }
 
+    pub(super) fn has_waiters(&self, now_ns: u64) -> bool {
+        self.0.lock().oldest.is_some_and(|oldest| now_ns <= oldest.asked_ns + GONE_NS)
+    }
+
     /// Lets a request that has waited `since_ns` try to `take` its memory, if it is its turn. `take` is told whether the line is stuck.
     pub(super) fn ask(&self, since_ns: u64, now_ns: u64, take: impl FnOnce(bool) -> bool) -> Verdict {
         let times = &mut *self.0.lock();

@@ -3,7 +3,7 @@
 //! Half a request can neither run nor give its memory back. So once such requests exceed the budget (`account.rs`), the node reads
 //! them one at a time, and TCP holds the other clients back. They have a sum of their own, as they go on to wait for accounts.
 
-use super::account::{SMALL_REPLY_BYTES, budget};
+use super::account::{SMALL_REPLY_BYTES, TO_BOOK, budget};
 use super::line::{Line, Verdict};
 use crate::process::uptime_ns;
 use parking_lot::Mutex;
@@ -69,7 +69,9 @@ impl Upload {
             turn.read_ns = now_ns;
             return true;
         }
-        let is_free = turn.as_ref().is_none_or(|turn| now_ns > turn.read_ns + SILENCE_NS);
+        // Complete requests would pile up if they were read faster than they can begin.
+        let is_free = turn.as_ref().is_none_or(|turn| now_ns > turn.read_ns + SILENCE_NS)
+            && !TO_BOOK.has_waiters(now_ns);
         let is_next = LINE.ask(since_ns.unwrap_or(now_ns), now_ns, |_| is_free) == Verdict::Admitted;
         if is_next {
             *turn = Some(Turn { client: self.client, began_ns: now_ns, read_ns: now_ns });

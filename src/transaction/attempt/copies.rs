@@ -174,7 +174,9 @@ impl Attempt {
         // Each participant has checked that its copies fit here, but by an older figure and without knowing of the
         // others.
         let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
-        let memory = Account::of(DECODED_PER_BYTE * bytes).ok_or(Abort::NoMemory)?;
+        let memory = Account::or_later(DECODED_PER_BYTE * bytes).map_err(|verdict| {
+            if verdict == memory::Verdict::Wait { Abort::Paused } else { Abort::NoMemory }
+        })?;
         let mut offers = Vec::new();
         let mut shelf = None;
         for Copied { keys: copy, .. } in

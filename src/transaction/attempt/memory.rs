@@ -60,7 +60,7 @@ impl Memory {
 
     /// Gives back all that it and its `connection` hold, before it waits for others that may be waiting for this.
     pub(in crate::transaction) fn release(&mut self, connection: &mut Client) {
-        connection.request.account.hold(0);
+        connection.request.account.make_way();
         self.account.hold(0);
         self.covered = 0;
     }

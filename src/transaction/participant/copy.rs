@@ -2,7 +2,7 @@
 
 use crate::command::stream::read::{entries_read, part_read};
 use crate::engine::table;
-use crate::memory::{self, Account, For};
+use crate::memory::{self, Account, For, Verdict};
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
@@ -43,12 +43,12 @@ pub(super) async fn has_outgrown(net: &Net, step: &Step, read_bytes: usize) -> b
     weigh(net, step).await > read_bytes + read_bytes / 4 + memory::SMALL_BYTES
 }
 
-/// Reserves memory for the `read_bytes` that `step` copies, and for what it stores; `None` if this node or the
+/// Reserves memory for the `read_bytes` that `step` copies, and for what it stores. Fails if this node or the
 /// coordinator may lack it.
 ///
 /// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if there is no memory for many
 /// readers at once, the step's locks on those keys become write locks.
-pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Option<Account> {
+pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Result<Account, Verdict> {
     let mut written_bytes = 0;
     for work in &step.work {
         match work {
@@ -61,7 +61,7 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Op
         }
     }
     if read_bytes + written_bytes <= memory::SMALL_BYTES {
-        return Some(Account::default());
+        return Ok(Account::default());
     }
     let for_many = memory::Copies::Crowd.of(read_bytes);
     let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= memory::room(For::Work);
@@ -76,11 +76,11 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Op
             }
         }
     }
-    let grant = Account::of(
+    let grant = Account::or_later(
         memory::Copies::Message.of(read_bytes + written_bytes) + written_bytes * state.copies_of_a_change(),
     )?;
     // The coordinator needs a margin, as it gets the values of other nodes too.
-    if state.fits_at_other_nodes(2 * read_bytes) { Some(grant) } else { None }
+    if state.fits_at_other_nodes(2 * read_bytes) { Ok(grant) } else { Err(Verdict::Never) }
 }
 
 /// Estimates the bytes that `values` asks for, of the keys that are `wanted` by name.

@@ -27,7 +27,11 @@ pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
 pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     let state = &*net.worker().state;
     let read_bytes = copy::weigh(net, &step).await;
-    let Some(_memory) = copy::grant_for(state, &mut step, read_bytes) else { return Answer::NoMemory };
+    let _memory = match copy::grant_for(state, &mut step, read_bytes) {
+        Ok(account) => account,
+        Err(memory::Verdict::Wait) => return Answer::Paused,
+        Err(_) => return Answer::NoMemory,
+    };
     let (mut runner, deferred) = match lock_and_work(net, &mut step, read_bytes).await {
         Ok(worked) => worked,
         Err(answer) => return answer,

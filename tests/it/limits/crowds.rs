@@ -43,16 +43,19 @@ pub(super) fn ask_and_stall(addr: SocketAddr, request: &[u8], count: usize) -> V
     (0..count).map(ask).collect()
 }
 
-/// Nodes of 192 MB, which have the pages as strings, in a list and in a hash.
+/// Nodes of 192 MB, which have the pages as strings, as sets, in a list and in a hash.
 fn with_pages(nodes: usize) -> Cluster {
     let args = [CALM, ["--maxmemory", "75%", "--maxmemory-policy", "allkeys-lru"]].concat();
     let cluster = capped_cluster(&vec![342; nodes], &args);
     let (mut client, page) = (cluster.nodes[0].connect(), "x".repeat(PAGE_BYTES));
     for number in 0..PAGES {
         let name = format!("page:{number}");
-        for request in
-            [vec!["SET", &name, &page], vec!["RPUSH", "list", &page], vec!["HSET", "hash", &name, &page]]
-        {
+        for request in [
+            vec!["SET", &name, &page],
+            vec!["RPUSH", "list", &page],
+            vec!["HSET", "hash", &name, &page],
+            vec!["SADD", &format!("set:{name}"), &format!("{name}{page}")],
+        ] {
             assert!(!client.call(&request).unwrap().is_error());
         }
     }
@@ -99,7 +102,8 @@ fn clients_that_never_read_do_not_keep_the_budget() {
 #[test]
 fn a_pipeline_of_pops_through_a_small_node_loses_nothing() {
     const JOBS: usize = 200;
-    let cluster = capped_cluster(&[300, 2000], &[&CALM[..], &["--copies", "1"]].concat());
+    let cluster =
+        capped_cluster(&[300, 2000], &[&CALM[..], &["--cache", "jobs db=0 replicated=no"]].concat());
     let (key, job) = (key_at(&cluster.nodes[1], "jobs"), "x".repeat(900_000));
     let [mut consumer, mut producer] = [0, 1].map(|at| cluster.nodes[at].connect());
     (0..JOBS).for_each(|_| assert!(!producer.call(&["RPUSH", &key, &job]).unwrap().is_error()));
@@ -143,6 +147,7 @@ mod long {
                 "EVAL \"redis.call('INCR', KEYS[1]) return redis.call('HVALS', KEYS[2])\" 2 busy hash\r\n"
                     .into(),
                 for_pages("SET # new NX GET\r\n"),
+                format!("SUNION{}\r\n", for_pages(" set:#")),
                 gets.clone(),
             ] {
                 assert_all_get_the_pages(&cluster, first.resp_addr(), &request);
