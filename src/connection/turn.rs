@@ -251,7 +251,9 @@ impl Connection {
         let mut context =
             RequestContext { state, stats, client: &mut self.client, out: &mut self.output, clock, pause };
         ahead.describe(pause.is_some(), context.client.shared.has_flag(client_flag::READONLY));
+        state.cluster.gathering.note_running(self.worker.index, true);
         let ran = self.codec.run(&mut context, ahead);
+        state.cluster.gathering.note_running(self.worker.index, false);
         self.client.conditions.lease.try_pass(&state.cluster);
         if !self.client.request.fetches.is_empty() && ran.1 == Turn::Done {
             self.client.request.fetches.clear();

@@ -19,7 +19,7 @@ use crossbeam::utils::CachePadded;
 use demand::Demand;
 use habits::Habits;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 /// So many clients have their homes at one or two workers anyway (`server/jobs.rs`).
 pub(crate) const FEW_CLIENTS: usize = 8;
@@ -29,6 +29,8 @@ pub(crate) struct Gathering {
     workers: usize,
     /// 0 while all connections are at home. Invariant: at most half of the workers.
     hosts: AtomicUsize,
+    /// Whether each worker is running requests of a client.
+    is_running: Vec<CachePadded<AtomicBool>>,
     pub(crate) demand: CachePadded<Mutex<Demand>>,
     pub(crate) habits: Habits,
 }
@@ -43,12 +45,25 @@ pub(crate) struct Address {
 
 impl Gathering {
     pub(crate) fn new(workers: usize) -> Gathering {
-        Gathering { workers, demand: Mutex::new(Demand::new(workers)).into(), ..Gathering::default() }
+        let is_running = (0..workers).map(|_| CachePadded::default()).collect();
+        Gathering {
+            workers,
+            is_running,
+            demand: Mutex::new(Demand::new(workers)).into(),
+            ..Gathering::default()
+        }
     }
 
     #[inline]
     pub(crate) fn hosts(&self) -> usize {
         self.hosts.load(Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn note_running(&self, worker: usize, is_running: bool) {
+        if let Some(flag) = self.is_running.get(worker) {
+            flag.store(is_running, Relaxed);
+        }
     }
 
     /// How many workers the connections are meant to use.
@@ -60,13 +75,16 @@ impl Gathering {
     pub(crate) fn worker_of(&self, address: Address, hosts: usize, is_apart: bool) -> usize {
         let (home, number, others) =
             (usize::from(address.home), usize::from(address.number), self.workers - hosts);
-        if hosts > 0 && !is_apart {
-            self.workers - 1 - number % hosts
-        } else if home < others {
-            home
-        } else {
-            number % others
+        if hosts == 0 {
+            return home;
         }
+        if !is_apart {
+            return self.workers - 1 - number % hosts;
+        }
+        // A worker that is running may have a slow command. If all are, the connection is no worse off than without hosts.
+        let first = if home < others { home } else { number };
+        let mut all = (first..first + others).map(|worker| worker % others);
+        all.find(|worker| !self.is_running[*worker].load(Relaxed)).unwrap_or(home)
     }
 }
 
@@ -99,5 +117,9 @@ mod tests {
         assert_eq!([places(0, false), places(0, true)], [[0, 1, 2, 3]; 2]);
         assert_eq!([places(1, false), places(1, true)], [[3; 4], [0, 1, 2, 0]]);
         assert_eq!([places(2, false), places(2, true)], [[3, 2, 3, 2], [0, 1, 0, 1]]);
+        gathering.note_running(0, true);
+        assert_eq!(places(2, true), [1; 4]);
+        gathering.note_running(1, true);
+        assert_eq!(places(2, true), [0, 1, 2, 3]);
     }
 }
