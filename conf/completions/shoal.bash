@@ -69,6 +69,7 @@ _shoal_words() {
             --tls-session-caching
             --tls-session-cache-timeout
             --workers
+            --gather-clients
             --databases
             --dir
             --pidfile
@@ -279,6 +280,7 @@ _shoal_words() {
         *:--tls-cluster | \
         *:--tls-prefer-server-ciphers | \
         *:--tls-session-caching | \
+        *:--gather-clients | \
         *:--daemonize | \
         *:--set-proc-title | \
         *:--disable-thp | \

@@ -70,6 +70,7 @@ complete -c shoal -n $node -l tls-prefer-server-ciphers -x -a 'yes no'
 complete -c shoal -n $node -l tls-session-caching -x -a 'yes no'
 complete -c shoal -n $node -l tls-session-cache-timeout -r
 complete -c shoal -n $node -l workers -r
+complete -c shoal -n $node -l gather-clients -x -a 'yes no'
 complete -c shoal -n $node -l databases -r
 complete -c shoal -n $node -l dir -r
 complete -c shoal -n $node -l pidfile -r
