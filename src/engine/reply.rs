@@ -54,25 +54,19 @@ fn most_elements(command: &Command, args: Args) -> Option<usize> {
         return Some(count.map_or(0, |count| count.unsigned_abs() as usize).max(args.len() - 1));
     }
     match (command.group, number(2), number(3)) {
-        // Scores are taken for ranks, which is as good a guess as any.
-        (Group::List | Group::SortedSet, Some(first), Some(last)) if (first < 0) == (last < 0) => {
+        (Group::List, Some(first), Some(last)) if (first < 0) == (last < 0) => {
             Some((first.abs_diff(last) as usize).saturating_add(1))
         }
         _ => None,
     }
 }
 
-/// Whether [`estimate`] is likely to be close. It is far too high for a step of a scan, or a bit of a bitmap.
+/// Whether [`estimate`] is likely to be close. It is far too high for a page of a ranking, or a bit of a bitmap.
 pub(crate) fn is_foreseeable(command: &Command, args: Args) -> bool {
     let is_whole = args.len() == 2 || matches!((args.get(2), args.get(3)), (Some(b"0"), Some(b"-1")));
     match command.group {
         Group::Bitmap | Group::Bloom => false,
-        // What may follow a range, such as LIMIT, can make it far shorter.
-        _ => {
-            is_whole
-                || command.flags.has(flag::FAST)
-                || (args.len() <= 5 && most_elements(command, args).is_some())
-        }
+        _ => is_whole || most_elements(command, args).is_some(),
     }
 }
 

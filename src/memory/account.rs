@@ -54,9 +54,11 @@ impl Account {
             .ok_or_else(|| if bytes <= room(For::Work) / 2 { Verdict::Wait } else { Verdict::Never })
     }
 
-    /// Gives back what could keep its own request from getting memory [later](Account::or_later).
-    pub(crate) fn make_way(&mut self) {
-        if self.booked > budget() { self.settle(0) } else { self.hold(0) }
+    /// Gives back everything, and returns what to book again. More could keep its own request from getting memory [later](Account::or_later).
+    pub(crate) fn make_way(&mut self) -> usize {
+        let booked = self.booked;
+        self.settle(0);
+        booked.min(budget())
     }
 
     /// [`Account::of`] for work that may be left out, and is once the budget is used up.
@@ -215,6 +217,11 @@ pub(crate) fn is_backed_up(unsent: usize) -> bool {
 pub(crate) fn is_beyond_budget(bytes: usize) -> bool {
     let buffers = bytes_aside();
     (bytes > SMALL_REPLY_BYTES && super::is_used_up()) || (buffers > ALWAYS_ALLOWED && buffers > budget())
+}
+
+/// Whether replies take twice the budget.
+pub(crate) fn is_overdrawn() -> bool {
+    HELD.load(Relaxed) > 2 * budget()
 }
 
 /// The bytes in all accounts.

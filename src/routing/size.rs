@@ -70,6 +70,10 @@ pub(super) fn first_veto(part: &Part, count: usize, may_repeat: bool) -> Option<
             let must_wait = bytes > memory::SMALL_REPLY_BYTES && memory::is_used_up();
             if must_wait { Some(dropped(bytes)) } else { refuse_read(bytes) }
         }),
+        // That of a write takes as much memory in its record, so it is left there only as a last resort.
+        _ if count == 1 && has_record(part) => Some(|bytes| {
+            (bytes > memory::SMALL_REPLY_BYTES && memory::is_overdrawn()).then(|| dropped(bytes))
+        }),
         _ if count == 1 => lone_veto(part),
         Target::Partition(_) if may_repeat && part.is_repeatable => {
             Some(|bytes| put_off(bytes).or_else(|| refuse_read(bytes)))

@@ -225,10 +225,7 @@ impl<'a> Coordinator<'a> {
                 // Only an attempt under locks can give its results up.
                 Abort::Paused if was_ordered => self.may_order = false,
                 Abort::Paused if has_awaited_memory => {}
-                Abort::Paused => {
-                    self.origin.memory.borrow_mut().release(self.connection);
-                    net.sleep(PAUSED_DELAY).await;
-                }
+                Abort::Paused => Box::pin(self.origin.pause(self.connection, PAUSED_DELAY)).await,
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
                 Abort::Unforeseen => self.foresight.expect_less(),

@@ -5,11 +5,12 @@
 
 use super::{Attempt, Origin, Way};
 use crate::engine::client::Client;
-use crate::memory::{ALWAYS_ALLOWED, Account, Copies, SMALL_REPLY_BYTES, fits, guess_replies};
+use crate::memory::{ALWAYS_ALLOWED, Account, Copies, SMALL_REPLY_BYTES, Verdict, fits, guess_replies};
 use crate::process::uptime_ns;
 use crate::state::transaction::{Answer, End, Output};
 use crate::transaction::replies::{repeatable_results, reply_bytes};
 use shoal_protocol::resp;
+use std::time::Duration;
 
 /// The memory of a request, through all its attempts.
 #[derive(Default)]
@@ -59,8 +60,8 @@ impl Memory {
     }
 
     /// Gives back all that it and its `connection` hold, before it waits for others that may be waiting for this.
-    pub(in crate::transaction) fn release(&mut self, connection: &mut Client) {
-        connection.request.account.make_way();
+    fn release(&mut self, connection: &mut Client) {
+        connection.request.account.hold(0);
         self.account.hold(0);
         self.covered = 0;
     }
@@ -74,6 +75,17 @@ impl Memory {
 }
 
 impl Origin {
+    /// Waits for so long without memory, which may be what a node lacks, and then books it again in turn.
+    pub(in crate::transaction) async fn pause(&self, connection: &mut Client, delay: Duration) {
+        self.memory.borrow_mut().release(connection);
+        let (account, since_ns) = (&mut connection.request.account, uptime_ns());
+        let bytes = account.make_way();
+        self.net.sleep(delay).await;
+        if bytes > 0 {
+            self.net.worker().await_memory(|| account.book_in_turn(bytes, since_ns) != Verdict::Wait).await;
+        }
+    }
+
     /// Forgets the results of an aborted attempt. If it has dropped some, waits for memory for the next, and returns true.
     pub(in crate::transaction) async fn renew_memory(&self, connection: &mut Client) -> bool {
         let mut memory = self.memory.take();
