@@ -103,8 +103,9 @@ NODES: dict[str, tuple[list[str], dict[str, Exchange]]] = {
     "with the log": (["--appendonly", "yes"], SINGLE),
     "below maxmemory": (["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-adaptive"], COMMON),
     "in a named cache": (["--cache", "pages db=0 maxmemory=1gb policy=allkeys-adaptive"], COMMON),
+    # The clock of the policy takes a fixed number of steps per turnover, so a smaller cache would move its line more often.
     "in a full cache": (["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-adaptive"], EVICTING),
-    "in a full named cache": (["--cache", "pages db=0 maxmemory=8mb policy=allkeys-adaptive"], EVICTING),
+    "in a full named cache": (["--cache", "pages db=0 maxmemory=16mb policy=allkeys-adaptive"], EVICTING),
 }
 # The parts that the watched one of two nodes plays: which node has the clients, which have the keys, and the loads.
 ROLES: dict[str, tuple[str, list[str], dict[str, Exchange]]] = {
@@ -181,10 +182,11 @@ def shared(watched: Node, clients: list[Client], exchange: Exchange, keys: list[
 def keys_of(slots: list[range]) -> list[list[str]]:
     """Keys in these slots for two clients, which have no partition in common."""
     found: list[list[str]] = [[], []]
+    partitions = sorted({slot // 64 for some in slots for slot in some})
     for key in (f"key:{number}" for number in range(100 * KEYS)):
         slot = binascii.crc_hqx(key.encode(), 0) % 16384
         if any(slot in some for some in slots):
-            found[slot // 64 % 2].append(key)
+            found[partitions.index(slot // 64) % 2].append(key)
     return [some[:KEYS] for some in found]
 
 

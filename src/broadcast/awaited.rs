@@ -3,6 +3,7 @@
 
 use super::Announcer;
 use crate::cluster::metadata::NodeId;
+use crate::memory;
 use crate::process::until_due;
 use crate::state::State;
 use crate::transport::data::kind;
@@ -38,5 +39,20 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
     if let Ok(windows) = postcard::from_bytes(payload) {
         state.cluster.awaited.learn(node, windows);
+        if memory::is_beyond_budget(0) {
+            drop_long_records(state);
+        }
+    }
+}
+
+/// Frees the needless records of long answers. A crowd of pops could fill the memory before their partitions are next tidied.
+#[cold]
+fn drop_long_records(state: &State) {
+    for mut partition in (0..=u8::MAX).filter_map(|number| state.keyspace.try_enter(number)) {
+        if let Some(replication) = &mut partition.replication
+            && replication.completions.buffered_bytes() > memory::SMALL_REPLY_BYTES
+        {
+            replication.completions.tidy(&state.cluster.senders(), state.cluster.now_ns());
+        }
     }
 }
