@@ -7,7 +7,7 @@ use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect;
-use crate::state::transaction::{CopiedKeys, Mode, Output, Step, Use, Values, Wanted, Work};
+use crate::state::transaction::{Answer, CopiedKeys, Mode, Output, Step, Use, Values, Wanted, Work};
 use crate::store::entry::{Entry, Payload, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::partial::{Outline, Part, Selection, excerpt};
@@ -38,17 +38,16 @@ pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
     bytes
 }
 
-/// Whether the values that `step` copies have grown well beyond the `read_bytes` for which memory was reserved.
+/// Whether the values that `step` copies have grown well beyond the `read_bytes` that were known to fit.
 pub(super) async fn has_outgrown(net: &Net, step: &Step, read_bytes: usize) -> bool {
     weigh(net, step).await > read_bytes + read_bytes / 4 + memory::SMALL_BYTES
 }
 
-/// Reserves memory for the `read_bytes` that `step` copies, and for what it stores. Fails if this node or the
-/// coordinator may lack it.
+/// Books memory for what `step` stores. Fails if this node or the coordinator may lack that for the `read_bytes` that it copies.
 ///
 /// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if there is no memory for many
 /// readers at once, the step's locks on those keys become write locks.
-pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Result<Account, Verdict> {
+pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Result<Account, Answer> {
     let mut written_bytes = 0;
     for work in &step.work {
         match work {
@@ -76,11 +75,17 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Re
             }
         }
     }
-    let grant = Account::or_later(
-        memory::Copies::Message.of(read_bytes + written_bytes) + written_bytes * state.copies_of_a_change(),
-    )?;
+    let stored = memory::Copies::Message.of(written_bytes) + written_bytes * state.copies_of_a_change();
     // The coordinator needs a margin, as it gets the values of other nodes too.
-    if state.fits_at_other_nodes(2 * read_bytes) { Ok(grant) } else { Err(Verdict::Never) }
+    let fits = memory::fits(For::Work, stored + memory::Copies::Message.of(read_bytes))
+        && state.fits_at_other_nodes(memory::Copies::Reply.of(read_bytes));
+    if fits { book(stored) } else { Err(Answer::NoMemory) }
+}
+
+/// Books `bytes`, or returns the answer that refuses the step.
+pub(super) fn book(bytes: usize) -> Result<Account, Answer> {
+    Account::or_later(bytes)
+        .map_err(|verdict| if verdict == Verdict::Wait { Answer::Paused } else { Answer::NoMemory })
 }
 
 /// Estimates the bytes that `values` asks for, of the keys that are `wanted` by name.

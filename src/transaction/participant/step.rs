@@ -29,10 +29,9 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     let read_bytes = copy::weigh(net, &step).await;
     let _memory = match copy::grant_for(state, &mut step, read_bytes) {
         Ok(account) => account,
-        Err(memory::Verdict::Wait) => return Answer::Paused,
-        Err(_) => return Answer::NoMemory,
+        Err(refusal) => return refusal,
     };
-    let (mut runner, deferred) = match lock_and_work(net, &mut step, read_bytes).await {
+    let (mut runner, deferred, _copies) = match lock_and_work(net, &mut step, read_bytes).await {
         Ok(worked) => worked,
         Err(answer) => return answer,
     };
@@ -96,13 +95,13 @@ fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred)
     state.fits_for_a_crowd(id.node, bytes) || upgrade::insists_on_ordering(state, id.node)
 }
 
-/// Takes the locks of `step` and does its work, except for the deferred commands. Memory has been reserved to copy
+/// Takes the locks of `step` and does its work, except for the deferred commands. It is expected to copy
 /// `read_bytes`. An error is the answer with which the step is refused.
 async fn lock_and_work(
     net: &Net,
     step: &mut Step,
     read_bytes: usize,
-) -> Result<(Box<Runner>, Deferred), Answer> {
+) -> Result<(Box<Runner>, Deferred, Account), Answer> {
     let worker = net.worker();
     let state = &*worker.state;
     let (regions, _) = step.under();
@@ -125,6 +124,12 @@ async fn lock_and_work(
     if copy::has_outgrown(net, step, read_bytes).await {
         return Err(Answer::Refused);
     }
+    // Steps that wait for a lock must not keep this memory from its holder.
+    let copies = copy::book(if read_bytes > memory::SMALL_BYTES {
+        memory::Copies::Message.of(read_bytes)
+    } else {
+        0
+    })?;
     runner.set_time(worker, step.now_ms);
     let mut deferred = Deferred::new();
     for work in std::mem::take(&mut step.work) {
@@ -154,7 +159,7 @@ async fn lock_and_work(
             break;
         }
     }
-    Ok((runner, deferred))
+    Ok((runner, deferred, copies))
 }
 
 /// Waits until the replicas with read leases have all writes that a transaction is about to read in the `locked`
