@@ -26,6 +26,7 @@ use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
 use shoal_protocol::resp::{Args, Output, Proto};
+use std::sync::Arc;
 
 pub(crate) mod ahead;
 mod dirty;
@@ -69,7 +70,8 @@ pub struct BadEffect;
 impl Replayer {
     /// Creates a replayer for `state`.
     pub fn new(state: &State) -> Replayer {
-        let client = Client::detached(state);
+        // A new id would come from a counter that all workers share.
+        let client = Client::new(state.clients.detached_as(0), Arc::clone(state.acl.peer()));
         Replayer {
             client,
             out: Output::new(Proto::Resp2),

@@ -10,7 +10,6 @@ use crate::transaction::{Net, Network, Task, participant};
 use crate::transport::data::{is_down, kind, link, link_soon, open_link};
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
-use crate::worker::tasks::spawn_local;
 use bytes::Bytes;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -133,7 +132,7 @@ impl Network for Links {
     }
 
     fn spawn(&self, task: Task<'static, ()>) {
-        spawn_local(task);
+        self.0.tasks.spawn(task);
     }
 
     fn unix_ns(&self) -> u64 {

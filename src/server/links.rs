@@ -100,7 +100,7 @@ impl Handler for Receiver {
             kind::HINT => sender.as_chatter(|| keep(&self.worker.state, self.node, sender, &frame)),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
-                spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
+                self.worker.tasks.spawn(take_part(Rc::clone(&self.worker), sender.clone(), frame));
             }
             kind::GUEST => {
                 spawn_local(host(Rc::clone(&self.peer), sender.clone(), frame));
