@@ -16,6 +16,9 @@ func withRueidis(mode string, addresses []string) (client, error) {
 	options := rueidis.ClientOption{InitAddress: addresses, ForceSingleClient: mode == "balanced"}
 	if mode == "sentinel" {
 		options.Sentinel.MasterSet = master
+		// This dialer gets no defaults, and without them a silent sentinel goes unnoticed for minutes.
+		options.Sentinel.Dialer.Timeout = time.Second
+		options.Sentinel.Dialer.KeepAlive = time.Second
 	}
 	db, err := rueidis.NewClient(options)
 	if err != nil {
