@@ -71,8 +71,6 @@ impl PendingRequest<'_> {
     /// Ends an attempt instead of retrying it, as its client has stopped waiting. If it has run, this returns its recorded
     /// answer.
     pub(in crate::routing) async fn withdraw(&mut self, part: &Part, run: Run) -> Vec<u8> {
-        // Others must not wait for memory as long as this request waits for a key.
-        self.client.request.account.settle(0);
         let args = part.requests[0].as_args();
         let first_key =
             table::find(args).ok().and_then(|row| shape::of(row.command, args)?.1.into_iter().next());
