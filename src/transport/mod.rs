@@ -15,6 +15,7 @@ use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::config::optional::LINK_QUEUE_BYTES;
 use crate::state::State;
+use crate::state::cluster::busy;
 use crate::state::cluster::dialing::Route;
 use crate::state::cluster::protection::OpenLink;
 use attempts::{Attempts, time_for_attempts};
@@ -245,11 +246,8 @@ pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) ->
 
 /// Gives a connection that was admitted to the link that it names. If that has ended, so does the connection.
 pub(crate) async fn resume(state: &State, mut connection: Connection) {
-    let Ok(Ok(name)) =
-        timeout(state.cluster.stretched(HANDSHAKE_TIMEOUT), connection.wire.read_u64_le()).await
-    else {
-        return;
-    };
+    // The peer has left the old connection by the time its busy worker writes the name, so giving up would end the link.
+    let Ok(Ok(name)) = timeout(busy::PATIENCE, connection.wire.read_u64_le()).await else { return };
     let steering = state.cluster.accepted_links.lock().get(&(connection.peer.node, name)).cloned();
     if let Some(mut steering) = steering {
         steering.offer(connection).await;

@@ -5,22 +5,23 @@ use tokio::time::Instant;
 
 /// A link ends if the peer's machine confirms nothing for this long.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
-/// More than the error of the kernel's coarse clock.
-const MARGIN: Duration = Duration::from_millis(50);
+/// More than the error of the kernel's clock, which ticks at least every 10 ms.
+const MARGIN: Duration = Duration::from_millis(12);
 
 /// One look at the connection proves nothing. The kernel tells only when the last confirmation came, and a worker that has been busy
 /// since then has only just written again.
 #[derive(Default)]
 pub(super) struct CutWatch {
-    /// The time of the last look, if something was unconfirmed then.
+    /// The first look at which something was unconfirmed, if no confirmation has come since.
     doubted: Option<Instant>,
 }
 
 impl CutWatch {
-    /// Whether the connection is cut, given [`super::Wire::unconfirmed_for`].
-    pub(super) fn look(&mut self, unconfirmed: Duration, now: Instant) -> bool {
-        let doubted = std::mem::replace(&mut self.doubted, (!unconfirmed.is_zero()).then_some(now));
-        unconfirmed >= TIMEOUT && doubted.is_some_and(|at| unconfirmed > now - at + MARGIN)
+    /// For how long the peer's machine has surely owed a confirmation, given [`super::Wire::unconfirmed_for`].
+    pub(super) fn look(&mut self, unconfirmed: Duration, now: Instant) -> Duration {
+        let still_doubted = self.doubted.filter(|at| unconfirmed > now - *at + MARGIN);
+        self.doubted = still_doubted.or((!unconfirmed.is_zero()).then_some(now));
+        still_doubted.map_or(Duration::ZERO, |at| now - at)
     }
 }
 
@@ -28,20 +29,27 @@ impl CutWatch {
 mod tests {
     use super::*;
 
-    /// The verdicts of looks, each with its time and what the kernel says, in ms.
-    fn verdicts<const N: usize>(looks: [(u64, u64); N]) -> [bool; N] {
+    /// The results of looks, each with its time and what the kernel says, in ms.
+    fn owed<const N: usize>(looks: [(u64, u64); N]) -> [u128; N] {
         let (mut watch, start, ms) = (CutWatch::default(), Instant::now(), Duration::from_millis);
-        looks.map(|(at, unconfirmed)| watch.look(ms(unconfirmed), start + ms(at)))
+        looks.map(|(at, unconfirmed)| watch.look(ms(unconfirmed), start + ms(at)).as_millis())
     }
 
     #[test]
-    fn a_second_without_confirmations_is_a_cut() {
-        assert_eq!(verdicts([(0, 100), (500, 600), (1000, 1100)]), [false, false, true]);
-        assert_eq!(verdicts([(0, 2000), (2000, 4000)]), [false, true], "a busy worker finds it too");
+    fn the_time_counts_from_the_first_look_without_a_confirmation() {
+        assert_eq!(owed([(0, 100), (500, 600), (1000, 1100), (1500, 0)]), [0, 500, 1000, 0]);
+        assert_eq!(owed([(0, 2000), (2000, 4000)]), [0, 2000], "a busy worker finds it too");
+        assert_eq!(owed([(0, 5), (10, 15), (20, 25), (30, 35)]), [0, 0, 10, 20], "a cut amid traffic");
     }
 
     #[test]
-    fn a_busy_worker_that_writes_just_before_each_look_is_not_cut_off() {
-        assert_eq!(verdicts([(0, 0), (1500, 1500), (3000, 1460), (4500, 1504)]), [false; 4]);
+    fn a_busy_worker_that_writes_just_before_each_look_is_owed_nothing() {
+        assert_eq!(owed([(0, 0), (1500, 1500), (3000, 1460), (4500, 1504)]), [0; 4]);
+    }
+
+    /// Under a CPU limit, links took each pause of 80 ms for a stall, and moved to other connections.
+    #[test]
+    fn a_pause_before_a_write_does_not_count() {
+        assert_eq!(owed([(0, 0), (85, 90), (95, 100), (105, 0)]), [0, 0, 10, 0]);
     }
 }

@@ -1,9 +1,10 @@
 //! The route of a link: whether its connection works, and how it is given another one.
 //!
-//! A side that sends requests finds out within some 60 ms that the peer's machine confirms nothing. That may be no more than
+//! A side that sends requests finds out within some 70 ms that the peer's machine confirms nothing. That may be no more than
 //! a lost packet, but a link that [goes on](super::resume) over another connection loses nothing by it. Only the
 //! side that has opened the link gives it one. The other side reports a stall by a connection of its own, which is not used.
 
+use super::cut::CutWatch;
 use super::{Connection, Sender, Terms, Wire, frame};
 use std::pin::Pin;
 use std::task::Context;
@@ -76,8 +77,9 @@ impl Steering {
 /// Watches a direct connection from a write until the peer has answered, or its machine has confirmed what needs no answer.
 pub(super) struct Probe {
     timer: Pin<Box<Sleep>>,
-    /// Since when something may have been unconfirmed; `None` while nothing is.
-    pub(super) since: Option<Instant>,
+    /// Whether something may be unconfirmed, so that the timer runs.
+    pub(super) is_watching: bool,
+    cut: CutWatch,
     /// Whether anything was read since the timer last fired, and whether anything was written.
     pub(super) heard: bool,
     pub(super) wrote: bool,
@@ -94,7 +96,8 @@ impl Probe {
     pub(super) fn new() -> Probe {
         Probe {
             timer: Box::pin(sleep(PROBE_INTERVAL)),
-            since: None,
+            is_watching: false,
+            cut: CutWatch::default(),
             heard: false,
             wrote: false,
             pinged: None,
@@ -107,7 +110,7 @@ impl Probe {
     /// Records that the peer takes the connection for stalled.
     pub(super) fn note_reported(&mut self) {
         (self.is_reported, self.is_awaiting, self.heard) = (true, true, false);
-        self.since = Some(Instant::now());
+        self.is_watching = true;
         self.timer.as_mut().reset(Instant::now() + PROBE_INTERVAL);
     }
 
@@ -120,7 +123,7 @@ impl Probe {
         let Some(requests) = sender.shared().requests_if_answered() else { return false };
         self.arrived = requests;
         self.is_awaiting = false;
-        self.since = None;
+        self.is_watching = false;
         self.pinged = None;
         // A timer that is merely set to a later time still wakes the thread. A new one does nothing until it is used.
         self.timer.set(sleep(PROBE_INTERVAL));
@@ -133,25 +136,24 @@ impl Probe {
         loop {
             let has_written = std::mem::take(&mut self.wrote) && !self.is_awaiting;
             self.is_awaiting |= has_written && sender.shared().requests() != self.arrived;
-            match self.since {
-                _ if has_written && (self.is_awaiting || self.since.is_none()) => {
-                    (self.since, self.heard) = (Some(Instant::now()), false);
-                }
-                Some(since) if self.timer.as_mut().poll(cx).is_ready() => {
-                    route = Some(self.look(cx, since, wire, sender));
-                }
-                _ => return route,
+            if has_written && (self.is_awaiting || !self.is_watching) {
+                self.is_watching = true;
+                self.heard = false;
+            } else if self.is_watching && self.timer.as_mut().poll(cx).is_ready() {
+                route = Some(self.look(cx, wire, sender));
+            } else {
+                return route;
             }
-            if self.since.is_some() {
+            if self.is_watching {
                 let interval = if self.is_awaiting { PROBE_INTERVAL } else { UNAWAITED_INTERVAL };
                 self.timer.as_mut().reset(Instant::now() + interval);
             }
         }
     }
 
-    fn look(&mut self, cx: &mut Context<'_>, since: Instant, wire: &Wire, sender: &Sender) -> Route {
-        let (now, requests, has_heard) =
-            (Instant::now(), sender.shared().requests(), std::mem::take(&mut self.heard));
+    fn look(&mut self, cx: &mut Context<'_>, wire: &Wire, sender: &Sender) -> Route {
+        let requests = sender.shared().requests();
+        let has_heard = std::mem::take(&mut self.heard);
         // Requests that are pending although a later ping was answered may be blocked for long.
         if has_heard && self.pinged.take() == Some(requests) || sender.in_flight() == 0 {
             self.arrived = requests;
@@ -165,12 +167,10 @@ impl Probe {
             cx.waker().wake_by_ref();
         }
         let unconfirmed = if has_heard { Duration::ZERO } else { wire.unconfirmed_for() };
-        if unconfirmed.is_zero() {
-            self.since = self.is_awaiting.then_some(now);
-        }
+        self.is_watching = self.is_awaiting || !unconfirmed.is_zero();
+        let owed = self.cut.look(unconfirmed, Instant::now());
         let limit = if self.is_awaiting { STALL_TIMEOUT } else { UNAWAITED_TIMEOUT };
-        let has_stalled =
-            !unconfirmed.is_zero() && unconfirmed.min(now - since) >= limit + 2 * wire.round_trip();
+        let has_stalled = !owed.is_zero() && owed >= limit + 2 * wire.round_trip();
         if has_stalled || self.is_reported { Route::Stalled } else { Route::Direct }
     }
 }

@@ -268,7 +268,7 @@ fn the_last_answer_stops_the_probe() {
                 Pin::new(&mut reply).poll(cx)
             });
             answer.await.unwrap();
-            stopped += usize::from(client.probe.as_ref().unwrap().since.is_none());
+            stopped += usize::from(!client.probe.as_ref().unwrap().is_watching);
         }
         // A late answer causes a ping, which is watched in turn.
         assert!(stopped > 10, "{stopped}");
