@@ -10,8 +10,8 @@ pub use crate::os::{
     uptime_ns,
 };
 pub(crate) use crate::os::{
-    allowed_memory, exempt_from_data_limit, free_disk_bytes, has_hung_up, listening, thread_cpu_ns,
-    unread_for,
+    allowed_memory, exempt_from_data_limit, free_disk_bytes, has_hung_up, listening, silence_before_end,
+    thread_cpu_ns, unread_for,
 };
 
 use crate::os;

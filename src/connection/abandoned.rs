@@ -7,6 +7,7 @@ use super::Connection;
 use super::socket::Stream;
 use crate::engine::client::ReplyMode;
 use crate::engine::place::forwarded::{Form, Part, Target};
+use crate::process::silence_before_end;
 use crate::routing;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::worker::Worker;
@@ -31,9 +32,15 @@ async fn times_out(
     poll_end: impl Fn(&mut Context<'_>) -> Poll<bool>,
     expects_replies: impl Fn() -> bool,
 ) {
-    sleep(MIN_WAIT).await;
-    let waits = poll_fn(|task| Poll::Ready(poll_end(task).is_pending())).await && !client.has_hung_up();
-    if !(waits && poll_fn(poll_end).await && client.has_hung_up() && expects_replies()) {
+    let is_silent = || poll_fn(|task| Poll::Ready(poll_end(task).is_pending()));
+    // A worker that is far behind meets new clients only after they have hung up. If it ran their requests, it would stay behind.
+    let has_waited_unseen = || silence_before_end(client.fd()) >= MIN_WAIT;
+    let mut has_waited = !is_silent().await && has_waited_unseen();
+    if !has_waited {
+        sleep(MIN_WAIT).await;
+        has_waited = (is_silent().await && !client.has_hung_up()) || has_waited_unseen();
+    }
+    if !(has_waited && poll_fn(&poll_end).await && client.has_hung_up() && expects_replies()) {
         return pending().await;
     }
     client.set_flag(client_flag::GAVE_UP, true);
@@ -58,8 +65,8 @@ impl Connection {
         );
         tokio::select! {
             biased;
-            done = turn => return Some(done),
             () = gives_up, if self.worker.state.cluster.is_on() => {}
+            done = turn => return Some(done),
         }
         self.kill();
         None

@@ -9,6 +9,7 @@
 mod window;
 
 use super::Connection;
+use crate::process::silence_before_end;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::cell::{Cell, RefCell};
@@ -104,9 +105,7 @@ impl Connection {
             return true;
         }
         let input = if lent.is_empty() { &self.input } else { lent };
-        let Some(weight) = window::weigh(&input[input.len().saturating_sub(read)..], input.len()) else {
-            return true;
-        };
+        let Some(weight) = window::weigh(input, read) else { return true };
         admission.advance();
         let window = &mut *admission.window.borrow_mut();
         let has_room = window.has_room() && admission.line.borrow().is_empty();
@@ -122,20 +121,29 @@ impl Connection {
     pub(super) async fn enter(&mut self, admission: &Rc<Admission>, weight: u32) {
         self.worker.state.cluster.busy.delayed.fetch_add(1, Ordering::Relaxed);
         let since_ns = self.worker.state.cluster.now_ns();
-        let (admitted, ticket) = oneshot::channel();
+        let (admitted, mut ticket) = oneshot::channel();
         admission.line.borrow_mut().push_back(Waiter { weight, since_ns, admitted });
         admission.let_in();
         if !admission.is_swept.replace(true) {
             spawn_local(Rc::clone(admission).sweep());
         }
         self.entry = Entry::None;
-        match self.unless_abandoned(ticket).await {
-            Some(Ok(ticket)) => self.entry = Entry::Admitted(Rc::clone(admission), ticket),
-            _ => {
-                admission.timeout_ns.set(self.worker.state.cluster.now_ns() - since_ns);
-                admission.window.borrow_mut().note_timeout();
-            }
+        if let Some(Ok(ticket)) = self.unless_abandoned(&mut ticket).await {
+            self.entry = Entry::Admitted(Rc::clone(admission), ticket);
+            return;
         }
+        let unseen_ns = silence_before_end(self.client.shared.fd()).as_nanos() as u64;
+        admission.timeout_ns.set(unseen_ns.max(self.worker.state.cluster.now_ns() - since_ns));
+        admission.window.borrow_mut().note_timeout();
+        if let Ok(unused) = ticket.try_recv() {
+            admission.window.borrow_mut().give_back(unused);
+            admission.let_in();
+        }
+    }
+
+    /// Whether its input has found no room.
+    pub(super) fn has_to_wait(&self) -> bool {
+        matches!(self.entry, Entry::Wanted(_))
     }
 
     /// Makes room for others, as its input is answered or waits for something else than workers.

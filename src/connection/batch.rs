@@ -111,9 +111,11 @@ impl Batches {
             }
             let bytes = batch.read(&mut self.waiting.borrow_mut());
             self.noticed_ns.set(None);
-            batch.run(&self).await;
+            let delayed_bytes = batch.run(&self).await;
             batch.send();
-            let (took_long, is_more) = (bytes > READ_SIZE / 2, !self.waiting.borrow().is_empty());
+            // Delaying input is quick. If it cost a turn of the links, small requests would queue behind all that waits.
+            let took_long = bytes - delayed_bytes > READ_SIZE / 2;
+            let is_more = !self.waiting.borrow().is_empty();
             batch.turn.take_if(|turn| took_long || !is_more || turn.is_long());
             if took_long {
                 // Other nodes may wait for this worker.
@@ -187,8 +189,9 @@ impl Batch {
         bytes
     }
 
-    /// Runs what the members have read, and lets those go whose replies are not held.
-    async fn run(&mut self, batches: &Batches) {
+    /// Runs what the members have read, and lets those go whose replies are not held. Returns how many of the bytes wait for admission.
+    async fn run(&mut self, batches: &Batches) -> usize {
+        let mut delayed_bytes = 0;
         let mut ahead = Ahead::new(&self.bytes, &self.inputs);
         let mut members = self.members.drain(..);
         while let Some((connection, read)) = members.next() {
@@ -205,6 +208,9 @@ impl Batch {
             if turn == Turn::AwaitNodes && batches.parking.park(&connection) {
                 continue;
             }
+            if turn == Turn::Again && connection.borrow().has_to_wait() {
+                delayed_bytes += read;
+            }
             // Before the next one runs, its task has to run a script, to queue it, or to take it off all queues.
             let is_urgent =
                 matches!(turn, Turn::OnStack | Turn::Paused | Turn::Close) || connection.borrow().has_ended;
@@ -220,6 +226,7 @@ impl Batch {
             }
         }
         self.inputs.clear();
+        delayed_bytes
     }
 
     /// Completes and sends the replies of the parked connections that were woken, unless they still wait.

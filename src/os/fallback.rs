@@ -56,6 +56,10 @@ pub fn unread_for(_: usize) -> Option<Duration> {
     None
 }
 
+pub fn silence_before_end(_: usize) -> Duration {
+    Duration::ZERO
+}
+
 pub fn round_trip(_: &TcpStream) -> Duration {
     Duration::ZERO
 }

@@ -3,26 +3,35 @@
 //! By Little's law, requests then take about one period however many clients send them. While they take less, the window grows.
 //! Work counts for two periods at most, so requests that wait for a missing node cannot hold up the others for long.
 
-/// The least size of the window, in the units of [`weigh`]: some 4,000 small writes. While clients time out, it is an eighth of that.
+/// The least size of the window, in the units of [`weigh`]: some 4,000 small writes.
 const MIN_SIZE: u64 = 32 << 10;
+/// The same while clients time out. It takes two pipelines of any weight, or the worker would idle while one waits for other nodes.
+const MIN_SHEDDING_SIZE: u64 = MAX_WEIGHT as u64 + 1;
 /// Lighter input is never held back. It has a few requests, so the number of connections bounds it.
 const MIN_WEIGHT: usize = 32;
 /// One connection does not fill the window.
 const MAX_WEIGHT: usize = 8 << 10;
 /// Copying so many bytes costs about as much as a line does.
 const BYTES_PER_LINE: usize = 128;
+/// A line of an inline or memcached request is as much work as so many of RESP, which has two for each argument.
+const LINES_PER_TEXT_LINE: usize = 4;
 /// For how many periods the window stays small after a client has timed out.
 const SHEDDING_PERIODS: u32 = 16;
 
-/// Estimates the work in `len` bytes of input by the lines in its `latest` ones. `None` if it is negligible.
+/// Estimates the work in `input` by the lines in its last `read` bytes. `None` if it is negligible.
 #[inline]
-pub(super) fn weigh(latest: &[u8], len: usize) -> Option<u32> {
-    if len < 2 * BYTES_PER_LINE {
+pub(super) fn weigh(input: &[u8], read: usize) -> Option<u32> {
+    if input.len() < 2 * BYTES_PER_LINE {
         return None;
     }
-    let is_binary = latest.first() == Some(&shoal_protocol::memcache::binary::MAGIC);
-    let lines = if is_binary { latest.len() / 16 } else { memchr::memchr_iter(b'\n', latest).count() };
-    let weight = lines + len / BYTES_PER_LINE;
+    let latest = &input[input.len().saturating_sub(read)..];
+    let newlines = || memchr::memchr_iter(b'\n', latest).count();
+    let lines = match input[0] {
+        b'*' => newlines(),
+        shoal_protocol::memcache::binary::MAGIC => latest.len() / 16,
+        _ => newlines() * LINES_PER_TEXT_LINE,
+    };
+    let weight = lines + input.len() / BYTES_PER_LINE;
     (weight >= MIN_WEIGHT).then_some(weight.min(MAX_WEIGHT) as u32)
 }
 
@@ -59,7 +68,8 @@ impl Window {
 
     pub(super) fn has_room(&self) -> bool {
         let finished = self.finished[0].max(self.finished[1]);
-        let size = if self.is_shedding() { (finished / 2).max(MIN_SIZE / 8) } else { finished.max(MIN_SIZE) };
+        let size =
+            if self.is_shedding() { (finished / 2).max(MIN_SHEDDING_SIZE) } else { finished.max(MIN_SIZE) };
         self.open[0] + self.open[1] < size
     }
 
@@ -70,6 +80,11 @@ impl Window {
 
     pub(super) fn finish(&mut self, ticket: Ticket) {
         self.finished[0] += u64::from(ticket.weight);
+        self.give_back(ticket);
+    }
+
+    /// Makes room without counting the work as finished.
+    pub(super) fn give_back(&mut self, ticket: Ticket) {
         if let Some(open) = self.open.get_mut(self.period.wrapping_sub(ticket.period) as usize) {
             *open -= u64::from(ticket.weight);
         }
@@ -108,7 +123,7 @@ mod tests {
         window.advance(10, 10);
         assert!(!window.has_room());
         window.advance(20, 10);
-        assert_eq!(fill(&mut window).len(), 4);
+        assert_eq!(fill(&mut window).len(), 9);
         window.finish(stuck[0]);
         assert!(!window.has_room(), "it has stopped counting already");
     }
@@ -116,8 +131,8 @@ mod tests {
     #[test]
     fn only_pipelines_and_long_values_have_weight() {
         let set = |len: usize| format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{}\r\n", "x".repeat(len));
-        let weights =
-            [set(2000), set(1).repeat(100), set(10 << 20)].map(|input| weigh(input.as_bytes(), input.len()));
-        assert_eq!(weights, [None, Some(721), Some(8192)]);
+        let weights = [set(2000), set(1).repeat(100), set(10 << 20), "get key\r\n".repeat(100)]
+            .map(|input| weigh(input.as_bytes(), input.len()));
+        assert_eq!(weights, [None, Some(721), Some(8192), Some(407)]);
     }
 }

@@ -48,6 +48,18 @@ pub fn unread_for(fd: usize) -> Option<Duration> {
     (info.tcpi_state != 0).then(|| Duration::from_millis(millis.into()))
 }
 
+/// For how long the peer of the socket `fd` was silent before it hung up. Zero if it has not, or if that is unknown.
+pub fn silence_before_end(fd: usize) -> Duration {
+    const CLOSE_WAIT: u8 = 8;
+    let Ok(fd) = fd.try_into() else { return Duration::ZERO };
+    let info = tcp_info(fd);
+    // The end is the peer's last packet only if it has had nothing to confirm.
+    if info.tcpi_state != CLOSE_WAIT || info.tcpi_data_segs_out > 0 {
+        return Duration::ZERO;
+    }
+    Duration::from_millis(info.tcpi_last_data_recv.saturating_sub(info.tcpi_last_ack_recv).into())
+}
+
 /// The shortest recent round trip.
 pub fn round_trip(stream: &TcpStream) -> Duration {
     Duration::from_micros(tcp_info(stream.as_raw_fd()).tcpi_min_rtt.into())
