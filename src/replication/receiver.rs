@@ -34,8 +34,9 @@ const RETRIES: usize = 1000;
 const OFFER_TIME: Duration = Duration::from_secs(10);
 /// The shortest time slice in which parts of a catch-up are applied before the task yields to clients.
 const MIN_SLICE: Duration = Duration::from_micros(200);
-/// The longest time slice for parts of a catch-up.
-const MAX_SLICE: Duration = Duration::from_millis(1);
+/// The longest time slice for parts of a catch-up. The turns of an overloaded worker are about as long. With a smaller share of
+/// those, a frame would take so long that its sender gives up.
+const MAX_SLICE: Duration = Duration::from_millis(100);
 
 /// Waits until `log` can take more records. Returns false after [`RETRIES`] checks; the primary has cut this node off
 /// by then.

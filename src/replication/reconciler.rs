@@ -182,7 +182,7 @@ type Finished = VecMap<(u8, Period, NodeId), u64>;
 struct StreamProgress {
     stream: Arc<ReplicationStream>,
     lanes: Vec<LaneProgress>,
-    /// When the last acknowledgement came in any lane.
+    /// When any lane last got an acknowledgement, or another sign of life while it waited for one.
     heard_ns: Option<u64>,
 }
 

@@ -59,6 +59,7 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         hints_in_flight: Vec::new(),
         checks,
         is_idle: false,
+        reads: 0,
         stream: Arc::clone(&stream),
         worker: Rc::clone(&worker),
     };
@@ -104,6 +105,8 @@ struct Sending {
     checks: Interval,
     /// Whether the timer is paused, because the node has acknowledged all records.
     is_idle: bool,
+    /// How many reads had brought data on the link at the last check.
+    reads: u64,
 }
 
 impl Sending {
@@ -229,6 +232,11 @@ impl Sending {
 
     /// Checks whether the node answers, and starts or stops hinting accordingly.
     fn check(&mut self) {
+        let reads = self.sender.traffic().received;
+        // After an idle time, the data may be old.
+        if std::mem::replace(&mut self.reads, reads) != reads && !self.is_idle {
+            self.stream.note_heard();
+        }
         for end_of_period in self.hints.tick(&self.worker.state.cluster) {
             drop(self.send_hint(&end_of_period));
         }

@@ -7,7 +7,7 @@ use shoal_testkit::Server;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::throttle::Throttle;
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn figure(node: &Server, name: &str) -> u64 {
     let info = text(&patiently(&mut node.connect(), "INFO cluster"));
@@ -90,19 +90,29 @@ fn hang_up_behind_a_full_window() {
         disturbed(format!("the window has opened early: {reply}"));
     }
     drop((impatient, silent));
+    // The node meets this client only after it has hung up. Such clients piled up, and all their requests ran.
+    let _sleeper = send("DEBUG SLEEP 0.5\r\n".into());
+    let mut unseen = node.connect();
+    unseen.send_raw("INCR late\r\n".repeat(100).as_bytes()).expect("sent");
+    if let Some(reply) = unseen.recv_within(Duration::from_millis(200)).expect("it stays open") {
+        disturbed(format!("the window has opened early: {reply}"));
+    }
+    drop(unseen);
     signal(&cluster.nodes[2], "CONT");
     let mut client = node.connect();
     let counts = ["INCRBY hasty 0", "INCRBY silent 0", &format!("INCRBY {stuck} 0")];
     eventually_within(Duration::from_secs(60), "the others have run", || {
         pipeline(&mut client, counts) == [":1", ":100", ":36000"]
     });
-    if pipeline(&mut client, ["EXISTS late"]) != [":0"] || figure(node, "shoal_abandoned_connections") != 1 {
+    if pipeline(&mut client, ["EXISTS late"]) != [":0"] || figure(node, "shoal_abandoned_connections") != 2 {
         disturbed("the client was not seen to time out");
     }
 }
 
 mod long {
     use super::*;
+    use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     /// After ten seconds, links ended and writes got UNKNOWN.
     #[test]
@@ -110,14 +120,14 @@ mod long {
         repeat_if_stalled(|| outlast_a_slow_command(13));
     }
 
-    /// Sends pipelines until `end`, and connects anew whenever one is late. Returns how many were answered, or an error reply.
-    fn keep_retrying(node: &Server, end: Instant) -> Result<usize, String> {
+    /// Sends pipelines until it `is_over`, and connects anew whenever one is late. Returns how many were answered, or an error reply.
+    fn keep_retrying(node: &Server, is_over: &AtomicBool) -> Result<usize, String> {
         const DEPTH: usize = 1000;
         let requests = String::from_iter((0..DEPTH).map(|n| format!("HSET user:{n} seen 1\r\n")));
         let mut answered = 0;
-        'connecting: while Instant::now() < end {
+        'connecting: while !is_over.load(Relaxed) {
             let mut client = node.connect();
-            while Instant::now() < end {
+            while !is_over.load(Relaxed) {
                 client.send_raw(requests.as_bytes()).map_err(|error| error.to_string())?;
                 for _ in 0..DEPTH {
                     match client.recv_within(Duration::from_secs(1)).map_err(|error| error.to_string())? {
@@ -132,6 +142,25 @@ mod long {
         Ok(answered)
     }
 
+    fn throttle(nodes: &[Server]) -> Throttle {
+        Throttle::start(nodes.iter().map(Server::pid).collect(), 0.2)
+    }
+
+    /// Gives these `nodes` a fifth of the time each, and 300 clients that retry, for as long as the work `beside` takes.
+    /// Returns what [`keep_retrying`] does, for all clients.
+    fn overload(nodes: &[Server], beside: impl FnOnce()) -> Result<usize, String> {
+        let _throttle = throttle(nodes);
+        let is_over = &AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let nodes = nodes.iter().cycle().take(300);
+            let clients = Vec::from_iter(nodes.map(|node| scope.spawn(move || keep_retrying(node, is_over))));
+            let outcome = catch_unwind(AssertUnwindSafe(beside));
+            is_over.store(true, Relaxed);
+            outcome.unwrap_or_else(|failure| resume_unwind(failure));
+            clients.into_iter().map(|client| client.join().expect("it ends")).sum()
+        })
+    }
+
     /// Replicas were cut off about once a second.
     #[test]
     fn throttled_nodes_keep_their_copies_under_clients_that_retry() {
@@ -139,17 +168,36 @@ mod long {
             std::env::var("SHOAL_OVERLOAD_SECONDS").map_or(15, |text| text.parse().expect("a number"));
         repeat_if_stalled(|| {
             let cluster = Cluster::start_with(3, &["--workers", "1"]);
-            let throttle = Throttle::start(cluster.nodes.iter().map(Server::pid).collect(), 0.2);
-            let end = Instant::now() + Duration::from_secs(seconds);
-            let answered: Result<usize, String> = std::thread::scope(|scope| {
-                let nodes = cluster.nodes.iter().cycle().take(300);
-                let clients = Vec::from_iter(nodes.map(|node| scope.spawn(move || keep_retrying(node, end))));
-                clients.into_iter().map(|client| client.join().expect("it ends")).sum()
-            });
-            drop(throttle);
+            let answered = overload(&cluster.nodes, || std::thread::sleep(Duration::from_secs(seconds)));
             assert_whole(&cluster);
-            assert!(answered.unwrap_or_else(|error| disturbed(error)) > 0);
+            let answered = answered.unwrap_or_else(|error| disturbed(error));
+            println!("{answered} pipelines were answered in {seconds} s");
+            assert!(answered > 0);
             assert!(figure(&cluster.nodes[0], "shoal_overload_waits") > 0, "it was no overload");
+        });
+    }
+
+    /// Catch-ups got a hundredth of an overloaded worker's time, so their streams timed out and began again.
+    #[test]
+    fn throttled_nodes_take_a_node_back_under_clients_that_retry() {
+        repeat_if_stalled(|| {
+            let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-rebuild-delay", "300"]);
+            let (staying, returning) = cluster.nodes.split_at(2);
+            let cut_offs = |nodes: &[Server]| -> u64 {
+                nodes.iter().map(|node| figure(node, "shoal_replicas_cut_off")).sum()
+            };
+            signal(&returning[0], "STOP");
+            cluster.await_that("both have cut it off", || cut_offs(staying) >= 2);
+            let answered = overload(staying, || {
+                let is_overloaded = || figure(&staying[0], "shoal_abandoned_connections") > 300;
+                cluster.await_that("clients time out", is_overloaded);
+                let _throttle = throttle(returning);
+                cluster.settle(3);
+            });
+            if cut_offs(&cluster.nodes) != 2 {
+                disturbed(cluster.logs());
+            }
+            assert!(answered.unwrap_or_else(|error| disturbed(error)) > 0);
         });
     }
 }

@@ -25,8 +25,8 @@ const TIDY_INTERVAL_NS: u64 = 500_000_000;
 /// A node without commands and acknowledgements for this long is idle, in ns.
 const IDLE_AFTER_NS: u64 = 1_000_000_000;
 
-/// A lane's timeout is multiplied by this while the node acknowledges other lanes. The lane may wait for a partition,
-/// or for a worker of a node that does not say when it is busy.
+/// A lane's timeout is multiplied by this while the node acknowledges other lanes, or sends anything else. The lane may wait behind
+/// the backlog of an overloaded link, for a partition, or for a worker of a node that does not say when it is busy.
 const LANE_TIMEOUT_FACTOR: u64 = 4;
 
 /// How long the node of `stream` may take to acknowledge anything.
@@ -218,7 +218,7 @@ impl Reconciler {
                 let previous_end = std::mem::replace(&mut progress.end, lane.end());
                 lane.hurry(previous_end);
                 progress.pace.arrived(acked, now_ns, serves);
-                if acked != progress.acked {
+                if lane.take_heard() || acked != progress.acked {
                     *heard_ns = Some(now_ns);
                 }
                 if acked != progress.acked || acked >= lane.end() {

@@ -245,6 +245,25 @@ fn replica_without_progress_is_cut_off() {
     assert!(streams[0].is_over());
 }
 
+/// Under overload, an acknowledgement waited behind the backlog of its link, and a copy that was catching up was cut off again.
+#[test]
+fn a_replica_that_sends_other_things_gets_more_time() {
+    for (is_heard_until_s, expected_s) in [(100, 7), (3, 5)] {
+        let mut fixture = Fixture::new();
+        fixture.begin_copy(3);
+        let (streams, _) = fixture.look();
+        let broken_after_s = (1..100).find(|second| {
+            fixture.now_ns += 1000 * MS;
+            if *second <= is_heard_until_s {
+                streams[0].note_heard();
+            }
+            fixture.look();
+            streams[0].is_broken()
+        });
+        assert_eq!(broken_after_s, Some(expected_s));
+    }
+}
+
 /// A slow command at either end cost the replica its copies.
 #[test]
 fn a_busy_node_is_waited_for_until_it_seems_to_hang() {

@@ -61,6 +61,8 @@ pub struct ReplicationStream {
     required: AtomicU64,
     /// Whether a link to the node has been opened.
     is_connected: AtomicBool,
+    /// Whether that link has brought anything since [`ReplicationStream::take_heard`] was last called.
+    is_heard: AtomicBool,
     lost: AtomicBool,
     /// The tasks that wait for an acknowledgement, each with the position that it needs.
     waiters: Mutex<Vec<(u64, Waker)>>,
@@ -195,6 +197,7 @@ impl ReplicationStream {
             kept: AtomicU64::new(0),
             required: AtomicU64::new(0),
             is_connected: AtomicBool::new(false),
+            is_heard: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             waiters: Mutex::default(),
             sender: AtomicWaker::new(),
@@ -241,6 +244,16 @@ impl ReplicationStream {
     /// Whether a link to the node has been opened.
     pub(crate) fn is_connected(&self) -> bool {
         self.is_connected.load(Ordering::Acquire)
+    }
+
+    /// Records that the node's worker is alive, although it has not acknowledged everything.
+    pub(crate) fn note_heard(&self) {
+        self.is_heard.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it has been [heard](ReplicationStream::note_heard) since the last call.
+    pub(crate) fn take_heard(&self) -> bool {
+        self.is_heard.swap(false, Ordering::Relaxed)
     }
 
     /// Records the node's free bytes: see [`Common::room`].
