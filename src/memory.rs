@@ -21,7 +21,7 @@ pub(crate) use self::mimalloc::Heap;
 pub use self::mimalloc::Mimalloc;
 pub(crate) use account::{
     Account, SMALL_REPLY_BYTES, bytes_in_accounts, guess_replies, is_backed_up, is_beyond_budget,
-    is_overdrawn,
+    is_overdrawn, is_taken_by_others,
 };
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};

@@ -51,6 +51,7 @@ use bytes::Bytes;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
 use run::{Numbers, Run};
 use shoal_protocol::resp::{Limits, Output, OwnedArgs, Proto};
+use size::Sent;
 use smallvec::SmallVec;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -109,7 +110,11 @@ fn ask_all(
     let mut numbers = Numbers::new(worker, count);
     let links = worker.links.borrow();
     let mut followed = run::followed(&worker.state, requests);
-    let may_repeat = size::may_repeat(&worker.state, requests);
+    let how = match count {
+        1 => Sent::Alone,
+        _ if size::may_repeat(&worker.state, requests) => Sent::InBatch,
+        _ => Sent::InFixedBatch,
+    };
     // The target nodes so far, each with its link. The link becomes `None` once a part is not sent, as later requests must not
     // overtake that part.
     let mut nodes: SmallVec<[(NodeId, Option<&Sender>); 4]> = SmallVec::new();
@@ -131,7 +136,7 @@ fn ask_all(
             let sent = match *link {
                 Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
                     let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                    let veto = size::first_veto(part, count, may_repeat);
+                    let veto = size::veto(part, how);
                     send(worker, sender, request, part, run, known.is_some(), veto).ok()
                 }
                 _ => None,

@@ -61,52 +61,61 @@ pub(super) fn repeat_later_reads(state: &State, later: &[Forwarded], asked: &mut
     }
 }
 
-/// The check on the answer to a part that is sent for the first time, as one of `count`.
-#[inline]
-pub(super) fn first_veto(part: &Part, count: usize, may_repeat: bool) -> Option<Veto> {
-    match part.target {
-        // A lone answer does not wait in a link, so only the accounts matter.
-        Target::Partition(_) if count == 1 && part.is_repeatable => Some(|bytes| {
-            let must_wait = bytes > memory::SMALL_REPLY_BYTES && memory::is_used_up();
-            if must_wait { Some(dropped(bytes)) } else { refuse_read(bytes) }
-        }),
-        // That of a write takes as much memory in its record, so it is left there only as a last resort.
-        _ if count == 1 && has_record(part) => Some(|bytes| {
-            (bytes > memory::SMALL_REPLY_BYTES && memory::is_overdrawn()).then(|| dropped(bytes))
-        }),
-        _ if count == 1 => lone_veto(part),
-        Target::Partition(_) if may_repeat && part.is_repeatable => {
-            Some(|bytes| put_off(bytes).or_else(|| refuse_read(bytes)))
-        }
-        _ if may_repeat && has_record(part) => Some(put_off),
-        _ => veto(part),
-    }
+/// How a part is sent.
+#[derive(Clone, Copy)]
+pub(super) enum Sent {
+    /// For the first time, as the only part of its batch.
+    Alone,
+    /// For the first time, with others that [may be repeated](may_repeat).
+    InBatch,
+    /// With others, which cannot wait for memory: they have waited already, or would lose their order.
+    InFixedBatch,
+    /// Again and by itself.
+    Retried,
 }
 
-/// Whether a retry of `part` gets its answer. No record has the whole answer of several partitions.
-fn has_record(part: &Part) -> bool {
-    matches!(part.target, Target::Partition(_)) && part.is_recorded && part.places.len() <= 1
+/// What it takes to get a dropped answer back.
+enum Remedy {
+    /// It is a read of one partition, which runs again.
+    Repeat,
+    /// It is a write, and its record has the answer. No record has the whole answer of several partitions.
+    Recall,
+    /// It is another read. Its client gets an error, and can ask again.
+    Refuse,
+    /// It is another write, whose answer may have the only copy of a popped element.
+    Impossible,
 }
 
-/// [`veto`] for an answer that waits for no other. That of a write may have the only copy of a popped element.
+/// The check on the length of the answer to `part`.
 #[inline]
-pub(super) fn lone_veto(part: &Part) -> Option<Veto> {
-    if part.is_repeatable { veto(part) } else { None }
-}
-
-/// The check that fails a request if this node has no memory at all for its answer.
-#[inline]
-pub(super) fn veto(part: &Part) -> Option<Veto> {
-    match part.target {
-        // A write cannot be repeated, so its answer may use most of the reserve. Beyond that, its record keeps it.
-        _ if !part.is_repeatable && has_record(part) => {
-            Some(|bytes| refuse_write(bytes).map(|_| dropped(bytes)))
-        }
-        _ if !part.is_repeatable => Some(refuse_write),
+pub(super) fn veto(part: &Part, sent: Sent) -> Option<Veto> {
+    let remedy = match part.target {
+        Target::Partition(_) if part.is_repeatable => Remedy::Repeat,
+        Target::Partition(_) if part.is_recorded && part.places.len() <= 1 => Remedy::Recall,
+        _ if !part.is_repeatable => Remedy::Impossible,
         // A question to a node, as for a script's source, is not a client's read.
-        Target::Node(_) => None,
-        _ => Some(refuse_read),
-    }
+        Target::Node(_) => return None,
+        _ => Remedy::Refuse,
+    };
+    Some(match (remedy, sent) {
+        // A lone answer does not wait in a link, so only the accounts matter.
+        (Remedy::Repeat, Sent::Alone) => {
+            |bytes| drop_large_if(bytes, memory::is_used_up).or_else(|| refuse_read(bytes))
+        }
+        (Remedy::Repeat, Sent::InBatch) => |bytes| put_off(bytes).or_else(|| refuse_read(bytes)),
+        (Remedy::Repeat | Remedy::Refuse, _) => refuse_read,
+        // It takes as much memory in its record, so it is left there only as a last resort.
+        (Remedy::Recall, Sent::Alone) => |bytes| drop_large_if(bytes, memory::is_overdrawn),
+        (Remedy::Recall, Sent::InBatch) => put_off,
+        (Remedy::Recall, Sent::InFixedBatch) => |bytes| refuse_write(bytes).map(|_| dropped(bytes)),
+        // It may use most of the reserve.
+        (Remedy::Impossible, Sent::InBatch | Sent::InFixedBatch) => refuse_write,
+        (Remedy::Recall, Sent::Retried) | (Remedy::Impossible, Sent::Alone | Sent::Retried) => return None,
+    })
+}
+
+fn drop_large_if(bytes: usize, lacks_memory: fn() -> bool) -> Option<CallError> {
+    (bytes > memory::SMALL_REPLY_BYTES && lacks_memory()).then(|| dropped(bytes))
 }
 
 /// Whether an answer of so many `bytes` is dropped for now, unless its request has been admitted.

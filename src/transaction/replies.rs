@@ -41,6 +41,10 @@ impl HeldReplies {
         self.bytes += reply.len();
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether there is no memory to pass on more.
     pub(super) fn is_full(&self) -> bool {
         self.bytes > memory::ALWAYS_ALLOWED && !memory::fits(Copies::Message, self.bytes)

@@ -137,7 +137,15 @@ impl Resender {
             if run.attempt.before == 0 {
                 run.version = map.version;
             }
-            match send(worker, sender, slot.request, slot.part, run, follows, size::veto(slot.part)) {
+            match send(
+                worker,
+                sender,
+                slot.request,
+                slot.part,
+                run,
+                follows,
+                size::veto(slot.part, size::Sent::InFixedBatch),
+            ) {
                 Ok(sent) => *asked = Some(sent),
                 Err(_) => *link = None,
             }

@@ -15,6 +15,7 @@ use crate::engine::table::footprint::{self, Footprints, part_changes, part_only_
 use crate::engine::table::needs::reach;
 use crate::routing::here::run_here;
 use crate::routing::outcome::Failure;
+use crate::routing::size::Sent;
 use crate::routing::{
     Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, into_vec, is_overdue, large, node_of, send, size,
     unserved_error, without_report,
@@ -120,10 +121,12 @@ impl PendingRequest<'_> {
                                 may_wait = false;
                                 continue;
                             }
-                            Ok(answer) => match size::lone_veto(part).and_then(|veto| veto(answer.len())) {
-                                Some(error) => Err(error),
-                                None => return answer,
-                            },
+                            Ok(answer) => {
+                                match size::veto(part, Sent::Retried).and_then(|veto| veto(answer.len())) {
+                                    Some(error) => Err(error),
+                                    None => return answer,
+                                }
+                            }
                             Err(error) => Err(error),
                         }
                     }
@@ -221,9 +224,9 @@ impl PendingRequest<'_> {
         let asked = if large::is_large(part) {
             debug_assert!(self.request.required().is_none(), "watches do not travel this way");
             let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
-            Asked::new(&sender, reply.with_veto(size::lone_veto(part)), run)
+            Asked::new(&sender, reply.with_veto(size::veto(part, Sent::Retried)), run)
         } else {
-            send(self.worker, &sender, self.request, part, run, false, size::lone_veto(part))?
+            send(self.worker, &sender, self.request, part, run, false, size::veto(part, Sent::Retried))?
         };
         let answer = asked.answer(self.worker, part, &mut self.client.report).await;
         self.lone_answers += usize::from(answer.is_ok());

@@ -78,11 +78,14 @@ impl Origin {
     /// Waits for so long without memory, which may be what a node lacks, and then books it again in turn.
     pub(in crate::transaction) async fn pause(&self, connection: &mut Client, delay: Duration) {
         self.memory.borrow_mut().release(connection);
-        let (account, since_ns) = (&mut connection.request.account, uptime_ns());
+        let (account, shared) = (&mut connection.request.account, &connection.shared);
+        let since_ns = uptime_ns();
         let bytes = account.make_way();
         self.net.sleep(delay).await;
         if bytes > 0 {
-            self.net.worker().await_memory(|| account.book_in_turn(bytes, since_ns) != Verdict::Wait).await;
+            // If the memory never comes, the next attempt is refused for lack of it.
+            let is_over = || shared.has_given_up() || account.book_in_turn(bytes, since_ns) != Verdict::Wait;
+            self.net.worker().await_memory(is_over).await;
         }
     }
 

@@ -20,6 +20,9 @@ use crate::upgrade;
 use crate::worker::Worker;
 use std::collections::BTreeMap;
 
+/// For how long a transaction starts again if it lacks memory that others have. It may not fit even alone.
+const MEMORY_PATIENCE_NS: u64 = 10_000_000_000;
+
 /// The commands that wait for their transaction's turn, by partition.
 pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
 
@@ -153,6 +156,10 @@ async fn lock_and_work(
         let done = runner.work(worker, &mut held, work);
         for (_, partition) in &mut held {
             partition.suspend();
+        }
+        // Otherwise the other commands would be committed, only because other requests came at the same time.
+        if runner.is_crowded_out() && net.unix_ns().saturating_sub(step.age) < MEMORY_PATIENCE_NS {
+            return Err(Answer::Paused);
         }
         done?;
         if runner.stepped.has_failed {

@@ -2,7 +2,7 @@
 
 use super::copy::{are_small, copy_keys, touch_keys, wanted_of};
 use crate::engine::client::Client;
-use crate::engine::error::TAKES_TOO_MUCH;
+use crate::engine::error::{REPLY_TOO_LARGE, TAKES_TOO_MUCH};
 use crate::engine::keys::Routed;
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::place::pops;
@@ -10,6 +10,7 @@ use crate::engine::replay::Replayer;
 use crate::engine::table::needs::reach;
 use crate::engine::table::uses::uses;
 use crate::engine::{encoding, run, table};
+use crate::memory;
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
@@ -33,6 +34,8 @@ pub(in crate::transaction) struct Runner {
     replies: HeldReplies,
     /// See [`Work::Combined`].
     is_combined: bool,
+    /// Whether a command has been refused for lack of memory.
+    has_lacked_memory: bool,
     pub stepped: Stepped,
     /// What the results have to wait for.
     pub waits: Waits,
@@ -47,6 +50,7 @@ impl Runner {
             out: resp::Output::default(),
             replies: HeldReplies::default(),
             is_combined: false,
+            has_lacked_memory: false,
             stepped: Stepped::default(),
             waits: Waits::default(),
         })
@@ -62,6 +66,12 @@ impl Runner {
     /// Notes that the replies so far have been passed on.
     pub(in crate::transaction) fn forget_replies(&mut self) {
         self.replies = HeldReplies::default();
+    }
+
+    /// Whether a command has lacked memory that other requests have.
+    pub(in crate::transaction) fn is_crowded_out(&self) -> bool {
+        (self.has_lacked_memory || self.replies.has_dropped)
+            && memory::is_taken_by_others(self.replies.bytes())
     }
 
     /// The partitions that `work` needs, on a node where its transaction has locks in the `locked` ones.
@@ -210,6 +220,9 @@ impl Runner {
         self.stepped.misses += stats.misses.lower_to(misses);
         if !is_committed && let Err(error) = &result {
             super::warm::abort_if_stopped(error).inspect_err(|_| self.out.clear())?;
+        }
+        if let Err(error) = &result {
+            self.has_lacked_memory |= *error == TAKES_TOO_MUCH || *error == REPLY_TOO_LARGE;
         }
         self.stepped.has_failed = match call.expect {
             Expect::Success => result.is_err(),

@@ -161,6 +161,35 @@ mod long {
         }
     }
 
+    /// A pop was refused for the memory that other transactions had at that moment, and the rest of its own was committed.
+    #[test]
+    fn crowds_of_transactions_pop_at_nearly_full_nodes() {
+        const QUEUES: usize = 40;
+        let cluster = capped_cluster(&[342; 3], &CALM);
+        let (mut client, job) = (cluster.nodes[0].connect(), "x".repeat(3_000_000));
+        for number in 0..QUEUES {
+            assert_eq!(client.call(&["RPUSH", &format!("q{number}"), &job]).unwrap(), Value::Int(1));
+        }
+        for number in 0..500 {
+            assert!(!client.call(&["SET", &format!("f{number}"), &job[..100_000]]).unwrap().is_error());
+        }
+        let mut consumers = Vec::from_iter((0..QUEUES).map(|_| cluster.nodes[0].connect()));
+        for (number, consumer) in consumers.iter_mut().enumerate() {
+            let request = format!("MULTI\r\nLPOP q{number}\r\nDEL f{number}\r\nEXEC\r\n");
+            consumer.send_raw(request.as_bytes()).unwrap();
+        }
+        std::thread::scope(|scope| {
+            for consumer in &mut consumers {
+                scope.spawn(|| {
+                    let [.., reply] = [(); 4].map(|()| consumer.recv_within(LONG).unwrap().expect("a reply"));
+                    let is_whole = matches!(reply.items(), [popped, Value::Int(1)] if text(popped) == job);
+                    assert!(is_whole, "{:.200}", reply.to_string());
+                });
+            }
+        });
+        cluster.nodes.iter().for_each(assert_sound);
+    }
+
     #[test]
     fn crowds_of_writers_are_all_answered() {
         let request = encode(&["SET", "key", &"x".repeat(PAGES * PAGE_BYTES)]);
