@@ -424,7 +424,7 @@ impl Link {
         };
         self.resume.note_read(count);
         self.note_heard();
-        self.sender.shared().note_read();
+        self.sender.shared().note_read(count);
         handler.begin(frame::peek(&self.input));
         self.handle_all(handler).map(|()| true)
     }

@@ -219,7 +219,8 @@ pub(crate) fn is_beyond_budget(bytes: usize) -> bool {
     (bytes > SMALL_REPLY_BYTES && super::is_used_up()) || (buffers > ALWAYS_ALLOWED && buffers > budget())
 }
 
-/// Whether buffers other than so many `own` bytes take more than the budget. What does not fit now may fit once they are sent.
+/// Whether buffers other than so many `own` bytes take more than the budget. Most buffers are freed soon, so what does not fit
+/// now may fit later.
 pub(crate) fn is_taken_by_others(own: usize) -> bool {
     bytes_aside().saturating_sub(own) > budget()
 }

@@ -38,6 +38,11 @@ const MIN_SLICE: Duration = Duration::from_micros(200);
 /// those, a frame would take so long that its sender gives up.
 const MAX_SLICE: Duration = Duration::from_millis(100);
 
+thread_local! {
+    /// How long this worker has applied parts of catch-ups, from all nodes.
+    static CATCH_UP_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
 /// Waits until `log` can take more records. Returns false after [`RETRIES`] checks; the primary has cut this node off
 /// by then.
 async fn wait_for_log_room(log: &Log) -> bool {
@@ -198,14 +203,18 @@ impl Applier {
         }
     }
 
-    /// Lets others run between the parts of a catch-up. The next slice is as long as their turn was, so that a busy worker
-    /// is shared equally.
-    async fn give_way(&self) {
-        let began = Instant::now();
-        if began >= self.slice_ends.get() {
+    /// Lets others run after a part of a catch-up, which has been applied since `began`. The next slice is as long as their turn was,
+    /// so that a busy worker is shared equally.
+    async fn give_way(&self, began: Instant) {
+        let ended = Instant::now();
+        let catch_up_time = CATCH_UP_TIME.get() + (ended - began);
+        CATCH_UP_TIME.set(catch_up_time);
+        if ended >= self.slice_ends.get() {
             tokio::task::yield_now().await;
             let now = Instant::now();
-            self.slice_ends.set(now + (now - began).clamp(MIN_SLICE, MAX_SLICE));
+            // If the slices of other catch-ups counted, each would lengthen the next.
+            let turn = (now - ended).saturating_sub(CATCH_UP_TIME.get() - catch_up_time);
+            self.slice_ends.set(now + turn.clamp(MIN_SLICE, MAX_SLICE));
         }
     }
 
@@ -248,10 +257,11 @@ impl Applier {
             }
             loop {
                 let seen = state.cluster.version();
+                let part_began = matches!(record, Record::Part(_)).then(Instant::now);
                 let verdict = self.follower.borrow_mut().apply(state, record, effects);
                 match verdict {
-                    Verdict::Applied if matches!(record, Record::Part(_)) => {
-                        self.give_way().await;
+                    Verdict::Applied if let Some(began) = part_began => {
+                        self.give_way(began).await;
                         break;
                     }
                     Verdict::Applied => break,

@@ -50,7 +50,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// A replica that acknowledges nothing for this long, while records are unacknowledged, is cut off; in ns.
+/// A replica that acknowledges nothing for this long, while records are unacknowledged, is cut off; in ns. `maintenance.rs`
+/// gives it longer while it is busy or overloaded.
 const ACK_TIMEOUT_NS: u64 = 1_500_000_000;
 /// Added to [`ACK_TIMEOUT_NS`] for each byte of a large record, which allows for 10 MB/s. One record may hold a value
 /// of hundreds of megabytes.
@@ -182,7 +183,7 @@ type Finished = VecMap<(u8, Period, NodeId), u64>;
 struct StreamProgress {
     stream: Arc<ReplicationStream>,
     lanes: Vec<LaneProgress>,
-    /// When any lane last got an acknowledgement, or another sign of life while it waited for one.
+    /// When any lane last got an acknowledgement, or much else while it waited for one.
     heard_ns: Option<u64>,
 }
 

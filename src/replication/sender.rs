@@ -33,6 +33,8 @@ const CONNECT_ATTEMPTS: usize = 10;
 /// How often to check that the node answers. After one to two intervals without an answer, the unacknowledged entries
 /// are sent to hint holders.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// A node that sends this much is working off a backlog. One whose copies are stuck still sends pings and reports.
+const HEARD_BYTES: u64 = 32 << 10;
 
 /// Sends `stream` until it ends or breaks.
 pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
@@ -59,7 +61,7 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         hints_in_flight: Vec::new(),
         checks,
         is_idle: false,
-        reads: 0,
+        heard_bytes: sender.traffic().received_bytes,
         stream: Arc::clone(&stream),
         worker: Rc::clone(&worker),
     };
@@ -105,8 +107,8 @@ struct Sending {
     checks: Interval,
     /// Whether the timer is paused, because the node has acknowledged all records.
     is_idle: bool,
-    /// How many reads had brought data on the link at the last check.
-    reads: u64,
+    /// What the link had received when the node last counted as heard, or the timer was paused.
+    heard_bytes: u64,
 }
 
 impl Sending {
@@ -232,9 +234,11 @@ impl Sending {
 
     /// Checks whether the node answers, and starts or stops hinting accordingly.
     fn check(&mut self) {
-        let reads = self.sender.traffic().received;
-        // After an idle time, the data may be old.
-        if std::mem::replace(&mut self.reads, reads) != reads && !self.is_idle {
+        let received_bytes = self.sender.traffic().received_bytes;
+        if self.is_idle {
+            self.heard_bytes = received_bytes;
+        } else if received_bytes - self.heard_bytes >= HEARD_BYTES {
+            self.heard_bytes = received_bytes;
             self.stream.note_heard();
         }
         for end_of_period in self.hints.tick(&self.worker.state.cluster) {

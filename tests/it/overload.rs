@@ -4,6 +4,7 @@ use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{eventually, eventually_within, patiently, raw, text};
 use crate::scripts::pipeline;
 use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::throttle::Throttle;
 use std::io::Write;
@@ -91,13 +92,14 @@ fn hang_up_behind_a_full_window() {
     }
     drop((impatient, silent));
     // The node meets this client only after it has hung up. Such clients piled up, and all their requests ran.
-    let _sleeper = send("DEBUG SLEEP 0.5\r\n".into());
-    let mut unseen = node.connect();
+    signal(node, "STOP");
+    let mut unseen = Client::connect(node.resp_addr()).expect("its machine accepts it");
     unseen.send_raw("INCR late\r\n".repeat(100).as_bytes()).expect("sent");
-    if let Some(reply) = unseen.recv_within(Duration::from_millis(200)).expect("it stays open") {
-        disturbed(format!("the window has opened early: {reply}"));
-    }
+    assert_eq!(unseen.recv_within(Duration::from_millis(100)).expect("it stays open"), None);
     drop(unseen);
+    signal(node, "CONT");
+    // A later connection is read later.
+    assert_eq!(pipeline(&mut node.connect(), ["PING"]), ["+PONG"]);
     signal(&cluster.nodes[2], "CONT");
     let mut client = node.connect();
     let counts = ["INCRBY hasty 0", "INCRBY silent 0", &format!("INCRBY {stuck} 0")];

@@ -14,12 +14,16 @@ const MARGIN: Duration = Duration::from_millis(12);
 pub(super) struct CutWatch {
     /// The first look at which something was unconfirmed, if no confirmation has come since.
     doubted: Option<Instant>,
+    /// Whether a later look has shown that. The clock's error must not undo it then.
+    is_proved: bool,
 }
 
 impl CutWatch {
     /// For how long the peer's machine has surely owed a confirmation, given [`super::Wire::unconfirmed_for`].
     pub(super) fn look(&mut self, unconfirmed: Duration, now: Instant) -> Duration {
-        let still_doubted = self.doubted.filter(|at| unconfirmed > now - *at + MARGIN);
+        let margin = if self.is_proved { Duration::ZERO } else { MARGIN };
+        let still_doubted = self.doubted.filter(|at| unconfirmed > now - *at + margin);
+        self.is_proved = still_doubted.is_some();
         self.doubted = still_doubted.or((!unconfirmed.is_zero()).then_some(now));
         still_doubted.map_or(Duration::ZERO, |at| now - at)
     }
@@ -40,6 +44,7 @@ mod tests {
         assert_eq!(owed([(0, 100), (500, 600), (1000, 1100), (1500, 0)]), [0, 500, 1000, 0]);
         assert_eq!(owed([(0, 2000), (2000, 4000)]), [0, 2000], "a busy worker finds it too");
         assert_eq!(owed([(0, 5), (10, 15), (20, 25), (30, 35)]), [0, 0, 10, 20], "a cut amid traffic");
+        assert_eq!(owed([(0, 12), (10, 24), (20, 32), (30, 44)]), [0, 10, 20, 30], "ticks of 4 ms");
     }
 
     #[test]

@@ -539,11 +539,12 @@ impl Shared {
         &self.limits
     }
 
-    /// Records that the link's task has read data. It need not be woken until it has fetched everything.
-    pub(super) fn note_read(&self) {
+    /// Records that the link's task has read so many `bytes`. It need not be woken until it has fetched everything.
+    pub(super) fn note_read(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.task = None;
         state.meter.traffic.received += 1;
+        state.meter.traffic.received_bytes += bytes as u64;
     }
 
     /// Swaps the emptied buffer `sent` for the queued frames. If there are none, `waker` is called once there

@@ -9,6 +9,7 @@ pub(crate) struct Traffic {
     /// The batches of frames that were written, and the reads that brought data.
     pub(crate) sent: u64,
     pub(crate) received: u64,
+    pub(crate) received_bytes: u64,
     /// The batches with work in them, and the bytes of that work.
     pub(crate) work_messages: u64,
     pub(crate) work_bytes: u64,
@@ -20,6 +21,7 @@ impl std::ops::AddAssign for Traffic {
     fn add_assign(&mut self, other: Traffic) {
         self.sent += other.sent;
         self.received += other.received;
+        self.received_bytes += other.received_bytes;
         self.work_messages += other.work_messages;
         self.work_bytes += other.work_bytes;
         self.round_trips += other.round_trips;

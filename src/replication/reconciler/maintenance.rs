@@ -25,7 +25,7 @@ const TIDY_INTERVAL_NS: u64 = 500_000_000;
 /// A node without commands and acknowledgements for this long is idle, in ns.
 const IDLE_AFTER_NS: u64 = 1_000_000_000;
 
-/// A lane's timeout is multiplied by this while the node acknowledges other lanes, or sends anything else. The lane may wait behind
+/// A lane's timeout is multiplied by this while the node acknowledges other lanes, or sends much else. The lane may wait behind
 /// the backlog of an overloaded link, for a partition, or for a worker of a node that does not say when it is busy.
 const LANE_TIMEOUT_FACTOR: u64 = 4;
 

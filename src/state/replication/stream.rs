@@ -61,7 +61,7 @@ pub struct ReplicationStream {
     required: AtomicU64,
     /// Whether a link to the node has been opened.
     is_connected: AtomicBool,
-    /// Whether that link has brought anything since [`ReplicationStream::take_heard`] was last called.
+    /// Whether that link has brought much else since [`ReplicationStream::take_heard`] was last called.
     is_heard: AtomicBool,
     lost: AtomicBool,
     /// The tasks that wait for an acknowledgement, each with the position that it needs.
@@ -246,7 +246,7 @@ impl ReplicationStream {
         self.is_connected.load(Ordering::Acquire)
     }
 
-    /// Records that the node's worker is alive, although it has not acknowledged everything.
+    /// Records that the node sends much else, behind which its acknowledgements may wait.
     pub(crate) fn note_heard(&self) {
         self.is_heard.store(true, Ordering::Relaxed);
     }

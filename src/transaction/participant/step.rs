@@ -21,7 +21,7 @@ use crate::worker::Worker;
 use std::collections::BTreeMap;
 
 /// For how long a transaction starts again if it lacks memory that others have. It may not fit even alone.
-const MEMORY_PATIENCE_NS: u64 = 10_000_000_000;
+const MEMORY_PATIENCE_NS: u64 = 5_000_000_000;
 
 /// The commands that wait for their transaction's turn, by partition.
 pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
