@@ -107,7 +107,7 @@ struct Sending {
     checks: Interval,
     /// Whether the timer is paused, because the node has acknowledged all records.
     is_idle: bool,
-    /// What the link had received when the node last counted as heard, or the timer was paused.
+    /// What the link had received when the node last counted as heard, or the timer resumed.
     heard_bytes: u64,
 }
 

@@ -11,6 +11,7 @@ pub mod pause;
 pub mod waiting;
 
 use super::replication::Waits;
+use super::sync::worker::PerWorker;
 use crate::cluster::metadata::NodeId;
 use crate::memory::{self, Copies, For};
 use crossbeam::atomic::AtomicCell;
@@ -411,8 +412,8 @@ pub struct Clients {
     pub(crate) freezes: Mutex<super::cluster::cut_off::Freezes>,
     /// The number of connections that wait for a key.
     pub blocked: AtomicUsize,
-    /// The total memory that connections use, in bytes.
-    pub memory: AtomicUsize,
+    /// The memory that connections use, in bytes. A worker's count wraps if it frees what another has added.
+    memory: PerWorker<AtomicUsize>,
     last_id: AtomicU64,
     /// The function that shuts down a socket, given its file descriptor.
     hang_up: OnceLock<fn(usize)>,
@@ -422,6 +423,10 @@ pub struct Clients {
 }
 
 impl Clients {
+    pub(crate) fn new(workers: usize) -> Clients {
+        Clients { memory: PerWorker::new(workers), ..Clients::default() }
+    }
+
     /// Has further connections get ids that no other node gives out, so that an id names one client in the whole cluster.
     /// They begin at a random place in the node's range: the id of a client from before a restart must name no stranger.
     pub fn number_for(&self, node: NodeId) {

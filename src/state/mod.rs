@@ -199,7 +199,7 @@ impl State {
             regions: regions::RegionState::new(workers),
             search: search::Catalog::default(),
             cursors: cursors::Cursors::default(),
-            clients: clients::Clients::default(),
+            clients: clients::Clients::new(workers),
             cluster,
             audience: pubsub::audience::Audience::new(workers),
             hints: replication::hints::Hints::default(),

@@ -71,7 +71,7 @@ pub fn account(state: &State, stats: &WorkerStats, client: &ClientShared, bytes:
         return;
     }
     let before = client.figures.memory.swap(bytes, Relaxed);
-    state.clients.memory.fetch_add(bytes.wrapping_sub(before), Relaxed);
+    state.clients.memory.own().fetch_add(bytes.wrapping_sub(before), Relaxed);
     if bytes > before && client_limit(state).is_some_and(|limit| total_memory(state) > limit) {
         evict_clients(state, stats);
     }
@@ -138,7 +138,8 @@ fn close_largest(state: &State, stats: &WorkerStats, figure: fn(&Figures) -> &At
 /// The memory of all connections together, in bytes. The sum may be below zero for a moment, when a connection
 /// is closed by one worker while another adds to its memory.
 fn total_memory(state: &State) -> usize {
-    usize::try_from(state.clients.memory.load(Relaxed) as isize).unwrap_or(0)
+    let sum = state.clients.memory.iter().fold(0, |sum: usize, bytes| sum.wrapping_add(bytes.load(Relaxed)));
+    usize::try_from(sum as isize).unwrap_or(0)
 }
 
 /// The memory limit for all connections together, in bytes. It is always enough for a few connections, so
@@ -166,7 +167,7 @@ pub fn evict_clients(state: &State, stats: &WorkerStats) {
     while total_memory(state) > limit {
         let Some(client) = clients.pop() else { return };
         let freed = client.figures.memory.swap(0, Relaxed);
-        state.clients.memory.fetch_sub(freed, Relaxed);
+        state.clients.memory.own().fetch_sub(freed, Relaxed);
         stats.evicted_clients.add(1);
         tracing::info!("evicting client {} ({}): it uses {freed} bytes", client.id, client.addr);
         state.clients.kill(&client);
@@ -252,7 +253,7 @@ mod tests {
         assert_eq!(state.clients.len(), 4);
         account(&state, state.stats.worker(0), &clients[0], 200_000);
         assert!(state.clients.get(clients[1].id).is_none());
-        assert_eq!((state.clients.len(), state.clients.memory.load(Relaxed)), (3, 750_000));
+        assert_eq!((state.clients.len(), total_memory(&state)), (3, 750_000));
         assert_eq!(state.stats.worker(0).evicted_clients.get(), 1);
     }
 

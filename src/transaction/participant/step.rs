@@ -20,7 +20,7 @@ use crate::upgrade;
 use crate::worker::Worker;
 use std::collections::BTreeMap;
 
-/// For how long a transaction starts again if it lacks memory that others have. It may not fit even alone.
+/// Up to this age, a transaction starts again if it lacks memory that others have. It may not fit even alone.
 const MEMORY_PATIENCE_NS: u64 = 5_000_000_000;
 
 /// The commands that wait for their transaction's turn, by partition.
