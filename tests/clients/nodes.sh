@@ -118,3 +118,14 @@ three_nodes() { # sharded: yes|no, [lease in ms]
         eventually has_settled "$port" || return
     done
 }
+
+# Of three nodes, makes the victim the one that Sentinel names to the clients of this machine.
+doom_the_master() {
+    local ports n
+    read -ra ports <<<"$PORTS"
+    VICTIM_PORT=$(redis-cli -p "${ports[0]}" sentinel get-master-addr-by-name mymaster | tail -n 1)
+    for n in "${!ports[@]}"; do
+        [ "${ports[n]}" != "$VICTIM_PORT" ] || export VICTIM_PORT VICTIM_PID=${servers[n]}
+    done
+    [ -n "${VICTIM_PID:-}" ]
+}
