@@ -30,6 +30,7 @@ mod patterns;
 mod peers;
 mod production;
 mod proxy;
+mod queues;
 mod resident;
 mod scale;
 mod scraping;

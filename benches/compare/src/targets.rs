@@ -2,8 +2,8 @@
 
 use crate::forwarded::judged;
 use crate::{
-    Failure, Options, bullmq, chart, clusters, documents, everyday, misses, one_node, peers, proxy, resident,
-    scraping,
+    Failure, Options, bullmq, chart, clusters, documents, everyday, misses, one_node, peers, proxy, queues,
+    resident, scraping,
 };
 
 /// A ratio; lower is better.
@@ -35,6 +35,7 @@ const GROUPS: &[Group] = &[
     peers::rows,
     everyday::rows,
     bullmq::rows,
+    queues::rows,
     misses::rows,
     proxy::rows,
     scraping::rows,
