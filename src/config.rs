@@ -305,6 +305,12 @@ impl Config {
         self.named_caches().overriding(all, |cache| cache.reads_locally) & !self.acknowledged_at_once()
     }
 
+    /// The databases with `pipeline-order all`, likewise.
+    pub(crate) fn ordering_all_writes(&self) -> u64 {
+        let all = if self.choice(id::PIPELINE_ORDER) == "all" { u64::MAX } else { 0 };
+        self.named_caches().overriding(all, |cache| cache.orders_all_writes)
+    }
+
     /// The unsharded databases, one bit each; the last bit stands for all databases from 63 on.
     pub(crate) fn unsharded(&self) -> u64 {
         self.unsharded_with(None, &self.named_caches()).expect("stored values are valid")

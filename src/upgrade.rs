@@ -23,12 +23,14 @@
 //! It is sent no stale values with tags (`state/replication/catch_up/sending.rs`).
 
 use crate::cluster::metadata::NodeId;
+use crate::engine::memcache::page::{Page, Position};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::notice::Item;
 use crate::state::replication::catch_up::{self, Cause, Query};
 use crate::state::replication::completions::{Attempt, Began, Completions, Found};
 use crate::state::transaction::{Answer, TransactionId, encode};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The answer to a step of a two-phase commit. The coordinator undoes its attempt, and chooses the protocol anew after 50 ms.
 ///
@@ -73,9 +75,36 @@ fn recorded(
 
 /// Whether the coordinator at `node` would try an ordered transaction again and again, instead of under locks, if it were refused.
 pub(crate) fn insists_on_ordering(state: &State, node: NodeId) -> bool {
+    is_previous(state, node) == Some(true)
+}
+
+/// Whether another `node` runs 0.3.0; `None` if it has not reported lately.
+fn is_previous(state: &State, node: NodeId) -> Option<bool> {
     let (loads, now_ns) = (&state.cluster.loads, state.cluster.now_ns());
     // 0.3.0 reports no catch-ups.
-    loads.of(node, now_ns).is_some() && loads.progress_of(node, now_ns).is_none()
+    loads.of(node, now_ns).map(|_| loads.progress_of(node, now_ns).is_none())
+}
+
+/// Whether some member runs 0.3.0. Transactions then sync each step, and have no boundaries between their events.
+#[inline]
+pub(crate) fn has_previous(state: &State) -> bool {
+    state.cluster.has_previous.load(Relaxed)
+}
+
+/// Brings [`has_previous`] up to date. A member that is silent may still be one.
+pub(crate) fn look_for_previous(state: &State) {
+    let (map, before) = (state.cluster.local_map(), has_previous(state));
+    let mut others = map.members.keys().filter(|node| **node != state.cluster.me());
+    if others.any(|node| is_previous(state, *node).unwrap_or(before && map.is_up(*node))) != before {
+        state.cluster.has_previous.store(!before, Relaxed);
+    }
+}
+
+/// Where a listing of memcached's items goes on, if the `answer` to its `request` for a page is that of 0.3.0. The partition is then
+/// left out, as in that release.
+pub(crate) fn after_unlisted(request: &[u8], answer: &[u8]) -> Option<Position> {
+    let from = Page::of_request(request).filter(|_| answer == b"ERROR\r\n")?.from;
+    Some(Position { partition: from.partition + 1, cursor: 0, ..from })
 }
 
 /// Encodes numbered `items`. The databases of their changes follow the last one, where 0.3.0 stops reading.

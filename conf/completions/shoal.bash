@@ -210,6 +210,7 @@ _shoal_words() {
             --cluster-detect-clients
             --ack
             --read-from
+            --pipeline-order
             --sharded
             --region-auto
             --region-max-size
@@ -257,6 +258,7 @@ _shoal_words() {
         *:--propagation-error-behavior) values=(ignore panic panic-on-replicas) ;;
         *:--cluster-preferred-endpoint-type) values=(ip hostname unknown-endpoint) ;;
         *:--upstream-distribution) values=(ketama modula random libmemcached-modula libmemcached-consistent all) ;;
+        *:--pipeline-order) values=(keys all) ;;
         *:--log-timestamp-format) values=(legacy iso8601 milliseconds) ;;
         *:--log-format) values=(legacy logfmt json) ;;
         *:--enable-protected-configs | \

@@ -211,6 +211,7 @@ complete -c shoal -n $node -l cluster-map -x -a 'primaries one-shard'
 complete -c shoal -n $node -l cluster-detect-clients -x -a 'yes no'
 complete -c shoal -n $node -l ack -r
 complete -c shoal -n $node -l read-from -x -a 'primary local'
+complete -c shoal -n $node -l pipeline-order -x -a 'keys all'
 complete -c shoal -n $node -l sharded -r
 complete -c shoal -n $node -l region-auto -x -a 'yes no'
 complete -c shoal -n $node -l region-max-size -r

@@ -524,8 +524,7 @@ impl Link {
             let lives = self.heard || (self.wrote && self.clogged());
             self.quiet = if lives { Duration::ZERO } else { self.quiet + limits.ping };
             let unconfirmed = if lives { Duration::ZERO } else { self.stream.unconfirmed_for() };
-            let is_owed = !self.cut.look(unconfirmed, Instant::now()).is_zero();
-            let is_cut = is_owed && unconfirmed >= cut::TIMEOUT;
+            let is_cut = self.cut.is_cut(unconfirmed, Instant::now());
             if self.quiet.checked_sub(limits.silence).is_some_and(|overdue| !handler.excuses(overdue))
                 || (self.quiet >= cut::TIMEOUT && (is_cut || handler.is_replaced(self.peer())))
             {

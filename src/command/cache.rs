@@ -125,11 +125,11 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         entered.into_iter().for_each(|mut partition| held.add(state, &mut partition, cache.db));
     }
     // Nodes add up their figures by position, also with those of other versions. So later settings come after them.
-    let [early @ .., (_, patterns), state_server_port, read_from] = cache.settings();
+    let [early @ .., (_, patterns), state_server_port, read_from, pipeline_order] = cache.settings();
     let early: Vec<_> =
         [("name", cache.name.clone())].into_iter().chain(early).chain(cache.upstream.shown()).collect();
     // `keys` is the name of a figure.
-    let late = [("key-patterns", patterns), state_server_port, read_from];
+    let late = [("key-patterns", patterns), state_server_port, read_from, pipeline_order];
     let figures = figures(state, cache.db, held);
     let write = |out: &mut Output, (name, value): &(&str, String)| {
         out.bulk(name.as_bytes());

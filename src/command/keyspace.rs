@@ -41,7 +41,7 @@ pub const COMMANDS: &[Command] = &[
             "source destination [DB destination-db] [REPLACE]",
             "Copies the value of a key to a new key.",
         ),
-    row("del", -2, del).fact(Fact::FitsItems)
+    row("del", -2, del).fact(Fact::Releases).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(flag::WRITE)
         .keys(spec::DELETE_ALL)
@@ -89,7 +89,7 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Determines the type of value stored at a key.",
     ),
-    row("unlink", -2, unlink).fact(Fact::FitsItems)
+    row("unlink", -2, unlink).fact(Fact::Releases).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(WRITE)
         .keys(spec::DELETE_ALL)

@@ -29,7 +29,7 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
 use crate::engine::place::{is_late, is_misrouted};
-use crate::engine::place::{leased, locked};
+use crate::engine::place::{leased, locked, waves};
 use crate::engine::record::memcached_errors;
 use crate::engine::settle;
 use crate::engine::table::needs::located;
@@ -90,8 +90,9 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
         say(context.out, request.noreply(), Fault::FlushRefused.line());
         return Flow::Next;
     }
-    // The counters include forwarded requests once these are answered.
-    if !context.client.pipeline.forwarded.is_empty() && matches!(request, Request::Stats(_)) {
+    // Counters and listings include forwarded requests once these are answered.
+    let reports = matches!(request, Request::Stats(_) | Request::Dump { .. });
+    if reports && !context.client.pipeline.forwarded.is_empty() {
         return Flow::Contended;
     }
     if features.any(Features::PROXY)
@@ -114,7 +115,7 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     {
         return Flow::Contended;
     }
-    let flow = if needs_confirmation(context) {
+    let flow = if needs_confirmation(context) && !reports {
         unconfirmed::text(context, request, raw, progress, |context, progress| {
             let flow = run(context, request, progress);
             warm::end_text(context, request, flow)
@@ -190,7 +191,8 @@ fn is_full(context: &RequestContext) -> bool {
     let holds_memory = crate::memory::is_pressed()
         && (context.out.len() > crate::memory::SMALL_REPLY_BYTES
             || crate::memory::is_short() && !context.client.conditions.waits.is_empty());
-    (context.out.len() >= MAX_OUTPUT_BYTES || holds_memory) && !context.client.is_peer()
+    let has_all_waves = context.client.pipeline.waves.last >= waves::items::MAX_WAVES;
+    (context.out.len() >= MAX_OUTPUT_BYTES || holds_memory || has_all_waves) && !context.client.is_peer()
 }
 
 fn ran(context: &mut RequestContext, flow: Flow) -> Flow {

@@ -79,7 +79,7 @@ pub const COMMANDS: &[Command] = &[
             "key member [WITHSCORE]",
             "Returns the index of a member in a sorted set ordered by ascending scores.",
         ),
-    row("zrem", -3, zrem).edits(Edit::Members)
+    row("zrem", -3, zrem).fact(Fact::Releases).edits(Edit::Members)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(M*log(N))")

@@ -40,12 +40,12 @@ pub const COMMANDS: &[Command] = &[
         "key value",
         "Appends a string to the value of a key. Creates the key if it doesn't exist.",
     ),
-    command("delex", -2, Group::String, delex).inspect(&options::OF_DELEX).flags(flags([flag::WRITE, flag::FAST])).keys(spec::DELEX).doc(
+    command("delex", -2, Group::String, delex).fact(Fact::Releases).inspect(&options::OF_DELEX).flags(flags([flag::WRITE, flag::FAST])).keys(spec::DELEX).doc(
         "8.4.0",
         "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
         "Deletes a key if its string value or the value's digest meets a condition.",
     ),
-    command("delifeq", 3, Group::String, delifeq)
+    command("delifeq", 3, Group::String, delifeq).fact(Fact::Releases)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::REMOVE)
         .doc("9.0.0", "key value", "Deletes a key if its string value equals the given one."),
@@ -59,7 +59,7 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the string value of a key.",
     ),
-    command("getdel", 2, Group::String, getdel).fact(Fact::LooksFirst)
+    command("getdel", 2, Group::String, getdel).fact(Fact::Releases).fact(Fact::LooksFirst)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_DELETE)
         .doc("6.2.0", "key", "Returns the string value of a key after deleting the key."),

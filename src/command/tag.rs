@@ -32,6 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("tag.del", -3, walk::at_once)
         .inspect(&Inspect { walk: Some(tag_del), ..Inspect::NONE })
         .fact(Fact::Sliced)
+        .fact(Fact::Releases)
         .spread(Spread::Partitions(Merge::Sum))
         .flags(flags([flag::WRITE, flag::WHOLE, flag::BY_RESULT]))
         .complexity("O(N) where N is the number of keys with the tags")

@@ -48,6 +48,8 @@ pub(crate) struct Cache {
     pub acks_at_once: Option<bool>,
     /// Whether replicas answer reads.
     pub reads_locally: Option<bool>,
+    /// Whether each write waits for the earlier ones of its pipeline.
+    pub orders_all_writes: Option<bool>,
     pub sharded: Option<bool>,
     pub replicated: bool,
     /// For how long plain writes of a deleted key are dropped.
@@ -69,10 +71,11 @@ impl Cache {
     }
 
     /// All settings but those of `upstream`, with their values as they are written.
-    pub(crate) fn settings(&self) -> [(&'static str, String); 15] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 16] {
         let switch = |on: bool| if on { "yes" } else { "no" };
         let ack = |at_once: bool| if at_once { "primary" } else { "copy" };
         let reader = |is_local: bool| if is_local { "local" } else { "primary" };
+        let order = |all: bool| if all { "all" } else { "keys" };
         [
             ("db", self.db.to_string()),
             ("maxmemory", print_memory(self.max_bytes as u64)),
@@ -89,6 +92,7 @@ impl Cache {
             ("keys", self.keys.to_string()),
             ("state-server-port", self.state_server_port.to_string()),
             ("read-from", self.reads_locally.map_or(DEFAULT, reader).into()),
+            ("pipeline-order", self.orders_all_writes.map_or(DEFAULT, order).into()),
         ]
     }
 
@@ -145,6 +149,9 @@ impl Cache {
             ("read-from", DEFAULT) => self.reads_locally = None,
             ("read-from", "primary" | "local") => self.reads_locally = Some(value == "local"),
             ("read-from", _) => return Err(must_be("primary or local")),
+            ("pipeline-order", DEFAULT) => self.orders_all_writes = None,
+            ("pipeline-order", "keys" | "all") => self.orders_all_writes = Some(value == "all"),
+            ("pipeline-order", _) => return Err(must_be("keys or all")),
             ("sharded", DEFAULT) => self.sharded = None,
             ("sharded", _) => self.sharded = Some(switch()?),
             ("replicated", _) => self.replicated = switch()?,

@@ -156,6 +156,7 @@ pub(crate) const CLUSTER_MAP: Id = Id::of("cluster-map");
 pub(crate) const CLUSTER_DETECT_CLIENTS: Id = Id::of("cluster-detect-clients");
 pub const ACK: Id = Id::of("ack");
 pub(crate) const READ_FROM: Id = Id::of("read-from");
+pub(crate) const PIPELINE_ORDER: Id = Id::of("pipeline-order");
 pub(crate) const GATHER_CLIENTS: Id = Id::of("gather-clients");
 pub(crate) const REGION_AUTO: Id = Id::of("region-auto");
 pub(crate) const REGION_MAX_SIZE: Id = Id::of("region-max-size");

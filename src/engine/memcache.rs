@@ -1,5 +1,7 @@
 //! What the engine knows of memcached requests, which have no rows: their keys, and their words for the logs.
 
+pub(crate) mod page;
+
 use super::place::forwarded::{Form, Part, Target};
 use super::record;
 use super::table::footprint::Footprint;
@@ -55,6 +57,23 @@ pub(crate) fn each_key(state: &State, raw: &[u8], visit: impl FnMut(&[u8])) {
         Some((request, _)) => request.key(&mut KeyScratch::default()).into_iter().for_each(visit),
         None => {}
     }
+}
+
+/// The opcodes of `delete` in the binary protocol, and of its quiet form.
+pub(crate) const DELETE: [u8; 2] = [0x04, 0x14];
+
+/// Whether the request of either protocol that is in `raw` deletes its item, as a negative TTL does too.
+pub(crate) fn is_deletion(raw: &[u8]) -> bool {
+    if let [binary::MAGIC, opcode, ..] = raw {
+        return DELETE.contains(opcode);
+    }
+    let starts_with = |verbs: [&[u8]; 2]| verbs.iter().any(|verb| raw.trim_ascii_start().starts_with(verb));
+    let has_negative = || {
+        raw.split(|byte| *byte == b'\n')
+            .next()
+            .is_some_and(|line| memchr::memmem::find(line, b" -").is_some())
+    };
+    starts_with([b"delete ", b"md "]) || (starts_with([b"cas ", b"touch "]) && has_negative())
 }
 
 /// The part that has the nodes which serve its keys answer the read in `raw`.

@@ -148,9 +148,7 @@ impl Replayer {
         if let Some(own) = &mut guard.replication {
             own.take_changed();
         }
-        for event in &change.events {
-            state.notify(Some(&mut guard), event.class, &event.name, event.db, &event.key);
-        }
+        state.notify_all(&mut guard, &change.events);
         stats.changes.add(change.keys.len() as u64);
         Some(guard)
     }

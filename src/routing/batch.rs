@@ -12,9 +12,10 @@ use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
 use crate::engine::admit::cut_off;
 use crate::engine::client::{Client, Ending};
-use crate::engine::place::distributed::Distributed;
+use crate::engine::place::distributed::{Distributed, runs_script};
 use crate::engine::place::forwarded::{Form, Forwarded, Part};
 use crate::engine::place::stages;
+use crate::engine::place::waves::signal;
 use crate::engine::record::report::Report;
 use crate::engine::settle::messages;
 use crate::engine::settle::unconfirmed::Answered;
@@ -176,18 +177,24 @@ impl<'a> Batch<'a> {
             if self.has_ended() {
                 return messages::skipped(self.client, &requests[0], place);
             }
-            let stage = stages::split(requests).next().map_or(0, <[_]>::len);
-            let combinable = combined::count(&self.worker.state, self.client, requests, place);
-            let next =
-                requests.split_off_mut(..combinable.unwrap_or(stage)).expect("they are among the requests");
+            let mut len = stages::split(requests).next().map_or(0, <[_]>::len);
             let mut places = &places[place..];
-            if combinable.is_some() {
+            if let Some(count) = combined::count(&self.worker.state, self.client, requests, place) {
                 self.await_local_changes().await;
-                if self.answer_combined(next, places).await {
-                    self.reply_early(place + next.len(), &mut send_early).await;
+                if self.answer_combined(&requests[..count], places).await {
+                    requests = &mut requests[count..];
+                    self.reply_early(place + count, &mut send_early).await;
                     continue;
                 }
+                // The attempt may have shown that a script uses undeclared keys, so that fewer belong together.
+                if combined::count(&self.worker.state, self.client, requests, place)
+                    .is_some_and(|now| now < count)
+                {
+                    continue;
+                }
+                len = count;
             }
+            let next = requests.split_off_mut(..len).expect("they are among the requests");
             for stage in stages::split_mut(next) {
                 let has_transaction = stage.iter().any(|request| request.distributed.is_some());
                 self.answer_stage(stage, places).await;
@@ -372,7 +379,10 @@ impl<'a> Batch<'a> {
         let distributed = request.distributed.take();
         self.note_changes(distributed.as_deref());
         let has_signal = distributed.as_ref().is_some_and(|distributed| {
-            distributed.requests.iter().any(|(row, _)| row.command.flags.has(flag::SIGNAL))
+            let mut commands = distributed.requests.iter().map(|(row, args)| (row.command, args.as_args()));
+            commands.any(|(command, args)| {
+                runs_script(command) || signal::is_one(&self.worker.state, request.caller.db, command, args)
+            })
         });
         if has_signal {
             Box::pin(self.await_local_changes()).await;

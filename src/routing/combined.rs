@@ -6,12 +6,13 @@ use super::pending::as_distributed;
 use crate::engine::client::Client;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded};
-use crate::engine::place::stages;
+use crate::engine::place::stages::{self, Overlaps};
 use crate::engine::record::report;
 use crate::engine::table;
 use crate::engine::table::command::flag;
 use crate::state::State;
 use crate::transaction::coordinator::{Coordinator, Outcome};
+use crate::upgrade;
 use crate::worker::Worker;
 use shoal_protocol::resp::Args;
 use std::rc::Rc;
@@ -22,6 +23,8 @@ const MIN_WAVES: usize = 8;
 const WAVES_PER_TRANSACTION: usize = 3;
 /// Maximum number of commands in a combined transaction.
 const MAX_COMMANDS: usize = 768;
+/// A script with undeclared keys counts as so many more, as all keys stay locked during its round trips.
+const COMMANDS_PER_STRAY: usize = 15;
 /// Maximum size of the commands in a combined transaction.
 const MAX_BYTES: usize = 512 << 10;
 
@@ -34,6 +37,10 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
     }
     // The messages of a transaction are released together, so no PUBLISH may lie between them.
     let may_publish = !client.has_steps_after(place);
+    if state.are_events_heard() && (!may_publish || upgrade::has_previous(state)) {
+        return None;
+    }
+    let mut overlaps = Overlaps::new(state, caller);
     let fits = |args: Args| {
         table::find(args).is_ok_and(|row| {
             stages::is_combinable(state, row, args)
@@ -46,6 +53,7 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
             && request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
         request.is_counted
             && request.caller.is_like(caller)
+            && request.caller.tracker.is_some() == caller.tracker.is_some()
             && is_whole
             && is_unwatched
             && commands_of(request).all(fits)
@@ -58,6 +66,12 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
         if stage.len() > stages::MAX_REQUESTS || !stage.iter().all(is_combinable) {
             break;
         }
+        if !stage.iter().all(|request| overlaps.add(commands_of(request))) {
+            break;
+        }
+        let strays =
+            stage.iter().filter_map(|request| Some(request.distributed.as_ref()?.count_strays(state)));
+        commands += COMMANDS_PER_STRAY * strays.sum::<usize>();
         for args in stage.iter().flat_map(commands_of) {
             commands += 1;
             bytes += args.extent();

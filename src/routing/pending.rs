@@ -10,6 +10,7 @@ use super::run::{Numbers, Run};
 use super::{Asked, UNKNOWN, multiget, own_script};
 use crate::command::script;
 use crate::engine::client::{Client, Ending, Watching};
+use crate::engine::memcache::page::Position;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::merge::Scanned;
@@ -113,8 +114,17 @@ impl<'a> PendingRequest<'a> {
             answer.splice(..0, *FLUSHED);
         }
         if request.merge == Merge::MoreItems {
+            let args = request.parts[0].requests[0].as_args();
+            let asked = &args[0];
+            if let Some(next) = upgrade::after_unlisted(asked, &answer) {
+                self.client.request.listed = Some(Box::new(next));
+                return Vec::new();
+            }
             match answer.strip_suffix(multiget::END) {
-                Some(items) => answer.truncate(items.len()),
+                Some(items) => {
+                    answer.truncate(items.len());
+                    self.client.request.listed = Position::take(asked, &mut answer).map(Box::new);
+                }
                 // The items that follow an error would be taken for the next reply.
                 None => self.client.ending = Ending::Now,
             }

@@ -187,11 +187,12 @@ pub(super) fn keep(
             .flat_map(|part| part.requests.iter())
             .all(|args| table::find(args.as_args()).is_ok_and(|row| pops(row.command)))
     };
+    // A distributed transaction may have popped too. It has checked before its commit that its reply fits.
+    let is_only_copy = || if request.parts.is_empty() { !memory::is_critical() } else { has_popped() };
     // Other writes get more room than reads, which can be repeated.
-    let is_distributed = request.parts.is_empty();
-    let may_write = || is_distributed || request.parts.iter().any(|part| !part.is_repeatable);
+    let may_write = || request.parts.iter().any(|part| !part.is_repeatable);
     let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));
-    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) || (!is_distributed && has_popped()) {
+    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) || is_only_copy() {
         *held += answer.len();
         if answer.len() > MAX_SHORT_BYTES {
             client.request.relayed_bytes += answer.len();

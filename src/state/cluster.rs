@@ -117,6 +117,10 @@ pub struct Cluster {
     /// The databases in which writes are acknowledged before replicas have them, one bit each; the last bit
     /// stands for all databases from 63 on.
     at_once: AtomicU64,
+    /// Likewise those with `pipeline-order all`.
+    ordering_all: AtomicU64,
+    /// See `upgrade::has_previous`.
+    pub(crate) has_previous: AtomicBool,
     /// Changes that administrators ask for, on their way to the member's thread.
     pub admin_proposals: Mailbox<AdminProposal>,
     /// The nodes that administrators want this one to meet, on their way to the member's thread.
@@ -158,6 +162,8 @@ pub struct Cluster {
     pub(crate) dialing: dialing::Dialing,
     /// The clients that have asked any node for the slots.
     pub(crate) aware_clients: Mutex<aware::AwareClients>,
+    /// The addresses of which the log has said that their clients are guessed to be cluster-aware.
+    pub(crate) guessed_addresses: Mutex<std::collections::BTreeSet<String>>,
     /// The clients that use this node as a sentinel.
     pub(crate) sentinel_clients: sentinel::RecentClients,
     /// For CLUSTER STATUS: the nodes whose disks the partitions of this one wait for, a line each.
@@ -345,6 +351,16 @@ impl Cluster {
     pub fn acknowledges_at_once(&self, db: usize) -> bool {
         let bit = super::caches::bit(db);
         self.at_once.load(Ordering::Relaxed) & bit != 0 && self.read_leases.pledges.databases() & bit == 0
+    }
+
+    /// Sets the databases in which each write waits for the earlier ones of its pipeline.
+    pub(crate) fn order_all_writes(&self, databases: u64) {
+        self.ordering_all.store(databases, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn orders_all_writes(&self, db: usize) -> bool {
+        self.ordering_all.load(Ordering::Relaxed) & super::caches::bit(db) != 0
     }
 
     /// The leader, as far as this node knows.

@@ -17,6 +17,7 @@ mod postponed;
 mod refile;
 mod steps;
 mod submit;
+mod time;
 mod used;
 
 pub(super) use commit::{CommitError, Committed};
@@ -34,12 +35,12 @@ use crate::engine::place::rounds::Changes;
 use crate::ordered::VecMap;
 use crate::process::thread_cpu_ns;
 use crate::script::stateful::Loans;
+use crate::state::State;
 use crate::state::acl::User;
 use crate::state::cluster::awaited::Ticket;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
 use crate::state::transaction::{Caller, Locks, Mode, Output, TransactionId, Use, Work};
-use crate::state::{State, unix_ms};
 use fetched::FetchedCopies;
 use mirror::{MIRROR, Mirror};
 use smallvec::SmallVec;
@@ -47,6 +48,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use time::Time;
 
 /// Why an attempt ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +61,8 @@ pub(super) enum Abort {
     Unforeseen,
     /// The attempt is ordered, delegated or combined, and needs more keys, time or round trips than planned.
     Unplanned,
+    /// A key has expired after the attempt's time, before it was locked (`time.rs`).
+    Late,
     /// A watched key has changed.
     Changed,
     /// The clients of a node are paused, or its budget has no memory for the results now.
@@ -128,8 +132,7 @@ pub(super) struct Attempt {
     /// Whether even reads take write locks. Another reader could remove an expired key, which would abort the attempt
     /// again.
     pub is_exclusive: bool,
-    /// The Unix time against which commands on copies check TTLs.
-    now_ms: i64,
+    pub time: Time,
     pub nodes: VecMap<NodeId, Member>,
     mirror: Option<Box<Mirror>>,
     /// All locks that were asked for.
@@ -155,6 +158,12 @@ pub(super) struct Attempt {
     pub has_shared_rounds: bool,
     /// Set if the attempt combines several requests of a pipeline.
     pub budget: Option<Budget>,
+    /// Whether its changes may be lost in part by a power cut, as they belong to requests of one partition each.
+    pub is_divisible: bool,
+    /// At how many keys the next step of a SCAN looks at least.
+    scan_looks: usize,
+    /// If it is combined: the keys that each script has named, which has used undeclared ones.
+    pub used_by_strays: Vec<UsedKeys>,
     /// The keys that its commands have named.
     pub used: UsedKeys,
     pub messages: Messages,
@@ -188,7 +197,6 @@ pub(super) struct Member {
     pub changed: PartitionSet,
     /// The partitions that the queued work may change.
     pub changing: PartitionSet,
-    now_ms: Option<i64>,
     work: Vec<Work>,
     work_bytes: usize,
     needs_memory: bool,
@@ -241,7 +249,7 @@ impl Attempt {
             phase: Phase::Open,
             is_optimistic: false,
             is_exclusive: false,
-            now_ms: unix_ms(),
+            time: Time::default(),
             nodes: VecMap::new(),
             mirror: None,
             locks: Locks::default(),
@@ -256,6 +264,9 @@ impl Attempt {
             postponed_replies: Vec::new(),
             has_shared_rounds: false,
             budget: None,
+            is_divisible: false,
+            scan_looks: 0,
+            used_by_strays: Vec::new(),
             used: UsedKeys::default(),
             messages: Messages::default(),
             has_changed_indexes: false,

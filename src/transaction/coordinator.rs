@@ -6,7 +6,9 @@ mod freeze;
 mod watches;
 mod way;
 
-use super::attempt::{Abort, Attempt, Committed, Memory, Origin, Pending, Postponed, Reply, Request, Way};
+use super::attempt::{
+    Abort, Attempt, Committed, Memory, Origin, Pending, Postponed, Reply, Request, UsedKeys, Way,
+};
 use super::foresight::Foresight;
 use super::plan::Plan;
 use super::replies::HeldReplies;
@@ -92,6 +94,8 @@ pub struct Coordinator<'a> {
     has_conflicted: bool,
     /// Whether an attempt has lost its locks, as when a key has expired.
     has_lost_locks: bool,
+    /// How many attempts have ended because their time was too early.
+    late_attempts: u32,
     /// False once an ordered attempt has needed more than it had planned.
     may_order: bool,
     /// False once memory has run out while copies were fetched for several commands at once.
@@ -134,6 +138,7 @@ impl<'a> Coordinator<'a> {
             learned: Locks::default(),
             has_conflicted: false,
             has_lost_locks: false,
+            late_attempts: 0,
             may_order: true,
             may_postpone: true,
             foresight: Foresight::default(),
@@ -216,6 +221,7 @@ impl<'a> Coordinator<'a> {
                     self.has_conflicted = true;
                     net.sleep(Duration::ZERO).await;
                 }
+                Abort::Late => self.late_attempts += 1,
                 Abort::Unplanned => self.may_order = false,
                 Abort::Changed => {
                     let mut out = Output::new(self.proto);
@@ -450,9 +456,16 @@ impl<'a> Coordinator<'a> {
         }
         let declared = attempt.reach(row, args.as_args(), client.db);
         let reached_before = std::mem::take(&mut attempt.reached);
+        if attempt.is_combined() {
+            attempt.used = UsedKeys::default();
+        }
         let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
         let has_strayed = !declared.includes(&attempt.reached);
         attempt.reached.extend(&reached_before);
+        if has_strayed && attempt.is_combined() {
+            attempt.is_divisible = false;
+            attempt.used_by_strays.push(std::mem::take(&mut attempt.used));
+        }
         // Learn which declared keys the script writes, so that its next run takes the right locks at once.
         let locks_show_writes = ran.is_ok() && attempt.way == Way::Locking && !attempt.is_exclusive;
         if locks_show_writes && let Some(called) = Distributed::called(row, args.as_args()) {

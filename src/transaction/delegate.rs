@@ -19,6 +19,7 @@ use crate::engine::record::report::{Detail, Report};
 use crate::engine::table::{self, command::flag};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Call, Delegation, Expect, Mode, Record, Stage, Status, Use, encode};
+use crate::state::unix_ms;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::Proto;
 use std::rc::Rc;
@@ -75,6 +76,7 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
     };
     let mut attempt = Attempt::empty(Rc::new(origin), id, Way::Delegated);
     attempt.messages = Messages::new(state);
+    attempt.time.set(place.unix_ms(unix_ms()));
     let member = attempt.nodes.entry(state.cluster.me()).or_default();
     member.partitions = only_decider;
     member.held = only_decider;

@@ -1,17 +1,22 @@
 //! Which commands of a script are only queued, so that the script goes on without a round trip.
 //!
 //! A command whose reply the script drops is expected not to fail. In a loop in which a command on one key has given
-//! the same number again and again, as `n = n + redis.call('DEL', key)` does, it is expected to give that once more.
+//! the same number again and again, as `n = n + redis.call('DEL', key)` does, it is expected to give that once more. The same goes
+//! for nil, and for the scripts of a pipeline, as when each checks that its job has no lock.
 //! The participant checks every expectation before the commit. If one was wrong, the next attempt expects less.
 
 use crate::engine::table::{self, Row};
 use crate::state::transaction::Expect;
 use crate::text::number::parse_i64;
 use hashbrown::HashMap;
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, Output, Proto};
 
 /// How often in a row a command must have given a number before that is expected.
 const STREAK: u32 = 64;
+/// The same in a combined transaction. It is short, so a wrong expectation wastes little.
+const COMBINED_STREAK: u32 = 4;
+/// Stands for nil among the numbers. A node that does not know this finds the expectation wrong.
+const NIL: i64 = i64::MIN;
 
 /// What the scripts of one request may assume about replies that they do not wait for.
 #[derive(Default)]
@@ -20,6 +25,7 @@ pub(super) struct Foresight {
     guesses_nothing: bool,
     /// Set if every reply is waited for, as after a failure that no guessed number explains.
     waits_for_all: bool,
+    is_combined: bool,
     /// Whether a number has been guessed since the last wrong expectation.
     has_guessed: bool,
     /// The last number that each command has given, and how often in a row; by the command's row.
@@ -37,9 +43,14 @@ impl Foresight {
         self.waits_for_all = true;
     }
 
-    /// Stops the guessing of numbers.
-    pub(super) fn guess_nothing(&mut self) {
-        self.guesses_nothing = true;
+    /// For the scripts of several requests. Unless some `have_strayed`, the mirror has their replies.
+    pub(super) fn of_combined(have_strayed: bool) -> Foresight {
+        Foresight { is_combined: true, guesses_nothing: !have_strayed, ..Foresight::default() }
+    }
+
+    /// Whether a further attempt may succeed where one has failed in a command that was only queued.
+    pub(super) fn has_guessed(&self) -> bool {
+        self.has_guessed
     }
 
     /// Records that an attempt has failed in a command that was only queued.
@@ -57,7 +68,7 @@ impl Foresight {
         let may_guess = wanted == Expect::Reply && has_one_key && !self.guesses_nothing;
         if may_guess
             && let Some(&(number, count)) = self.streaks.get(&row.id)
-            && count >= STREAK
+            && count >= if self.is_combined { COMBINED_STREAK } else { STREAK }
         {
             self.has_guessed = true;
             return Expect::Number(number);
@@ -78,9 +89,23 @@ impl Foresight {
     }
 }
 
-/// The value of an integer reply in wire format; `None` for any other reply.
+/// The value of an integer reply in wire format, or [`NIL`]; `None` for any other reply.
 pub(super) fn number_in(reply: &[u8]) -> Option<i64> {
-    parse_i64(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?)
+    if matches!(reply, b"$-1\r\n" | b"_\r\n") {
+        return Some(NIL);
+    }
+    parse_i64(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?).filter(|number| *number != NIL)
+}
+
+/// The reply that has this `number`.
+pub(super) fn reply_of(number: i64, proto: Proto) -> Vec<u8> {
+    let mut out = Output::new(proto);
+    if number == NIL {
+        out.null()
+    } else {
+        out.int(number)
+    }
+    out.take_bytes()
 }
 
 #[cfg(test)]

@@ -3,14 +3,18 @@
 //! Its messages are a part of a vote, so they are sent once if it is committed, whoever dies. Each partition sends its
 //! notice as it commits, and the subscribers' nodes hold them all until the coordinator's connection releases them
 //! (`engine/settle/messages.rs`).
+//!
+//! The release lists the *uses* of keys in the order of the commands, and each event names its use. The coordinator and a partition tell
+//! the uses of one key apart without a message: both count the commands that may have changed the partition.
 
 use super::attempt::{Abort, Attempt};
 use crate::engine::client::Client;
-use crate::engine::keys::messages::add_fingerprints;
 use crate::engine::table::command::Command;
+use crate::engine::table::spec;
+use crate::ordered::VecMap;
 use crate::state::State;
-use crate::state::keyspace::partition::Partition;
-use crate::state::pubsub::notice::{Cause, Message, Parts, Publisher, Step, bytes_of};
+use crate::state::keyspace::partition::{Partition, PartitionSet, Sharding};
+use crate::state::pubsub::notice::{Cause, Message, Parts, Publisher, Step, bytes_of, use_of};
 use crate::state::pubsub::outbox::Targets;
 use crate::state::transaction::{
     Announcement, Ballot, Event, Mode, PartitionChange, TransactionId, fingerprint,
@@ -23,13 +27,20 @@ const MAX_ORDERED_KEYS: usize = 1 << 16;
 /// Maximum number of copies that one node makes of a message in a vote.
 const COPIES: usize = 10;
 
+/// Whether each command of a transaction that may change a partition ends with a [boundary](Event::boundary) there.
+pub(super) fn has_boundaries(state: &State) -> bool {
+    state.are_events_heard() && !crate::upgrade::has_previous(state)
+}
+
 /// What an attempt has for subscribers, at its coordinator.
 #[derive(Default)]
 pub(super) struct Messages {
-    /// See [`Step::keys`]; `None` if no events are heard.
+    /// The uses of keys, for [`Step::keys`]; `None` if no events are heard.
     pub keys: Option<Vec<u64>>,
     /// The length of `keys` before the last command.
     keys_before_command: usize,
+    /// How many [boundaries](Event::boundary) each partition has among its events, if they [have any](has_boundaries).
+    pub boundaries: Option<VecMap<u8, u64>>,
     published: Vec<Message>,
     targets: Targets,
     /// Whether this node has known all subscriptions when the attempt began.
@@ -42,28 +53,43 @@ impl Messages {
     pub(super) fn new(state: &State) -> Messages {
         Messages {
             keys: state.are_events_heard().then(Vec::new),
+            boundaries: has_boundaries(state).then(VecMap::new),
             knows_subscriptions: state.is_in_touch(),
             ..Messages::default()
         }
     }
 
     /// Notes that a `command` runs in database `db`.
-    pub(super) fn note_command(&mut self, db: usize, command: &Command, args: Args) {
+    pub(super) fn note_command(&mut self, sharding: &Sharding, db: usize, command: &Command, args: Args) {
         self.keys_before_command = self.keys.as_ref().map_or(0, Vec::len);
-        if let Some(keys) = &mut self.keys
-            && keys.len() < MAX_ORDERED_KEYS
-            && command.may_change()
-        {
-            add_fingerprints(keys, db, command, args);
+        if self.keys.is_some() && command.may_change() {
+            spec::visit(command, args, &mut |at, _| {
+                args.get(at).into_iter().for_each(|key| self.note_use(sharding, db, key));
+            });
+        }
+    }
+
+    fn note_use(&mut self, sharding: &Sharding, db: usize, key: &[u8]) {
+        if let Some(keys) = self.keys.as_mut().filter(|keys| keys.len() < MAX_ORDERED_KEYS) {
+            let boundaries =
+                self.boundaries.as_ref().and_then(|all| all.get(&sharding.partition_of(db, key)));
+            keys.push(use_of(fingerprint(db, key), boundaries.copied().unwrap_or(0)));
+        }
+    }
+
+    /// Notes that the last command ends with a boundary in these `partitions`.
+    pub(super) fn note_boundary(&mut self, partitions: PartitionSet) {
+        if let Some(boundaries) = &mut self.boundaries {
+            partitions.iter().for_each(|partition| *boundaries.entry(partition).or_default() += 1);
         }
     }
 
     /// Orders the keys of the last command, which has run on copies, by its actual `events`. LMOVE, for example, raises
     /// the event for its second key first.
-    pub(super) fn note_events(&mut self, events: &[Event]) {
+    pub(super) fn note_events(&mut self, sharding: &Sharding, events: &[Event]) {
         if let Some(keys) = self.keys.as_mut().filter(|keys| keys.len() < MAX_ORDERED_KEYS) {
             keys.truncate(self.keys_before_command);
-            keys.extend(events.iter().map(|event| fingerprint(event.db, &event.key)));
+            events.iter().for_each(|event| self.note_use(sharding, event.db, &event.key));
         }
     }
 

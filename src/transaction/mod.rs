@@ -68,7 +68,7 @@ pub trait Network {
     fn give_way(&self) -> Task<'_, ()>;
     /// Runs a task in the background.
     fn spawn(&self, task: Task<'static, ()>);
-    /// The Unix time in ns, which orders transactions by age. Correctness does not depend on its accuracy.
+    /// The Unix time in ns, which orders transactions by age. Their order does not depend on its accuracy.
     fn unix_ns(&self) -> u64;
 }
 

@@ -74,7 +74,7 @@ impl Retries {
 }
 
 /// Groups `partitions` by their primaries. Partitions that no node serves are left out.
-fn primaries(net: &Net, partitions: PartitionSet) -> VecMap<NodeId, PartitionSet> {
+pub(super) fn primaries(net: &Net, partitions: PartitionSet) -> VecMap<NodeId, PartitionSet> {
     let map = net.worker().state.cluster.local_map();
     let mut shares = VecMap::<NodeId, PartitionSet>::new();
     for partition in partitions.iter() {

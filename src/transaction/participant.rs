@@ -67,6 +67,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Finish { id, partitions, commit: false } => {
             finish::abort(net, id, partitions.into_iter().collect()).await
         }
+        Ask::AwaitDisk => finish::await_disk(net).await,
         Ask::ForgetAll(decisions) => finish::forget(net, decisions).await,
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => Answer::Aborted,
         Ask::IsRunning(_) if state.scripts.is_busy() => Answer::Slow,
@@ -143,6 +144,8 @@ pub(super) struct Response<'n> {
     has_released: bool,
     /// Whether a client's reply waits for this commit, so that it must not be delayed for batching.
     is_awaited: bool,
+    /// Whether the answer waits until the disk has what is [replicated](Response::replicate), whatever `appendfsync` says.
+    syncs: bool,
     lease_epoch: u64,
 }
 
@@ -155,6 +158,7 @@ impl<'n> Response<'n> {
             ready: Vec::new(),
             has_released: false,
             is_awaited: false,
+            syncs: true,
             lease_epoch,
         }
     }
@@ -171,8 +175,7 @@ impl<'n> Response<'n> {
         self.has_released = true;
     }
 
-    /// Sends an entry, to which `write` adds its effects, and makes the answer wait until the replicas and the disk
-    /// have it.
+    /// Sends an entry, to which `write` adds its effects, and makes the answer wait until the replicas have it.
     pub(super) fn replicate(
         &mut self,
         (number, partition): (u8, &mut Partition),
@@ -186,7 +189,11 @@ impl<'n> Response<'n> {
             let is_urgent = haste == Haste::WithNext && replication.unreplicated != 0;
             replication.commit_with(number, if is_urgent { Haste::Now } else { haste });
         }
-        self.await_durable(partition);
+        if self.syncs {
+            self.await_durable(partition);
+        } else if let Some(replication) = &partition.replication {
+            replication.add_all_waits(&mut self.waits);
+        }
     }
 
     /// Makes the answer wait until the replicas and the disk have all entries of `partition`.

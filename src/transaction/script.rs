@@ -4,7 +4,7 @@
 
 use super::Net;
 use super::attempt::{Abort, Attempt, Pending, Reply, Request, Way};
-use super::foresight::Foresight;
+use super::foresight::{Foresight, reply_of};
 use crate::command::script::function::Undo;
 use crate::command::script::{self, Busy};
 use crate::engine::client::{Client, Waiting};
@@ -224,9 +224,7 @@ impl Remote for Scripted {
             let run = async {
                 match attempt.submit(request).await? {
                     Pending::Unwanted => Ok(match expect {
-                        Expect::Number(number) => {
-                            Some(Reply { bytes: format!(":{number}\r\n").into(), nanos: 0 })
-                        }
+                        Expect::Number(number) => Some(Reply { bytes: reply_of(number, proto), nanos: 0 }),
                         _ => None,
                     }),
                     pending => {

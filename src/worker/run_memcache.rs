@@ -109,6 +109,7 @@ fn run_text(
                 // Requests that authenticate contain secrets.
                 let (is_known, forwarded) =
                     (context.client.authenticated, context.client.pipeline.forwarded.len());
+                context.client.request.bytes_behind = bytes.len() - consumed - len;
                 let flow = memcache::call(context, &request, raw, progress);
                 context.client.request.located = None;
                 match flow {
@@ -157,6 +158,7 @@ fn run_binary(
             Ok(Some((frame, len))) => {
                 let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
                 let forwarded = context.client.pipeline.forwarded.len();
+                context.client.request.bytes_behind = bytes.len() - consumed - len;
                 match memcache::call_binary(context, &frame, &bytes[consumed..consumed + len], progress) {
                     Flow::Next => {
                         *progress = Progress::Fresh;

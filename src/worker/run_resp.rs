@@ -46,6 +46,7 @@ pub(crate) fn run(
         let flow = if is_sentinel {
             sentinel::port::call(context, request.args)
         } else if context.state.confirms_replies() {
+            context.client.request.bytes_behind = bytes.len() - request.end;
             call_unconfirmed(context, &request, &bytes[consumed..request.end])
         } else {
             engine::call(context, request.args, request.foreseen)

@@ -41,6 +41,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("policy", &["default", "noeviction", "allkeys-lfu", "allkeys-adaptive"]),
     ("ack", &["default", "copy", "primary"]),
     ("read-from", &["default", "local", "primary"]),
+    ("pipeline-order", &["default", "keys", "all"]),
     ("sharded", &["yes", "yes", "yes", "no"]),
     ("replicated", &["yes", "yes", "yes", "yes", "yes", "no"]),
 ];

@@ -142,14 +142,6 @@ fn long_answers_come_whole_from_whichever_nodes() {
         reader.read_to_end(&mut answer).expect("an answer, then the end");
         assert!(answer == expected.as_bytes(), "{} bytes instead of {}", answer.len(), expected.len());
     }
-    // Each node lists the items it serves, not those of which it has copies.
-    let mut listed = Vec::new();
-    for node in &cluster.nodes {
-        let dump = node.connect_memcached().line("lru_crawler mgdump all").expect("an answer");
-        listed.extend(dump.lines().filter_map(|line| line.strip_prefix("mg ").map(String::from)));
-    }
-    listed.sort();
-    assert_eq!(listed, keys.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>());
 }
 
 /// A client that closes only its sending direction, like `nc -N`, still reads the replies.

@@ -4,6 +4,7 @@ mod loading;
 mod lost_metadata;
 mod saved;
 mod stopping;
+mod syncs;
 
 use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, says};
 use crate::harness::text;

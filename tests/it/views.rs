@@ -4,6 +4,7 @@ mod aware;
 mod clients;
 mod each;
 mod hot_keys;
+mod listings;
 mod meeting;
 mod shard;
 mod zones;

@@ -1,4 +1,5 @@
 //! Clients that give a key a TTL, and read it at any node until it is gone. It must last for its TTL, and no longer.
+//! Keys that one transaction has given the same TTL are gone together for another.
 
 use crate::lists::{name, new_element};
 use crate::sessions::{self, Session};
@@ -13,6 +14,45 @@ pub fn begin(w: &mut World) {
     for _ in 0..2 {
         sessions::go_on(w, PAUSE_MS, write);
     }
+    sessions::go_on(w, PAUSE_MS, write_twins);
+}
+
+fn for_each_in_multi(keys: &[String; 2], step: &str) -> Vec<String> {
+    vec!["MULTI".into(), step.replace('#', &keys[0]), step.replace('#', &keys[1]), "EXEC".into()]
+}
+
+fn write_twins(w: &mut World, session: Session) {
+    let keys = [(); 2].map(|()| {
+        let number = new_element(w) as usize;
+        name(w, "twin", number)
+    });
+    let lines = for_each_in_multi(&keys, &format!("SET # 1 PX {}", w.rng.u64(50..MAX_TTL_MS / 4)));
+    sessions::send(w, session, lines, move |w, (session, replies)| {
+        if replies.are_complete() {
+            read_twins(w, session, keys)
+        } else {
+            sessions::go_on(w, PAUSE_MS, write_twins)
+        }
+    });
+}
+
+fn read_twins(w: &mut World, session: Session, keys: [String; 2]) {
+    sessions::send(w, session, for_each_in_multi(&keys, "PEXPIRETIME #"), move |w, (session, replies)| {
+        let (Some(Said::Reply(reply)), false) = (replies.all.get(3), w.checks.excused.contains(&true)) else {
+            return sessions::go_on(w, PAUSE_MS, write_twins);
+        };
+        let lines = Vec::from_iter(reply.split(|byte| *byte == b'\n'));
+        assert!(
+            lines[0] != b"*2\r" || lines[1] == lines[2],
+            "{keys:?} expire apart: {}",
+            reply.escape_ascii()
+        );
+        if lines[0] == b"*2\r" && lines[1] != b":-2\r" {
+            sessions::pause(w, PAUSE_MS / 10, |w| read_twins(w, session, keys));
+        } else {
+            sessions::go_on(w, PAUSE_MS, write_twins);
+        }
+    });
 }
 
 fn write(w: &mut World, session: Session) {

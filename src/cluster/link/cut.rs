@@ -27,6 +27,11 @@ impl CutWatch {
         self.doubted = still_doubted.or((!unconfirmed.is_zero()).then_some(now));
         still_doubted.map_or(Duration::ZERO, |at| now - at)
     }
+
+    /// [`CutWatch::look`] for whether a link has to end.
+    pub(super) fn is_cut(&mut self, unconfirmed: Duration, now: Instant) -> bool {
+        !self.look(unconfirmed, now).is_zero() && unconfirmed >= TIMEOUT
+    }
 }
 
 #[cfg(test)]
@@ -50,6 +55,17 @@ mod tests {
     #[test]
     fn a_busy_worker_that_writes_just_before_each_look_is_owed_nothing() {
         assert_eq!(owed([(0, 0), (1500, 1500), (3000, 1460), (4500, 1504)]), [0; 4]);
+    }
+
+    #[test]
+    fn a_cut_takes_a_second_and_two_looks() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let cuts = |looks: [(u64, u64); 2]| {
+            let mut watch = CutWatch::default();
+            looks.map(|(at, unconfirmed)| watch.is_cut(ms(unconfirmed), start + ms(at)))
+        };
+        assert_eq!(cuts([(0, 100), (500, 600)]), [false, false]);
+        assert_eq!(cuts([(0, 2000), (500, 2500)]), [false, true]);
     }
 
     /// Under a CPU limit, links took each pause of 80 ms for a stall, and moved to other connections.

@@ -170,6 +170,7 @@ impl Probe {
         self.is_watching = self.is_awaiting || !unconfirmed.is_zero();
         let owed = self.cut.look(unconfirmed, Instant::now());
         let limit = if self.is_awaiting { STALL_TIMEOUT } else { UNAWAITED_TIMEOUT };
+        // The round trip takes a system call, so it is asked for only if anything is owed.
         let has_stalled = !owed.is_zero() && owed >= limit + 2 * wire.round_trip();
         if has_stalled || self.is_reported { Route::Stalled } else { Route::Direct }
     }

@@ -6,7 +6,8 @@
 use super::Progress;
 use crate::cluster::metadata::NodeId;
 use crate::engine::context::{Flow, RequestContext};
-use crate::engine::memcache::part;
+use crate::engine::memcache::page::Page;
+use crate::engine::memcache::{DELETE, part};
 use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, by_primary};
 use crate::engine::place::leased::{self, ItemRead};
 use crate::engine::place::{owes, waves};
@@ -35,8 +36,17 @@ pub(super) fn text(
     if tells_of_use(request) && awaits_report(context, request) {
         return Some(Flow::Reserved);
     }
+    if matches!(request, Request::Gat { .. }) && must_follow_all(context) {
+        return Some(Flow::Contended);
+    }
     context.client.request.item_read = item_read(request);
     route(context, request, raw, progress.answered()).then_some(Flow::Next)
+}
+
+/// Whether a write to several items has to wait until the earlier requests are answered.
+fn must_follow_all(context: &RequestContext) -> bool {
+    !context.client.pipeline.forwarded.is_empty()
+        && context.state.cluster.orders_all_writes(context.client.db)
 }
 
 /// What a request shows of its items, if a copy may answer it.
@@ -147,11 +157,14 @@ fn is_served(context: &RequestContext, partition: u8, key: &[u8]) -> bool {
 /// Forwards a request for one key, which may change it if `writes` is set.
 fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bool {
     let partition = context.state.keyspace.partition_of(context.client.db, key);
+    let wave = if writes { waves::items::of_change(context, raw, partition) } else { 0 };
     // A large value is staged at the replicas on the way of a forwarded request.
-    let elsewhere = !is_served(context, partition, key) || is_worth_staging(raw.len());
+    let elsewhere = wave > 0 || !is_served(context, partition, key) || is_worth_staging(raw.len());
     if elsewhere {
         let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
-        push(context, smallvec![part], Merge::Only);
+        push(context, smallvec![part], Merge::Only, wave);
+    } else if writes {
+        waves::items::note_own_change(context, raw, partition);
     }
     elsewhere
 }
@@ -169,10 +182,16 @@ fn remove(context: &mut RequestContext, key: &[u8]) -> bool {
 
 /// The request of the binary protocol that deletes `key`, which has at most 250 bytes.
 pub(super) fn binary_delete(key: &[u8]) -> Vec<u8> {
-    /// Magic byte and opcode of `delete`.
-    const DELETE: [u8; 2] = [binary::MAGIC, 0x04];
     let len = key.len() as u16;
-    [&DELETE[..], &len.to_be_bytes(), &[0; 4], &u32::from(len).to_be_bytes(), &[0; 12], key].concat()
+    [
+        &[binary::MAGIC, DELETE[0]][..],
+        &len.to_be_bytes(),
+        &[0; 4],
+        &u32::from(len).to_be_bytes(),
+        &[0; 12],
+        key,
+    ]
+    .concat()
 }
 
 /// Forwards a `get` of the keys after the first `answered` ones.
@@ -213,7 +232,7 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
         })
         .collect();
     let merge = if is_one { Merge::Only } else { Merge::Items };
-    push(context, parts, merge);
+    push(context, parts, merge, 0);
     context.client.pipeline.waves.has_wide = true;
     true
 }
@@ -225,7 +244,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
     if !context.state.cluster.is_on() || context.client.is_peer() {
         return None;
     }
-    if context.client.pipeline.waves.last > 0 {
+    if context.client.pipeline.waves.last > 0 || must_follow_all(context) {
         return Some(Flow::Contended);
     }
     let Some(flush) = context.state.regions.flushes.begin() else { return Some(Flow::Reserved) };
@@ -236,12 +255,19 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
         let nodes = context.state.cluster.serving_nodes();
         nodes.into_iter().map(|node| part(Target::Node(node), raw, false)).collect()
     };
-    let request = push(context, parts, Merge::Same);
+    let request = push(context, parts, Merge::Same, 0);
     (request.flush, request.is_silent) = (Some(flush), noreply);
     Some(Flow::Next)
 }
 
-fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
+/// Asks for a `page` of a listing. Its items become part of the present reply.
+pub(super) fn page(context: &mut RequestContext, page: Page) {
+    let part = part(Target::Partition(page.from.partition as u8), &page.to_request(), true);
+    push(context, smallvec![part], Merge::MoreItems, 0).is_counted = false;
+}
+
+/// Forwards a request, in this `wave` at the earliest.
+fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge, wave: u16) -> &'c mut Forwarded {
     let (mark, db) = (context.out.mark(), context.client.db);
     context.client.pipeline.has_local_part |= owes(&context.state.cluster, &parts);
     let holds = crate::engine::place::messages::holds_events(context, &parts);
@@ -252,6 +278,6 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
         holds,
         ..Requester::default()
     };
-    let wave = waves::of_items(context, &parts);
+    let wave = waves::items::of_forwarded(context, &parts, wave);
     context.client.pipeline.push(Forwarded { wave, ..Forwarded::new(mark, parts, merge, caller) })
 }

@@ -6,6 +6,7 @@
 use super::{MEMCACHED_VERSION, Progress, dump};
 use crate::config::id;
 use crate::engine::context::{Flow, RequestContext};
+use crate::engine::memcache::page::{self, Page};
 use crate::memory::{self, Copies};
 use crate::process::{self, CpuOf};
 use crate::state::State;
@@ -92,6 +93,12 @@ pub(super) fn stats(
         Some(b"conns") if is_text => conns(context, form),
         Some(b"extstore") if is_text => {}
         Some(b"cachedump") if is_text => return cachedump(context, words, progress),
+        Some(page::TOPIC)
+            if context.client.is_peer()
+                && let Some(page) = Page::read(words) =>
+        {
+            return dump::page(context, page);
+        }
         Some(b"reset") => {
             context.state.stats.reset_memcache();
             context.state.memcache.prefixes.reset();
@@ -321,9 +328,18 @@ fn settings(context: &mut RequestContext, form: Form) {
     w.zeros("", &["temporary_ttl", "watcher_logbuf_size", "worker_logbuf_size", "read_buf_mem_limit"]);
 }
 
+/// The keys of database `db` at this node, and at the others as they have last told.
+fn keys_of_cluster(state: &State, db: usize) -> usize {
+    let is_elsewhere = |number| state.cluster.is_on() && !state.cluster.leads(number);
+    let told = state.key_counts.all().into_iter().filter(|(number, _)| is_elsewhere(*number));
+    let counts = told.flat_map(|(_, partition)| partition.dbs).filter(|count| count.db == db);
+    state.keyspace.len(db) + counts.map(|count| count.keys).sum::<usize>()
+}
+
 fn items(context: &mut RequestContext, form: Form) {
     let state = context.state;
-    let items = state.keyspace.len(context.client.db);
+    // Tools ask `stats cachedump` for so many.
+    let items = keys_of_cluster(state, context.client.db);
     if items == 0 {
         return;
     }

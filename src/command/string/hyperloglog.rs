@@ -80,15 +80,15 @@ fn sparse_max_bytes(cx: &Cx) -> usize {
 fn pfadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (key, elements) = (&args[1], args.from(2));
     let max_bytes = sparse_max_bytes(cx);
-    let add_all = |sketch: &mut Vec<u8>| -> Result<bool, Corrupted> {
-        let mut changed = false;
+    let mut has_added = false;
+    let mut add_all = |sketch: &mut Vec<u8>| -> Result<bool, Corrupted> {
         for element in elements {
-            changed |= hll::add(sketch, element, max_bytes)?;
+            has_added |= hll::add(sketch, element, max_bytes)?;
         }
-        if changed {
+        if has_added {
             hll::invalidate_count(sketch);
         }
-        Ok(changed)
+        Ok(has_added)
     };
     let changed = match cx.keys.entry_mut(key) {
         None => {
@@ -100,7 +100,12 @@ fn pfadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         Some(entry) => {
             sketch(entry)?;
-            edit(entry, 0, add_all)?.map_err(corrupted)?
+            let added = edit(entry, 0, add_all)?;
+            // As in Redis, the elements before the damage stay, so all copies need them.
+            if added.is_err() && has_added {
+                cx.keys.noted(1, key);
+            }
+            added.map_err(corrupted)?
         }
     };
     if changed {

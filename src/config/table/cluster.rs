@@ -157,6 +157,14 @@ pub(super) const CLUSTER: Group = Group {
         )
         .shared(),
         row(
+            "pipeline-order",
+            Kind::Enum(&["keys", "all"]),
+            "keys",
+            "Which writes wait for the earlier writes of their pipeline: those on the same key, and pushes, deletions \
+             and scripts (keys), or all, as in a single Redis.",
+        )
+        .shared(),
+        row(
             "sharded",
             Kind::Words(value::shardings),
             "yes",

@@ -35,6 +35,10 @@ pub struct InFlight {
     /// Its length, if it has come as a plain array of bulk strings and may be forwarded as it is. Whoever has it placed with other
     /// arguments than those that were parsed must clear this.
     pub(crate) len: Option<usize>,
+    /// How many bytes of input follow it.
+    pub(crate) bytes_behind: usize,
+    /// How far a listing of memcached's items has come in the cluster, once its latest page has arrived.
+    pub(crate) listed: Option<Box<crate::engine::memcache::page::Position>>,
     /// What is known of its first key, if it is of memcached.
     pub(crate) located: Option<Located>,
     /// The memory for the large requests of the connection's turn, and for their replies until these are sent.

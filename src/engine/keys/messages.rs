@@ -41,7 +41,7 @@ impl Keys<'_> {
             .map(|(_, partition)| &mut **partition)
             .find(|partition| Partition::is_led(partition));
         match led.and_then(|partition| partition.replication.as_mut()) {
-            Some(replication) => replication.add_message(state, message),
+            Some(replication) => replication.add_message(state, message, 0),
             None => self.rare().messages.push(message),
         }
     }

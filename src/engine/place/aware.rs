@@ -30,6 +30,9 @@ const LEAD_MS: i64 = 1000;
 /// The name of the connections on which Lettuce's cluster client asks.
 const LETTUCE_REFRESH: &[u8] = b"lettuce#ClusterTopologyRefresh";
 
+/// The log names so many addresses at most whose clients were guessed to be cluster-aware.
+const MAX_WARNED_ADDRESSES: usize = 10_000;
+
 /// How a client has asked for the slots.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asking {
@@ -168,9 +171,27 @@ pub(super) fn is_for_share(state: &State, client: &Client, command: &Command, ar
         return false;
     }
     // A scan of the whole cluster stays one, on whichever connection it goes on.
-    command.spread != Spread::Cursor
+    let is_for_share = command.spread != Spread::Cursor
         || scan::cursor(&args[1])
-            .is_ok_and(|cursor| cursor == 0 || cursor & !scan::POSITION == share_mark(state))
+            .is_ok_and(|cursor| cursor == 0 || cursor & !scan::POSITION == share_mark(state));
+    if is_for_share && !client.shared.has_flag(client_flag::ASKED_FOR_SLOTS) {
+        warn_of_guess(state, &client.shared, command);
+    }
+    is_for_share
+}
+
+/// A wrong guess hides keys without any error, so the log tells of it, once for each address.
+#[cold]
+fn warn_of_guess(state: &State, client: &ClientShared, command: &Command) {
+    let address = client.addr.rsplit_once(':').map_or(&*client.addr, |(address, _port)| address);
+    let mut warned = state.cluster.guessed_addresses.lock();
+    if warned.len() < MAX_WARNED_ADDRESSES && warned.insert(address.into()) {
+        tracing::warn!(
+            "{} of a client at {address} covers only this node's share: its connection has not asked for the slots, but \
+             resembles a cluster-aware client's. If it asks only one node, set cluster-detect-clients no",
+            command.name.to_uppercase(),
+        );
+    }
 }
 
 /// The upper bits of a cursor over this node's share. They change with the share, and a scan of the whole cluster takes

@@ -50,6 +50,12 @@ pub(crate) fn concerns_connection(command: &Command) -> bool {
 }
 
 impl Distributed {
+    /// How many of its commands call scripts that have lately used undeclared keys.
+    pub(crate) fn count_strays(&self, state: &crate::state::State) -> usize {
+        let called = self.requests.iter().filter_map(|(row, args)| Distributed::called(row, args.as_args()));
+        called.filter(|called| state.scripts.has_strayed(*called)).count()
+    }
+
     /// A command or script.
     pub fn single(row: &'static Row, args: Args) -> Distributed {
         let requests = vec![(row, OwnedArgs::from(args))];

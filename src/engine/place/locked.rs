@@ -10,11 +10,11 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::selected;
 use crate::engine::table::uses::{Uses, read_mode, uses};
 use crate::engine::table::{Row, spec};
-use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Waits;
 use crate::state::transaction::{Clash, Ledger, Mode, Place, Use};
+use crate::state::{State, unix_ms};
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -66,7 +66,26 @@ pub(super) fn of_command(
     } else {
         Manner::Atomic
     };
-    pass(state, client, &all, manner, held)
+    let db = client.db;
+    pass(state, client, &all, manner, held, || names_expired(state, db, command, args, held))
+}
+
+/// Whether a key of a request has expired, so that the request would remove it.
+fn names_expired(state: &State, db: usize, command: &Command, args: Args, held: &Held<'_>) -> bool {
+    let mut has_any = false;
+    spec::visit(command, args, &mut |at, _| {
+        has_any |= args.get(at).is_some_and(|key| is_expired(state, db, key, held))
+    });
+    has_any
+}
+
+fn is_expired(state: &State, db: usize, key: &[u8], held: &Held<'_>) -> bool {
+    let own = state.keyspace.partition_of(db, key);
+    let entry = held
+        .iter()
+        .find(|(number, _)| *number == own)
+        .and_then(|(_, partition)| partition.dbs[db].find(hash(key), key));
+    entry.is_some_and(|entry| entry.is_expired(unix_ms()))
 }
 
 /// What the EXEC of this `queue` has to do.
@@ -90,7 +109,9 @@ pub(super) fn of_transaction(
     let watched = client.watching.all();
     all.extend(watched.map(|(db, key)| Use::of(state.keyspace.partition_of(db, key), db, key, Mode::Read)));
     let is_by_key = is_one_key(&all) && !queue.iter().any(|(row, _)| row.command.flags.has(flag::SCRIPT));
-    pass(state, client, &all, if is_by_key { Manner::KeyByKey } else { Manner::Atomic }, held)
+    let has_expired =
+        || queue.iter().any(|(row, args)| names_expired(state, db, row.command, args.as_args(), held));
+    pass(state, client, &all, if is_by_key { Manner::KeyByKey } else { Manner::Atomic }, held, has_expired)
 }
 
 /// Whether a request of memcached may use `key` of the `held` partition in this `mode` now.
@@ -102,7 +123,8 @@ pub(crate) fn admits_item(
     mode: Mode,
     held: &Held<'_>,
 ) -> bool {
-    pass(state, client, &[Use::of(held[0].0, client.db, key, mode)], Manner::KeyByKey, held) == Passage::Run
+    let (db, all) = (client.db, [Use::of(held[0].0, client.db, key, mode)]);
+    pass(state, client, &all, Manner::KeyByKey, held, || is_expired(state, db, key, held)) == Passage::Run
 }
 
 /// Whether a script that holds its partitions may run a command. It cannot wait.
@@ -203,10 +225,23 @@ fn is_one_key(all: &[Use]) -> bool {
     all.iter().all(|lock| lock.key.is_some() && lock.key == all[0].key)
 }
 
-fn pass(state: &State, client: &mut Client, all: &[Use], mut manner: Manner, held: &Held<'_>) -> Passage {
+/// What a request has to do that uses `all` of these. `has_expired` tells whether it would remove one of them.
+fn pass(
+    state: &State,
+    client: &mut Client,
+    all: &[Use],
+    mut manner: Manner,
+    held: &Held<'_>,
+    has_expired: impl FnOnce() -> bool,
+) -> Passage {
     let cluster = &state.cluster;
     let mut waits = Waits::default();
     let clash = worst_within(all, held, &mut waits, || {
+        // Even a transaction that comes after this request may have a time at which the key still lives.
+        if has_expired() {
+            manner = Manner::Draining;
+            return Place::LAST;
+        }
         // An unsharded database keeps the order across keys, in MGET and in pipelines.
         if manner == Manner::KeyByKey && state.keyspace.sharding().home(client.db).is_some() {
             manner = Manner::Draining;

@@ -4,9 +4,12 @@
 //! By itself that saves nothing, but routing can then run many short stages as one transaction (`routing/combined.rs`). Where it
 //! could not, the batch ends instead.
 
-use super::distributed::Distributed;
+mod overlaps;
+
+pub(crate) use overlaps::Overlaps;
+
+use super::distributed::runs_script;
 use super::forwarded::Forwarded;
-use super::redirect;
 use super::waves::{self, Waves};
 use super::whole::shared;
 use crate::engine::client::Requester;
@@ -16,7 +19,6 @@ use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{Row, spec};
 use crate::state::State;
-use crate::state::caches::bit;
 use shoal_protocol::resp::Args;
 
 /// Stage n has the waves from n times this number on.
@@ -56,30 +58,20 @@ pub(super) fn begin_next(context: &mut RequestContext) -> bool {
 
 /// [`may_combine`] for the request that is being placed.
 pub(super) fn may_combine_next(context: &RequestContext) -> bool {
-    !redirect::is_redirected(context.state, context.client)
-        && may_combine(context.state, &Requester::of(context.client, context.out.proto))
+    may_combine(context.state, &Requester::of(context.client, context.out.proto))
 }
 
-/// Whether the requests of `caller` do the same in one transaction as one by one.
+/// Whether the requests of `caller` can do the same in one transaction as one by one. [`Overlaps`] has the exceptions.
 pub(crate) fn may_combine(state: &State, caller: &Requester) -> bool {
-    // Events, invalidations and monitors would show another order.
-    let is_observed = state.are_events_heard() || caller.caches || state.monitors.any();
-    // Tombstones, lifetimes and fetches treat a transaction as one request.
-    let rules = (state.caches_with_rules() & bit(caller.db) != 0).then(|| state.caches.rules(caller.db));
-    let has_rules = state.warm.is_on()
-        || rules.is_some_and(|rules| {
-            rules.sliding || rules.ttl_ms > 0 || rules.tombstone_ms > 0 || rules.stale_ms > 0
-        });
-    !caller.imports && !caller.script_oom && !is_observed && !has_rules
+    // Monitors would be shown another order, and warm mode treats a transaction as one request.
+    !caller.imports && !caller.script_oom && !state.monitors.any() && !state.warm.is_on()
 }
 
-/// Whether a command is expected to use only the keys that it names, and does the same in a transaction.
+/// Whether a command names keys, and does the same in a transaction.
 pub(crate) fn is_combinable(state: &State, row: &Row, args: Args) -> bool {
     let command = row.command;
-    if let Some(called) = Distributed::called(row, args) {
-        let mut has_keys = false;
-        spec::visit(command, args, &mut |_, _| has_keys = true);
-        return has_keys && !state.scripts.has_strayed(called) && !is_unknown(state, command, args);
+    if runs_script(command) {
+        return spec::names_key(command, args) && !is_unknown(state, command, args);
     }
     let publishes = command.flags.has(flag::SIGNAL) && command.keys.is_empty() && shared(command).is_some();
     let is_on_keys = waves::is_plain(command, args) && !command.flags.any(flag::NO_MULTI | flag::PUBSUB);

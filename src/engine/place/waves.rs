@@ -4,13 +4,15 @@
 //! answered. Unrelated requests stay in the first, so most pipelines have a few waves, however long they are. Those that would
 //! have more go on in further stages (`stages.rs`).
 //!
-//! - A *signal*, such as a push, comes after earlier changes: a client that reads "job 7 is queued" looks for the job at once.
-//!   [`Kind`] has the exceptions.
+//! - A *signal*, such as a push or a deletion, comes after earlier changes (`waves/signal.rs`).
 //! - A change comes after those reads of its key that no record is to hold (`routing/run.rs`).
 //! - A script may turn out to use any key. What follows a forwarded one waits for it, unless it goes to the same partition, which keeps
 //!   the order. Only a confined script (`confined.rs`) lets more pass.
 //!
 //! Invariant: a request never goes into an earlier wave than one before it in the same [`lane`].
+
+pub(crate) mod items;
+pub(crate) mod signal;
 
 use super::distributed::{Distributed, runs_script};
 use super::forwarded::{Form, Forwarded, Part, Target};
@@ -18,7 +20,6 @@ use super::{confined, is_spread, redirect, stages};
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
-use crate::engine::memcache;
 use crate::engine::table::command::{Command, Group, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::footprint::is_unrecordable_read;
@@ -31,6 +32,7 @@ use crate::state::keyspace::partition::{PartitionSet, Sharding, hash_tag};
 use crate::state::transaction::fingerprint;
 use hashbrown::HashMap;
 use shoal_protocol::resp::Args;
+use signal::Kind;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
@@ -81,21 +83,11 @@ struct Scripts {
 
 #[derive(Default)]
 struct Key {
-    /// The kind of its latest signal. Its further changes, such as a trim or an expiry, count as part of that.
+    /// The kind of its latest signal. Its further changes, such as a trim or an expiry, count as part of that. A new value after a
+    /// deletion does not, as a lock may guard it.
     kind: Kind,
     /// The first wave in which it may change.
     free_from: u16,
-}
-
-/// What a change is to later signals. Those by one command count as bulk loading, and do not wait for each other.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    #[default]
-    Plain,
-    /// A transaction with a signal, on several keys.
-    Mixed,
-    /// With the number of its command.
-    Signal(usize),
 }
 
 /// The forwarded changes of one kind.
@@ -199,11 +191,20 @@ pub(super) fn is_inert(command: &Command) -> bool {
 /// Notes that a request is about to change the `held` partitions of this node.
 #[inline]
 pub(super) fn note_own_change(context: &mut RequestContext, commands: &Commands, held: &Held) {
-    let client = &mut *context.client;
-    if !context.state.cluster.read_leases.are_granted() || client.is_peer() || held.is_empty() {
-        return;
+    if are_own_changes_noted(context) && !held.is_empty() {
+        let kind = Kind::of_signal(context.state, context.client.db, commands).unwrap_or_default();
+        note_own(context.client, kind, only_partition(held));
     }
-    let (kind, partition) = (Kind::of_signal(client.db, commands).unwrap_or_default(), only_partition(held));
+}
+
+/// Whether changes that run in place take effect only once the replicas have them.
+#[inline]
+fn are_own_changes_noted(context: &RequestContext) -> bool {
+    context.state.cluster.read_leases.are_granted() && !context.client.is_peer()
+}
+
+#[inline]
+fn note_own(client: &mut Client, kind: Kind, partition: Option<u8>) {
     let earlier = client.pipeline.waves.own.filter(|_| !client.conditions.waits.is_empty());
     let (of_all, in_all) = earlier.unwrap_or((kind, partition));
     client.pipeline.waves.own =
@@ -213,11 +214,14 @@ pub(super) fn note_own_change(context: &mut RequestContext, commands: &Commands,
 /// Whether a request for the `held` partitions follows changes in others of this node that their replicas may lack.
 #[inline]
 pub(super) fn has_own_changes(client: &Client, held: &Held) -> bool {
-    client.pipeline.waves.own.is_some_and(|(_, partition)| {
-        !held.is_empty()
-            && (partition.is_none() || partition != only_partition(held))
-            && client.conditions.waits.is_pending()
-    })
+    !held.is_empty() && own_changes_beside(client, only_partition(held)).is_some()
+}
+
+/// The kind of such changes, for a request that may have only this `partition`.
+#[inline]
+fn own_changes_beside(client: &Client, partition: Option<u8>) -> Option<Kind> {
+    let (kind, changed) = client.pipeline.waves.own?;
+    ((changed.is_none() || changed != partition) && client.conditions.waits.is_pending()).then_some(kind)
 }
 
 fn only_partition(held: &Held) -> Option<u8> {
@@ -233,7 +237,9 @@ pub(super) fn when(context: &mut RequestContext, commands: &Commands, held: &Hel
             && pipeline.waves.order.is_none()
             && !pipeline.waves.has_wide
             && !pipeline.has_long_answers;
-    if is_free && !commands.iter().any(|(row, _)| row.command.flags.has(flag::SIGNAL)) {
+    let is_signal =
+        |&(row, args): &(&Row, Args)| signal::is_one(context.state, context.client.db, row.command, args);
+    if is_free && !commands.iter().any(is_signal) {
         return When::Now;
     }
     plan(context, commands, held)
@@ -252,16 +258,19 @@ fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> When 
         held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args));
     let is_combinable =
         || !held.is_empty() && commands.iter().all(|(row, args)| stages::is_combinable(state, row, *args));
+    // A request that is put off is forwarded, so it could no longer be redirected.
+    let may_be_redirected =
+        redirect::is_redirected(state, context.client) && state.cluster.route(held) != Route::Here;
     let is_in_lanes = is_forwardable
         && commands.iter().all(|(row, args)| is_plain(row.command, *args) || is_inert(row.command))
-        && !redirect::is_redirected(state, context.client);
+        && !may_be_redirected;
     let in_stage = wave_in_stage(context, commands, held, is_in_lanes);
     if in_stage == Some(0) && !(is_in_lanes && context.client.pipeline.queues_own()) {
         return When::Now;
     }
     // Anything but a plain request of this stage is put off only so that it can be combined.
     let may_be_put_off = (is_in_lanes && in_stage.is_some()) || is_combinable();
-    if !may_be_put_off {
+    if !may_be_put_off || may_be_redirected {
         return When::Afterwards;
     }
     if !is_forwardable {
@@ -290,33 +299,28 @@ fn wave_in_stage(
     let changes = commands.iter().any(|(row, _)| row.command.may_change());
     let mut wave = first;
     if changes || last > first {
-        let own = waves.own.filter(|_| has_own_changes(context.client, held));
-        let (order, sharding) = current_order(context);
-        if let Some(kind) = Kind::of_signal(db, commands) {
-            wave = wave.max(order.wave_of_signal(kind, only_partition(held)));
-            wave = wave.max(own.is_some_and(|(other, _)| kind.waits_for(other)).into());
+        if let Some(kind) = Kind::of_signal(context.state, db, commands) {
+            let releases = commands.iter().any(|(row, args)| signal::releases(row.command, *args));
+            let kind = if releases { kind.of_release(context.client) } else { kind };
+            let own = own_changes_beside(context.client, only_partition(held)).filter(|_| !held.is_empty());
+            wave = wave.max(wave_of_signal(context, kind, only_partition(held), own));
         }
+        let (order, sharding) = current_order(context);
         each_key(commands, |key| wave = wave.max(order.wave_of_key(sharding, db, key, changes)));
     }
     let fits = if is_in_lanes { wave < first + stages::WAVES } else { wave == first && last == first };
     fits.then_some(wave)
 }
 
-/// The wave of a memcached request that is about to be forwarded in these `parts`.
-pub(crate) fn of_items(context: &mut RequestContext, parts: &[Part]) -> u16 {
-    let (state, db, mut wave) = (context.state, context.client.db, 0);
-    let (waves, changes) = (&context.client.pipeline.waves, parts.iter().any(|part| !part.is_repeatable));
-    if !waves.has_wide || (!changes && waves.last == 0) {
-        return 0;
-    }
-    let (order, sharding) = current_order(context);
-    for part in parts {
-        memcache::each_key(state, &part.requests[0].as_args()[0], |key| {
-            wave = wave.max(order.wave_of_key(sharding, db, key, changes));
-        });
-    }
-    context.client.pipeline.waves.last = context.client.pipeline.waves.last.max(wave);
-    wave
+/// The first wave for a signal of this `kind`, which may have only this `partition`, and follow `own` changes.
+fn wave_of_signal(context: &mut RequestContext, kind: Kind, partition: Option<u8>, own: Option<Kind>) -> u16 {
+    let after = |(_, changes): (&Kind, &Changes)| {
+        // A partition takes its requests in order.
+        let is_apart = partition.is_none() || changes.partition != partition;
+        changes.last_wave + u16::from(is_apart)
+    };
+    let awaited = current_order(context).0.changes.iter().filter(|(other, _)| kind.waits_for(**other));
+    awaited.map(after).max().unwrap_or(0).max(own.is_some_and(|other| kind.waits_for(other)).into())
 }
 
 /// Whether a request has to wait for the scripts that were forwarded. If it is a script itself, its key is noted for the next one.
@@ -410,16 +414,29 @@ impl Precedence {
                 self.keys.entry(fingerprint(db, key)).or_default().free_from = wave.saturating_add(1);
             }
         };
-        if part.form == Form::Memcached {
-            return memcache::each_key(state, &part.requests[0].as_args()[0], note);
+        let raw = (part.form == Form::Memcached).then(|| part.requests[0].as_args());
+        match &raw {
+            Some(raw) => crate::engine::memcache::each_key(state, &raw[0], note),
+            None => each_key(&commands, note),
         }
-        each_key(&commands, note);
         if !part.is_repeatable {
             let partition = match part.target {
                 Target::Partition(only) if part.is_recorded && part.places.len() <= 1 => Some(only),
                 _ => None,
             };
-            let (kind, own) = (self.note_kind(db, &commands), || Changes { last_wave: wave, partition });
+            let kind = match &raw {
+                Some(raw) => {
+                    self.note_kind(Kind::of_item(state, db, &raw[0]), items::only_key(state, db, &raw[0]))
+                }
+                None => {
+                    let deletes = matches!(*commands, [(row, args)] if signal::releases(row.command, args));
+                    self.note_kind(
+                        Kind::of_signal(state, db, &commands),
+                        only_key(db, &commands).filter(|_| !deletes),
+                    )
+                }
+            };
+            let own = || Changes { last_wave: wave, partition };
             let changes = self.changes.entry(kind).or_insert_with(own);
             if wave > changes.last_wave {
                 *changes = own();
@@ -429,10 +446,9 @@ impl Precedence {
         }
     }
 
-    /// The kind of a change. That of a signal is kept for its key.
-    fn note_kind(&mut self, db: usize, commands: &Commands) -> Kind {
-        match (Kind::of_signal(db, commands), only_key(db, commands)) {
-            _ if commands.iter().any(|(row, _)| runs_script(row.command)) => Kind::Plain,
+    /// The kind of a change, which may be a `signal`, and have only this `key`. That of a signal is kept for its key.
+    fn note_kind(&mut self, signal: Option<Kind>, key: Option<u64>) -> Kind {
+        match (signal, key) {
             (Some(kind), Some(key)) => {
                 self.keys.entry(key).or_default().kind = kind;
                 kind
@@ -442,38 +458,10 @@ impl Precedence {
         }
     }
 
-    /// The first wave in which a signal of this `kind` comes after the changes that it waits for.
-    fn wave_of_signal(&self, kind: Kind, partition: Option<u8>) -> u16 {
-        let after = |(_, changes): (&Kind, &Changes)| {
-            // A partition takes its requests in order.
-            let is_apart = partition.is_none() || changes.partition != partition;
-            changes.last_wave + u16::from(is_apart)
-        };
-        let awaited = self.changes.iter().filter(|(other, _)| kind.waits_for(**other));
-        awaited.map(after).max().unwrap_or(0)
-    }
-
     /// The first wave for a request that reads or `changes` this `key`.
     fn wave_of_key(&self, sharding: &Sharding, db: usize, key: &[u8], changes: bool) -> u16 {
         let free_from = self.keys.get(&fingerprint(db, key)).filter(|_| changes).map(|key| key.free_from);
         self.lanes.get(&lane(sharding, db, key)).copied().max(free_from).unwrap_or(0)
-    }
-}
-
-impl Kind {
-    /// Whether a signal of this kind waits for a change of the `other`.
-    fn waits_for(self, other: Kind) -> bool {
-        self != other || self == Kind::Mixed
-    }
-
-    /// `None` if there is no signal among the `commands`.
-    fn of_signal(db: usize, commands: &Commands) -> Option<Kind> {
-        let (row, _) = commands.iter().find(|(row, _)| {
-            // A transaction that writes and publishes is a plain change to later pushes.
-            row.command.flags.has(flag::SIGNAL) && (commands.len() == 1 || row.command.group != Group::PubSub)
-        })?;
-        let is_mixed = commands.len() > 1 && only_key(db, commands).is_none();
-        Some(if is_mixed { Kind::Mixed } else { Kind::Signal(row.id) })
     }
 }
 

@@ -38,6 +38,11 @@ use std::sync::Arc;
 const LOOK_NS: u64 = 5_000_000;
 /// How long a script may run on copies, whose changes wait meanwhile. It then starts again at the primaries.
 const MAX_ON_COPIES_MS: i64 = 10;
+/// A script that computes for so long without using a key, on a worker where clients have gathered, starts again as a distributed
+/// transaction. That lets others run.
+const MAX_AT_HOST_NS: u64 = 100_000_000;
+/// One that has used keys more often goes on, as each use might take a round trip there.
+const MAX_CALLS_TO_LEAVE_HOST: u32 = 100;
 /// What a script is told whose run is given up. No client sees this.
 pub(crate) const GIVEN_UP: &str = "The script starts again.";
 
@@ -161,6 +166,8 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         slot: keys.get(0).filter(|_| one_slot).map(slot),
         began_ms,
         looked_ns,
+        calls: 0,
+        called_ns: looked_ns,
         script,
         request,
     };
@@ -197,6 +204,9 @@ struct Run<'x, 's, 'c> {
     began_ms: i64,
     /// The clock reading at the last check of the duration.
     looked_ns: u64,
+    /// How many commands on keys it has called, and the clock reading after the last.
+    calls: u32,
+    called_ns: u64,
     script: &'x Script<'x>,
     request: Args<'x>,
 }
@@ -296,6 +306,9 @@ impl Run<'_, '_, '_> {
             RequestContext { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
         let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
             run::inner(&mut context, row, args, &mut *cx.keys);
+            if row.only_key > 0 || !is_keyless(command) {
+                (self.calls, self.called_ns) = (self.calls.saturating_add(1), context.clock.now_ns());
+            }
             return Ok(());
         };
         let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory };
@@ -351,6 +364,19 @@ impl Run<'_, '_, '_> {
         }
         self.running.note_waiting(false);
         goes_on
+    }
+
+    /// Whether it holds up all clients of a host (`state/cluster/gathering.rs`), and had better start again.
+    fn must_leave_host(&mut self) -> bool {
+        let cx = &mut *self.cx;
+        // One that has begun before its worker became a host has too much to lose.
+        (MAX_AT_HOST_NS..3 * MAX_AT_HOST_NS).contains(&cx.clock.now_ns().saturating_sub(self.called_ns))
+            && !self.running.has_overrun()
+            && self.calls <= MAX_CALLS_TO_LEAVE_HOST
+            && self.remote.is_none()
+            && cx.state.cluster.gathering.is_host(cx.stats.worker)
+            // A library's state may not be restorable.
+            && cx.keys.loans().is_some_and(|loans| loans.is_empty())
     }
 
     /// Records that the script has exceeded its time limit, if it has; returns whether that is new.
@@ -432,10 +458,12 @@ impl Host for Run<'_, '_, '_> {
         // Pause only from the second check on: by then, requests that began before the node was known to be
         // busy are done.
         let is_slow = !self.note_overrun() && self.running.has_overrun();
+        let holds_up_clients = self.must_leave_host();
         let cx = &mut *self.cx;
         let holds_up_replication = cx.keys.looks_only && cx.clock.unix_ms - self.began_ms > MAX_ON_COPIES_MS;
         let goes_on = !cx.keys.has_strayed()
             && !holds_up_replication
+            && !holds_up_clients
             && match (&self.remote, cx.pause) {
                 (Some(remote), Some(suspend)) => remote.pause(is_slow, suspend).is_ok(),
                 // Another node may serve the keys afterwards.

@@ -17,6 +17,8 @@ pub(crate) enum Fact {
     Swaps,
     /// Removes all keys of its databases.
     Flushes,
+    /// Deletes what applications use as locks: keys, and fields or members by name (`place/waves/signal.rs`).
+    Releases,
     /// Its argument after the subcommand names a cache, whose database it uses.
     NamesCache,
     /// Removes that cache, whose keys must go first.

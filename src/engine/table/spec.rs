@@ -425,6 +425,13 @@ fn sort_options(args: Args<'_>, mut visit: impl FnMut(SortWord, usize)) {
     }
 }
 
+/// Whether a request names any key.
+pub(crate) fn names_key(command: &super::command::Command, args: Args) -> bool {
+    let mut has_any = false;
+    visit(command, args, &mut |_, _| has_any = true);
+    has_any
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -59,6 +59,10 @@ impl Gathering {
         self.hosts.load(Relaxed)
     }
 
+    pub(crate) fn is_host(&self, worker: usize) -> bool {
+        (self.workers - self.hosts()..self.workers).contains(&worker)
+    }
+
     #[inline]
     pub(crate) fn note_running(&self, worker: usize, is_running: bool) {
         if let Some(flag) = self.is_running.get(worker) {

@@ -18,7 +18,24 @@ impl State {
     #[inline]
     pub fn notify(&self, partition: Option<&mut Partition>, class: i64, event: &str, db: usize, key: &[u8]) {
         if self.notifies(class) {
-            self.publish_event(partition, class, event, db, key);
+            self.publish_event(partition, class, event, (db, key), 0);
+        }
+    }
+
+    /// Publishes the `events` that a transaction has held back in `partition`.
+    pub(crate) fn notify_all(&self, partition: &mut Partition, events: &[transaction::Event]) {
+        let mut commands = 0;
+        for event in events {
+            commands += u64::from(event.is_boundary());
+            if self.notifies(event.class) {
+                self.publish_event(
+                    Some(partition),
+                    event.class,
+                    &event.name,
+                    (event.db, &event.key),
+                    commands,
+                );
+            }
         }
     }
 
@@ -28,8 +45,8 @@ impl State {
         partition: Option<&mut Partition>,
         class: i64,
         event: &str,
-        db: usize,
-        key: &[u8],
+        (db, key): (usize, &[u8]),
+        commands: u64,
     ) {
         if SILENT.get() || record(class, event, db, key) || !self.are_events_heard() {
             return;
@@ -37,7 +54,7 @@ impl State {
         let mut replication = partition.and_then(|partition| partition.replication.as_mut());
         self.each_message(class, event, db, key, |channel, text| match &mut replication {
             _ if !self.cluster.is_on() => _ = self.pubsub.publish(pubsub::Kind::Channel, &channel, text),
-            Some(replication) => replication.add_message(self, message(db, key, channel, text)),
+            Some(replication) => replication.add_message(self, message(db, key, channel, text), commands),
             None => self.send_at_once(message(db, key, channel, text)),
         });
     }
@@ -45,7 +62,9 @@ impl State {
     /// The nodes that would be sent any of these `events`.
     pub(crate) fn targets_of(&self, events: &[transaction::Event]) -> Targets {
         let mut targets = Targets::default();
-        for transaction::Event { class, name, db, key } in events.iter().filter(|_| self.are_events_heard()) {
+        for transaction::Event { class, name, db, key } in
+            events.iter().filter(|event| !event.is_boundary() && self.are_events_heard())
+        {
             self.each_message(*class, name, *db, key, |channel, text| {
                 self.find_targets(&message(*db, key, channel, text), &mut targets);
             });

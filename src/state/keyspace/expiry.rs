@@ -47,7 +47,7 @@ impl<'a> Expiry<'a> {
     }
 
     fn note_removed(&mut self, partition: &mut Partition, db: usize, entry: Entry) {
-        partition.note_expired(db, entry.key());
+        partition.note_expired(db, entry.key(), entry.expires_at().unwrap_or(0).min(self.now_ms));
         if partition.is_awaited(db, entry.key()) {
             self.ready.push((db, entry.key().into()));
         }
@@ -131,7 +131,7 @@ impl<'a> Expiry<'a> {
                     db,
                     [name, &key].into_iter().chain(names.iter().map(|name| &**name)),
                 );
-                partition.note_expired(db, &key);
+                partition.note_expired(db, &key, self.now_ms);
                 // Otherwise the whole hash, however large, would be sent to replicas because of one field.
                 partition.note_expired_fields(db, &key, self.now_ms, count, |partition| {
                     state.key_changed(partition, db, &key, NOBODY);

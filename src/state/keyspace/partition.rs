@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 mod cached;
 mod claims;
 mod dbs;
+mod expired;
 mod fallback;
 mod filing;
 mod locks;
@@ -75,6 +76,7 @@ pub struct Partition {
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
     /// What the present catch-up has replaced.
     fallback: Option<Box<fallback::Fallback>>,
+    pub(crate) expired: expired::Expired,
     /// Its part in regions.
     pub(crate) filing: filing::Filing,
     /// What warm mode remembers, by database.
@@ -98,6 +100,7 @@ impl Partition {
             ledger: None,
             uncommitted: None,
             fallback: None,
+            expired: expired::Expired::default(),
             filing: filing::Filing::default(),
             warm: BTreeMap::new(),
             is_paused: false,

@@ -212,3 +212,8 @@ impl Parcel {
         Arc::new(Parcel { item, bytes, _aside: Mutex::new(aside) })
     }
 }
+
+/// Names a use of the `key` with this fingerprint, which follows so many `commands` of its transaction in its partition.
+pub(crate) fn use_of(key: u64, commands: u64) -> u64 {
+    key.wrapping_add(commands)
+}

@@ -337,7 +337,7 @@ impl Line {
     }
 }
 
-/// Merges the `parts` of a request by the first use of its `keys`. The events of each part keep their order.
+/// Merges the `parts` of a request by the order in which it has used its `keys` (`notice::use_of`). The events of each part keep their order.
 fn merge(parts: impl Iterator<Item = Vec<Message>>, keys: &[u64]) -> Vec<((usize, bool), Message)> {
     let first_use: HashMap<u64, usize> = keys.iter().enumerate().rev().map(|(at, key)| (*key, at)).collect();
     let mut all = Vec::new();

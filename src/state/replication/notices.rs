@@ -10,7 +10,7 @@ use super::recent::EntryId;
 use super::{Replication, Role, Waits, effect};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::pubsub::notice::{Cause, Item, Message, Notice, Parcel, bytes_of};
+use crate::state::pubsub::notice::{Cause, Item, Message, Notice, Parcel, bytes_of, use_of};
 use crate::state::pubsub::outbox::{Arrivals, Outbox, Targets};
 use crate::state::pubsub::tracking::Tracker;
 use serde::{Deserialize, Serialize};
@@ -132,13 +132,15 @@ impl Replication {
     }
 
     /// Adds a `message` to the notice of the current command, if anybody may hear it.
-    pub(crate) fn add_message(&mut self, state: &State, message: Message) {
+    /// An event may follow so many `commands` of its transaction.
+    pub(crate) fn add_message(&mut self, state: &State, mut message: Message, commands: u64) {
         let mut targets = Targets::default();
         if state.find_targets(&message, &mut targets) {
             let draft = self.draft(state);
             draft.targets.extend(&targets);
             if let Cause::Event(key) = message.cause {
                 draft.notice.keys.push(key);
+                message.cause = Cause::Event(use_of(key, commands));
             }
             draft.notice.messages.push(message);
         }

@@ -385,6 +385,12 @@ impl Ledger {
             && self.clash(Some(super::fingerprint(db, key)), Mode::Write, Place::default()) >= Clash::Locked
     }
 
+    /// Whether `key` of database `db` must not be removed for its TTL. An ordered transaction may run at a time before that.
+    pub(crate) fn keeps_alive(&self, db: usize, key: &[u8]) -> bool {
+        !self.claims.is_empty()
+            && self.clash(Some(super::fingerprint(db, key)), Mode::Write, Place::LAST) >= Clash::Ordered
+    }
+
     /// Keeps new transactions off `key`, or the whole partition, for a moment: a request waits to use it in this
     /// `mode`.
     pub(crate) fn want(&self, key: Option<u64>, mode: Mode, now_ns: u64) {

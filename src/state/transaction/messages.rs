@@ -53,6 +53,18 @@ pub struct Event {
     pub key: Vec<u8>,
 }
 
+impl Event {
+    /// Stands between the events of two commands, so that subscribers get them in order (`transaction/messages.rs`). It has no class,
+    /// and so is never published.
+    pub(crate) fn boundary() -> Event {
+        Event { class: 0, name: String::new(), db: 0, key: Vec::new() }
+    }
+
+    pub(crate) fn is_boundary(&self) -> bool {
+        self.class == 0
+    }
+}
+
 /// The keys of a partition that a transaction needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted {
@@ -237,6 +249,8 @@ pub enum Ask {
     Leave(WaitId),
     /// From a replica: renew its read leases.
     Renew(Box<Renewal>),
+    /// Answer [`Answer::Done`] once the log is synced as far as it goes now. That is hurried only if it is late.
+    AwaitDisk,
 }
 
 /// How much of their values the copies of keys have.

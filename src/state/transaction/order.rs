@@ -28,6 +28,13 @@ pub struct Place {
 impl Place {
     /// The highest possible place.
     pub(crate) const LAST: Place = Place { version: u64::MAX, tick: u64::MAX };
+
+    /// The Unix time at which the transaction at this place runs, in all its partitions. One wrong clock can leave all later places far
+    /// ahead of `now_ms`, and must not make keys expire.
+    pub(crate) fn unix_ms(self, now_ms: i64) -> i64 {
+        const MAX_LEAD_MS: i64 = 1000;
+        Some((self.tick / 1000) as i64).filter(|ms| *ms <= now_ms + MAX_LEAD_MS).unwrap_or(now_ms)
+    }
 }
 
 /// A node's logical clock.
@@ -55,7 +62,7 @@ impl Sequencer {
     }
 
     /// Proposes a place above the horizon and all earlier proposals. Following `unix_ns` keeps the proposals of
-    /// different nodes close, which saves waiting; correctness does not depend on it.
+    /// different nodes close, which saves waiting, and gives the transaction [its time](Place::unix_ms).
     pub(crate) fn propose(&self, version: u64, unix_ns: u64) -> Place {
         let mut proposed = self.proposed.lock();
         let floor = self.horizon(version).max(*proposed);

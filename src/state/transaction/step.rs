@@ -29,7 +29,7 @@ pub struct Step {
     pub patience: Patience,
     /// Whether these are among the first locks of the transaction, so that it loses little if it has to start again.
     pub is_first: bool,
-    /// The Unix time against which TTLs are checked, if an earlier step has fixed it.
+    /// The Unix time against which TTLs are checked, unless this node is to choose it.
     pub now_ms: Option<i64>,
     /// The client.
     pub caller: Caller,
@@ -156,6 +156,8 @@ pub enum Work {
         /// The keys.
         keys: Vec<Vec<u8>>,
     },
+    /// No work: says that no request of a combined transaction spans partitions, so that its votes need not wait for the disk.
+    Divisible,
 }
 
 impl Work {
@@ -167,6 +169,7 @@ impl Work {
             | Work::Under { .. }
             | Work::Require(..)
             | Work::Combined
+            | Work::Divisible
             | Work::RequireUnawaited { .. } => false,
             Work::Check(..) | Work::Copy { .. } | Work::Filing(_) | Work::Leaving { .. } => true,
         }
@@ -235,7 +238,7 @@ pub struct Stepped {
     pub outputs: Vec<Output>,
     /// The partitions that this step has changed; at the end, all that the transaction has.
     pub changed: PartitionSet,
-    /// See [`Step::now_ms`].
+    /// See [`Step::now_ms`]. It is later than that if the step has come too late for its time.
     pub now_ms: i64,
     /// How long the step has waited for other transactions, in ns.
     pub waited_ns: u64,

@@ -21,7 +21,9 @@ use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::state::replication::Replication;
-use crate::state::transaction::{Ask, CopiedKeys, Mode, Output, PartitionChange, Use, Values, Wanted, Work};
+use crate::state::transaction::{
+    Ask, CopiedKeys, Event, Mode, Output, PartitionChange, Use, Values, Wanted, Work,
+};
 use crate::store::db::Shelf;
 use crate::store::hasher::hash;
 use crate::store::partial::{self, Outline, Part};
@@ -317,6 +319,7 @@ impl Attempt {
         copies: &[Copied],
         shelf: Option<&(u8, Shelf)>,
     ) -> Ran {
+        let now_ms = self.time.fix();
         let worker = self.origin.net.worker();
         let state = &*worker.state;
         let stats = worker.stats();
@@ -355,7 +358,7 @@ impl Attempt {
                 .map(|count| (count, count.get()));
         let ((held, fetched), events) = worker.with_site(&mut client, &mut out, |context| {
             let mut keys = context.keys(scratch.enter(), Routed::new()).copied(fetched);
-            keys.set_time(self.now_ms);
+            keys.set_time(now_ms);
             keys.run_in(self.id);
             recording(|| {
                 for args in [request.args].iter().chain(repeats) {
@@ -389,18 +392,23 @@ impl Attempt {
             }
         }
         let lacking = fetched.into_lacking();
-        if stores_excerpt || !lacking.is_empty() {
+        let is_final = !stores_excerpt && lacking.is_empty();
+        if !is_final {
             // The command will run again, and only its last run counts in the statistics.
             for (count, before) in counts {
                 count.lower_to(before);
             }
         } else {
-            self.messages.note_events(&events);
+            self.messages.note_events(&self.sharding, &events);
         }
         // A miss is an event without a change.
         for event in events {
             let number = self.sharding.partition_of(event.db, &event.key);
             changes.entry(number).or_insert_with(|| empty.clone()).events.push(event);
+        }
+        if is_final && self.messages.boundaries.is_some() {
+            changes.values_mut().for_each(|change| change.events.push(Event::boundary()));
+            self.messages.note_boundary(changes.keys().copied().collect());
         }
         self.would_wait = client.request.would_wait.take();
         Ran { replies, changes, lacking, stores_excerpt }

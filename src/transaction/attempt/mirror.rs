@@ -118,8 +118,7 @@ impl Attempt {
             partition.begin_undoable(copy.partition, Some(self.id));
         }
         let mut runner = Runner::new(state, self.id, &self.origin.caller);
-        runner.set_time(worker, None);
-        self.now_ms = runner.stepped.now_ms;
+        runner.set_time(worker, Some(self.time.fix()));
         let member = Member { partitions, ..Member::default() };
         self.mirror =
             Some(Box::new(Mirror { member, scratch, keys, runner, growing: PartitionSet::default() }));
@@ -139,7 +138,7 @@ impl Attempt {
         // Commands find their keys by this node's sharding, which must stay that of the attempt.
         let _sharding_guard = worker.state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
         let Mirror { member, scratch, runner, .. } = &mut **mirror;
-        runner.stepped.now_ms = self.now_ms;
+        runner.stepped.now_ms = self.time.fix();
         let changes = worker.stats().changes.get();
         for work in member.work.drain(..) {
             let partitions = Runner::partitions_of(&worker.state, &work, member.partitions);

@@ -11,6 +11,7 @@ use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, Patience, Step, Stepped, Work};
 use crate::transaction::{ask, join_all};
+use crate::upgrade;
 use futures_util::FutureExt;
 use smallvec::SmallVec;
 
@@ -101,8 +102,10 @@ impl Attempt {
     pub(super) async fn send_steps(&mut self, nodes: &[NodeId], end: End) -> Vec<Answer> {
         let patience = self.patience(nodes, end);
         let is_first = !self.holds_anything() || self.is_plan_pending;
+        let have_work = nodes.iter().any(|node| !self.nodes[node].work.is_empty());
+        let now_ms = self.time.for_steps(nodes.len(), have_work);
         let steps: SmallVec<[Step; 1]> =
-            nodes.iter().map(|node| self.next_step(*node, patience, is_first, end)).collect();
+            nodes.iter().map(|node| self.next_step(*node, patience, is_first, now_ms, end)).collect();
         // Each answer counts as it arrives, as another node may be slow.
         let this = &*self;
         let send = |(node, step): (&NodeId, Step)| {
@@ -131,7 +134,14 @@ impl Attempt {
     }
 
     /// Makes a step of the locks and the work that are queued for `node`.
-    fn next_step(&mut self, node: NodeId, patience: Patience, is_first: bool, end: End) -> Step {
+    fn next_step(
+        &mut self,
+        node: NodeId,
+        patience: Patience,
+        is_first: bool,
+        now_ms: Option<i64>,
+        end: End,
+    ) -> Step {
         debug_assert_ne!(node, MIRROR);
         let id = self.id;
         let age = self.origin.age;
@@ -147,7 +157,12 @@ impl Attempt {
             _ => None,
         };
         let is_combined = self.is_combined();
+        let is_divisible =
+            self.is_divisible && matches!(end, End::Vote(_)) && !upgrade::has_previous(self.state());
         let member = self.enlisted(node);
+        if is_divisible {
+            member.work.push(Work::Divisible);
+        }
         if is_combined {
             member.work.insert(0, Work::Combined);
         }
@@ -164,7 +179,7 @@ impl Attempt {
             wanted: std::mem::take(&mut member.wanted),
             patience,
             is_first,
-            now_ms: member.now_ms,
+            now_ms,
             caller,
             user,
             needs_memory: std::mem::take(&mut member.needs_memory),
@@ -228,9 +243,9 @@ impl Attempt {
         let member = self.enlisted(node);
         member.held = member.partitions;
         member.changed.extend(&stepped.changed);
-        member.now_ms = Some(stepped.now_ms);
         let first = member.expected.saturating_sub(stepped.outputs.len());
         member.outputs.extend((first..).zip(stepped.outputs));
+        self.time.note(stepped.now_ms)?;
         if stepped.has_failed { Err(Abort::Unforeseen) } else { Ok(()) }
     }
 

@@ -21,6 +21,9 @@ use crate::state::transaction::{Call, Expect, Output, Work};
 use crate::transaction::plan::certain_uses;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
+/// The limit for the growing steps of a SCAN, at which a call also ends. A script must be able to `unpack` a page.
+const MAX_SCAN_LOOKS: usize = 2048;
+
 /// A command of a transaction.
 #[derive(Clone, Copy)]
 pub(in crate::transaction) struct Request<'a> {
@@ -108,7 +111,7 @@ impl Attempt {
         }
         self.track(&request);
         self.used.note(request.db, command, args);
-        self.messages.note_command(request.db, command, args);
+        self.messages.note_command(&self.sharding, request.db, command, args);
         if shares.is_empty() {
             // The arguments name no key. Run the command here to get its error.
             let me = self.state().cluster.me();
@@ -146,6 +149,9 @@ impl Attempt {
         self.note_demands(node, partitions, request.needs_memory, request.writes());
         if notifies_misses || request.row.command.may_change() {
             self.enlisted(node).changing.extend(&partitions);
+        }
+        if request.row.command.may_change() {
+            self.messages.note_boundary(partitions);
         }
         let resp3 = request.proto == Proto::Resp3;
         let Request { db, in_script, expect, .. } = *request;
@@ -257,22 +263,32 @@ impl Attempt {
         }
     }
 
-    /// SCAN: goes on from node to node until it has looked at as many keys as one node would.
+    /// SCAN: goes on from node to node until it has found as many keys as it asks for. Each step may be a round trip, and all keys are
+    /// locked meanwhile. So each looks at twice as many keys as the one before, also if a script goes on with a further call.
     async fn scan(&mut self, request: Request<'_>, shares: &Shares) -> Result<Pending, Abort> {
         let per_node = Request { proto: Proto::Resp2, expect: Expect::Reply, ..request };
         let mut scanned = Scanned::default();
         let mut args = OwnedArgs::from(request.args);
         let mut partition =
             scan::cursor(&request.args[1]).map_or(0, |cursor| scan::partition_at(cursor).unwrap_or(u8::MAX));
+        if scan::cursor(&request.args[1]) == Ok(0) {
+            self.scan_looks = 0;
+        }
         loop {
             let (node, share) =
                 *shares.iter().find(|(_, share)| share.contains(partition)).unwrap_or(&shares[0]);
+            let looks = self.scan_looks.max(scan::count(request.args));
+            if looks == self.scan_looks {
+                args.push(b"COUNT");
+                args.push(itoa::Buffer::new().format(looks).as_bytes());
+            }
+            self.scan_looks = looks.saturating_mul(2).min(MAX_SCAN_LOOKS);
             let pending = Pending::Sent(self.call(node, share, &per_node, args));
             let reply = self.wait_for(pending).await?;
             if !scanned.add(&reply.bytes) {
                 return Ok(Pending::Ready(reply));
             }
-            match scanned.next(request.args) {
+            match scanned.next(request.args).filter(|_| looks != MAX_SCAN_LOOKS) {
                 Some(next) => (partition, args) = next,
                 None => return Ok(Pending::of(scanned.reply(request.proto))),
             }

@@ -12,6 +12,7 @@ use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::Work;
 use crate::transaction::attempt::{Abort, Attempt, Budget, Committed, UsedKeys};
+use crate::transaction::foresight::Foresight;
 use crate::transaction::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -23,6 +24,8 @@ const ATTEMPTS: usize = 3;
 const ROUND_TRIPS: usize = 4;
 /// One more round trip is allowed for every this many requests.
 const REQUESTS_PER_ROUND_TRIP: usize = 16;
+/// And so many for each script that is known to use undeclared keys.
+const ROUND_TRIPS_PER_STRAY: usize = 16;
 /// How long the commands may run at the coordinator.
 const BUDGET_NS: u64 = 200_000_000;
 
@@ -31,12 +34,16 @@ impl Coordinator<'_> {
     pub(crate) async fn run_combined(&mut self, requests: &[&Distributed]) -> Option<Vec<Outcome>> {
         let mut combined = Distributed::transaction(&[], Watching::default());
         combined.requests.extend(requests.iter().flat_map(|request| request.requests.iter().cloned()));
-        // Equal replies in separate requests say little about the next.
-        self.foresight.guess_nothing();
+        let strays = combined.count_strays(&self.origin.net.worker().state);
+        self.foresight = Foresight::of_combined(strays > 0);
         for _ in 0..ATTEMPTS {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
+            attempt.is_divisible =
+                !requests.iter().any(|request| is_joint(&attempt, self.client.db, request));
             attempt.budget = Some(Budget {
-                round_trips: ROUND_TRIPS + requests.len() / REQUESTS_PER_ROUND_TRIP,
+                round_trips: ROUND_TRIPS
+                    + requests.len() / REQUESTS_PER_ROUND_TRIP
+                    + strays * ROUND_TRIPS_PER_STRAY,
                 until_cpu_ns: thread_cpu_ns() + BUDGET_NS,
             });
             let abort = match self.plan_and_run(&mut attempt, &combined).await {
@@ -54,11 +61,15 @@ impl Coordinator<'_> {
             if let Some(release) = attempt.abort() {
                 release.await;
             }
-            if abort != Abort::Conflict {
-                break;
+            match abort {
+                Abort::Conflict => {
+                    attempt.state().cluster.coordinated.conflicts.add(1);
+                    self.has_conflicted = true;
+                }
+                Abort::Unforeseen if self.foresight.has_guessed() => self.foresight.expect_less(),
+                Abort::Late => self.late_attempts += 1,
+                _ => break,
             }
-            attempt.state().cluster.coordinated.conflicts.add(1);
-            self.has_conflicted = true;
         }
         None
     }
@@ -90,7 +101,8 @@ impl Coordinator<'_> {
     ) -> Vec<Outcome> {
         // Only keys that one request needs together are a reason for a region.
         attempt.used = UsedKeys::default();
-        for request in requests {
+        attempt.used_by_strays.iter().for_each(|used| used.report(attempt.state()));
+        for request in requests.iter().filter(|request| request.count_strays(attempt.state()) == 0) {
             report_used(attempt, self.client.db, request);
         }
         self.note_committed(attempt, combined);
@@ -103,17 +115,22 @@ impl Coordinator<'_> {
     }
 }
 
-/// Counts a `request` for the prefix of its keys, if it would be a distributed transaction by itself.
-fn report_used(attempt: &Attempt, db: usize, request: &Distributed) {
-    let mut used = UsedKeys::default();
+/// Whether a `request` names keys in several partitions, and needs them at one instant.
+fn is_joint(attempt: &Attempt, db: usize, request: &Distributed) -> bool {
     let mut partitions = PartitionSet::default();
     for (row, args) in &request.requests {
         if request.kind == RequestKind::Transaction || !matches!(row.command.spread, Spread::Keys(..)) {
-            used.note(db, row.command, args.as_args());
             partitions.extend(&attempt.reach(row, args.as_args(), db));
         }
     }
-    if partitions.iter().count() > 1 {
+    partitions.iter().count() > 1
+}
+
+/// Counts a `request` for the prefix of its keys, if it would be a distributed transaction by itself.
+fn report_used(attempt: &Attempt, db: usize, request: &Distributed) {
+    if is_joint(attempt, db, request) {
+        let mut used = UsedKeys::default();
+        request.requests.iter().for_each(|(row, args)| used.note(db, row.command, args.as_args()));
         used.report(attempt.state());
     }
 }

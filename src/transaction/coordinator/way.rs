@@ -16,6 +16,10 @@ use shoal_protocol::resp::Proto;
 /// key with other clients, which gives more throughput.
 const MIN_COMMANDS_TO_LOCK_HOT_KEY: usize = 32;
 
+/// After so many attempts whose time was too early, the next goes on regardless. Only a script with undeclared keys gets so far: one that
+/// finds others each time, or runs for long while many keys expire.
+const MAX_LATE_ATTEMPTS: u32 = 3;
+
 impl Coordinator<'_> {
     /// Chooses the way of `attempt`, and does what precedes its commands. Returns the partition to delegate it to, if
     /// any.
@@ -47,12 +51,19 @@ impl Coordinator<'_> {
                 }
             }
             None if attempt.is_combined()
+                && request.count_strays(state) == 0
                 && request.requests.len() < MIN_COMMANDS_TO_LOCK_HOT_KEY
                 && !plan.hot_keys(state).is_empty() =>
             {
                 return Err(Abort::Unplanned);
             }
-            None => attempt.plan(plan.locks().chain(self.learned.iter())).await?,
+            None => {
+                attempt.plan(plan.locks().chain(self.learned.iter())).await?;
+                attempt.time.may_abort = self.late_attempts < MAX_LATE_ATTEMPTS;
+                if self.late_attempts > 0 {
+                    attempt.lock_all().await?;
+                }
+            }
         }
         // What cannot be undone must not happen before the watches are known to hold.
         let is_undoable = !plan.has_keyless && plan.indivisible == 0 && !state.monitors.any();
@@ -74,7 +85,7 @@ impl Coordinator<'_> {
     }
 
     /// Whether commands may run on copies of the client's keys. Not with stale values, as only the real key knows who
-    /// has been told to refill it. And not for a tracking client, for which every copied key would count as read.
+    /// has been told to refill it. And not for a tracking client, whose node has to know of a read before the key's node does.
     fn may_copy(&self) -> bool {
         let caches = &self.origin.net.worker().state.caches;
         let db = self.client.db;

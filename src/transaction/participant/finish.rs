@@ -16,8 +16,10 @@ use crate::state::transaction::{
     Answer, Caller, Claim, Decision, PartitionChange, Place, Prepared, Record, Stage, Status, Terms,
     TransactionId, Work, encode,
 };
+use crate::state::unix_ms;
 use crate::transaction::messages::Announcing;
-use crate::transaction::{Net, within};
+use crate::transaction::{Net, OUTCOME_TIMEOUT, within};
+use crate::upgrade;
 use std::time::Duration;
 
 /// How long a message waits for its transaction's turn, in ns. Without a limit, a failover could cause a deadlock: the
@@ -128,7 +130,10 @@ pub(super) async fn commit(
     place: Option<Place>,
     changes: Vec<(u8, PartitionChange)>,
 ) -> Answer {
+    let state = &*net.worker().state;
     let mut response = Response::new(net);
+    // A lost commit follows from the votes again, so only forgetting it has to wait for the disk (`overdue.rs`).
+    response.syncs = upgrade::has_previous(state);
     let mut statuses = Vec::new();
     let mut runner = None;
     let mut changes = VecMap::from_iter(changes);
@@ -220,7 +225,7 @@ impl<'n> Response<'n> {
         let mut held = Held::from_buf([(number, partition)]);
         if !deferred_work.is_empty() {
             let runner = runner.get_or_insert_with(|| Runner::new(&worker.state, id, &caller));
-            runner.set_time(worker, None);
+            runner.set_time(worker, record.place.map(|place| place.unix_ms(unix_ms())));
             for work in deferred_work {
                 if let Err(answer) = runner.work(worker, &mut held, work) {
                     tracing::error!("a part of a committed transaction cannot run: {answer:?}");
@@ -339,6 +344,8 @@ pub(crate) async fn release(net: &Net, id: TransactionId, partitions: PartitionS
 pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
     let cluster = &net.worker().state.cluster;
     let mut response = Response::new(net);
+    // A vote that a power cut brings back finds that the transaction is aborted.
+    response.syncs = false;
     let mut answer = Answer::Done;
     cluster.reserving.cancel(id, cluster.now_ns());
     let mut had_all_claims = true;
@@ -359,6 +366,26 @@ pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet
         cluster.reserving.forget(id);
     }
     response.confirm(answer).await
+}
+
+/// Answers [`Ask::AwaitDisk`](crate::state::transaction::Ask::AwaitDisk).
+pub(super) async fn await_disk(net: &Net) -> Answer {
+    const INTERVAL: Duration = Duration::from_millis(50);
+    /// So many take a little longer than `appendfsync everysec` should.
+    const LOOKS: usize = 24;
+    let log = &net.worker().state.log;
+    let goal = log.strict_goal(log.end());
+    for _ in 0..LOOKS {
+        if !log.is_on() || log.has_reached(goal) {
+            return Answer::Done;
+        }
+        net.sleep(INTERVAL).await;
+    }
+    if within(net, OUTCOME_TIMEOUT, log.reach(goal)).await == Some(true) {
+        Answer::Done
+    } else {
+        Answer::Busy
+    }
 }
 
 /// Answers [`Ask::ForgetAll`](crate::state::transaction::Ask::ForgetAll). Nothing relies on that, so the answer waits

@@ -27,11 +27,18 @@ enum Obstacle {
     Older,
 }
 
-/// Takes the locks that `step` wants, and adds their partitions to those that it holds. Returns for how many ns it has
-/// waited; an error is the answer to the step.
-pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<u64, Answer> {
+/// How a step has come by its locks.
+#[derive(Default)]
+pub(super) struct Acquired {
+    pub(super) waited_ns: u64,
+    /// No key that it has locked was removed for its TTL at a later Unix time.
+    pub(super) expired_ms: i64,
+}
+
+/// Takes the locks that `step` wants, and adds their partitions to those that it holds. An error is the answer to the step.
+pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<Acquired, Answer> {
     if step.wanted.is_empty() {
-        return Ok(0);
+        return Ok(Acquired::default());
     }
     let state = &*net.worker().state;
     let cluster = &state.cluster;
@@ -53,11 +60,14 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<u64, Answer> {
         let left_ns = match in_the_way {
             None => {
                 let wanted = std::mem::take(&mut step.wanted);
+                let mut expired_ms = 0;
                 for ((_, mut partition), (_, locks)) in held.into_iter().zip(wanted.0) {
+                    let later = step.now_ms.and_then(|now_ms| partition.expired.after(now_ms, &locks));
+                    expired_ms = expired_ms.max(later.unwrap_or(0));
                     partition.ledger_mut().lock(step.id, step.age, locks, now_ns);
                 }
                 step.held.extend(&partitions);
-                return Ok(now_ns - began_ns);
+                return Ok(Acquired { waited_ns: now_ns - began_ns, expired_ms });
             }
             Some(Obstacle::Younger) => {
                 behind_older_since_ns = None;

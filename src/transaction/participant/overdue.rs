@@ -3,15 +3,14 @@
 //! The delays here only save messages: a transaction may be ended by anybody at any time.
 
 use super::{finish, two_phase};
-use crate::cluster::metadata::NodeId;
 use crate::engine::place::rounds::{Changes, DELAY};
-use crate::ordered::VecMap;
 use crate::process::until_due_at;
 use crate::state::State;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::search::Owner;
 use crate::state::transaction::{Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
-use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, refile, within};
+use crate::transaction::{ANSWER_TIMEOUT, Net, ask, join_all, outcome, refile, within};
+use crate::upgrade;
 use crate::worker::Worker;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,6 +75,7 @@ pub async fn keep(net: Net) {
         if !net.worker().state.cluster.is_on() {
             continue;
         }
+        upgrade::look_for_previous(&net.worker().state);
         send_forgets(&net);
         net.worker().state.regions.update_tallies();
         let (transactions, is_misfiled) = sweep(net.worker());
@@ -151,7 +151,13 @@ async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, partners:
     let mut records =
         statuses.values().filter(|status| matches!(status, Status::Committed(_))).filter_map(Status::record);
     let may_forget = match records.find(|record| !record.is_decided_elsewhere) {
-        Some(record) => outcome::commit(net, id, partners, record).await.is_some(),
+        // Only a poll waits for their disks.
+        Some(record) if outcome::commit(net, id, partners, record).await.is_some() => {
+            let polled = outcome::poll(net, id, partners).await;
+            polled.len() == partners.iter().count()
+                && !polled.values().any(|status| matches!(status, Status::Voted(_)))
+        }
+        Some(_) => false,
         None => true,
     };
     if may_forget {
@@ -183,22 +189,37 @@ async fn end_index_changes(net: &Net, owner: Owner) {
     Changes::left_by(owner).end(&net.worker().state, is_committed, || net.sleep(DELAY)).await;
 }
 
-/// Tells the participants to forget the transactions of this coordinator that all of them have committed.
+/// Tells the participants to forget the transactions of this coordinator that all of them have committed. Their disks must have the
+/// commits first, or a vote that a power cut brings back would take its transaction for aborted. What is left out becomes overdue.
 fn send_forgets(net: &Net) {
-    let cluster = &net.worker().state.cluster;
-    let map = cluster.map();
-    let mut by_node = VecMap::<NodeId, Vec<_>>::new();
-    for (id, partitions) in cluster.coordinated.take_forgettable() {
-        for number in partitions.iter() {
-            if let Some(node) = map.primary(number) {
-                by_node.entry(node).or_default().push((id, number));
-            }
-        }
+    let mut committed = net.worker().state.cluster.coordinated.take_forgettable();
+    if committed.is_empty() {
+        return;
     }
-    for (node, decisions) in by_node {
-        let task_net = Rc::clone(net);
-        net.spawn(Box::pin(async move { drop(ask(&task_net, node, Ask::ForgetAll(decisions)).await) }));
-    }
+    let net = Rc::clone(net);
+    Rc::clone(&net).spawn(Box::pin(async move {
+        let mut all = PartitionSet::default();
+        committed.iter().for_each(|(_, partitions)| all.extend(partitions));
+        let (net, shares) = (&net, outcome::primaries(&net, all));
+        let is_synced = async |node| {
+            upgrade::has_previous(&net.worker().state) || ask(net, node, Ask::AwaitDisk).await.is_done()
+        };
+        let answers = join_all(shares.keys().map(|node| is_synced(*node))).await;
+        let mut synced = PartitionSet::default();
+        shares
+            .values()
+            .zip(answers)
+            .filter(|(_, is_synced)| *is_synced)
+            .for_each(|(share, _)| synced.extend(share));
+        committed.retain(|(_, partitions)| synced.includes(partitions));
+        let decisions_in = |share: &PartitionSet| {
+            let all =
+                committed.iter().flat_map(|(id, partitions)| partitions.iter().map(|number| (*id, number)));
+            Vec::from_iter(all.filter(|(_, number)| share.contains(*number)))
+        };
+        join_all(shares.iter().map(|(node, share)| ask(net, *node, Ask::ForgetAll(decisions_in(share)))))
+            .await;
+    }));
 }
 
 /// Visits all partitions, and ends the claims for which no coordinator has to be asked. Returns the overdue

@@ -23,6 +23,9 @@ use std::collections::BTreeMap;
 /// Up to this age, a transaction starts again if it lacks memory that others have. It may not fit even alone.
 const MEMORY_PATIENCE_NS: u64 = 5_000_000_000;
 
+/// After a longer wait for its first locks, a transaction's time is too early: it would shorten the TTLs that it sets.
+const MAX_TIMELY_WAIT_NS: u64 = 50_000_000;
+
 /// The commands that wait for their transaction's turn, by partition.
 pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
 
@@ -40,7 +43,13 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     };
     let stepped = std::mem::take(&mut runner.stepped);
     let waits = std::mem::take(&mut runner.waits);
+    let syncs = !runner.is_divisible;
     drop(runner);
+    let is_time_too_early = step.now_ms.is_some_and(|now_ms| stepped.now_ms > now_ms);
+    if is_time_too_early && matches!(step.end, End::Vote(ballot) if !ballot.is_ordered) {
+        // The coordinator decides whether to ask for the vote again.
+        step.end = End::Continue;
+    }
     let has_nothing_to_confirm = step.end == End::Continue && waits.is_empty();
     if stepped.has_failed || has_nothing_to_confirm {
         return Answer::Stepped(stepped);
@@ -53,7 +62,7 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     };
     let mut held = enter(net, step.held).await;
     let mut response = Response::new(net);
-    response.waits = waits;
+    (response.waits, response.syncs) = (waits, syncs);
     if !serves(state, &held) || !held.iter().all(|(_, partition)| partition.is_open_to(step.id)) {
         return Answer::Refused;
     }
@@ -119,7 +128,8 @@ async fn lock_and_work(
     }
     let _moving = ahead::prepare_moves(net, step).await;
     let locked = step.wanted.partitions();
-    runner.stepped.waited_ns = lock::acquire(net, step).await?;
+    let lock::Acquired { waited_ns, expired_ms } = lock::acquire(net, step).await?;
+    runner.stepped.waited_ns = waited_ns;
     if state.cluster.read_leases.are_granted() && matches!(step.end, End::Continue | End::Release) {
         Box::pin(await_earlier_writes(net, locked)).await?;
     }
@@ -165,6 +175,11 @@ async fn lock_and_work(
         if runner.stepped.has_failed {
             break;
         }
+    }
+    if step.now_ms.is_some() {
+        let has_waited_long = step.is_first && waited_ns > MAX_TIMELY_WAIT_NS;
+        runner.stepped.now_ms =
+            runner.stepped.now_ms.max(if has_waited_long { unix_ms() } else { expired_ms });
     }
     Ok((runner, deferred, copies))
 }

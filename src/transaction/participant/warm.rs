@@ -79,6 +79,7 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
             Work::Check(..)
             | Work::Require(..)
             | Work::Combined
+            | Work::Divisible
             | Work::RequireUnawaited { .. }
             | Work::Under { .. }
             | Work::Filing(_)

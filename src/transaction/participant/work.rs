@@ -16,11 +16,12 @@ use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
 use crate::state::replication::Waits;
 use crate::state::transaction::{
-    Answer, Call, Caller, Expect, Output, PartitionChange, Stepped, TransactionId, Values, Wanted,
+    Answer, Call, Caller, Event, Expect, Output, PartitionChange, Stepped, TransactionId, Values, Wanted,
     WatchedKey, Work,
 };
 use crate::state::warm::Access;
 use crate::transaction::foresight::number_in;
+use crate::transaction::messages::has_boundaries;
 use crate::transaction::replies::HeldReplies;
 use crate::worker::Worker;
 use shoal_protocol::resp::{self, Proto};
@@ -34,6 +35,8 @@ pub(in crate::transaction) struct Runner {
     replies: HeldReplies,
     /// See [`Work::Combined`].
     is_combined: bool,
+    /// See [`Work::Divisible`].
+    pub is_divisible: bool,
     /// Whether a command has been refused for lack of memory.
     has_lacked_memory: bool,
     pub stepped: Stepped,
@@ -50,13 +53,14 @@ impl Runner {
             out: resp::Output::default(),
             replies: HeldReplies::default(),
             is_combined: false,
+            is_divisible: false,
             has_lacked_memory: false,
             stepped: Stepped::default(),
             waits: Waits::default(),
         })
     }
 
-    /// Sets the time against which TTLs are checked: the present, unless an earlier step has `fixed` it.
+    /// Sets the time against which TTLs are checked: the present, unless the coordinator has `fixed` it.
     pub(in crate::transaction) fn set_time(&mut self, worker: &Worker, fixed: Option<i64>) {
         let clock = &mut worker.buffers.borrow_mut().clock;
         clock.sync();
@@ -103,7 +107,7 @@ impl Runner {
                 let elsewhere = reached.without(&locked);
                 reached.without(&elsewhere)
             }
-            Work::Under { .. } | Work::Combined => PartitionSet::default(),
+            Work::Under { .. } | Work::Combined | Work::Divisible => PartitionSet::default(),
             Work::Check(partition, _)
             | Work::Require(partition, _)
             | Work::RequireUnawaited { partition, .. }
@@ -143,6 +147,10 @@ impl Runner {
             Work::RequireUnawaited { .. } => Err(Answer::Refused),
             Work::Combined => {
                 self.is_combined = true;
+                Ok(None)
+            }
+            Work::Divisible => {
+                self.is_divisible = true;
                 Ok(None)
             }
             Work::Copy { wanted, values, dbs } => {
@@ -215,6 +223,10 @@ impl Runner {
             context.clock.lap();
             (result, context.clock.now_ns() - began_ns)
         });
+        if row.command.may_change() && has_boundaries(state) {
+            let changes = held.iter_mut().filter_map(|(_, partition)| partition.uncommitted.as_mut());
+            changes.for_each(|uncommitted| uncommitted.events.push(Event::boundary()));
+        }
         // Hits and misses are counted at the client's node, so take them out of this node's statistics.
         self.stepped.hits += stats.hits.lower_to(hits);
         self.stepped.misses += stats.misses.lower_to(misses);

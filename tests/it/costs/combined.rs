@@ -1,5 +1,6 @@
 //! Nobody can tell that the requests of a pipeline have run as one transaction.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_testkit::{Server, Value};
@@ -105,6 +106,17 @@ fn messages_come_in_the_order_of_the_requests() {
         ("\"\"", "SET a# 1; RENAME a# b#; PUBLISH news #", 1),
         ("\"\"", "MULTI; INCR a#; INCR total; PUBLISH news #; EXEC; PUBLISH news after#", 2),
         ("KA", "MULTI; INCR a#; INCR total; EXEC", 2),
+        (
+            "KA",
+            "MULTI; SET total 1 EX 600; SADD same x; SADD c# x; EXEC; SET d# 1; RENAME d# e#; DEL none#",
+            6,
+        ),
+        (
+            "EA",
+            "EVAL \"redis.call('INCR', KEYS[2]) redis.call('SET', KEYS[1], 1) redis.call('INCR', KEYS[2])\" 2 f# total",
+            3,
+        ),
+        ("KA", "MULTI; INCR a#; INCR total; EXEC; PUBLISH news after#", 3),
     ] {
         let [got, expected] = [[&cluster.nodes[0], &cluster.nodes[1]], [&lone; 2]].map(|nodes| {
             let [mut client, mut subscriber] = nodes.map(Server::connect);
@@ -120,6 +132,108 @@ fn messages_come_in_the_order_of_the_requests() {
         assert_eq!(got, expected, "{shape}");
     }
     assert!(combined(&cluster.nodes[0]) > TURNS);
+}
+
+#[test]
+fn rules_tracking_and_subscribers_cost_few_round_trips() {
+    let cluster = start();
+    let (mut client, mut subscriber) = (cluster.nodes[0].connect(), cluster.nodes[1].connect());
+    let lines = turns("MULTI; HSET item# name x; SADD all item#; EXEC");
+    let mut round_trips = |setting: &[&str]| {
+        assert!(pipeline(&mut client, setting).iter().all(|reply| !reply.starts_with('-')), "{setting:?}");
+        let run = |_| traffic(&cluster, || drop(pipeline(&mut client, &lines))).round_trips;
+        (0..3).map(run).min().expect("three runs")
+    };
+    let plain = round_trips(&["CONFIG SET notify-keyspace-events KEA"]);
+    pipeline(&mut subscriber, ["PSUBSCRIBE __key*__:*"]);
+    for setting in [
+        &[][..],
+        &["CACHE SET main db=0 ttl=1h sliding=yes"],
+        &["CACHE SET main tombstone=1m stale=1m"],
+        &["HELLO 3", "CLIENT TRACKING ON"],
+    ] {
+        let count = round_trips(setting);
+        assert!(count <= 3 * plain, "{setting:?}: {count}, not {plain}");
+    }
+}
+
+#[test]
+fn rules_treat_each_request_by_itself() {
+    let (cluster, lone) = (start(), node(&[]));
+    for (rule, shape) in [
+        (
+            "ttl=1000d",
+            "SET a# 1; RENAME a# b#; EXPIRE b# 100000000000 LT; PERSIST b#; INCR c#; EXPIRE c# 5 XX; MULTI; DEL c#; DEL a#; EXEC",
+        ),
+        (
+            "ttl=0 tombstone=1h",
+            "SET d# 1; MULTI; DEL d#; INCR total; EXEC; SET d# 2; MULTI; GET d#; INCR total; EXEC; SET d# 3; GET d#",
+        ),
+    ] {
+        let [got, expected] = [&cluster.nodes[0], &lone].map(|node| {
+            assert_eq!(pipeline(&mut node.connect(), [format!("CACHE SET main db=0 {rule}")]), ["+OK"]);
+            pipeline(&mut node.connect(), turns(shape))
+        });
+        assert_eq!(got, expected, "{rule}");
+    }
+}
+
+#[test]
+fn a_caching_client_hears_of_changes_to_what_it_has_read_in_a_combined_pipeline() {
+    let cluster = start();
+    let mut client = cluster.nodes[0].connect();
+    pipeline(&mut client, ["HELLO 3", "CLIENT TRACKING ON NOLOOP"]);
+    for shape in [
+        "MULTI; GET a#; INCR total; EXEC",
+        "MULTI; INCR b#; GET b#; EXEC; MULTI; INCR d#; INCR total; EXEC",
+        "MULTI; SET c# 1; INCR total; EXEC; GET c#",
+    ] {
+        pipeline(&mut client, turns(shape));
+    }
+    assert!(combined(&cluster.nodes[0]) > TURNS / 2);
+    pipeline(&mut cluster.nodes[1].connect(), turns("SET a# 2; SET b# 2; SET c# 2"));
+    let mut unheard = BTreeSet::from_iter(turns("a#; b#; c#"));
+    while !unheard.is_empty() {
+        let push = client.recv().unwrap_or_else(|_| panic!("{unheard:?}"));
+        push.items()[1].items().iter().for_each(|key| _ = unheard.remove(&text(key)));
+    }
+}
+
+#[test]
+fn a_read_that_is_not_tracked_is_not_combined_with_those_that_are() {
+    let cluster = start();
+    let (mut client, first) = (cluster.nodes[0].connect(), key_at(&cluster.nodes[1], "first"));
+    pipeline(&mut client, ["HELLO 3", "CLIENT TRACKING ON OPTOUT", "CONFIG SET read-from primary"]);
+    let lines =
+        [vec!["CLIENT CACHING no".into(), format!("GET {first}")], turns("MULTI; GET a#; INCR total; EXEC")];
+    pipeline(&mut client, lines.concat());
+    pipeline(&mut cluster.nodes[1].connect(), turns("SET a# 2"));
+    let mut unheard = BTreeSet::from_iter(turns("a#"));
+    while !unheard.is_empty() {
+        let push = client.recv().unwrap_or_else(|_| panic!("{unheard:?}"));
+        push.items()[1].items().iter().for_each(|key| _ = unheard.remove(&text(key)));
+    }
+}
+
+/// BullMQ's scripts build the names of their jobs' keys.
+#[test]
+fn scripts_with_undeclared_keys_share_their_locks() {
+    let (cluster, lone) = (start(), node(&[]));
+    let add = "local id = redis.call('INCR', KEYS[1]) redis.call('SET', 'job' .. id, id) return redis.call('LPUSH', KEYS[2], id)";
+    let take = "local id = redis.call('RPOP', KEYS[2]) return {redis.call('GETDEL', 'job' .. id), redis.call('EXISTS', 'lock' .. id)}";
+    // Its replies are mostly the same, but not always.
+    let check = "return {redis.call('EXISTS', 'job' .. ARGV[1] * 0.01), redis.call('GET', 'job' .. ARGV[1] * 0.02) or 0}";
+    for (script, per_request) in [(add, 1), (check, 2), (take, 2)] {
+        let (lines, before) = (turns(&format!("EVAL \"{script}\" 2 id wait #")), combined(&cluster.nodes[0]));
+        let cost = traffic(&cluster, || {
+            assert_eq!(
+                pipeline(&mut cluster.nodes[0].connect(), &lines),
+                pipeline(&mut lone.connect(), &lines)
+            );
+        });
+        assert!(cost.round_trips < per_request * TURNS as u64, "{script}: {cost:?}");
+        assert!(combined(&cluster.nodes[0]) > before + TURNS / 2);
+    }
 }
 
 /// redis-py wraps a pipeline into MULTI.

@@ -54,6 +54,11 @@ fn loops_over_many_keys_travel_in_bulk() {
         "RPOPLPUSH waiting active",
         "EVAL \"return redis.call('INCRBY', KEYS[1], 1)\" 1 limit; SET draft# text; RENAME draft# page#",
         "MSET a# 1 b# 2; LPUSH queue a#; DEL c# d#; GET a#",
+        "DEL page#",
+        "DEL page#; SREM pages #",
+        "SET page# text; DEL lock#",
+        "DEL list#; RPUSH list# a b; EXPIRE list# 600",
+        "DEL hash#; HSET hash# a b",
     ] {
         let lines = turns(shape);
         assert_in_bulk(&cluster, shape, || {
@@ -61,11 +66,41 @@ fn loops_over_many_keys_travel_in_bulk() {
         });
     }
     let (mut client, mut oracle) = (cluster.nodes[0].connect_memcached(), lone.connect_memcached());
-    let shape = "incr a# 1; get a# b# hits#; incr b# 1; get b#";
-    let lines = turns(shape).join("\r\n");
-    assert_in_bulk(&cluster, shape, || {
-        assert_eq!(client.line(&lines).expect("replies"), oracle.line(&lines).expect("replies"));
+    for shape in [
+        "incr a# 1; get a# b# hits#; incr b# 1; get b#",
+        "set item# 0 0 1; x; delete lock#; get lock#",
+        "delete item#; add item# 0 0 1; y; get item#",
+    ] {
+        let lines = turns(shape).join("\r\n");
+        assert_in_bulk(&cluster, shape, || {
+            assert_eq!(client.line(&lines).expect("replies"), oracle.line(&lines).expect("replies"));
+        });
+    }
+    let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
+    pipeline(&mut client, ["CONFIG SET pipeline-order all"]);
+    let lines = turns("SET ordered# 1; INCR a#; GET b#");
+    assert_in_bulk(&cluster, "all in order", || {
+        assert_eq!(pipeline(&mut client, &lines), pipeline(&mut oracle, &lines))
     });
+}
+
+/// WordPress's cache flushes a group like this.
+#[test]
+fn a_script_that_loops_over_scan_takes_few_round_trips() {
+    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let mut client = cluster.nodes[0].connect();
+    let group = |n| ["rare", "common"].get(usize::from(n % 1000 != 0)).expect("a group");
+    pipeline(&mut client, (0..20_000).map(|n| format!("SET {}:{n} x", group(n))));
+    let flush = "local cursor, count = 0, 0 repeat local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1]) \
+        if #page[2] > 0 then count = count + #page[2] redis.call('DEL', unpack(page[2])) end \
+        cursor = tonumber(page[1]) until cursor == 0 return count";
+    for (pattern, count) in [("rare:*", 20), ("common:*", 19_980)] {
+        let cost = traffic(&cluster, || {
+            assert_eq!(client.call(&["EVAL", flush, "0", pattern]).expect("a reply").int(), Some(count));
+        });
+        assert!(cost.round_trips < 250, "{pattern}: {cost:?}");
+    }
+    assert_eq!(pipeline(&mut client, ["DBSIZE"]), [":0"]);
 }
 
 #[test]
@@ -97,7 +132,11 @@ fn waves_change_no_reply() {
         "WATCH list#; MULTI; INCR n#; EXEC",
     ];
     let (cluster, lone, mut random) = (Cluster::start(3), node(&[]), fastrand::Rng::with_seed(1));
-    for (node, kinds) in cluster.nodes.iter().cycle().zip([12, 14, 19, 21, STEPS.len()]) {
+    let runs = [12, 14, 19, 21, STEPS.len()].map(|kinds| (kinds, "keys"));
+    for (node, (kinds, order)) in
+        cluster.nodes.iter().cycle().zip(runs.into_iter().chain([(STEPS.len(), "all")]))
+    {
+        pipeline(&mut node.connect(), [format!("CONFIG SET pipeline-order {order}")]);
         let steps = Vec::from_iter((0..800).map(|_| STEPS[random.usize(..kinds)])).join("; ");
         let steps = String::from_iter(steps.chars().map(|it| if it == '#' { random.digit(10) } else { it }));
         let [got, expected] = [node, &lone].map(|node| pipeline(&mut node.connect(), steps.split("; ")));

@@ -74,6 +74,26 @@ fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
     assert_eq!(size(&mut connect(first, "lib")), KEYS);
 }
 
+#[test]
+fn the_log_tells_once_of_an_address_whose_listings_a_guess_has_shortened() {
+    let cluster = Cluster::start_with(3, &[&PATIENT[..], &["--logfile", "guesses.log"]].concat());
+    let first = &cluster.nodes[0];
+    let warnings = || {
+        let log = std::fs::read_to_string(first.dir().join("guesses.log")).expect("a log");
+        log.matches("DBSIZE of a client at 127.0.0.1 covers only this node's share").count()
+    };
+    fill(&mut first.connect());
+    let mut asker = connect(first, "asker");
+    ask(&mut asker, "CLUSTER SLOTS");
+    assert!(size(&mut asker) < KEYS && warnings() == 0);
+    for library in ["one", "another"] {
+        ask(&mut connect(first, library), "CLUSTER SLOTS");
+        assert!(size(&mut connect(first, library)) < KEYS);
+    }
+    cluster.await_that("it is logged", || warnings() > 0);
+    assert_eq!(warnings(), 1);
+}
+
 /// A plain client that began by counting got one node's share, for ten seconds after a cluster-aware one had started.
 #[test]
 fn a_plain_client_that_follows_a_cluster_aware_one_sees_all_keys() {

@@ -162,13 +162,17 @@ impl Partition {
         limit: usize,
         gone: impl FnMut(Gone),
     ) -> bool {
-        let pinned = self.ledger.as_deref().map(|ledger| move |entry: &Entry| ledger.pins(db, entry.key()));
+        let pinned =
+            self.ledger.as_deref().map(|ledger| move |entry: &Entry| ledger.keeps_alive(db, entry.key()));
         self.dbs[db].expire_due_except(now_ms, limit, pinned.as_ref().map(|pinned| pinned as _), gone)
     }
 
-    /// Notes that `key` of database `db` has expired, or some of its fields have. Readers share their locks, so other transactions may
+    /// Notes that `key` of database `db` has expired `at_ms`, or some of its fields have. Readers share their locks, so other transactions may
     /// have seen it before, and must not see it change.
-    pub(crate) fn note_expired(&mut self, db: usize, key: &[u8]) {
+    pub(crate) fn note_expired(&mut self, db: usize, key: &[u8], at_ms: i64) {
+        if self.replication.is_some() {
+            self.expired.note(fingerprint(db, key), at_ms);
+        }
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.note_expired(db, key);
         }

@@ -364,9 +364,7 @@ impl Partition {
         removed.into_iter().for_each(|(db, h)| self.dbs[db].count_removal(h));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
         changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
-        events
-            .iter()
-            .for_each(|event| state.notify(Some(self), event.class, &event.name, event.db, &event.key));
+        state.notify_all(self, &events);
         for undo in log {
             match undo {
                 Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),

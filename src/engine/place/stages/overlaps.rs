@@ -1,0 +1,84 @@
+//! Finds the first request that would notice being in one transaction with those before it. That takes a common key, and one of these:
+//!
+//! - A transaction does not see the TTLs that its cache has given meanwhile, and may write a key that it has deleted or found missing in
+//!   spite of a tombstone (`engine/keys/cached/runs.rs`).
+//! - Its changes end the tracking of their keys at the commit, even if it has read them afterwards.
+
+use crate::engine::client::Requester;
+use crate::engine::keys::Purpose;
+use crate::engine::place::confined::is_confined;
+use crate::engine::place::distributed::runs_script;
+use crate::engine::table::command::{Command, Group, flag};
+use crate::engine::table::{self, spec};
+use crate::state::State;
+use crate::state::caches::bit;
+use crate::state::transaction::fingerprint;
+use hashbrown::HashMap;
+use shoal_protocol::resp::Args;
+
+/// The keys of the requests so far.
+pub(crate) struct Overlaps<'s> {
+    state: &'s State,
+    db: usize,
+    is_tracking: bool,
+    has_rules: bool,
+    /// By fingerprint.
+    earlier: HashMap<u64, Used>,
+}
+
+/// What requests may have done to a key.
+#[derive(Clone, Copy, Default)]
+struct Used {
+    is_changed: bool,
+    /// They have done anything but store a value.
+    may_be_known_missing: bool,
+}
+
+impl<'s> Overlaps<'s> {
+    pub(crate) fn new(state: &'s State, caller: &Requester) -> Overlaps<'s> {
+        let rules = state.caches.rules(caller.db);
+        let has_rules =
+            state.caches_with_rules() & bit(caller.db) != 0 && (rules.ttl_ms > 0 || rules.tombstone_ms > 0);
+        Overlaps { state, db: caller.db, is_tracking: caller.caches, has_rules, earlier: HashMap::new() }
+    }
+
+    /// Adds the next request, which has these `commands`. Returns false if it would notice.
+    pub(crate) fn add<'a>(&mut self, commands: impl Iterator<Item = Args<'a>>) -> bool {
+        if !self.is_tracking && !self.has_rules {
+            return true;
+        }
+        let mut uses = Vec::new();
+        for args in commands {
+            let Ok(command) = table::find(args).map(|row| row.command) else { return false };
+            // A tracking client's scripts get no mirror, and would take too many round trips.
+            if runs_script(command) && (self.is_tracking || !is_confined(self.state, command, args)) {
+                return false;
+            }
+            spec::visit(command, args, &mut |at, _| uses.push((command, args, at)));
+        }
+        uses.retain(|(_, args, at)| *at < args.len());
+        if uses.iter().any(|(command, args, at)| self.would_notice(command, *args, &args[*at])) {
+            return false;
+        }
+        for (command, args, at) in uses {
+            let used = self.earlier.entry(fingerprint(self.db, &args[at])).or_default();
+            if self.is_tracking && used.is_changed && command.flags.has(flag::READONLY) {
+                return false;
+            }
+            used.is_changed |= command.may_change();
+            used.may_be_known_missing |= Purpose::of(command, args) != Purpose::PlainWrite;
+        }
+        true
+    }
+
+    /// Whether the rules for `key` would treat a command differently.
+    fn would_notice(&self, command: &Command, args: Args, key: &[u8]) -> bool {
+        let Some(used) = self.earlier.get(&fingerprint(self.db, key)) else { return false };
+        let (rules, is_script) = (self.state.caches.rules_for(self.db, key), runs_script(command));
+        let reads = command.flags.has(flag::READONLY);
+        // Such as TTL, and EXPIRE with a condition.
+        let sees_ttl = is_script || (command.group == Group::Generic && (reads || args.len() > 3));
+        let stores = is_script || Purpose::of(command, args) == Purpose::PlainWrite;
+        (rules.ttl_ms > 0 && sees_ttl) || (rules.tombstone_ms > 0 && used.may_be_known_missing && stores)
+    }
+}
