@@ -23,7 +23,6 @@
 //! It is sent no stale values with tags (`state/replication/catch_up/sending.rs`).
 
 use crate::cluster::metadata::NodeId;
-use crate::engine::memcache::page::{Page, Position};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::notice::Item;
@@ -100,12 +99,8 @@ pub(crate) fn look_for_previous(state: &State) {
     }
 }
 
-/// Where a listing of memcached's items goes on, if the `answer` to its `request` for a page is that of 0.3.0. The partition is then
-/// left out, as in that release.
-pub(crate) fn after_unlisted(request: &[u8], answer: &[u8]) -> Option<Position> {
-    let from = Page::of_request(request).filter(|_| answer == b"ERROR\r\n")?.from;
-    Some(Position { partition: from.partition + 1, cursor: 0, ..from })
-}
+/// What 0.3.0 answers when asked for a page of memcached's items. The listing then leaves the partition out, as in that release.
+pub(crate) const KNOWS_NO_PAGES: &[u8] = b"ERROR\r\n";
 
 /// Encodes numbered `items`. The databases of their changes follow the last one, where 0.3.0 stops reading.
 pub(crate) fn encode_items(items: &[(u64, &Item)]) -> Vec<u8> {

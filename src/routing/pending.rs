@@ -10,7 +10,7 @@ use super::run::{Numbers, Run};
 use super::{Asked, UNKNOWN, multiget, own_script};
 use crate::command::script;
 use crate::engine::client::{Client, Ending, Watching};
-use crate::engine::memcache::page::Position;
+use crate::engine::memcache::page::{Page, Position};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::merge::Scanned;
@@ -116,8 +116,8 @@ impl<'a> PendingRequest<'a> {
         if request.merge == Merge::MoreItems {
             let args = request.parts[0].requests[0].as_args();
             let asked = &args[0];
-            if let Some(next) = upgrade::after_unlisted(asked, &answer) {
-                self.client.request.listed = Some(Box::new(next));
+            if let Some(page) = Page::of_request(asked).filter(|_| answer == upgrade::KNOWS_NO_PAGES) {
+                self.client.request.listed = Some(Box::new(page.from.next_partition()));
                 return Vec::new();
             }
             match answer.strip_suffix(multiget::END) {

@@ -209,7 +209,7 @@ pub(super) fn sizes(context: &mut RequestContext, form: Form, progress: &mut Pro
         true
     });
     if stop == Stop::Unserved {
-        (position.partition, position.cursor) = (position.partition + 1, 0);
+        *position = position.next_partition();
     }
     if stop != Stop::Done {
         return Flow::Contended;

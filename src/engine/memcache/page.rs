@@ -54,6 +54,11 @@ impl Position {
         format!("{} {} {}\r\n", self.partition, self.cursor, self.left)
     }
 
+    /// The start of the next partition.
+    pub(crate) fn next_partition(self) -> Position {
+        Position { partition: self.partition + 1, cursor: 0, ..self }
+    }
+
     fn read<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Option<Position> {
         Some(Position {
             partition: number(words.next())?,

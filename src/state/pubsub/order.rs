@@ -101,9 +101,13 @@ impl Order {
         let arrival = self.arrivals;
         let publisher = publisher.unwrap_or(Publisher { client: arrival, ..Publisher::default() });
         notice.keys.iter().for_each(|key| self.by_key.entry(*key).or_default().push_back(arrival));
-        self.notices.insert(arrival, Waiting { notice: notice.clone(), line: publisher, request: None });
+        // A request is not held if nobody listened to its events when it was sent. First in line, it would pull ahead the held one that
+        // it follows on a key. So it gets a number that no step names.
+        let hold = notice.hold.or_else(|| self.follows_held(notice, publisher).then_some(!arrival));
+        let notice = Notice { hold, ..notice.clone() };
+        self.notices.insert(arrival, Waiting { notice, line: publisher, request: None });
         let line = self.lines.entry(publisher).or_default();
-        if notice.hold.is_none() {
+        if hold.is_none() {
             self.line_up(publisher, vec![arrival], Step::default());
             return self.advance(publisher, deliver);
         }
@@ -111,6 +115,19 @@ impl Order {
             line.held_since_ns = now_ns;
         }
         line.held.push(arrival);
+    }
+
+    /// Whether `notice` has a key in common with one that is held of the same `publisher`.
+    fn follows_held(&self, notice: &Notice, publisher: Publisher) -> bool {
+        let is_held = |arrival: &u64| {
+            self.notices.get(arrival).is_some_and(|it| it.line == publisher && it.request.is_none())
+        };
+        self.lines.get(&publisher).is_some_and(|line| !line.held.is_empty())
+            && notice
+                .keys
+                .iter()
+                .filter_map(|key| self.by_key.get(key))
+                .any(|queue| queue.iter().rev().any(is_held))
     }
 
     /// Releases the `steps` of `publisher` in their order, and then its other notices as they have come. Mere messages release no

@@ -21,7 +21,7 @@ use crate::state::transaction::{Call, Expect, Output, Work};
 use crate::transaction::plan::certain_uses;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
-/// The limit for the growing steps of a SCAN, at which a call also ends. A script must be able to `unpack` a page.
+/// The limit for the growing steps of a SCAN. A call ends with a step that has looked at so many keys. A script must be able to `unpack` a page.
 const MAX_SCAN_LOOKS: usize = 2048;
 
 /// A command of a transaction.
@@ -288,7 +288,11 @@ impl Attempt {
             if !scanned.add(&reply.bytes) {
                 return Ok(Pending::Ready(reply));
             }
-            match scanned.next(request.args).filter(|_| looks != MAX_SCAN_LOOKS) {
+            // A step that ends at another node's partition may have seen only a few keys.
+            match scanned
+                .next(request.args)
+                .filter(|(next, _)| looks != MAX_SCAN_LOOKS || !share.contains(*next))
+            {
                 Some(next) => (partition, args) = next,
                 None => return Ok(Pending::of(scanned.reply(request.proto))),
             }

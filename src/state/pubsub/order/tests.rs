@@ -59,6 +59,19 @@ fn a_pipeline_is_heard_in_its_order_and_holds_up_only_its_keys() {
 }
 
 #[test]
+fn an_event_that_nobody_expected_pulls_no_message_ahead() {
+    let mut node = Node::default();
+    node.event(1, Some(2), 10, "second");
+    node.event(1, None, 10, "third");
+    node.event(1, Some(4), 10, "fourth");
+    node.event(1, None, 10, "fifth");
+    let first = Step { messages: vec![Message::published(Kind::Channel, b"c", b"first")], ..Step::default() };
+    node.release(1, &[first, step(2), step(4)]);
+    assert_eq!(node.heard, ["first", "second", "third", "fourth", "fifth"]);
+    assert!(node.order.is_empty());
+}
+
+#[test]
 fn the_parts_of_a_request_are_heard_in_the_order_of_its_keys() {
     let mut node = Node::default();
     node.event(1, Some(1), 20, "to");
