@@ -5,6 +5,7 @@
 //! for nil, and for the scripts of a pipeline, as when each checks that its job has no lock.
 //! The participant checks every expectation before the commit. If one was wrong, the next attempt expects less.
 
+use crate::engine::table::command::{Merge, Spread};
 use crate::engine::table::{self, Row};
 use crate::state::transaction::Expect;
 use crate::text::number::parse_i64;
@@ -15,6 +16,8 @@ use shoal_protocol::resp::{Args, Output, Proto};
 const STREAK: u32 = 64;
 /// The same in a combined transaction. It is short, so a wrong expectation wastes little.
 const COMBINED_STREAK: u32 = 4;
+/// The most keys of one command whose counts are guessed one by one.
+const MAX_COUNTED_KEYS: usize = 8;
 /// Stands for nil among the numbers. A node that does not know this finds the expectation wrong.
 const NIL: i64 = i64::MIN;
 
@@ -28,8 +31,8 @@ pub(super) struct Foresight {
     is_combined: bool,
     /// Whether a number has been guessed since the last wrong expectation.
     has_guessed: bool,
-    /// The last number that each command has given, and how often in a row; by the command's row.
-    streaks: HashMap<usize, (i64, u32)>,
+    /// The last number that each command has given, and how often in a row; by the command's row and the place of the key.
+    streaks: HashMap<(usize, usize), (i64, u32)>,
 }
 
 impl Foresight {
@@ -59,15 +62,24 @@ impl Foresight {
         self.guesses_nothing = true;
     }
 
-    /// What to expect of a command. `wanted` is what the script needs to know of its reply.
-    pub(super) fn expect(&mut self, row: &Row, args: Args, wanted: Expect) -> Expect {
+    /// Whether a command counts a few keys, as DEL does, and is best run for one at a time, so that each count can be guessed.
+    pub(super) fn counts_by_key(&self, row: &Row, args: Args, wanted: Expect) -> bool {
+        let guesses =
+            self.is_combined && !self.guesses_nothing && !self.waits_for_all && wanted == Expect::Reply;
+        guesses
+            && row.command.spread == Spread::Keys(1, Merge::Sum)
+            && (2..=MAX_COUNTED_KEYS).contains(&(args.len() - 1))
+    }
+
+    /// What to expect of a command for the key at this `place`. `wanted` is what the script needs to know of its reply.
+    pub(super) fn expect(&mut self, row: &Row, place: usize, args: Args, wanted: Expect) -> Expect {
         if self.waits_for_all {
             return Expect::Reply;
         }
         let has_one_key = !table::is_whole(row.command) && (row.only_key > 0 || args.len() == 2);
         let may_guess = wanted == Expect::Reply && has_one_key && !self.guesses_nothing;
         if may_guess
-            && let Some(&(number, count)) = self.streaks.get(&row.id)
+            && let Some(&(number, count)) = self.streaks.get(&(row.id, place))
             && count >= if self.is_combined { COMBINED_STREAK } else { STREAK }
         {
             self.has_guessed = true;
@@ -76,15 +88,15 @@ impl Foresight {
         wanted
     }
 
-    /// Records the reply of a command.
-    pub(super) fn note(&mut self, row: &Row, reply: &[u8]) {
+    /// Records the reply of a command for the key at this `place`.
+    pub(super) fn note(&mut self, row: &Row, place: usize, reply: &[u8]) {
         match number_in(reply) {
             Some(number) => {
-                let (last, count) = self.streaks.entry(row.id).or_default();
+                let (last, count) = self.streaks.entry((row.id, place)).or_default();
                 *count = if *last == number { count.saturating_add(1) } else { 1 };
                 *last = number;
             }
-            None => drop(self.streaks.remove(&row.id)),
+            None => drop(self.streaks.remove(&(row.id, place))),
         }
     }
 }
@@ -119,15 +131,20 @@ mod tests {
         let row = table::find(one.as_args()).expect("a command");
         let mut foresight = Foresight::default();
         for reply in std::iter::repeat_n(":0\r\n", 50).chain(std::iter::repeat_n(":1\r\n", STREAK as usize)) {
-            assert_eq!(foresight.expect(row, one.as_args(), Expect::Reply), Expect::Reply);
-            foresight.note(row, reply.as_bytes());
+            assert_eq!(foresight.expect(row, 0, one.as_args(), Expect::Reply), Expect::Reply);
+            foresight.note(row, 0, reply.as_bytes());
         }
-        assert_eq!(foresight.expect(row, two.as_args(), Expect::Reply), Expect::Reply);
+        assert_eq!(foresight.expect(row, 0, two.as_args(), Expect::Reply), Expect::Reply);
         for expected in
             [[Expect::Number(1), Expect::Success], [Expect::Reply, Expect::Success], [Expect::Reply; 2]]
         {
             assert_eq!(
-                [Expect::Reply, Expect::Success].map(|wanted| foresight.expect(row, one.as_args(), wanted)),
+                [Expect::Reply, Expect::Success].map(|wanted| foresight.expect(
+                    row,
+                    0,
+                    one.as_args(),
+                    wanted
+                )),
                 expected
             );
             foresight.expect_less();

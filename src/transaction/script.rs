@@ -10,10 +10,12 @@ use crate::command::script::{self, Busy};
 use crate::engine::client::{Client, Waiting};
 use crate::engine::context::RequestContext;
 use crate::engine::keys::Routed;
+use crate::engine::place::merge::merge;
 use crate::engine::pubsub::Message;
 use crate::engine::record::report::Report;
 use crate::engine::run::script_run::{Ended, Remote, RemoteCall};
 use crate::engine::table::Row;
+use crate::engine::table::command::Merge;
 use crate::engine::{error, run};
 use crate::script::stateful::Stateful;
 use crate::state::keyspace::Held;
@@ -203,6 +205,65 @@ impl Scripted {
     }
 }
 
+/// A command of a script that has been submitted.
+struct Submitted {
+    pending: Pending,
+    expect: Expect,
+    /// The place of its key in the command that the script has called.
+    place: usize,
+}
+
+async fn submit(
+    attempt: &mut Attempt,
+    foresight: &mut Foresight,
+    request: Request<'_>,
+    place: usize,
+) -> Result<Submitted, Abort> {
+    let expect = foresight.expect(request.row, place, request.args, request.expect);
+    Ok(Submitted { pending: attempt.submit(Request { expect, ..request }).await?, expect, place })
+}
+
+/// The reply that the script gets, which may be a guess; `None` if it drops that.
+async fn reply_to(
+    attempt: &mut Attempt,
+    foresight: &mut Foresight,
+    request: Request<'_>,
+    Submitted { pending, expect, place }: Submitted,
+) -> Result<Option<Reply>, Abort> {
+    Ok(match (pending, expect) {
+        (Pending::Unwanted, Expect::Number(number)) => {
+            Some(Reply { bytes: reply_of(number, request.proto), nanos: 0 })
+        }
+        (Pending::Unwanted, _) => None,
+        (pending, _) => {
+            let reply = attempt.wait_for(pending).await?;
+            foresight.note(request.row, place, &reply.bytes);
+            Some(reply)
+        }
+    })
+}
+
+/// Runs a command that counts keys, such as DEL, for one key at a time. No node could check a guess of the sum.
+async fn count_by_key(
+    attempt: &mut Attempt,
+    foresight: &mut Foresight,
+    request: Request<'_>,
+) -> Result<Reply, Abort> {
+    let mut all = Vec::new();
+    for (place, key) in request.args.from(1).iter().enumerate() {
+        let args = OwnedArgs::from_iter([&request.args[0], key]);
+        all.push(submit(attempt, foresight, Request { args: args.as_args(), ..request }, place).await?);
+    }
+    attempt.flush(|node| all.iter().any(|it| it.pending.awaits(node))).await?;
+    let (mut counts, mut nanos) = (Vec::new(), 0);
+    for submitted in all {
+        let reply = reply_to(attempt, foresight, request, submitted).await?.unwrap_or_default();
+        nanos += reply.nanos;
+        counts.push(reply.bytes);
+    }
+    Ok(Reply { bytes: merge(Merge::Sum, &[], request.proto, counts), nanos })
+}
+
 impl Remote for Scripted {
     fn machines(&self) -> &Machines {
         &self.machines
@@ -215,26 +276,20 @@ impl Remote for Scripted {
     fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended> {
         let RemoteCall { row, args, db, proto, expect, needs_memory } = call;
         let foresight = &mut *self.foresight.borrow_mut();
-        let expect = foresight.expect(row, args, expect);
         let queues = foresight.queues();
         let request =
             Request { row, args, db, proto, expect, in_script: true, needs_memory, waiting: Waiting::Denied };
         let attempt = &mut *self.attempt.borrow_mut();
         let reply = async {
-            let run = async {
-                match attempt.submit(request).await? {
-                    Pending::Unwanted => Ok(match expect {
-                        Expect::Number(number) => Some(Reply { bytes: reply_of(number, proto), nanos: 0 }),
-                        _ => None,
-                    }),
-                    pending => {
-                        let reply = attempt.wait_for(pending).await?;
-                        foresight.note(row, &reply.bytes);
-                        Ok(Some(reply))
-                    }
+            let run = if foresight.counts_by_key(row, args, expect) {
+                Box::pin(count_by_key(attempt, foresight, request)).await.map(Some)
+            } else {
+                match submit(attempt, foresight, request, 0).await {
+                    Ok(submitted) => reply_to(attempt, foresight, request, submitted).await,
+                    Err(abort) => Err(abort),
                 }
             };
-            match run.await {
+            match run {
                 // The refusal may be for an earlier, queued command. A retry that waits for each reply finds out.
                 Err(Abort::NoMemory) if queues => Err(Abort::Unforeseen),
                 Err(Abort::NoMemory) => {

@@ -72,6 +72,15 @@ impl Pending {
     pub(in crate::transaction) fn of(bytes: Vec<u8>) -> Pending {
         Pending::Ready(Reply { bytes, nanos: 0 })
     }
+
+    /// Whether the reply, or a part of it, comes from `node`.
+    pub(in crate::transaction) fn awaits(&self, node: NodeId) -> bool {
+        match self {
+            Pending::Sent(slot) => slot.node == node,
+            Pending::Split(_, _, slots) => slots.iter().any(|(slot, _)| slot.node == node),
+            Pending::Ready(_) | Pending::Postponed(_) | Pending::Unwanted => false,
+        }
+    }
 }
 
 impl Attempt {
@@ -321,12 +330,8 @@ impl Attempt {
 
     /// Sends what is needed for a reply, and returns it.
     pub(in crate::transaction) async fn wait_for(&mut self, pending: Pending) -> Result<Reply, Abort> {
-        match &pending {
-            Pending::Sent(slot) => self.flush(|node| node == slot.node).await?,
-            Pending::Split(_, _, slots) => {
-                self.flush(|node| slots.iter().any(|(slot, _)| slot.node == node)).await?
-            }
-            Pending::Ready(_) | Pending::Postponed(_) | Pending::Unwanted => {}
+        if matches!(pending, Pending::Sent(_) | Pending::Split(..)) {
+            self.flush(|node| pending.awaits(node)).await?;
         }
         Ok(self.reply(pending))
     }

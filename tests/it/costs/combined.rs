@@ -223,7 +223,10 @@ fn scripts_with_undeclared_keys_share_their_locks() {
     let take = "local id = redis.call('RPOP', KEYS[2]) return {redis.call('GETDEL', 'job' .. id), redis.call('EXISTS', 'lock' .. id)}";
     // Its replies are mostly the same, but not always.
     let check = "return {redis.call('EXISTS', 'job' .. ARGV[1] * 0.01), redis.call('GET', 'job' .. ARGV[1] * 0.02) or 0}";
-    for (script, per_request) in [(add, 1), (check, 2), (take, 2)] {
+    let remove = "local job = 'job' .. ARGV[1] + 251 return redis.call('DEL', job, job .. ':logs', job)";
+    // Its counts change midway.
+    let count = "return redis.call('EXISTS', 'logs' .. ARGV[1], 'job' .. ARGV[1] * 2, 'job' .. ARGV[1] * 3)";
+    for (script, per_request) in [(add, 1), (check, 2), (count, 4), (take, 2), (add, 1), (remove, 1)] {
         let (lines, before) = (turns(&format!("EVAL \"{script}\" 2 id wait #")), combined(&cluster.nodes[0]));
         let cost = traffic(&cluster, || {
             assert_eq!(
