@@ -102,6 +102,7 @@ pub const COMMANDS: &[Command] = &[
         .inspect(&Inspect { key_pattern: scan_pattern, ..Inspect::NONE })
         .in_proxy(InProxy::Passed)
         .fact(Fact::AskedOfEachNode)
+        .fact(Fact::RepeatsCount)
         .spread(Spread::Cursor)
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .complexity("O(1) for each call")

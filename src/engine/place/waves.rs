@@ -83,8 +83,8 @@ struct Scripts {
 
 #[derive(Default)]
 struct Key {
-    /// The kind of its latest signal. Its further changes, such as a trim or an expiry, count as part of that. A new value after a
-    /// deletion does not, as a lock may guard it.
+    /// The kind of its latest signal. Its further changes, such as a trim or an expiry, count as part of that. In RESP, a new value
+    /// after a deletion does not, as a lock may guard it.
     kind: Kind,
     /// The first wave in which it may change.
     free_from: u16,

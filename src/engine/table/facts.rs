@@ -85,6 +85,8 @@ pub(crate) enum Fact {
     KeepsCaching,
     /// In proxy mode, it need not wait for the replies to earlier requests.
     AheadOfProxied,
+    /// A further COUNT may be added to its arguments, and then holds.
+    RepeatsCount,
     /// Its cursor means nothing to another copy of its key.
     ScansKey,
     /// Tells how its key is stored or used, in which a copy of the key may differ.

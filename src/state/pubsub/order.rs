@@ -36,6 +36,8 @@ struct Waiting {
     line: Publisher,
     /// The [number](Request::number) of its request; `None` while it is held.
     request: Option<u64>,
+    /// If it has come without a hold: that of the request after which it is released.
+    follows: Option<u64>,
 }
 
 /// What waits of one connection.
@@ -102,10 +104,11 @@ impl Order {
         let publisher = publisher.unwrap_or(Publisher { client: arrival, ..Publisher::default() });
         notice.keys.iter().for_each(|key| self.by_key.entry(*key).or_default().push_back(arrival));
         // A request is not held if nobody listened to its events when it was sent. First in line, it would pull ahead the held one that
-        // it follows on a key. So it gets a number that no step names.
-        let hold = notice.hold.or_else(|| self.follows_held(notice, publisher).then_some(!arrival));
+        // it follows on a key. So it is held too, under a number that no step names.
+        let follows = if notice.hold.is_none() { self.held_before(notice, publisher) } else { None };
+        let hold = notice.hold.or(follows.map(|_| !arrival));
         let notice = Notice { hold, ..notice.clone() };
-        self.notices.insert(arrival, Waiting { notice, line: publisher, request: None });
+        self.notices.insert(arrival, Waiting { notice, line: publisher, request: None, follows });
         let line = self.lines.entry(publisher).or_default();
         if hold.is_none() {
             self.line_up(publisher, vec![arrival], Step::default());
@@ -117,17 +120,15 @@ impl Order {
         line.held.push(arrival);
     }
 
-    /// Whether `notice` has a key in common with one that is held of the same `publisher`.
-    fn follows_held(&self, notice: &Notice, publisher: Publisher) -> bool {
-        let is_held = |arrival: &u64| {
-            self.notices.get(arrival).is_some_and(|it| it.line == publisher && it.request.is_none())
+    /// The hold of the latest request of `publisher` that has a key in common with `notice`, and has yet to be released.
+    fn held_before(&self, notice: &Notice, publisher: Publisher) -> Option<u64> {
+        self.lines.get(&publisher).filter(|line| !line.held.is_empty())?;
+        let is_held = |arrival: &&u64| {
+            self.notices.get(*arrival).is_some_and(|it| it.line == publisher && it.request.is_none())
         };
-        self.lines.get(&publisher).is_some_and(|line| !line.held.is_empty())
-            && notice
-                .keys
-                .iter()
-                .filter_map(|key| self.by_key.get(key))
-                .any(|queue| queue.iter().rev().any(is_held))
+        let queues = notice.keys.iter().filter_map(|key| self.by_key.get(key));
+        let latest = &self.notices[queues.filter_map(|queue| queue.iter().rev().find(is_held)).max()?];
+        latest.follows.or(latest.notice.hold)
     }
 
     /// Releases the `steps` of `publisher` in their order, and then its other notices as they have come. Mere messages release no
@@ -144,11 +145,20 @@ impl Order {
             (std::mem::take(&mut line.held), std::mem::take(&mut line.awaited_by))
         };
         let holds = Vec::from_iter(held.iter().filter_map(|arrival| self.notices[arrival].notice.hold));
+        let mut followers: HashMap<u64, Vec<u64>> = HashMap::new();
+        for (hold, arrival) in holds.iter().zip(&held) {
+            if let Some(followed) = self.notices[arrival].follows {
+                followers.entry(followed).or_default().push(*hold);
+            }
+        }
         let mut by_hold: HashMap<u64, Vec<u64>> = HashMap::new();
         holds.iter().zip(held).for_each(|(hold, arrival)| by_hold.entry(*hold).or_default().push(arrival));
         for step in steps {
             let notices = step.holds.iter().filter_map(|hold| by_hold.remove(hold)).flatten().collect();
             self.line_up(publisher, notices, step.clone());
+            for hold in step.holds.iter().filter_map(|hold| followers.remove(hold)).flatten() {
+                self.line_up(publisher, by_hold.remove(&hold).unwrap_or_default(), Step::default());
+            }
         }
         for notices in holds.iter().filter_map(|hold| by_hold.remove(hold)) {
             let parts = &self.notices[&notices[0]].notice.parts;

@@ -13,6 +13,7 @@ use crate::engine::place::rounds::{Conclude, DELAY, Nodes, Rounds};
 use crate::engine::scan;
 use crate::engine::table::Row;
 use crate::engine::table::command::{Merge, Spread, flag};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{self, reach};
 use crate::engine::table::spec;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
@@ -21,7 +22,7 @@ use crate::state::transaction::{Call, Expect, Output, Work};
 use crate::transaction::plan::certain_uses;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
-/// The limit for the growing steps of a SCAN. A call ends with a step that has looked at so many keys. A script must be able to `unpack` a page.
+/// The limit for the growing steps of a SCAN, as a script must be able to `unpack` a page.
 const MAX_SCAN_LOOKS: usize = 2048;
 
 /// A command of a transaction.
@@ -286,18 +287,21 @@ impl Attempt {
         loop {
             let (node, share) =
                 *shares.iter().find(|(_, share)| share.contains(partition)).unwrap_or(&shares[0]);
-            let looks = self.scan_looks.max(scan::count(request.args));
-            if looks == self.scan_looks {
-                args.push(b"COUNT");
-                args.push(itoa::Buffer::new().format(looks).as_bytes());
+            let mut looks = scan::count(request.args);
+            if request.row.is(Fact::RepeatsCount) {
+                if self.scan_looks > looks {
+                    looks = self.scan_looks;
+                    args.push(b"COUNT");
+                    args.push(itoa::Buffer::new().format(looks).as_bytes());
+                }
+                self.scan_looks = looks.saturating_mul(2).min(MAX_SCAN_LOOKS);
             }
-            self.scan_looks = looks.saturating_mul(2).min(MAX_SCAN_LOOKS);
             let pending = Pending::Sent(self.call(node, share, &per_node, args));
             let reply = self.wait_for(pending).await?;
             if !scanned.add(&reply.bytes) {
                 return Ok(Pending::Ready(reply));
             }
-            // A step that ends at another node's partition may have seen only a few keys.
+            // A step that has grown to the limit ends the call. But one that ends at another node's partition may have seen only a few keys.
             match scanned
                 .next(request.args)
                 .filter(|(next, _)| looks != MAX_SCAN_LOOKS || !share.contains(*next))

@@ -169,6 +169,10 @@ fn rules_treat_each_request_by_itself() {
             "ttl=0 tombstone=1h",
             "SET d# 1; MULTI; DEL d#; INCR total; EXEC; SET d# 2; MULTI; GET d#; INCR total; EXEC; SET d# 3; GET d#",
         ),
+        (
+            "tombstone=1h",
+            "MULTI; SET e# 1; INCR total; EXEC; SET e# 2 PXAT 1; MULTI; SET e# 3; INCR total; EXEC; GET e#",
+        ),
     ] {
         let [got, expected] = [&cluster.nodes[0], &lone].map(|node| {
             assert_eq!(pipeline(&mut node.connect(), [format!("CACHE SET main db=0 {rule}")]), ["+OK"]);

@@ -103,6 +103,18 @@ fn a_script_that_loops_over_scan_takes_few_round_trips() {
     assert_eq!(pipeline(&mut client, ["DBSIZE"]), [":0"]);
 }
 
+/// The steps of a SCAN grow, but other commands with a cursor take no further COUNT.
+#[test]
+fn one_call_with_a_cursor_crosses_a_small_database_in_a_transaction() {
+    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let mut client = cluster.nodes[0].connect();
+    pipeline(&mut client, ["SET only x", "TAG.SET only red"]);
+    for line in ["SCAN 0 COUNT 1000", "TAG.SCAN 0 ANY 1 red COUNT 4", "BIGKEYS 0"] {
+        let reply = pipeline(&mut client, ["MULTI", line, "EXEC"]).remove(2);
+        assert!(reply.starts_with(r#"[["0" ["only""#), "{line}: {reply}");
+    }
+}
+
 #[test]
 fn waves_change_no_reply() {
     const STEPS: &[&str] = &[

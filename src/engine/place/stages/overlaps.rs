@@ -6,6 +6,7 @@
 
 use crate::engine::client::Requester;
 use crate::engine::keys::Purpose;
+use crate::engine::parse::is;
 use crate::engine::place::confined::is_confined;
 use crate::engine::place::distributed::runs_script;
 use crate::engine::table::command::{Command, Group, flag};
@@ -54,19 +55,22 @@ impl<'s> Overlaps<'s> {
             if runs_script(command) && (self.is_tracking || !is_confined(self.state, command, args)) {
                 return false;
             }
-            spec::visit(command, args, &mut |at, _| uses.push((command, args, at)));
+            // A value whose expiry has passed deletes its key.
+            let is_dated = args.iter().any(|arg| is(arg, "exat") || is(arg, "pxat") || is(arg, "absttl"));
+            let only_stores = !is_dated && Purpose::of(command, args) == Purpose::PlainWrite;
+            spec::visit(command, args, &mut |at, _| uses.push((command, args, at, only_stores)));
         }
-        uses.retain(|(_, args, at)| *at < args.len());
-        if uses.iter().any(|(command, args, at)| self.would_notice(command, *args, &args[*at])) {
+        uses.retain(|(_, args, at, _)| *at < args.len());
+        if uses.iter().any(|(command, args, at, _)| self.would_notice(command, *args, &args[*at])) {
             return false;
         }
-        for (command, args, at) in uses {
+        for (command, args, at, only_stores) in uses {
             let used = self.earlier.entry(fingerprint(self.db, &args[at])).or_default();
             if self.is_tracking && used.is_changed && command.flags.has(flag::READONLY) {
                 return false;
             }
             used.is_changed |= command.may_change();
-            used.may_be_known_missing |= Purpose::of(command, args) != Purpose::PlainWrite;
+            used.may_be_known_missing |= !only_stores;
         }
         true
     }

@@ -65,9 +65,13 @@ fn an_event_that_nobody_expected_pulls_no_message_ahead() {
     node.event(1, None, 10, "third");
     node.event(1, Some(4), 10, "fourth");
     node.event(1, None, 10, "fifth");
-    let first = Step { messages: vec![Message::published(Kind::Channel, b"c", b"first")], ..Step::default() };
-    node.release(1, &[first, step(2), step(4)]);
-    assert_eq!(node.heard, ["first", "second", "third", "fourth", "fifth"]);
+    node.event(1, None, 10, "sixth");
+    let [first, last] = ["first", "last"].map(|text| Step {
+        messages: vec![Message::published(Kind::Channel, b"c", text.as_bytes())],
+        ..Step::default()
+    });
+    node.release(1, &[first, step(2), step(4), last]);
+    assert_eq!(node.heard, ["first", "second", "third", "fourth", "fifth", "sixth", "last"]);
     assert!(node.order.is_empty());
 }
 
