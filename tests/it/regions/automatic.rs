@@ -36,9 +36,10 @@ mod long {
                 (at, "automatically")
             );
         }
-        // Its scripts are no distributed transactions any more, which count as no requests of the region.
+        // After one more pipeline, its scripts are no distributed transactions, which count as no requests of the region.
         let mut client = cluster.nodes[1].connect();
-        add_jobs(&mut client, "bull:mail:", 100, "x");
+        add_jobs(&mut client, "bull:mail:", 10, "x");
+        add_jobs(&mut client, "bull:mail:", 90, "x");
         assert!(regions(&cluster.nodes[0])["bull:mail:"]["requests"].parse::<u64>().unwrap() >= 90);
 
         add_jobs(&mut client, "bull:mail:", 200, &"x".repeat(10_000));
