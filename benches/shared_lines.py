@@ -17,6 +17,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -32,8 +33,10 @@ from instructions import (
     resp,
 )
 
-# Housekeeping visits each partition a few times a second, and the allocator reports every 8 KB.
+# The allocator reports every 8 KB.
 MAX_MOVES_PER_REQUEST = 0.1
+# Housekeeping takes a partition's lines ten times a second, and a request takes them back, however few requests there are.
+MAX_MOVES_PER_SECOND = 25
 KEYS = 48
 ROUNDS = 8
 # So many clients in a row get the same worker.
@@ -167,15 +170,22 @@ def shared(watched: Node, clients: list[Client], exchange: Exchange, keys: list[
         for client, own in zip(clients[::CLIENTS_PER_WORKER], keys, strict=True)
     ]
     for rounds in (1, ROUNDS):
+        began = time.monotonic()
         for client, own in turns * rounds:
             client.play([exchange(own)], 1, checks=True)
         watched.client.ask("ECHO", "mark")
+    allowed = max(
+        MAX_MOVES_PER_REQUEST, MAX_MOVES_PER_SECOND * (time.monotonic() - began) / (len(turns) * ROUNDS)
+    )
+    # A line that both workers write moves once per request.
+    if allowed > 0.75:
+        raise RuntimeError("the node is too slow to tell requests from timers")
     rows = [row.split("\t") for row in (watched.dir / "lines").read_text().split("mark\n")[-2].splitlines()]
     moved = [(int(moves) / (len(turns) * ROUNDS), stack) for moves, *stack in rows]
     return [
         f"{share:.2f} per request: {' < '.join(stack)}"
         for share, stack in moved
-        if share > MAX_MOVES_PER_REQUEST and not any(map(CALLS_WRITER.search, stack))
+        if share > allowed and not any(map(CALLS_WRITER.search, stack))
     ]
 
 
