@@ -40,7 +40,7 @@ const LOOK_NS: u64 = 5_000_000;
 const MAX_ON_COPIES_MS: i64 = 10;
 /// A script that computes for so long without using a key, on a worker where clients have gathered, starts again as a distributed
 /// transaction. That lets others run.
-const MAX_AT_HOST_NS: u64 = 100_000_000;
+const MAX_AT_HOST_MS: i64 = 100;
 /// One that has used keys more often goes on, as each use might take a round trip there.
 const MAX_CALLS_TO_LEAVE_HOST: u32 = 100;
 /// What a script is told whose run is given up. No client sees this.
@@ -167,7 +167,7 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         began_ms,
         looked_ns,
         calls: 0,
-        called_ns: looked_ns,
+        called_ms: began_ms,
         script,
         request,
     };
@@ -204,9 +204,9 @@ struct Run<'x, 's, 'c> {
     began_ms: i64,
     /// The clock reading at the last check of the duration.
     looked_ns: u64,
-    /// How many commands on keys it has called, and the clock reading after the last.
+    /// How many commands on keys it has called, and the Unix time after the last.
     calls: u32,
-    called_ns: u64,
+    called_ms: i64,
     script: &'x Script<'x>,
     request: Args<'x>,
 }
@@ -307,7 +307,7 @@ impl Run<'_, '_, '_> {
         let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
             run::inner(&mut context, row, args, &mut *cx.keys);
             if row.only_key > 0 || !is_keyless(command) {
-                (self.calls, self.called_ns) = (self.calls.saturating_add(1), context.clock.now_ns());
+                (self.calls, self.called_ms) = (self.calls.saturating_add(1), context.clock.unix_ms);
             }
             return Ok(());
         };
@@ -370,7 +370,7 @@ impl Run<'_, '_, '_> {
     fn must_leave_host(&mut self) -> bool {
         let cx = &mut *self.cx;
         // One that has begun before its worker became a host has too much to lose.
-        (MAX_AT_HOST_NS..3 * MAX_AT_HOST_NS).contains(&cx.clock.now_ns().saturating_sub(self.called_ns))
+        (MAX_AT_HOST_MS..3 * MAX_AT_HOST_MS).contains(&(cx.clock.unix_ms - self.called_ms))
             && !self.running.has_overrun()
             && self.calls <= MAX_CALLS_TO_LEAVE_HOST
             && self.remote.is_none()

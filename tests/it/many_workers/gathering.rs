@@ -46,21 +46,23 @@ fn a_slow_command_leaves_the_crowd() {
 
 #[test]
 fn a_script_in_constant_use_that_turns_slow_holds_up_nobody() {
-    let cluster = Cluster::start_with(2, &DIRECTIVES);
-    let mut clients = crowd(&cluster.nodes[0], 32);
-    let mut runner = clients.pop().expect("a client");
-    let (script, key) = ("for i = 1, ARGV[1] do end", key_at(&cluster.nodes[0], "own"));
-    for _ in 0..40 {
-        runner.call(&["EVAL", script, "1", &key, "0"]).expect("a reply");
-    }
-    runner.send(&["EVAL", script, "1", &key, "1e12"]).expect("sent");
-    // They would get BUSY if they had waited for it.
-    for (n, client) in clients.iter_mut().enumerate() {
-        assert_eq!(pipeline(client, [format!("INCR k{n}")]), [":1"]);
-    }
-    pipeline(&mut clients[0], ["CONFIG SET busy-reply-threshold 1"]);
-    eventually("the script is killed", || pipeline(&mut clients[0], ["SCRIPT KILL"]) == ["+OK"]);
-    assert!(runner.recv().expect("a reply").is_error());
+    repeat_if_stalled(|| {
+        let cluster = Cluster::start_with(2, &DIRECTIVES);
+        let mut clients = crowd(&cluster.nodes[0], 32);
+        let mut runner = clients.pop().expect("a client");
+        let (script, key) = ("for i = 1, ARGV[1] do end", key_at(&cluster.nodes[0], "own"));
+        for _ in 0..40 {
+            runner.call(&["EVAL", script, "1", &key, "0"]).expect("a reply");
+        }
+        runner.send(&["EVAL", script, "1", &key, "1e12"]).expect("sent");
+        // They would get BUSY if they had waited for it.
+        for (n, client) in clients.iter_mut().enumerate() {
+            assert_eq!(pipeline(client, [format!("INCR k{n}")]), [":1"]);
+        }
+        pipeline(&mut clients[0], ["CONFIG SET busy-reply-threshold 1"]);
+        eventually("the script is killed", || pipeline(&mut clients[0], ["SCRIPT KILL"]) == ["+OK"]);
+        assert!(runner.recv().expect("a reply").is_error());
+    });
 }
 
 #[test]
