@@ -71,12 +71,13 @@ fn a_worker_that_cannot_keep_up_makes_all_nodes_spread_their_clients() {
         let cluster = Cluster::start_with(2, &DIRECTIVES);
         let mut watcher = crowd(&cluster.nodes[0], 32);
         let sleeper = &mut crowd(&cluster.nodes[1], 32)[12];
-        // It becomes a habit first, and so runs at the host.
-        let script = "for i = 1, ARGV[1] do end";
+        // It becomes a habit first, and so runs at the host. It stays there, as it keeps using its key.
+        let (script, key) =
+            ("for i = 1, ARGV[1] do redis.call('GET', KEYS[1]) end", key_at(&cluster.nodes[1], "own"));
         for _ in 0..40 {
-            sleeper.call(&["EVAL", script, "0", "0"]).expect("a reply");
+            sleeper.call(&["EVAL", script, "1", &key, "0"]).expect("a reply");
         }
-        sleeper.send(&["EVAL", script, "0", "1e12"]).expect("sent");
+        sleeper.send(&["EVAL", script, "1", &key, "1e12"]).expect("sent");
         let began = Instant::now();
         while figure(&mut watcher[0], "shoal_workers_in_use") < 8 {
             if sleeper.recv_within(Duration::from_millis(50)).expect("it stays open").is_some()
